@@ -122,7 +122,7 @@ pub enum GroupAction {
         /// The member.
         id: ReplicaId,
         /// Its replica timestamp when it stopped recording updates. The member fills this in.
-        held: Timestamp,
+        replica_ts: Timestamp,
     },
     /// A member is removed without its help. Records that no other member has are lost.
     RemoveLost {

@@ -28,7 +28,7 @@ const RECORD_BYTES_EXTRA: usize = 320;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReaderProgress {
     /// The records that the reader has.
-    pub held: Timestamp,
+    pub replica_ts: Timestamp,
     /// The records that the reader knows every member to have.
     pub discarded: Timestamp,
     /// The epoch of the reader.
@@ -39,7 +39,7 @@ impl ReaderProgress {
     /// Returns the progress of a reader with this state.
     pub fn of<S: Service>(replica: &Replica<S>) -> Self {
         Self {
-            held: replica.replica_ts().clone(),
+            replica_ts: replica.replica_ts().clone(),
             discarded: replica.everywhere().clone(),
             epoch: replica.epoch(),
         }
@@ -128,7 +128,7 @@ impl ReplicaManager {
         reader: &ReaderProgress,
     ) -> ReaderReply<S> {
         let replica = &state.replica;
-        let reader_ts = &reader.held;
+        let reader_ts = &reader.replica_ts;
         // The reader learns only the gaps that the newest group names.
         let named = replica.group().map(|group| group.all_gaps()).unwrap_or_default();
         let is_unknown = |gap: &Gap| reader_ts.get(gap.origin) < gap.end && !named.contains(gap);

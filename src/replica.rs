@@ -318,8 +318,8 @@ impl<S: Service> Replica<S> {
                 *highest = (highest.0.max(id.serial), highest.1.max(acknowledged));
             }
         }
-        for ((period, front_end), (serial, acknowledged)) in latest {
-            self.forget(rules, period, RequestId { client: front_end, serial }, acknowledged, true);
+        for ((period, client), (serial, acknowledged)) in latest {
+            self.forget(rules, period, RequestId { client, serial }, acknowledged, true);
         }
         self.discarded.merge(upto);
         self.settle(&rules.settled(&self.discarded, &self.value_ts));
@@ -573,8 +573,8 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the identifier of each blocked record of one client. An update with two records occurs twice.
-    pub fn waiting_of(&self, front_end: ClientId) -> impl Iterator<Item = RequestId> + '_ {
-        self.pending.of_front_end(front_end)
+    pub fn waiting_of(&self, client: ClientId) -> impl Iterator<Item = RequestId> + '_ {
+        self.pending.of_front_end(client)
     }
 
     /// Returns the deduplication table: applied updates, each with the merged timestamps of its applied
@@ -612,8 +612,8 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the number below which all requests of a client are finished.
-    pub fn finished(&self, front_end: ClientId) -> Serial {
-        let marks = self.deduplication.all().filter_map(|tables| tables.finished.get(&front_end));
+    pub fn finished(&self, client: ClientId) -> Serial {
+        let marks = self.deduplication.all().filter_map(|tables| tables.finished.get(&client));
         marks.map(|mark| *mark).max().unwrap_or_default()
     }
 

@@ -366,7 +366,7 @@ rules! {
 
     /// A member has news for a reader if it holds or has discarded further records, or has a newer group.
     fn has_news_for_reader(reader: &ReaderProgress, member: &ReaderProgress) -> bool {
-        !reader.held.covers(&member.held)
+        !reader.replica_ts.covers(&member.replica_ts)
             || !reader.discarded.covers(&member.discarded)
             || reader.epoch < member.epoch
     }

@@ -37,7 +37,7 @@ fn scenarios() -> Vec<(String, String)> {
 }
 
 fn read(name: &str, text: &str) -> Script {
-    Script::read(text).unwrap_or_else(|why| panic!("{name}: {why}"))
+    Script::read(text).unwrap_or_else(|reason| panic!("{name}: {reason}"))
 }
 
 fn nothing_in(complaints: Vec<String>) {
@@ -50,7 +50,7 @@ fn every_scenario_has_its_expected_output() {
     for (name, text) in scenarios() {
         let script = read(&name, &text);
         let run = script.run(PROTOCOL, ());
-        let (printed, stop) = run.unwrap_or_else(|why| panic!("{name}: {why}"));
+        let (printed, stop) = run.unwrap_or_else(|reason| panic!("{name}: {reason}"));
         if stop.is_some() != (name == REFUTES) {
             complaints.push(format!("{name}: it ends with {stop:?}"));
         }
@@ -86,7 +86,7 @@ fn every_scenario_finds_its_seeded_bugs() {
                 Ok((_, Some(StopReason::Violated(sentences)))) => sentences.join("\n"),
                 Ok((printed, _)) if script.difference(&printed).is_some() => OUTPUT.to_owned(),
                 Ok(_) => "nothing".to_owned(),
-                Err(why) => why,
+                Err(reason) => reason,
             };
             complaints.extend(unexplained(&name, &script, mutant, by_bug));
             if !found.lines().any(|sentence| sentence == by) {
@@ -101,15 +101,15 @@ fn every_scenario_finds_its_seeded_bugs() {
 fn unexplained(name: &str, script: &Script, mutant: &str, by: ProtocolVariant) -> Option<String> {
     let played = script.evaluate(by, name).ok()?;
     let recording = played.recording;
-    let says_nothing = recording.reasons.iter().any(|why| why.ends_with(": not so here."));
+    let says_nothing = recording.reasons.iter().any(|reason| reason.ends_with(": not so here."));
     let is_explained = if played.violated.is_empty() {
         !recording.comparison.rows.is_empty()
     } else {
         recording.reasons.len() >= played.violated.len() && !says_nothing
     };
     let is_told = recording.verdict == Verdict::Unexpected && !recording.headline.is_empty();
-    let why = || format!("{name}: with {mutant:?} it says only {:?}", recording.reasons);
-    (!is_explained || !is_told).then(why)
+    let reason = || format!("{name}: with {mutant:?} it says only {:?}", recording.reasons);
+    (!is_explained || !is_told).then(reason)
 }
 
 #[test]
@@ -183,8 +183,8 @@ fn invalid_scenario_is_rejected_with_its_line() {
         ("# mutant: lazy", "line 1: no ` => ` and property"),
     ] {
         let outcome = Script::read(text).and_then(|script| script.run(PROTOCOL, ()));
-        let why = outcome.expect_err(text);
-        assert!(why.starts_with(problem), "{why}");
+        let reason = outcome.expect_err(text);
+        assert!(reason.starts_with(problem), "{reason}");
     }
 }
 

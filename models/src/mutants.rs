@@ -94,7 +94,7 @@ macro_rules! bugs {
     (@disk) => { DriverMutation::None };
     (@disk $disk:expr) => { $disk };
     (@killed($model:literal, $by:literal)) => { Expected::Killed { model: $model, by: $by } };
-    (@equivalent($why:literal)) => { Expected::Equivalent($why) };
+    (@equivalent($reason:literal)) => { Expected::Equivalent($reason) };
 }
 
 /// All seeded bugs. A row has a name, the change in braces, and the check that finds the bug.
@@ -372,7 +372,7 @@ pub const BUGS: &[Bug] = bugs! {
     "lets a reader discard all that its member has", "a reader keeps records for nobody",
         { everywhere_for_reader: |_, held| held.clone() } => killed("reader-sent-twice", "a log record is discarded only after every replica has it");
     "tells a reader only of new records", "a reply without records is useless",
-        { has_news_for_reader: |reader, member| !reader.held.covers(&member.held) } => killed("reader", "logs are eventually empty");
+        { has_news_for_reader: |reader, member| !reader.replica_ts.covers(&member.replica_ts) } => killed("reader", "logs are eventually empty");
     "gives a reader the votes of its copy", "a copy is a copy",
         { reader_keeps_votes: || true } => killed("reader-vote", "gossip terminates");
 

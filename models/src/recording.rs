@@ -105,12 +105,12 @@ impl Recording {
     }
 
     /// Records that the last step violated these properties, and why: a sentence each.
-    pub fn mark_violated(&mut self, invariants: Vec<String>, why: Vec<String>) {
+    pub fn mark_violated(&mut self, invariants: Vec<String>, reason: Vec<String>) {
         if self.is_truncated() {
             // The violating step is not among the kept ones.
             self.notes
                 .extend(invariants.iter().map(|invariant| format!("Violated later: {invariant}")));
-            self.reasons = why;
+            self.reasons = reason;
             return;
         }
         let first = invariants.first().cloned().unwrap_or_default();
@@ -118,10 +118,10 @@ impl Recording {
         self.run.claim = explain::capitalised(&first);
         self.run.verdict = format!("violated at step {}", self.frames.len());
         if let Some(step) = self.run.steps.last_mut() {
-            step.violates = Some(why.first().unwrap_or(&first).clone());
+            step.violates = Some(reason.first().unwrap_or(&first).clone());
         }
         self.violated = invariants;
-        self.reasons = why;
+        self.reasons = reason;
     }
 
     /// Returns the state of every node after this number of steps.

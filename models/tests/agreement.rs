@@ -32,9 +32,9 @@ fn fast_and_exact_checkers_agree_on_small_histories() {
             // Without messages, causality is the four guarantees together (Brzezinski, Sobaniec and
             // Wawrzyniak, PDP 2004), and that nobody reads an update before it is asked for.
             let four = four_guarantees(&history);
-            let why = fast.clone().map_err(|violation| violation.guarantee);
-            assert_eq!(fast.is_ok(), four.is_ok() && why != Err("causality"), "{history:?}");
-            assert!(why != Err("causal consistency") || four.is_err(), "{history:?}");
+            let reason = fast.clone().map_err(|violation| violation.guarantee);
+            assert_eq!(fast.is_ok(), four.is_ok() && reason != Err("causality"), "{history:?}");
+            assert!(reason != Err("causal consistency") || four.is_err(), "{history:?}");
             *(if fast.is_ok() { &mut causal } else { &mut others }) += 1;
         }
     }

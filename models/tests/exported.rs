@@ -118,8 +118,8 @@ fn exported_counterexamples_violate_the_same_property() {
         let path = found.expect("no bound is set").expect("it dies by this");
         let text = match export(system, &path, Some(mutant), Some(&property)) {
             Ok(text) => text,
-            Err(why) => {
-                println!("{}: {why}", mutant.name);
+            Err(reason) => {
+                println!("{}: {reason}", mutant.name);
                 refused.push(mutant.name);
                 continue;
             }
@@ -129,7 +129,8 @@ fn exported_counterexamples_violate_the_same_property() {
             let is_it = recording.violated == [by] && left_out(&text) <= 1;
             is_it.then_some(()).ok_or(format!("it violates {:?}", recording.violated))
         });
-        complaints.extend(violated.err().map(|why| format!("{}: {why}\n{text}", mutant.name)));
+        complaints
+            .extend(violated.err().map(|reason| format!("{}: {reason}\n{text}", mutant.name)));
     }
     nothing_in(&complaints);
     let limited = [
@@ -201,10 +202,10 @@ fn exported_walk_visits_the_same_states() {
             let broken = all
                 .find(|p| p.expectation != Expectation::Sometimes && p.is_found_by(path.verdict));
             match export(tables.system(), &path, None, broken) {
-                Err(why) => complaints.push(format!("{}, seed {seed}: {why}", model.name)),
+                Err(reason) => complaints.push(format!("{}, seed {seed}: {reason}", model.name)),
                 Ok(text) => {
                     let played = played(&text, &path);
-                    let at = |why| format!("{}, seed {seed}: {why}\n{text}", model.name);
+                    let at = |reason| format!("{}, seed {seed}: {reason}\n{text}", model.name);
                     complaints.extend(played.err().map(at));
                 }
             }

@@ -204,7 +204,7 @@ pub fn typed_integers<T: Datum>(value: &T) -> Result<Vec<bool>, DataError> {
 
 /// Returns whether a service can have this encoding. In a `const` block, this keeps the compiler from
 /// generating code for the other one.
-pub const fn can_use<S: Service>(encoding: Encoding) -> bool {
+const fn can_use<S: Service>(encoding: Encoding) -> bool {
     S::ERASURE.is_some() || S::ENCODING as u8 == encoding as u8
 }
 

@@ -91,9 +91,11 @@ impl<K: Key + Datum, V: Datum> DetachedTable for Encoded<Table<K, V>> {
             if K::decode(&mut rest).as_ref() != Some(key) || !rest.is_empty() {
                 return (bytes, Some(Err(format!("the key {} differs after decoding", cut(key)))));
             }
-            let row = row.map(|row| match self.encoding {
-                Encoding::Compact => encode_checked::<Format<true>, V>(row),
-                Encoding::SelfDescribing => encode_checked::<Format<false>, V>(row),
+            let row = row.map(|row| {
+                within(self.scope, || match self.encoding {
+                    Encoding::Compact => encode_checked::<Format<true>, V>(row),
+                    Encoding::SelfDescribing => encode_checked::<Format<false>, V>(row),
+                })
             });
             (bytes, row.map(|row| row.map_err(|reason| format!("the row {}: {reason}", cut(key)))))
         };
@@ -110,6 +112,14 @@ fn cut(key: &impl Datum) -> String {
     format!("{key:?}").chars().take(80).collect()
 }
 
+/// Runs code that decodes a row.
+fn within<T>(scope: Option<&'static dyn Scope>, run: impl Fn() -> T) -> T {
+    let Some(scope) = scope else { return run() };
+    let mut result = None;
+    scope.enter(&mut || result = Some(run()));
+    result.expect("a scope calls its function")
+}
+
 fn stored<V: Datum>(
     encoding: Encoding,
     scope: Option<&'static dyn Scope>,
@@ -117,18 +127,11 @@ fn stored<V: Datum>(
     prefix: &[u8],
 ) -> Stored<V> {
     let decode = move |bytes: &[u8]| {
-        let mut row = None;
-        let mut decode_row = || {
-            row = Some(match encoding {
-                Encoding::Compact => decode::<Format<true>, V>(bytes),
-                Encoding::SelfDescribing => decode::<Format<false>, V>(bytes),
-            });
-        };
-        match scope {
-            Some(scope) => scope.enter(&mut decode_row),
-            None => decode_row(),
-        }
-        row.expect("a scope calls its function").unwrap_or_else(|reason| {
+        let row = within(scope, || match encoding {
+            Encoding::Compact => decode::<Format<true>, V>(bytes),
+            Encoding::SelfDescribing => decode::<Format<false>, V>(bytes),
+        });
+        row.unwrap_or_else(|reason| {
             ReadFailure(format!(
                 "a stored row is intact, but this service cannot decode it: {reason}. If a type was changed, \
                  undo the change, or increase `Service::VERSION` and write a migration"

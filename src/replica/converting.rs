@@ -30,7 +30,17 @@ impl<S: Service, V> Replica<S, V> {
 
 impl<S: Service> Replica<S> {
     /// Returns the same state with the types of a later version of the service.
+    /// It forgets the panics of the earlier version.
     pub fn migrated<New: Service>(
+        self,
+        value: impl FnOnce(S) -> New,
+        op: impl Fn(S::Op) -> New::Op + Copy + Send + Sync + 'static,
+    ) -> Replica<New> {
+        Replica { failures: Vec::new(), ..self.map(value, op) }
+    }
+
+    /// Returns the same state with the types of another service.
+    pub fn map<New: Service>(
         self,
         value: impl FnOnce(S) -> New,
         op: impl Fn(S::Op) -> New::Op + Copy + Send + Sync + 'static,
@@ -54,7 +64,7 @@ impl<S: Service> Replica<S> {
             history: self.history,
             membership_state: self.membership_state,
             votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
-            failures: Vec::new(),
+            failures: self.failures,
         }
     }
 

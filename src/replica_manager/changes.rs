@@ -135,14 +135,14 @@ impl ReplicaManager {
             {
                 return;
             }
-            GroupAction::Leave { held, .. } if from == self.id => {
-                *held = self.rules.handed_over(state.replica.replica_ts(), self.id);
+            GroupAction::Leave { replica_ts, .. } if from == self.id => {
+                *replica_ts = self.rules.handed_over(state.replica.replica_ts(), self.id);
                 if state.replica.leave().is_none() {
                     self.commit(state, Change::Leave { command: Arc::new(command) }, fx);
                 }
             }
-            GroupAction::Leave { held, .. } => {
-                if !state.replica.replica_ts().covers(held) {
+            GroupAction::Leave { replica_ts, .. } => {
+                if !state.replica.replica_ts().covers(replica_ts) {
                     self.pull_from(state, from, fx);
                 }
                 state.sequencer.command = Some(Arc::new(command));
@@ -212,7 +212,7 @@ impl ReplicaManager {
         let replica = &state.replica;
         let is_ready = |command: &&GroupCommand| {
             let has_records = match &command.action {
-                GroupAction::Leave { held, .. } => replica.replica_ts().covers(held),
+                GroupAction::Leave { replica_ts, .. } => replica.replica_ts().covers(replica_ts),
                 GroupAction::Join { .. }
                 | GroupAction::RemoveLost { .. }
                 | GroupAction::Recover { .. }

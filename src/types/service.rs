@@ -399,23 +399,11 @@ pub trait Service: Datum + Default {
         Samples::new()
     }
 
-    /// Returns [`Service::VERSION`]. The runtime calls this function, because an erased service has no
+    /// Returns [`Service::ENCODING`]. Generic code calls this function, because an erased service has no
     /// constants.
-    #[doc(hidden)]
-    fn version() -> u32 {
-        Self::VERSION
-    }
-
-    /// Returns [`Service::ENCODING`], for the same reason as [`Service::version`].
     #[doc(hidden)]
     fn encoding() -> Encoding {
         Self::ENCODING
-    }
-
-    /// Returns whether this is the ready-made store, for which the HTTP API has further paths.
-    #[doc(hidden)]
-    fn is_store() -> bool {
-        false
     }
 }
 

@@ -263,14 +263,17 @@ impl Ghost {
 
     fn holds_together(&self, me: ReplicaId, state: &ManagerState<Transcript>) {
         let replica = &state.replica;
-        let held = replica.replica_ts();
+        let replica_ts = replica.replica_ts();
         let reflected = replica.value_ts();
-        assert!(held.covers(reflected), "{me:?} reflects {reflected:?} and holds {held:?}");
+        assert!(
+            replica_ts.covers(reflected),
+            "{me:?} reflects {reflected:?} and holds {replica_ts:?}"
+        );
 
         let all = || self.received[me.index()].iter();
-        for (origin, n) in held.entries() {
+        for (origin, n) in replica_ts.entries() {
             let seqs: Vec<_> = all().filter(|k| k.origin == origin).map(|k| k.seq).collect();
-            assert_eq!(seqs, (1..=n).collect::<Vec<_>>(), "{me:?} says {held:?}");
+            assert_eq!(seqs, (1..=n).collect::<Vec<_>>(), "{me:?} says {replica_ts:?}");
         }
         let logged: Vec<_> = replica.log().map(|record| record.key()).collect();
         let waiting: BTreeSet<_> = replica.pending().map(|record| record.key()).collect();
@@ -278,7 +281,7 @@ impl Ghost {
             |k: &&RecordKey| k.seq > replica.discarded().get(k.origin) || waiting.contains(k);
         assert_eq!(logged, all().filter(kept).copied().collect::<Vec<_>>(), "log of {me:?}");
 
-        let mut ran = Timestamp::zero(held.len());
+        let mut ran = Timestamp::zero(replica_ts.len());
         let mut told = BTreeSet::new();
         for record in all().filter(|key| !waiting.contains(key)).map(|key| &self.records[key]) {
             ran.merge(&record.ts);

@@ -208,12 +208,12 @@ fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> In
 /// Returns gossip that may leave a gap, repeat known records, or claim more records than it carries.
 fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Gossip<Ran> {
     let entries = usize::from(manager.membership.replicas);
-    let held = state.replica.replica_ts();
-    let mut from = if bool::arbitrary(g) { held.clone() } else { vector(g, entries) };
+    let replica_ts = state.replica.replica_ts();
+    let mut from = if bool::arbitrary(g) { replica_ts.clone() } else { vector(g, entries) };
     let mut ts = vector(g, entries);
     if bool::arbitrary(g) {
         // Otherwise, most gossip would tell this replica that it has lost its state.
-        ts.set(manager.id, ts.get(manager.id).min(held.get(manager.id)));
+        ts.set(manager.id, ts.get(manager.id).min(replica_ts.get(manager.id)));
     }
     if bool::arbitrary(g) {
         from.meet(&vector(g, entries));

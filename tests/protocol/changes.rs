@@ -79,10 +79,11 @@ fn table_of_an_earlier_epoch_says_nothing_about_a_new_member() {
         saved.commit(rules, &Change::Enter { group: group.into(), is_member: true });
         let mut member = Played::start(rm(0), 3, rules, saved);
         member.update(1, BankOp::Deposit(5));
-        let held = ts([1, 0, 0]);
-        let table = vec![held.clone(); 3];
+        let replica_ts = ts([1, 0, 0]);
+        let table = vec![replica_ts.clone(); 3];
         let group = GroupReport::default();
-        let late = Gossip { log: Vec::new(), ts: held, complete: true, asks: false, table, group };
+        let late =
+            Gossip { log: Vec::new(), ts: replica_ts, complete: true, asks: false, table, group };
         member.handle(Sender::Replica(rm(1)), Message::Gossip(late));
         member.1.known_by_peer[2].weight()
     };
@@ -159,7 +160,7 @@ fn impossible_commands_are_refused() {
 
 #[test]
 fn unwise_commands_are_refused() {
-    let leave = GroupAction::Leave { id: rm(0), held: ts([0]) };
+    let leave = GroupAction::Leave { id: rm(0), replica_ts: ts([0]) };
     let lost = GroupAction::RemoveLost { id: rm(2) };
     let recover = GroupAction::Recover { survivors: vec![rm(0)], floor: 0 };
 
@@ -184,7 +185,7 @@ fn unwise_commands_are_refused() {
 fn member_that_has_left_ends_after_a_later_change() {
     let mut leaving = Played::start(rm(0), 3, &STANDARD, Replica::empty(3));
 
-    leaving.submit(GroupAction::Leave { id: rm(0), held: ts([0]) });
+    leaving.submit(GroupAction::Leave { id: rm(0), replica_ts: ts([0]) });
 
     assert_eq!(
         [1, 2].map(|changes| leaving.0.is_superseded(&leaving.1.replica, changes)),

@@ -8,35 +8,23 @@ use chinwag_proto::{
 };
 use std::sync::Arc;
 
-fn key(front_end: u64) -> RequestId {
-    RequestId { client: ClientId(front_end), serial: Serial { incarnation: 0, number: 1 } }
+fn key(client: u64) -> RequestId {
+    RequestId { client: ClientId(client), serial: Serial { incarnation: 0, number: 1 } }
 }
 
 /// Returns the only update of this client.
-fn update(front_end: u64, prev: Timestamp) -> Update<Transcript> {
-    let id = key(front_end);
-    Update {
-        id,
-        period: 0,
-        acknowledged: id.serial,
-        prev,
-        op: format!("of {front_end}"),
-        time_ms: 0,
-    }
+fn update(client: u64, prev: Timestamp) -> Update<Transcript> {
+    let id = key(client);
+    Update { id, period: 0, acknowledged: id.serial, prev, op: format!("of {client}"), time_ms: 0 }
 }
 
-fn record(
-    origin: u16,
-    ts: Timestamp,
-    prev: Timestamp,
-    front_end: u64,
-) -> Arc<LogRecord<Transcript>> {
-    LogRecord::new(rm(origin), ts, update(front_end, prev)).into()
+fn record(origin: u16, ts: Timestamp, prev: Timestamp, client: u64) -> Arc<LogRecord<Transcript>> {
+    LogRecord::new(rm(origin), ts, update(client, prev)).into()
 }
 
 /// Returns a record whose timestamp equals its dependencies, with one new update.
-fn made(origin: u16, seq: u64, prev: Timestamp, front_end: u64) -> Arc<LogRecord<Transcript>> {
-    record(origin, prev.with(rm(origin), seq), prev, front_end)
+fn made(origin: u16, seq: u64, prev: Timestamp, client: u64) -> Arc<LogRecord<Transcript>> {
+    record(origin, prev.with(rm(origin), seq), prev, client)
 }
 
 fn logged(
@@ -92,8 +80,8 @@ fn impossible_replica_is_rejected() {
             by(astray, [logged(ts([0, 1]), [made(1, 1, ts([2, 0]), 1)])]),
         ),
     ];
-    for (why, replica) in unsound {
-        assert!(!replica.is_sound(), "{why}");
+    for (reason, replica) in unsound {
+        assert!(!replica.is_sound(), "{reason}");
     }
     for replica in [after([]), after([own()]), after([own(), collected()])] {
         assert!(replica.is_sound(), "{replica:?}");

@@ -88,8 +88,8 @@ fn answer_to_a_pull_is_limited() {
     let mut carried = Vec::new();
     while states[1].replica.replica_ts() != states[0].replica.replica_ts() {
         let mut fx = Effects::default();
-        let held = states[1].replica.replica_ts().clone();
-        managers[0].on_pull(&mut states[0], rm(1), held, &mut fx);
+        let replica_ts = states[1].replica.replica_ts().clone();
+        managers[0].on_pull(&mut states[0], rm(1), replica_ts, &mut fx);
         let Some((_, Message::Gossip(gossip))) = fx.sends.pop() else { panic!("no answer") };
         carried.push(gossip.log.len());
         // The last fragment keeps the end of the message. Records after a gap are not accepted.

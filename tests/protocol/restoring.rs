@@ -31,10 +31,10 @@ fn restored<S: Service>(
 }
 
 fn update<S: Service>(of: u64, prev: Timestamp, op: S::Op) -> Update<S> {
-    let front_end = ClientId(of);
+    let client = ClientId(of);
     let serial = Serial { incarnation: 0, number: 0 };
     Update {
-        id: RequestId { client: front_end, serial },
+        id: RequestId { client, serial },
         period: 0,
         acknowledged: serial,
         prev,

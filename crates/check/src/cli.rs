@@ -335,9 +335,9 @@ impl Cli {
             let is_seed = |argument: String| argument == "--seed" || argument.starts_with("--seed=");
             let context = error.get(ContextKind::InvalidArg).map(ToString::to_string);
             if error.kind() == ErrorKind::UnknownArgument && context.is_some_and(is_seed) {
-                let why = "only `check random` has a --seed: everything else is deterministic; to look at a \
-                           run of the simulator, `simulate --seed N --story`";
-                command.error(ErrorKind::UnknownArgument, why).exit()
+                let reason = "only `check random` has a --seed: everything else is deterministic; to \
+                           look at a run of the simulator, `simulate --seed N --story`";
+                command.error(ErrorKind::UnknownArgument, reason).exit()
             }
             error.format(&mut command).exit()
         })
@@ -414,9 +414,9 @@ fn ignored_option(matches: &ArgMatches, common: &[clap::Arg]) -> Result<(), clap
     match ignored.find(is_given) {
         Some(option) => {
             let option = option.get_long().unwrap_or_default();
-            let why =
+            let reason =
                 format!("`check {name}` has no option --{option}, because it would have no effect");
-            Err(clap::Error::raw(ErrorKind::ArgumentConflict, why))
+            Err(clap::Error::raw(ErrorKind::ArgumentConflict, reason))
         }
         None => Ok(()),
     }

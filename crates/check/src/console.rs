@@ -140,9 +140,9 @@ pub fn print(line: &str) {
 }
 
 /// Notes that a result could not be written, so that the exit code says so.
-pub fn note_write_error(why: String) {
+pub fn note_write_error(reason: String) {
     let mut lost = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
-    lost.get_or_insert_with(|| Error::other(why));
+    lost.get_or_insert_with(|| Error::other(reason));
 }
 
 /// Does an option that takes a file mean standard output?

@@ -39,8 +39,9 @@ pub fn model(options: &Custom) -> Result<&'static Model, CliError> {
         requests.push("uq");
     }
     if !requests.concat().contains(['u', 'i', 'f', 'm']) {
-        let why = "--requests: there is no update, so nothing would be verified. Add u, i, f or m";
-        return Err(CliError(why.into()));
+        let reason =
+            "--requests: there is no update, so nothing would be verified. Add u, i, f or m";
+        return Err(CliError(reason.into()));
     }
     if options.crashes == Some(0) && !model.crashes.is_empty() {
         return Err(CliError(format!("--with {} needs crashes, not --crashes 0", names.join(","))));
@@ -53,9 +54,10 @@ pub fn model(options: &Custom) -> Result<&'static Model, CliError> {
         model.crashes = vec![crashes; replicas].leak();
     }
     model.retries = options.retries.unwrap_or(model.retries);
-    let model =
-        model.with_requests(&requests).map_err(|why| CliError(format!("--requests: {why}")))?;
-    let model = pairs::complete(model).map_err(|why| CliError(why.into()))?;
+    let model = model
+        .with_requests(&requests)
+        .map_err(|reason| CliError(format!("--requests: {reason}")))?;
+    let model = pairs::complete(model).map_err(|reason| CliError(reason.into()))?;
     Ok(Box::leak(Box::new(model)))
 }
 

@@ -42,8 +42,8 @@ pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> Comman
                 all.push(told);
             }
             Err(cli_error) if args.files.len() == 1 => return Err(cli_error),
-            Err(CliError(why)) => {
-                console.error(&why);
+            Err(CliError(reason)) => {
+                console.error(&reason);
                 exits.push(Exit::Usage);
             }
         }
@@ -137,7 +137,9 @@ fn print_answers(judgement: &Report, console: &Console) {
     for (question, verdict) in &judgement.answers {
         let text = match verdict {
             Verdict::Holds => console.style(Style::Good, "holds"),
-            Verdict::Undecided(why) => console.style(Style::Warn, &format!("NOT DECIDED: {why}")),
+            Verdict::Undecided(reason) => {
+                console.style(Style::Warn, &format!("NOT DECIDED: {reason}"))
+            }
             Verdict::Violated(violation) => {
                 let known = shown.iter().position(|known| known.shows_the_same(violation));
                 let number = known.unwrap_or_else(|| {
@@ -192,8 +194,8 @@ fn to_json(
 ) -> Value {
     let answers = judgement.answers.iter().map(|(question, verdict)| match verdict {
         Verdict::Holds => json!({ "question": question.name(), "verdict": "holds" }),
-        Verdict::Undecided(why) => {
-            json!({ "question": question.name(), "verdict": "undecided", "why": why })
+        Verdict::Undecided(reason) => {
+            json!({ "question": question.name(), "verdict": "undecided", "why": reason })
         }
         Verdict::Violated(violation) => json!({
             "question": question.name(),

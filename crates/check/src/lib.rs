@@ -79,8 +79,8 @@ pub fn main() -> ExitCode {
         }
     };
     match (exit, console.write_error()) {
-        (Exit::AsExpected, Some(why)) => {
-            console.error(&why);
+        (Exit::AsExpected, Some(reason)) => {
+            console.error(&reason);
             ExitCode::from(Exit::Internal as u8)
         }
         _ => ExitCode::from(exit as u8),

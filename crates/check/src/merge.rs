@@ -38,7 +38,7 @@ struct Work {
 pub fn merge(files: &[PathBuf], common: &Common, console: &Console) -> CommandResult {
     let mut all = BTreeMap::<String, Work>::new();
     for file in files {
-        let complain = |why: String| CliError(format!("{}: {why}", file.display()));
+        let complain = |reason: String| CliError(format!("{}: {reason}", file.display()));
         let text = REPORT.read(file).map_err(complain)?;
         let report: Value = serde_json::from_str(&text)
             .map_err(|error| complain(format!("{error}: it is not a report")))?;

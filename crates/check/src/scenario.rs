@@ -63,10 +63,10 @@ pub fn scenarios(args: &ScenarioArgs, common: &Common, console: &Console) -> Com
 
 /// A scenario's title and text. Errors name the file.
 pub fn read(file: &Path) -> Result<(String, Script), CliError> {
-    let complain = |why: String| CliError(format!("{}: {why}", file.display()));
+    let complain = |reason: String| CliError(format!("{}: {reason}", file.display()));
     let text = SCENARIO.read(file).map_err(complain)?;
     let hint = if is_simulator_scenario(&text) { SIMULATED } else { "" };
-    let script = Script::read(&text).map_err(|why| complain(format!("{why}{hint}")))?;
+    let script = Script::read(&text).map_err(|reason| complain(format!("{reason}{hint}")))?;
     if !hint.is_empty() {
         return Err(complain(format!("it is not a scenario of models/scenarios{hint}")));
     }
@@ -94,10 +94,10 @@ fn play(
     script: &Script,
     mutant: Option<&'static Mutant>,
 ) -> Result<ScenarioResult, CliError> {
-    let complain = |why: String| CliError(format!("{}: {why}", file.display()));
+    let complain = |reason: String| CliError(format!("{}: {reason}", file.display()));
     if mutant.is_some() && script.enables_bug() {
-        let why = "the scenario already names a seeded bug: leave out --mutant";
-        return Err(complain(why.to_owned()));
+        let reason = "the scenario already names a seeded bug: leave out --mutant";
+        return Err(complain(reason.to_owned()));
     }
     script.evaluate(mutant.map_or(PROTOCOL, ProtocolVariant::from), &stem(file)).map_err(complain)
 }

@@ -63,7 +63,7 @@ impl Counterexample {
     pub fn exported(&self, format: &str) -> Result<(String, String), CliError> {
         let text = match format {
             SCENARIO => {
-                let complain = |why| CliError(format!("not as a scenario: {why}"));
+                let complain = |reason| CliError(format!("not as a scenario: {reason}"));
                 self.scenario.clone().map_err(complain)?
             }
             _ => render::file(&self.run, format).ok_or_else(|| {

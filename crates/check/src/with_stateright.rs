@@ -28,8 +28,8 @@ pub fn verify(
 ) -> CommandResult {
     let outputs = [&cli.common.json, &cli.common.report, &cli.common.trace_dir];
     if mutant.is_some() || outputs.iter().any(|path| path.is_some()) {
-        let why = "--engine stateright has no --mutant, --json, --report or --trace-dir";
-        return Err(CliError(why.into()));
+        let reason = "--engine stateright has no --mutant, --json, --report or --trace-dir";
+        return Err(CliError(reason.into()));
     }
     let is_small =
         |model: &Model| model.family() != Family::Pairs && model.expected_size.0 <= STATES_MAX;

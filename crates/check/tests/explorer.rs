@@ -258,8 +258,8 @@ fn every_scenario_is_built_in_and_viewable() {
     let state = explorer.post("/api/run", &bug);
     assert_eq!(state["found"], "nothing stays blocked once its dependencies are met");
     assert_eq!(state["headline"], "Violated: nothing stays blocked once its dependencies are met");
-    let why = ["rm1 still blocks update b (rm1:1 after [1,0]), although its value is at [1,0]."];
-    assert_eq!(state["explain"], json!(why));
+    let reason = ["rm1 still blocks update b (rm1:1 after [1,0]), although its value is at [1,0]."];
+    assert_eq!(state["explain"], json!(reason));
     assert!(state["diagram"].to_string().contains("VIOLATED: rm1 still blocks"), "{state}");
     let bug = json!({ "run": "c24b_pull", "mutant": "drops queries that must wait" });
     let state = explorer.post("/api/run", &bug);

@@ -95,10 +95,10 @@ pub use chinwag_services::{self as services, data, data_fields, impl_data};
 /// }
 /// ```
 pub mod subscription {
-    pub use chinwag_node::{
-        host::{Subscription, Subscriptions},
-        wire::{Notification, NotificationKind, Position, SeenUpdate, Since, SubscribeError},
+    pub use chinwag_node::wire::{
+        Notification, NotificationKind, Position, SeenUpdate, Since, SubscribeError,
     };
+    pub use chinwag_runtime::server::{Subscription, Subscriptions};
 }
 
 /// The details inside a [`ClientError`].

@@ -9,6 +9,7 @@ use chinwag::{
 use chinwag_node::{
     config::ClientConfig,
     host::{Counters, Host, HostConfig, Input},
+    protocol::{ErasedOp, ServiceTable},
     session::{IdempotencyKey, MissingUpdates},
     transport::Transport,
 };
@@ -71,11 +72,12 @@ async fn serve(site: Site, id: u16, mut socket: ReplicaTransport) {
     let node = ReplicaManager::new(ReplicaId(id), site.config.membership());
     let config = HostConfig {
         gossip_interval: TIMEOUT,
-        ..HostConfig::without_handshake(node, site.config.codec())
+        grace: Duration::ZERO,
+        ..HostConfig::new(node, site.config.codec(ServiceTable::of::<Counter>()))
     };
     let storage = hosts::founded::<Counter>(site.config.membership());
     let counters = Counters::default();
-    let mut host = Host::<Counter, _, _>::open(config, storage, counters, Duration::ZERO).unwrap();
+    let mut host = Host::open(config, storage, counters, Duration::ZERO).unwrap();
     let start = Instant::now();
     loop {
         while site.open[usize::from(id)].get() {
@@ -297,10 +299,13 @@ fn identifier_of_a_key_covers_the_dependencies() {
         let later = site.client_of(1, 2).await;
         later.update(5).await.unwrap();
 
-        let original = first.connection().update_with_key(&key, 1).await.unwrap();
+        let original =
+            first.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)).await.unwrap();
         first.connection().restart();
-        let repeated = first.connection().update_with_key(&key, 1).await.unwrap();
-        let changed = later.connection().update_with_key(&key, 1).await.unwrap();
+        let repeated =
+            first.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)).await.unwrap();
+        let changed =
+            later.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)).await.unwrap();
 
         assert_eq!(repeated, original);
         assert_ne!(changed.id, original.id);
@@ -315,7 +320,7 @@ fn dropped_update_with_key_leaves_no_identifier() {
         let client = site.client_of(0, 1).await;
         let before = client.update(1).await.unwrap().id;
 
-        poll_once(client.connection().update_with_key(&key, 1));
+        poll_once(client.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)));
 
         let after = client.update(1).await.unwrap().id;
         assert!(after.client == before.client && after > before, "{after:?}");

@@ -2,7 +2,7 @@
 
 use crate::fuzz::{
     TARGETS,
-    messages::{codec, named},
+    messages::{codec, codec_of, named},
 };
 use chinwag::{Service, services::Store};
 use chinwag_node::wire::DecodeError;
@@ -19,7 +19,7 @@ fn corpus() -> BTreeMap<String, Vec<u8>> {
 }
 
 fn outcome<S: Service>(bytes: &[u8]) -> &'static str {
-    codec().decode::<S>(bytes).map_or_else(DecodeError::reason, |_| "read")
+    codec_of::<S>().decode(bytes).map_or_else(DecodeError::reason, |_| "read")
 }
 
 /// The name of each file is the outcome of decoding it for one of the services.
@@ -79,7 +79,7 @@ fn each_decoder_has_a_fuzz_target() {
 fn reading_a_message_allocates_in_proportion_to_it() {
     let bytes = many_strings();
 
-    let allocated = allocation_counter::measure(|| drop(codec().decode::<Store>(&bytes))).bytes_max;
+    let allocated = allocation_counter::measure(|| drop(codec().decode(&bytes))).bytes_max;
 
     assert!(allocated > 10_000, "nothing was counted: {allocated}");
     let message = TARGETS.iter().find(|target| target.name == "message").unwrap();

@@ -132,7 +132,7 @@ fn goes_on(disk: &mut FaultyDisk, count: usize, what: &str) {
     storage.sync().unwrap();
     let mut left = storage.disk().lose_power(PIECE, || false);
     assert_eq!(recovered(&reopen(&mut left).unwrap()), count + 1, "{what}: cannot continue");
-    storage.checkpoint(snapshot(count + 1)).unwrap();
+    storage.checkpoint(snapshot(count + 1).into()).unwrap();
     let mut left = disk.lose_power(PIECE, || false);
     assert_eq!(recovered(&reopen(&mut left).unwrap()), count + 1, "{what}: makes no checkpoint");
 }
@@ -233,7 +233,10 @@ fn a_sync_that_failed_is_not_tried_again() {
     assert!(matches!(storage.sync(), Err(StorageError::Io { .. })));
     assert!(matches!(storage.sync(), Err(StorageError::FailedBefore { .. })));
     assert!(matches!(storage.append(&batch(3)), Err(StorageError::FailedBefore { .. })));
-    assert!(matches!(storage.checkpoint(snapshot(2)), Err(StorageError::FailedBefore { .. })));
+    assert!(matches!(
+        storage.checkpoint(snapshot(2).into()),
+        Err(StorageError::FailedBefore { .. })
+    ));
 
     // The next process has read the batch. From then on, power loss must not remove it.
     assert_eq!(recovered(&reopen(&mut disk).unwrap()), 2);
@@ -255,7 +258,10 @@ fn full_disk_is_detected_before_a_batch_is_written() {
         storage.sync().unwrap();
     }
     assert!(matches!(storage.reserve(20), Err(StorageError::NoSpace { .. })));
-    assert!(matches!(storage.checkpoint(snapshot(count)), Err(StorageError::NoSpace { .. })));
+    assert!(matches!(
+        storage.checkpoint(snapshot(count).into()),
+        Err(StorageError::NoSpace { .. })
+    ));
     let names = storage.disk().names().unwrap();
     assert!(
         !names.iter().any(|name| name.ends_with(".new")),
@@ -264,7 +270,7 @@ fn full_disk_is_detected_before_a_batch_is_written() {
     storage.disk().space = Some(2_000);
     count += 1;
     storage.append(&batch(count)).unwrap();
-    storage.checkpoint(snapshot(count)).unwrap();
+    storage.checkpoint(snapshot(count).into()).unwrap();
     let mut disk = disk.lose_power(PIECE, || false);
     let saved = reopen(&mut disk).unwrap();
     assert_eq!((saved.snapshot, saved.batches.len()), (Some(snapshot(count)), 0));

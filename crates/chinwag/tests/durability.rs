@@ -6,20 +6,18 @@ mod space;
 use crate::common::hosts::{self, MS, address, open, request};
 use chinwag::{ReplicaId, Timestamp, services::Counter};
 use chinwag_node::{
-    host::{Counters, Host, HostConfig, HostError, Input, Output},
-    storage::{
-        Durability, FaultyDisk, FileStorage, Identity, MemoryStorage, Storage, StorageError,
-    },
+    host::{Host, HostConfig, HostError, Input, Output},
+    protocol::{ErasedQuery, Message},
+    storage::{Durability, FaultyDisk, FileStorage, Identity, MemoryStorage, StorageError},
     transport::Address,
     wire::{ClusterId, Codec, DurabilityLevel, Packet},
 };
-use chinwag_proto::{Membership, Message, Sender};
+use chinwag_proto::{Membership, Sender};
 use std::{net::SocketAddr, time::Duration};
 
 const GROUP: Membership = Membership::of(3);
 
 type OnDisk = FileStorage<FaultyDisk>;
-type DiskHost = Host<Counter, OnDisk, Counters>;
 
 fn codec() -> Codec {
     hosts::codec(GROUP)
@@ -37,7 +35,7 @@ fn identity() -> Identity {
     Identity { cluster, service, cluster_id, membership: GROUP, replica, types: Default::default() }
 }
 
-fn on_disk(durability: Durability) -> DiskHost {
+fn on_disk(durability: Durability) -> Host {
     let storage = FileStorage::on(FaultyDisk::default(), &identity(), Some(1)).unwrap();
     let config = HostConfig { durability, ..config(0) };
     let mut host = open(config, storage.with_extent(4_096), Duration::ZERO);
@@ -47,10 +45,10 @@ fn on_disk(durability: Durability) -> DiskHost {
 }
 
 /// The state of rm0 after power loss at this moment.
-fn durable(host: &mut DiskHost) -> Timestamp {
-    let disk = host.storage_mut().disk().lose_power(8, || false);
+fn durable(host: &mut Host) -> Timestamp {
+    let disk = host.storage_mut::<OnDisk>().disk().lose_power(8, || false);
     let storage = FileStorage::on(disk, &identity(), None).unwrap();
-    open::<Counter, _>(config(0), storage, Duration::ZERO).state().replica.replica_ts().clone()
+    open(config(0), storage, Duration::ZERO).state().replica.replica_ts().clone()
 }
 
 fn update(number: u64) -> Vec<u8> {
@@ -59,34 +57,38 @@ fn update(number: u64) -> Vec<u8> {
 
 fn query(number: u64) -> Vec<u8> {
     let id = request(number);
-    let packet = Packet::<Counter>::Message(Message::Query { id, prev: GROUP.zero(), query: () });
+    let packet = Packet::Message(Message::Query {
+        id,
+        prev: GROUP.zero(),
+        query: ErasedQuery::new::<Counter>(()),
+    });
     codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
-fn send<D: Storage>(
-    host: &mut Host<Counter, D, Counters>,
+fn send(
+    host: &mut Host,
     now: Duration,
     bytes: &[u8],
-) -> Result<Vec<(SocketAddr, Packet<Counter>)>, HostError> {
+) -> Result<Vec<(SocketAddr, Packet)>, HostError> {
     let output = host.handle(now, Input::Message { from: address(9).into(), bytes })?;
     Ok(read(&output))
 }
 
-fn tick(host: &mut DiskHost, now: Duration) -> Vec<(SocketAddr, Packet<Counter>)> {
+fn tick(host: &mut Host, now: Duration) -> Vec<(SocketAddr, Packet)> {
     read(&host.handle(now, Input::Tick).unwrap())
 }
 
-fn read(output: &Output) -> Vec<(SocketAddr, Packet<Counter>)> {
+fn read(output: &Output) -> Vec<(SocketAddr, Packet)> {
     let read = |(to, bytes): &(Address, Vec<u8>)| (to.socket, codec().decode(bytes).unwrap().1);
     output.messages.iter().map(read).collect()
 }
 
-fn is_reply(packet: &Packet<Counter>) -> bool {
+fn is_reply(packet: &Packet) -> bool {
     matches!(packet, Packet::Message(Message::UpdateReply { .. }))
 }
 
 /// The timestamp of a message, if it is gossip.
-fn claimed(packet: &Packet<Counter>) -> Option<&Timestamp> {
+fn claimed(packet: &Packet) -> Option<&Timestamp> {
     match packet {
         Packet::Message(Message::Gossip(gossip)) => Some(&gossip.ts),
         _ => None,
@@ -144,18 +146,18 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
     let sent = send(&mut host, MS, &update(1)).unwrap();
     assert!(!sent.iter().any(|(_, packet)| is_reply(packet)), "no peer has the update");
 
-    let held = Timestamp::from_iter([1, 0]);
+    let replica_ts = Timestamp::from_iter([1, 0]);
     let log = Vec::new();
     let table = Vec::new();
     let gossip = chinwag_proto::Gossip {
         log,
-        ts: held,
+        ts: replica_ts,
         complete: true,
         asks: false,
         table,
         group: Default::default(),
     };
-    let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
+    let packet = Packet::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
     let sent = send(&mut host, MS, &bytes).unwrap();
     assert_eq!(sent.iter().filter(|(_, packet)| is_reply(packet)).count(), 1);
@@ -168,7 +170,7 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
 fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
     let mut host = on_disk(Durability::Fsync);
     assert!(is_reply(&send(&mut host, MS, &update(1)).unwrap()[0].1));
-    host.storage_mut().disk().sync_fails = true;
+    host.storage_mut::<OnDisk>().disk().sync_fails = true;
     let failed = send(&mut host, MS, &update(2));
     assert!(matches!(failed, Err(HostError::Storage(StorageError::Io { .. }))));
     for number in 3..6 {
@@ -185,7 +187,7 @@ fn digest_of_a_value_covers_only_durable_updates() {
     let applied = host.status().value_ts;
     assert_ne!(durable(&mut host), applied);
 
-    let packet = Packet::<Counter>::ValueRequest { round: 0, at: Some(applied.clone()) };
+    let packet = Packet::ValueRequest { round: 0, at: Some(applied.clone()) };
     let bytes = &codec().encode(Sender::FrontEnd(request(1).client), &packet).unwrap();
     host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes }).unwrap();
 

@@ -1,6 +1,9 @@
 //! Ordinary serde types in a service, changes of these types, and data that cannot be stored.
 
-use crate::common::hosts::{self, address};
+use crate::common::{
+    hosts::{self, address},
+    typed::TypedConnection,
+};
 use chinwag::{
     AppliedUpdate, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Timestamp,
     services::data::{List, Map, Register, Set, Sum},
@@ -8,7 +11,7 @@ use chinwag::{
 };
 use chinwag_cli::Syntax;
 use chinwag_node::{
-    host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Counters, Host, HostError, Input},
+    host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Host, HostError, Input},
     session::ClientSetup,
     storage::{MemoryStorage, Storage},
     transport::{Address, Clock, Transport},
@@ -19,7 +22,6 @@ use chinwag_proto::{
     WaitingQuery,
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
 };
-use chinwag_runtime::client::Connection;
 use chrono::{DateTime, Utc};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
@@ -139,7 +141,7 @@ const CLIENT: u16 = 9;
 struct Pair(RefCell<Network>);
 
 struct Network {
-    hosts: Vec<Host<Shelf, MemoryStorage, Counters>>,
+    hosts: Vec<Host>,
     now: Duration,
     inbox: VecDeque<Vec<u8>>,
     /// The party for which the field `note` is renamed, as if the sender had other types.
@@ -169,8 +171,13 @@ impl Network {
 
 impl Pair {
     fn new() -> Self {
-        let open =
-            |id| hosts::open(hosts::config(id, GROUP), MemoryStorage::default(), Duration::ZERO);
+        let open = |id| {
+            hosts::open(
+                hosts::config_of::<Shelf>(id, GROUP),
+                MemoryStorage::default(),
+                Duration::ZERO,
+            )
+        };
         let hosts = vec![open(0), open(1)];
         let pair = Self(RefCell::new(Network {
             hosts,
@@ -182,17 +189,17 @@ impl Pair {
         pair
     }
 
-    fn client(&self) -> Connection<Shelf, &Self, &Self> {
+    fn client(&self) -> TypedConnection<Shelf, &Self, &Self> {
         let setup = ClientSetup {
             client: ClientId(2),
             incarnation: 0,
-            codec: hosts::codec(GROUP),
+            codec: hosts::codec_of::<Shelf>(GROUP),
             replicas: vec![Some(address(0)), None],
             retry_after: Duration::from_secs(1),
             give_up_after: Duration::from_secs(10),
             sending: Default::default(),
         };
-        Connection::new(setup, self, self)
+        TypedConnection::new(setup, self, self)
     }
 
     fn pass(&self, time: Duration) {
@@ -204,9 +211,9 @@ impl Pair {
 
     /// Returns the items that a host would have after a restart.
     fn stored(&self, id: u16) -> Vec<Item> {
-        let storage = self.0.borrow().hosts[usize::from(id)].storage().clone();
-        let host = hosts::open::<Shelf, _>(hosts::config(id, GROUP), storage, Duration::ZERO);
-        host.state().replica.value().0.clone()
+        let storage = self.0.borrow().hosts[usize::from(id)].storage::<MemoryStorage>().clone();
+        let host = hosts::open(hosts::config_of::<Shelf>(id, GROUP), storage, Duration::ZERO);
+        host.state().replica.value().get::<Shelf>().0.clone()
     }
 
     fn problem(&self, id: usize) -> String {
@@ -250,13 +257,13 @@ fn ordinary_types_survive_requests_gossip_and_storage() {
     let pair = Pair::new();
     let mut client = pair.client();
     client.subscribe(&None, Since::Now).unwrap();
-    client.notifications().next().unwrap().unwrap();
+    client.next_notification(Duration::MAX).unwrap().unwrap();
 
     for item in &items {
         client.update(item.clone()).unwrap();
         assert_eq!(client.query(Some(item.clone())).unwrap(), std::slice::from_ref(item));
     }
-    let news = client.notifications().next().unwrap().unwrap();
+    let news = client.next_notification(Duration::MAX).unwrap().unwrap();
     pair.0.borrow_mut().hosts[0].checkpoint().unwrap();
     pair.pass(hosts::GOSSIP_INTERVAL);
 
@@ -437,7 +444,14 @@ fn unreadable_checkpoint_keeps_the_journal() {
     // The pause grows with the size of the data.
     pair.pass(10 * CHECKPOINT_RETRY_INTERVAL);
     assert_eq!(pair.problem(0), "");
-    assert!(pair.0.borrow_mut().hosts[0].storage_mut().load().unwrap().snapshot.is_some());
+    assert!(
+        pair.0.borrow_mut().hosts[0]
+            .storage_mut::<MemoryStorage>()
+            .load()
+            .unwrap()
+            .snapshot
+            .is_some()
+    );
 }
 
 #[test]
@@ -580,14 +594,9 @@ fn change_in_an_opaque_place_is_refused() {
 
 #[test]
 fn compact_service_with_an_opaque_type_never_starts() {
-    let config = hosts::config(0, GROUP);
+    let config = hosts::config_of::<With<(u8, Value), true>>(0, GROUP);
 
-    let host = Host::<With<(u8, Value), true>, _>::open(
-        config,
-        MemoryStorage::default(),
-        (),
-        Duration::ZERO,
-    );
+    let host = Host::open(config, MemoryStorage::default(), (), Duration::ZERO);
 
     assert!(matches!(host, Err(HostError::OpaqueType(place)) if place == "operation.1"));
 }

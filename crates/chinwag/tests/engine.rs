@@ -177,10 +177,10 @@ fn damage_names_its_file_or_changes_nothing() {
 
             match read.map_err(|error| error.to_string()) {
                 Ok(is_unchanged) => assert!(is_unchanged, "{path:?}"),
-                Err(why) => {
+                Err(reason) => {
                     assert!(
-                        why.contains(path.to_str().unwrap()) && why.contains("--replacing"),
-                        "{why}"
+                        reason.contains(path.to_str().unwrap()) && reason.contains("--replacing"),
+                        "{reason}"
                     );
                     reported += 1;
                 }
@@ -206,8 +206,8 @@ fn copy_without_a_folder_is_refused() {
         drop(engine);
         fs::remove_dir_all(directory.path().join(folder)).unwrap();
 
-        let why = disk.engine(false).unwrap_err().to_string();
+        let reason = disk.engine(false).unwrap_err().to_string();
 
-        assert!(why.contains(folder) && why.contains("incomplete copy"), "{why}");
+        assert!(reason.contains(folder) && reason.contains("incomplete copy"), "{reason}");
     }
 }

@@ -1,9 +1,9 @@
 //! Storage: acknowledged data survives power loss, and damaged data is detected.
 
 use crate::common::hosts::{self, address};
-use chinwag::{ReplicaId, RequestId, Timestamp, services::Counter};
+use chinwag::{ReplicaId, RequestId, Timestamp};
 use chinwag_node::{
-    host::{Counters, Host, HostError, Input},
+    host::{Host, HostError, Input},
     storage::{
         Checkpoint, Disk, FRAME_BYTES_MAX, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved,
         Storage, StorageError,
@@ -92,9 +92,9 @@ fn journal_that_is_cut_off_is_refused() {
     for length in FIRST..ends[1] + OVERHEAD {
         fs::write(&journal, &whole[..length]).unwrap();
 
-        let why = open(directory.path()).map(drop).unwrap_err().to_string();
+        let reason = open(directory.path()).map(drop).unwrap_err().to_string();
 
-        assert!(why.contains("journal.1") && why.contains("cut off"), "{length}: {why}");
+        assert!(reason.contains("journal.1") && reason.contains("cut off"), "{length}: {reason}");
     }
 }
 
@@ -189,7 +189,7 @@ fn lost_identity_file_is_no_first_start() {
 
 /// After a change here, the directory needs a new version number.
 #[test]
-fn format_of_version_8_is_unchanged() {
+fn format_of_version_9_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
@@ -198,8 +198,8 @@ fn format_of_version_8_is_unchanged() {
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a0800010007000000000000000900000000000000000000000000000037e7d55a\
-         05000000010000000000000000000000bdc610856261746368c60db46b"
+        "43574a0a090001000700000000000000090000000000000000000000000000002a1a605b\
+         05000000010000000000000000000000dffe38af6261746368359d465d"
     );
     assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }
@@ -209,13 +209,13 @@ fn format_of_version_8_is_unchanged() {
 fn directory_of_a_later_version_is_rejected_unchanged() {
     let (directory, _) = directory_with(&[b"one"]);
     let identity = directory.path().join("identity");
-    let later = fs::read_to_string(&identity).unwrap().replace("format = 8", "format = 9");
+    let later = fs::read_to_string(&identity).unwrap().replace("format = 9", "format = 10");
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 9, and this program reads format 8 only. Use the program that wrote";
+        "written in format 10, and this program reads format 9 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);
@@ -225,7 +225,7 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
 
 const GROUP: Membership = Membership::of(3);
 
-fn open_host<D: Storage>(id: u16, storage: D) -> Host<Counter, D, Counters> {
+fn open_host(id: u16, storage: impl Storage + Send + 'static) -> Host {
     let mut host = hosts::open(hosts::config(id, GROUP), storage, Duration::ZERO);
     let asks_its_peers = host.commit(Duration::ZERO).unwrap();
     assert_eq!(asks_its_peers.messages.len(), 2);
@@ -304,7 +304,7 @@ fn replies_wait_for_the_common_append() {
     let output = host.commit(Duration::ZERO).unwrap();
 
     assert_eq!(output.messages.len(), 5);
-    assert_eq!(host.into_storage().load().unwrap().batches.len(), 1);
+    assert_eq!(host.into_storage::<MemoryStorage>().load().unwrap().batches.len(), 1);
 }
 
 /// The system provides no memory for zeros that nobody touches.

@@ -7,15 +7,14 @@ use chinwag::{
 use chinwag_node::{
     config::ReplicaConfig,
     host::{Host, HostConfig, HostError, Input, replica_manager},
+    protocol::{ErasedOp, ErasedQuery, Message, ServiceTable, Update},
     session::{ClientSetup, Operation, Session},
     storage::{Backup, StorageError, no_progress},
-    wire::{DecodeError, LinkError, Packet},
+    wire::{Codec, DecodeError, LinkError, Packet},
 };
-use chinwag_proto::{
-    ClientId, Membership, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
-};
+use chinwag_proto::{ClientId, Membership, Migrations, Refusal, Sender, Serial, ServiceTypes};
 use chinwag_runtime::{
-    files::{DirectoryStorage, inspect, open_storage},
+    files::{inspect, open_storage},
     server::migration,
 };
 use serde::{Deserialize, Serialize};
@@ -113,31 +112,44 @@ fn config(directory: &Path) -> Config {
     config
 }
 
-fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, DirectoryStorage>, HostError> {
+/// Returns a codec whose messages have no fingerprint of the types.
+fn codec_of<S: Service>() -> Codec {
+    config(Path::new("unused")).codec(ServiceTable::of::<S>())
+}
+
+fn value<S: Service>(host: &Host) -> &S {
+    host.state().replica.value().get::<S>()
+}
+
+fn open<S: Service>(directory: &Path, init: bool) -> Result<Host, HostError> {
     let config = config(directory);
-    migration::migrate::<S>(&config)?;
-    let storage = open_storage(directory, &config.identity::<S>(ReplicaId(0)), init)?;
-    let host = HostConfig::without_handshake(
-        replica_manager(&config, config.replica.as_ref().unwrap()),
-        config.codec(),
-    );
+    migration::migrate(ServiceTable::of::<S>(), &config)?;
+    let storage =
+        open_storage(directory, &config.identity(ServiceTable::of::<S>(), ReplicaId(0)), init)?;
+    let host = HostConfig {
+        grace: Duration::ZERO,
+        ..HostConfig::new(
+            replica_manager(&config, config.replica.as_ref().unwrap()),
+            codec_of::<S>(),
+        )
+    };
     Host::open(host, storage, (), Duration::ZERO)
 }
 
-fn send<S: Service>(host: &mut Host<S, DirectoryStorage>, number: u64, op: S::Op) {
-    let front_end = ClientId(5);
+fn send<S: Service>(host: &mut Host, number: u64, op: S::Op) {
+    let client = ClientId(5);
     let serial = Serial { incarnation: 0, number };
-    let id = RequestId { client: front_end, serial };
-    let update = Update::<S> {
+    let id = RequestId { client, serial };
+    let update = Update {
         id,
         period: 0,
         acknowledged: serial,
         prev: Membership::of(1).zero(),
-        op,
+        op: ErasedOp::new::<S>(op),
         time_ms: 0,
     };
     let packet = Packet::Message(Message::Update(update));
-    let bytes = config(Path::new("")).codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
+    let bytes = codec_of::<S>().encode(Sender::FrontEnd(client), &packet).unwrap();
     let from = SocketAddr::from(([127, 0, 0, 1], 9));
     host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
 }
@@ -148,7 +160,7 @@ fn written(checkpoint: bool) -> tempfile::TempDir {
     let mut host = open::<first::List>(directory.path(), true).unwrap();
     for (number, op) in [first::Op::Add("milk".into()), first::Op::Check(7)].into_iter().enumerate()
     {
-        send(&mut host, number as u64, op);
+        send::<first::List>(&mut host, number as u64, op);
         if checkpoint && number == 0 {
             host.checkpoint().unwrap();
         }
@@ -174,14 +186,15 @@ fn unversioned_type_change_is_refused_without_data_loss() {
             refused::<field_in_the_value::List>(path),
             refused::<variant_at_the_end::List>(path),
         ];
-        for why in all {
+        for reason in all {
             assert!(
-                why.contains("written by list 1") && why.contains("Increase `Service::VERSION`"),
-                "{why}"
+                reason.contains("written by list 1")
+                    && reason.contains("Increase `Service::VERSION`"),
+                "{reason}"
             );
         }
         let host = open::<first::List>(path, false).unwrap();
-        assert_eq!(host.state().replica.value().ops.len(), 2);
+        assert_eq!(value::<first::List>(&host).ops.len(), 2);
     }
 }
 
@@ -191,20 +204,33 @@ fn every_reader_of_stored_data_names_the_change() {
     let directory = written(true);
     let path = directory.path();
     let found = inspect(path).unwrap();
-    let replica = found.replica::<first::List>(&no_progress()).unwrap();
+    let replica = found.replica(ServiceTable::of::<first::List>(), &no_progress()).unwrap();
     let file = crate::common::hosts::backup_of(replica, found.identity.clone());
     drop(found);
     let backup = Backup::parse(path, &file).unwrap();
 
     let errors = [
         refused::<Changed>(path),
-        backup.replica::<Changed>().unwrap_err().to_string(),
-        inspect(path).unwrap().replica::<Changed>(&no_progress()).unwrap_err().to_string(),
+        backup.replica(ServiceTable::of::<Changed>()).unwrap_err().to_string(),
+        inspect(path)
+            .unwrap()
+            .replica(ServiceTable::of::<Changed>(), &no_progress())
+            .unwrap_err()
+            .to_string(),
     ];
 
     let change = "`value.ops.item` was `enum Add, Check`, and is now `enum Add, Rename, Check`";
-    assert!(errors.iter().all(|why| why.contains(change)), "{errors:#?}");
-    assert_eq!(backup.replica::<third::List>().unwrap().value().ops.len(), 2);
+    assert!(errors.iter().all(|reason| reason.contains(change)), "{errors:#?}");
+    assert_eq!(
+        backup
+            .replica(ServiceTable::of::<third::List>())
+            .unwrap()
+            .value()
+            .get::<third::List>()
+            .ops
+            .len(),
+        2
+    );
 }
 
 #[test]
@@ -218,29 +244,28 @@ fn interrupted_migration_is_repeated() {
     let host = open::<second::List>(directory.path(), false).unwrap();
 
     assert_eq!(
-        host.state().replica.value().ops,
+        value::<second::List>(&host).ops,
         [second::Op::Add("milk".into()), second::Op::Check(7)]
     );
 }
 
 #[test]
 fn earlier_version_with_other_types_is_refused() {
-    let plain = config(Path::new("unused")).codec();
     let id = crate::common::hosts::request(1);
     let op = variants_sorted::Op::Check(7);
-    let update = Update::<variants_sorted::List> {
+    let update = Update {
         period: 0,
         time_ms: 0,
         id,
         acknowledged: id.serial,
         prev: Membership::of(1).zero(),
-        op,
+        op: ErasedOp::new::<variants_sorted::List>(op),
     };
-    let bytes = plain
-        .of_service::<variants_sorted::List>()
+    let bytes = codec_of::<variants_sorted::List>()
+        .with_types()
         .encode(Sender::FrontEnd(id.client), &Packet::Message(Message::Update(update)));
 
-    let (_, read) = plain.decode::<second::List>(&bytes.unwrap()).unwrap();
+    let (_, read) = codec_of::<second::List>().decode(&bytes.unwrap()).unwrap();
 
     assert!(matches!(read, Packet::OtherVersion { .. }), "{read:?}");
 }
@@ -250,92 +275,95 @@ fn older_data_migrate_once_and_newer_are_refused() {
     for checkpoint in [false, true] {
         let directory = written(checkpoint);
         let path = directory.path();
-        let why = refused::<without_migration::List>(path);
-        assert!(why.contains("this is list 2, which cannot read them"), "{why}");
+        let reason = refused::<without_migration::List>(path);
+        assert!(reason.contains("this is list 2, which cannot read them"), "{reason}");
 
         let host = open::<second::List>(path, false).unwrap();
         let expected = [second::Op::Add("milk".into()), second::Op::Check(7)];
-        assert_eq!(host.state().replica.value().ops, expected);
+        assert_eq!(value::<second::List>(&host).ops, expected);
         drop(host);
-        let why = refused::<first::List>(path);
+        let reason = refused::<first::List>(path);
         assert!(
-            why.contains("written by list 2, and this is list 1. Use the newer program"),
-            "{why}"
+            reason.contains("written by list 2, and this is list 1. Use the newer program"),
+            "{reason}"
         );
         let host = open::<third::List>(path, false).unwrap();
-        assert_eq!(host.state().replica.value().ops[0], third::Op::Put("milk".into()));
+        assert_eq!(value::<third::List>(&host).ops[0], third::Op::Put("milk".into()));
 
         // The data is two versions old.
         let directory = written(checkpoint);
         let host = open::<third::List>(directory.path(), false).unwrap();
-        assert_eq!(host.state().replica.value().ops.len(), 2);
+        assert_eq!(value::<third::List>(&host).ops.len(), 2);
     }
 }
 
 #[test]
 fn updates_of_other_versions_are_converted_or_rejected() {
-    let directory = tempfile::tempdir().unwrap();
-    let codec = config(directory.path()).codec();
-    let front_end = ClientId(5);
+    let client = ClientId(5);
     let serial = Serial::default();
-    let id = RequestId { client: front_end, serial };
+    let id = RequestId { client, serial };
     let prev = Membership::of(1).zero();
-    let old = Update::<first::List> {
+    let old = Update {
         period: 3,
         time_ms: 1_000,
         id,
         acknowledged: serial,
         prev: prev.clone(),
-        op: first::Op::Check(7),
+        op: ErasedOp::new::<first::List>(first::Op::Check(7)),
     };
-    let bytes =
-        codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(old))).unwrap();
-    let Ok((_, Packet::Message(Message::Update(read)))) = codec.decode::<second::List>(&bytes)
+    let bytes = codec_of::<first::List>()
+        .encode(Sender::FrontEnd(client), &Packet::Message(Message::Update(old)))
+        .unwrap();
+    let Ok((_, Packet::Message(Message::Update(read)))) = codec_of::<second::List>().decode(&bytes)
     else {
         panic!("it is not read");
     };
-    assert_eq!(read.op, second::Op::Check(7));
+    assert_eq!(read.op.into_typed::<second::List>(), second::Op::Check(7));
     let types = ServiceTypes { version: 2, fingerprint: 0 };
-    let new = Update::<second::List> {
+    let new = Update {
         id,
         period: 3,
         time_ms: 1_000,
         acknowledged: serial,
         prev,
-        op: second::Op::Check(300),
+        op: ErasedOp::new::<second::List>(second::Op::Check(300)),
     };
-    let bytes =
-        codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(new))).unwrap();
-    assert_eq!(codec.decode::<first::List>(&bytes).unwrap().1, Packet::OtherVersion { id, types });
+    let bytes = codec_of::<second::List>()
+        .encode(Sender::FrontEnd(client), &Packet::Message(Message::Update(new)))
+        .unwrap();
+    assert_eq!(
+        codec_of::<first::List>().decode(&bytes).unwrap().1,
+        Packet::OtherVersion { id, types }
+    );
 }
 
 #[test]
 fn changed_types_without_a_new_version_are_rejected() {
-    let directory = tempfile::tempdir().unwrap();
-    let plain = config(directory.path()).codec();
-    let ours = plain.of_service::<first::List>();
-    let theirs = plain.of_service::<field_in_the_value::List>();
+    let ours = codec_of::<first::List>().with_types();
+    let theirs = codec_of::<field_in_the_value::List>().with_types();
     let types = chinwag::Schema::of::<field_in_the_value::List>().types();
     let both = [types, chinwag::Schema::of::<first::List>().types()].map(|types| types.to_string());
 
-    let joining =
-        Packet::<field_in_the_value::List>::Heartbeat { replica_ts: Membership::of(1).zero() };
+    let joining = Packet::Heartbeat { replica_ts: Membership::of(1).zero() };
     let bytes = theirs.encode(Sender::Replica(ReplicaId(0)), &joining).unwrap();
-    assert!(plain.decode::<first::List>(&bytes).is_ok(), "programs without types take part");
-    let Err(DecodeError::Types { theirs: found, ours: own }) = ours.decode::<first::List>(&bytes)
-    else {
+    assert!(codec_of::<first::List>().decode(&bytes).is_ok(), "programs without types take part");
+    let Err(DecodeError::Types { theirs: found, ours: own }) = ours.decode(&bytes) else {
         panic!("it is accepted");
     };
     let text = LinkError::OtherTypes { theirs: found, ours: own }.to_string();
     assert!(both.iter().all(|name| text.contains(name)), "{text}");
 
-    let front_end = ClientId(5);
+    let client = ClientId(5);
     let serial = Serial::default();
-    let id = RequestId { client: front_end, serial };
+    let id = RequestId { client, serial };
     let prev = Membership::of(1).zero();
-    let query = Packet::Message(Message::<field_in_the_value::List>::Query { id, prev, query: () });
-    let bytes = theirs.encode(Sender::FrontEnd(front_end), &query).unwrap();
-    let read = ours.decode::<first::List>(&bytes).unwrap().1;
+    let query = Packet::Message(Message::Query {
+        id,
+        prev,
+        query: ErasedQuery::new::<field_in_the_value::List>(()),
+    });
+    let bytes = theirs.encode(Sender::FrontEnd(client), &query).unwrap();
+    let read = ours.decode(&bytes).unwrap().1;
     assert_eq!(read, Packet::OtherVersion { id, types });
     let reason = Refusal::OtherVersion { client: types, replica: own };
     let text = ClientError::Refused(reason).to_string();
@@ -348,23 +376,26 @@ fn old_client_learns_the_decision_of_a_new_replica() {
     let setup = ClientSetup {
         client: ClientId(5),
         incarnation: 0,
-        codec: config.codec(),
+        codec: codec_of::<first::List>(),
         replicas: vec![Some(([127, 0, 0, 1], 9).into())],
         retry_after: Duration::from_secs(1),
         give_up_after: Duration::from_secs(1),
         sending: Default::default(),
     };
-    let mut session = Session::<first::List>::new(setup, config.membership().zero());
+    let mut session = Session::new(setup, config.membership().zero());
 
     let outcomes = [0, 1].map(|item| {
-        session.submit(Duration::ZERO, Operation::Update(first::Op::Check(item))).unwrap();
+        session
+            .submit(
+                Duration::ZERO,
+                Operation::Update(ErasedOp::new::<first::List>(first::Op::Check(item))),
+            )
+            .unwrap();
         let serial = Serial { incarnation: 0, number: session.state().next - 1 };
         let id = RequestId { client: ClientId(5), serial };
-        let decided = Some(second::Op::Check(item.into()));
-        let reply =
-            Message::<second::List>::UpdateReply { id, ts: config.membership().zero(), decided };
-        let sent = config
-            .codec()
+        let decided = Some(ErasedOp::new::<second::List>(second::Op::Check(item.into())));
+        let reply = Message::UpdateReply { id, ts: config.membership().zero(), decided };
+        let sent = codec_of::<second::List>()
             .for_service_version(1)
             .encode_message(Sender::Replica(ReplicaId(0)), &reply);
         session.handle_message(Duration::ZERO, &sent.unwrap());

@@ -422,18 +422,18 @@ fn clock_is_found_among_many_operations() {
 fn counterexample_names_a_pause_that_matters() {
     BUG.set(Bug::TimeLimit);
 
-    let why = samples(|_| vec![Op::Touch]).find_mistake().unwrap_err().to_string();
+    let reason = samples(|_| vec![Op::Touch]).find_mistake().unwrap_err().to_string();
 
-    assert!(why.contains("b is made 1000 days after a."), "{why}");
+    assert!(reason.contains("b is made 1000 days after a."), "{reason}");
 }
 
 #[test]
 fn causal_fence_is_refused() {
     BUG.set(Bug::CausalFence);
 
-    let why = samples(prices).find_mistake().unwrap_err().to_string();
+    let reason = samples(prices).find_mistake().unwrap_err().to_string();
 
-    assert!(why.contains("the fence Nothing is causal"), "{why}");
+    assert!(reason.contains("the fence Nothing is causal"), "{reason}");
 }
 
 #[test]
@@ -459,8 +459,8 @@ fn cluster_reports_replicas_that_differ() {
 
         let panic = catch_unwind(AssertUnwindSafe(|| cluster.assert_converged())).unwrap_err();
 
-        let why = panic.downcast::<String>().unwrap();
-        assert!(why.contains(expected), "{why}");
+        let reason = panic.downcast::<String>().unwrap();
+        assert!(reason.contains(expected), "{reason}");
     }
 }
 
@@ -607,7 +607,7 @@ fn description_with_nothing_to_compare_is_refused() {
         let found = samples.find_mistake();
 
         assert!(
-            matches!(&found, Err(Failure::Description(why)) if why.contains(expected)),
+            matches!(&found, Err(Failure::Description(reason)) if reason.contains(expected)),
             "{found:?}"
         );
     }
@@ -670,8 +670,8 @@ fn mistakes_with_ticks_are_found() {
     assert_eq!(found(Bug::None), Ok(()));
     assert!(found(Bug::CausalTick).unwrap_err().contains("is not forced"));
     assert!(found(Bug::SendableTick).unwrap_err().contains("a client could send the tick"));
-    let why = found(Bug::TickRemovesConcurrent).unwrap_err();
-    assert!(why.contains(Mistake::ForcedCommutativity.title()), "{why}");
+    let reason = found(Bug::TickRemovesConcurrent).unwrap_err();
+    assert!(reason.contains(Mistake::ForcedCommutativity.title()), "{reason}");
 }
 
 /// Remembers the order of its updates, but shows it only when a particular order is complete. That order

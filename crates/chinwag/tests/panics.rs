@@ -1,22 +1,24 @@
 //! Services that panic or refuse an operation, on deployed hosts with real clients.
 
-use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address};
+use crate::common::{
+    hosts::{self, GOSSIP_INTERVAL, MS, address},
+    typed::TypedConnection,
+};
 use chinwag::{
     AppliedUpdate, ClientError, Order, ReplicaId, RequestId, Route, Service, Timestamp,
     subscription::Since,
 };
 use chinwag_models::mutants;
 use chinwag_node::{
-    host::{Counters, Host, HostConfig, Input},
+    host::{Host, HostConfig, Input},
+    protocol::{ErasedOp, Message, Update},
     session::ClientSetup,
     storage::{Identity, MemoryStorage},
     transport::{Address, Clock, Transport},
     wire::{Packet, PanicReport},
 };
-use chinwag_proto::{
-    ClientId, Membership, Message, Refusal, Rules, Sender, Timer, Update, rules::STANDARD,
-};
-use chinwag_runtime::{client::Connection, files};
+use chinwag_proto::{ClientId, Membership, Refusal, Rules, Sender, Timer, rules::STANDARD};
+use chinwag_runtime::files;
 use proptest::{
     collection::vec,
     prelude::*,
@@ -27,6 +29,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
     io,
+    marker::PhantomData,
     net::SocketAddr,
     time::Duration,
 };
@@ -114,7 +117,7 @@ const CLIENT: u16 = 9;
 struct Network<S: Service> {
     membership: Membership,
     rules: &'static Rules,
-    hosts: Vec<Host<S, MemoryStorage, Counters>>,
+    hosts: Vec<Host>,
     now: Duration,
     inbox: VecDeque<(u16, Vec<u8>)>,
     /// Whether datagrams between replicas are lost.
@@ -123,6 +126,7 @@ struct Network<S: Service> {
     down: Option<u16>,
     /// Whether clients get the newest datagram first.
     reverses_replies: bool,
+    service: PhantomData<S>,
 }
 
 impl<S: Service> Network<S> {
@@ -140,25 +144,27 @@ impl<S: Service> Network<S> {
             is_partitioned: false,
             down: None,
             reverses_replies: false,
+            service: PhantomData,
         };
         network.hosts = (0..).zip(storages).map(|(id, saved)| network.open(id, saved)).collect();
         network
     }
 
-    fn open(&self, id: u16, storage: MemoryStorage) -> Host<S, MemoryStorage, Counters> {
-        let config = hosts::config(id, self.membership);
+    fn open(&self, id: u16, storage: MemoryStorage) -> Host {
+        let config = hosts::config_of::<S>(id, self.membership);
         let node = config.node.clone().with_rules(self.rules);
         hosts::open(HostConfig { node, ..config }, storage, self.now)
     }
 
     fn restart(&mut self, id: u16) {
-        let storage = self.hosts[usize::from(id)].storage().clone();
+        let storage = self.hosts[usize::from(id)].storage::<MemoryStorage>().clone();
         self.hosts[usize::from(id)] = self.open(id, storage);
     }
 
     /// Starts all replicas with another program, and lets them exchange their updates.
     fn upgraded<T: Service>(&self) -> Network<T> {
-        let storages = self.hosts.iter().map(|host| host.storage().clone()).collect();
+        let storages =
+            self.hosts.iter().map(|host| host.storage::<MemoryStorage>().clone()).collect();
         let mut network = Network::of(storages, self.rules);
         network.settle();
         network
@@ -196,13 +202,13 @@ impl<S: Service> Network<S> {
     }
 
     /// Sends an update without the checks of a client, and returns the timestamp or the refusal.
-    fn send(&mut self, to: u16, update: Update<S>) -> Result<Timestamp, Refusal> {
-        let codec = hosts::codec(self.membership);
+    fn send(&mut self, to: u16, update: Update) -> Result<Timestamp, Refusal> {
+        let codec = hosts::codec_of::<S>(self.membership);
         let sender = Sender::FrontEnd(update.id.client);
         let packet = Packet::Message(Message::Update(update));
         self.inbox.clear();
         self.deliver(CLIENT, to, codec.encode(sender, &packet).unwrap());
-        match codec.decode::<S>(&self.inbox.pop_back().unwrap().1).unwrap().1 {
+        match codec.decode(&self.inbox.pop_back().unwrap().1).unwrap().1 {
             Packet::Message(Message::UpdateReply { ts, .. }) => Ok(ts),
             Packet::Message(Message::Refused { reason, .. }) => Err(reason),
             other => panic!("{other:?}"),
@@ -212,13 +218,23 @@ impl<S: Service> Network<S> {
 
 impl<const CORRECTED: bool> Network<Stock<CORRECTED>> {
     fn sums(&self) -> Vec<i32> {
-        self.hosts.iter().map(|host| host.state().replica.value().sum).collect()
+        self.hosts
+            .iter()
+            .map(|host| host.state().replica.value().get::<Stock<CORRECTED>>().sum)
+            .collect()
     }
 }
 
-fn update(number: u64, prev: Timestamp, op: Op) -> Update<Faulty> {
+fn update(number: u64, prev: Timestamp, op: Op) -> Update {
     let id = hosts::request(number);
-    Update { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 }
+    Update {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev,
+        op: ErasedOp::new::<Faulty>(op),
+        time_ms: 0,
+    }
 }
 
 /// A network that its clients share.
@@ -231,21 +247,21 @@ impl Cluster {
         Self(RefCell::new(network))
     }
 
-    fn client(&self, number: u64) -> Connection<Faulty, &Self, &Self> {
+    fn client(&self, number: u64) -> TypedConnection<Faulty, &Self, &Self> {
         let membership = self.0.borrow().membership;
         let setup = ClientSetup {
             client: ClientId(number),
             incarnation: 0,
-            codec: hosts::codec(membership),
+            codec: hosts::codec_of::<Faulty>(membership),
             replicas: (0..membership.replicas).map(|id| Some(address(id))).collect(),
             retry_after: Duration::from_millis(200),
             give_up_after: Duration::from_secs(60),
             sending: Default::default(),
         };
-        Connection::new(setup, self, self)
+        TypedConnection::new(setup, self, self)
     }
 
-    fn client_at(&self, number: u64, replica: u16) -> Connection<Faulty, &Self, &Self> {
+    fn client_at(&self, number: u64, replica: u16) -> TypedConnection<Faulty, &Self, &Self> {
         let mut client = self.client(number);
         client.set_route(Route::Only(ReplicaId(replica)));
         client
@@ -262,7 +278,7 @@ impl Cluster {
     }
 
     /// Lets rm0 and rm1 acknowledge two concurrent updates whose sum overflows.
-    fn overflow(&self) -> [Connection<Faulty, &Self, &Self>; 2] {
+    fn overflow(&self) -> [TypedConnection<Faulty, &Self, &Self>; 2] {
         self.0.borrow_mut().is_partitioned = true;
         let mut clients = [self.client_at(1, 0), self.client_at(2, 1)];
         clients[0].update(Op::Add(200)).unwrap();
@@ -352,7 +368,7 @@ fn panic_ends_only_that_subscription() {
     assert_eq!(refusal(failed), Refusal::ServiceFailed);
     assert_eq!(cluster.reports().len(), 1);
     client.subscribe(&1, Since::Now).unwrap();
-    assert_eq!(client.notifications().next().unwrap().unwrap().answer, Some(0));
+    assert_eq!(client.next_notification(Duration::MAX).unwrap().unwrap().answer, Some(0));
 }
 
 #[test]
@@ -397,8 +413,10 @@ fn decision_that_no_message_can_carry_fails() {
     let mut network = Network::<Padding>::new(2, &STANDARD);
     network.settle();
     let zero = network.membership.zero();
-    let of =
-        |number, length| update(number, zero.clone(), Op::Fence).with_op((length, String::new()));
+    let of = |number, length| {
+        update(number, zero.clone(), Op::Fence)
+            .with_op(ErasedOp::new::<Padding>((length, String::new())))
+    };
 
     assert_eq!(network.send(0, of(1, 40 << 20)), Err(Refusal::DecisionFailed));
 
@@ -418,7 +436,7 @@ fn failed_decision_is_final_after_restarts() {
 
     assert_eq!(network.send(0, failing), Err(Refusal::DecisionFailed));
     assert_eq!(network.hosts[0].status().panic, None, "the service is not asked again");
-    assert_eq!(network.hosts[0].state().replica.value().applied, []);
+    assert_eq!(network.hosts[0].state().replica.value().get::<Faulty>().applied, []);
 }
 
 #[test]
@@ -469,7 +487,9 @@ fn panic_is_not_reported_as_a_missing_dependency() {
 fn datagram(number: u64, op: Op) -> Vec<u8> {
     let membership = Membership::of(1);
     let packet = Packet::Message(Message::Update(update(number, membership.zero(), op)));
-    hosts::codec(membership).encode(Sender::FrontEnd(ClientId(number)), &packet).unwrap()
+    hosts::codec_of::<Faulty>(membership)
+        .encode(Sender::FrontEnd(ClientId(number)), &packet)
+        .unwrap()
 }
 
 #[test]
@@ -479,14 +499,14 @@ fn reload_keeps_other_updates_of_the_batch() {
     let identity = Identity {
         cluster: "test".into(),
         service: "stock".into(),
-        cluster_id: hosts::codec(membership).cluster,
+        cluster_id: hosts::codec_of::<Faulty>(membership).cluster,
         membership,
         replica: ReplicaId(0),
         types: Default::default(),
     };
     let open = |init| {
         let storage = files::open_storage(directory.path(), &identity, init).unwrap();
-        hosts::open::<Faulty, _>(hosts::config(0, membership), storage, Duration::ZERO)
+        hosts::open(hosts::config_of::<Faulty>(0, membership), storage, Duration::ZERO)
     };
     let mut host = open(true);
 
@@ -499,9 +519,9 @@ fn reload_keeps_other_updates_of_the_batch() {
         }
     }
 
-    assert_eq!(host.state().replica.value().sum, 128);
+    assert_eq!(host.state().replica.value().get::<Faulty>().sum, 128);
     drop(host);
-    assert_eq!(open(false).state().replica.value().sum, 128);
+    assert_eq!(open(false).state().replica.value().get::<Faulty>().sum, 128);
 }
 
 #[test]
@@ -533,11 +553,14 @@ fn client_and_replica_refuse_an_invalid_operation() {
     let cluster = Cluster::of(1);
     let zero = cluster.0.borrow().membership.zero();
 
-    for (op, reason) in [(Op::Add(0), "the amount is zero"), (Op::HasNoOrder, "`order`")] {
+    for (op, expected) in [(Op::Add(0), "the amount is zero"), (Op::HasNoOrder, "`order`")] {
         let error = cluster.client(1).update(op).unwrap_err();
         let refused = cluster.0.borrow_mut().send(0, update(2, zero.clone(), op));
 
-        assert!(matches!(&error, ClientError::Invalid(why) if why.contains(reason)), "{error}");
+        assert!(
+            matches!(&error, ClientError::Invalid(reason) if reason.contains(expected)),
+            "{error}"
+        );
         assert_eq!(refused, Err(Refusal::Invalid));
     }
     assert_eq!(cluster.0.borrow().hosts[0].status().replica_ts, zero);
@@ -695,7 +718,7 @@ fn check_values<const CORRECTED: bool>(
     };
     for host in &network.hosts {
         let replica = &host.state().replica;
-        let applied = &replica.value().applied;
+        let applied = &replica.value().get::<Stock<CORRECTED>>().applied;
         let mut sorted = applied.clone();
         sorted.sort();
         prop_assert_eq!(sorted, covered(replica.value_ts()));
@@ -750,7 +773,10 @@ fn play(rules: &'static Rules, steps: Vec<Step>) -> Result<(), TestCaseError> {
     let corrected = network.upgraded::<Corrected>();
     check_values(&corrected, &acknowledged)?;
     for host in &corrected.hosts {
-        prop_assert_eq!(host.state().replica.value().applied.len(), acknowledged.len());
+        prop_assert_eq!(
+            host.state().replica.value().get::<Corrected>().applied.len(),
+            acknowledged.len()
+        );
         prop_assert_eq!(host.status().log, 0);
     }
     Ok(())

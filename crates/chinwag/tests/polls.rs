@@ -1,9 +1,9 @@
 //! A host in memory serves the polls of subscribers in other processes.
 
-use crate::common::hosts::{MS, MemoryHost, address, codec, config, open, request, update};
+use crate::common::hosts::{MS, address, codec, config, open, request, update};
 use chinwag::testing::Cluster;
 use chinwag_node::{
-    host::{HostConfig, Input, POLLS_MAX},
+    host::{Host, HostConfig, Input, POLLS_MAX},
     storage::{Durability, MemoryStorage},
     wire::{Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, Since},
 };
@@ -14,11 +14,11 @@ use std::{net::SocketAddr, time::Duration};
 
 const GROUP: Membership = Membership::of(1);
 
-fn host(durability: Durability) -> MemoryHost {
+fn host(durability: Durability) -> Host {
     open(HostConfig { durability, ..config(0, GROUP) }, MemoryStorage::default(), Duration::ZERO)
 }
 
-fn give(host: &mut MemoryHost, bytes: &[u8]) {
+fn give(host: &mut Host, bytes: &[u8]) {
     host.handle_input(MS, Input::Message { from: address(9).into(), bytes }).unwrap();
 }
 
@@ -27,20 +27,18 @@ fn poll(client: usize, version: u32) -> Vec<u8> {
     let id = request(client as u64);
     let types = ServiceTypes { version, fingerprint: 0 };
     let poll = Poll { id, types, ts: GROUP.zero(), answer: Some(0), proof: 0, query: Vec::new() };
-    codec(GROUP).encode(Sender::FrontEnd(id.client), &Packet::<Counter>::Poll(poll)).unwrap()
+    codec(GROUP).encode(Sender::FrontEnd(id.client), &Packet::Poll(poll)).unwrap()
 }
 
 /// Returns all replies to polls that are due at this time.
-fn replies(host: &mut MemoryHost, now: Duration) -> Vec<Result<NotificationKind, Refusal>> {
+fn replies(host: &mut Host, now: Duration) -> Vec<Result<NotificationKind, Refusal>> {
     let mut all = Vec::new();
     loop {
         let output = host.handle(now, Input::Tick).unwrap();
         for (_, bytes) in output.messages {
-            if let (_, Packet::PollReply { result, .. }) =
-                codec(GROUP).decode::<Counter>(&bytes).unwrap()
-            {
-                let result: Result<Notification<Counter>, (u8, Refusal)> =
-                    postcard::from_bytes(&result).unwrap();
+            if let (_, Packet::PollReply { result, .. }) = codec(GROUP).decode(&bytes).unwrap() {
+                let result: Result<Notification, (u8, Refusal)> =
+                    host.service().scope(|| postcard::from_bytes(&result)).unwrap();
                 all.push(result.map(|news| news.kind).map_err(|(_, reason)| reason));
             }
         }

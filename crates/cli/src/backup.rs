@@ -3,13 +3,16 @@
 use crate::{CliError, config_with, contents, progress::Bar, read_config, services, status};
 use chinwag_node::{
     config::Config,
+    protocol::ServiceTable,
     session::KnownReplica,
     storage::{Backup, BackupError, BackupHeader, BackupWriter},
     wire::{Readiness, Status},
 };
 use chinwag_proto::ReplicaId;
-use chinwag_reflect::erased::ErasedService;
-use chinwag_runtime::files::{self, BackupFile, is_empty, restore_start};
+use chinwag_runtime::{
+    client::QuicConnection,
+    files::{self, BackupFile, is_empty, restore_start},
+};
 use clap::Args;
 use serde_json::json;
 use std::{
@@ -73,9 +76,9 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
         let file = args.file.display();
         return Err(CliError::usage(format!("{file}: already exists; name another file")));
     }
-    services::select_for(&config, &args.config)?;
+    let service = services::select_for(&config, &args.config)?.table;
     let wait = Duration::from_millis(args.timeout_ms);
-    let mut client = status::data_client(&config, wait)?;
+    let mut client = status::data_client(service, &config, wait)?;
     let at = match args.at {
         Some(at) => status::find_replica(&mut client, at, wait / 10)?,
         None => {
@@ -101,7 +104,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
 /// Writes the backup of a replica to a new file, or to standard output for `-`. Also returns its size in
 /// bytes.
 pub fn save(
-    client: &mut status::StatusClient,
+    client: &mut QuicConnection,
     config: &Config,
     at: ReplicaId,
     path: &Path,
@@ -109,10 +112,11 @@ pub fn save(
 ) -> Result<(BackupHeader, u64), CliError> {
     let bar = Bar::new();
     bar.begin(format!("backup of {at:?}"), 0);
+    let service = client.service();
     let mut bytes = 0;
     let mut fetch = |out: &mut dyn Write| {
-        let mut writer = BackupWriter::new(config.identity::<ErasedService>(at), out, path);
-        client.connection().backup(&mut writer, wait, |done, total| {
+        let mut writer = BackupWriter::new(service, config.identity(service, at), out, path);
+        client.backup(&mut writer, wait, |done, total| {
             bytes = done;
             bar.set(done, total);
         })
@@ -164,20 +168,20 @@ pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
         };
         is_empty(&replica.data_dir).map_err(CliError::usage)?;
     }
-    services::select_for(&configs[0], &args.config[0])?;
+    let service = services::select_for(&configs[0], &args.config[0])?.table;
     let bar = Bar::new();
-    let backup = read(&args.backup, &bar)?;
+    let backup = read(service, &args.backup, &bar)?;
     for config in &configs {
         backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
     }
-    backup.replica::<ErasedService>().map_err(|error| to_cli_error(&error))?;
+    backup.replica(service).map_err(|error| to_cli_error(&error))?;
     let start = restore_start();
     for config in &configs {
         let replica = config.replica.as_ref().expect("it was just looked at");
         let id = ReplicaId(replica.id);
         bar.begin(format!("restoring {id:?}"), backup.bytes());
-        let identity = config.identity::<ErasedService>(id);
-        files::restore::<ErasedService>(&backup, &identity, &replica.data_dir, start)
+        let identity = config.identity(service, id);
+        files::restore(service, &backup, &identity, &replica.data_dir, start)
             .map_err(|error| to_cli_error(&error))?;
         bar.clear();
         let path = replica.data_dir.display();
@@ -199,13 +203,13 @@ pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
 }
 
 /// A backup from a file, or made of a copy of a data directory.
-fn read(path: &Path, bar: &Bar) -> Result<Backup, CliError> {
+fn read(service: &'static ServiceTable, path: &Path, bar: &Bar) -> Result<Backup, CliError> {
     let backup = if path.is_dir() {
         bar.begin(
             "verifying the files",
             files::inspect(path).map_or(0, |found| found.table_bytes()),
         );
-        files::backup_of_directory::<ErasedService>(path, &bar.progress())
+        files::backup_of_directory(service, path, &bar.progress())
     } else {
         read_file(path, bar)
     };
@@ -226,8 +230,9 @@ pub fn inspect(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
         BackupError::Damaged(..) => CliError::new(1, error),
         error => CliError::usage(error),
     })?;
-    services::select(&backup.header.service)
-        .map_err(|problem| CliError::usage(format!("{}: service: {problem}", path.display())))?;
+    let service = services::select(&backup.header.service)
+        .map_err(|problem| CliError::usage(format!("{}: service: {problem}", path.display())))?
+        .table;
     let header = &backup.header;
     contents::print(json, "backup", &json!(header), || {
         let of = ReplicaId(header.replica);
@@ -237,6 +242,6 @@ pub fn inspect(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
             header.service, header.made
         )
     });
-    let replica = backup.replica::<ErasedService>().map_err(|error| CliError::new(1, error))?;
+    let replica = backup.replica(service).map_err(|error| CliError::new(1, error))?;
     contents::verify_and_print(replica, &bar, backup.bytes(), json, all)
 }

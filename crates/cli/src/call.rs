@@ -12,13 +12,14 @@ use crate::{
 };
 use chinwag_node::{
     config::Config,
+    protocol::ServiceTable,
     session::{Acknowledged, ClientError, REQUEST_TIMEOUT, Route},
-    wire::{MESSAGE_BYTES_MAX, NotificationKind, Position, Schema, SessionToken, Since},
+    wire::{Codec, MESSAGE_BYTES_MAX, NotificationKind, Position, Schema, SessionToken, Since},
 };
 use chinwag_proto::{Order, Refusal, ReplicaId, Service};
 use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService};
 use chinwag_runtime::{
-    client::{Client, QuicConnection, SessionFile, SessionFileError},
+    client::{QuicConnection, SessionFile, SessionFileError},
     net::STOP_POLL,
 };
 use chinwag_services::{Store, StoreAnswer, StoreQuery, StoreValue, Version};
@@ -128,23 +129,22 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
     let service = services::select_for(&config, &args.config)?;
     let words = with_input(&args.words, io::stdin())?;
     let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let mut op = (service.parse_update)(&words).map_err(CliError::usage)?;
+    let mut op = service.parse_update(&words).map_err(CliError::usage)?;
     if let Some(ttl) = options.ttl {
-        only_for_store("--ttl")?;
+        only_for_store(service.table, "--ttl")?;
         op = ErasedOp::new::<Store>(with_ttl(op.get::<Store>(), ttl).map_err(CliError::usage)?);
     }
     if let Some(version) = options.if_version {
-        only_for_store("--if-version")?;
+        only_for_store(service.table, "--if-version")?;
         op = ErasedOp::new::<Store>(
             if_version(op.get::<Store>(), version).map_err(CliError::usage)?,
         );
     }
-    let (mut client, session) = session(args, &config)?;
+    let (mut client, session) = session(service.table, args, &config)?;
     // A session with a history builds on that history, and must not replace values that it has not seen.
-    if args.nearest && client.connection().seen().entries().all(|(_, count)| count == 0) {
+    if args.nearest && client.seen().entries().all(|(_, count)| count == 0) {
         let order = Some(ErasedService::order(&op));
-        QuicConnection::catch_up_nearest(client.connection(), order)
-            .map_err(|error| to_cli_error(&error))?;
+        client.catch_up_nearest(order).map_err(|error| to_cli_error(&error))?;
     }
     let result = send_update(service, &mut client, op, args.json);
     save_session(&mut client, session).and(result)
@@ -183,21 +183,21 @@ fn requests_help(heading: &str, own: &str, other: &str, part: &str) -> String {
         let is_shown =
             std::env::args_os().any(|word| word == "--help" || word == "-h" || word == "help");
         if service.usage == JSON_USAGE && is_shown {
-            lines.extend(service.table.scope(|| json_forms(part)));
+            lines.extend(json_forms(service.table, part));
         }
         format!("{heading} of the service {}:\n  {}", service.table.name(), lines.join("\n  "))
     };
     services::all().iter().map(of_service).collect::<Vec<_>>().join("\n\n")
 }
 
-/// Returns the structure of the operations or the queries of the selected service, and its samples.
-fn json_forms(part: &str) -> Vec<String> {
-    let mut lines = Schema::of::<ErasedService>().lines_of(part);
-    let samples = ErasedService::samples();
+/// Returns the structure of the operations or the queries of a service, and its samples.
+fn json_forms(service: &ServiceTable, part: &str) -> Vec<String> {
+    let mut lines = Schema::of_table(service).lines_of(part);
+    let samples = service.samples();
     let examples: Vec<_> = if part == "query" {
         samples.queries.iter().map(render_json).collect()
     } else {
-        let ops = samples.operations.iter().flat_map(|list| list(&ErasedService::default(), 0));
+        let ops = samples.operations.iter().flat_map(|list| list(&service.default_value(), 0));
         ops.map(|op| render_json(&op)).collect()
     };
     lines.extend(examples.iter().take(EXAMPLES_MAX).map(|json| format!("for example '{json}'")));
@@ -216,11 +216,11 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
         words.extend(value.iter().flat_map(|value| [name.to_owned(), value.clone()]));
     }
     let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let query = (service.parse_query)(&words).map_err(CliError::usage)?;
+    let query = service.parse_query(&words).map_err(CliError::usage)?;
     if options.raw {
-        only_for_store("--raw")?;
+        only_for_store(service.table, "--raw")?;
     }
-    let (mut client, session) = session(args, &config)?;
+    let (mut client, session) = session(service.table, args, &config)?;
     if options.fresh {
         // The selected replica may be a reader, so any replica can take the fence.
         client.set_route(Route::Fastest);
@@ -240,14 +240,19 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
     save_session(&mut client, session).and(result)
 }
 
-fn only_for_store(option: &str) -> Result<(), CliError> {
-    let service = ErasedService::name();
-    let why = format!("{option} is for the service {}, and the cluster has {service}", Store::NAME);
-    if ErasedService::is_store() { Ok(()) } else { Err(CliError::usage(why)) }
+fn only_for_store(service: &ServiceTable, option: &str) -> Result<(), CliError> {
+    if service.is::<Store>() {
+        return Ok(());
+    }
+    let name = service.name();
+    Err(CliError::usage(format!(
+        "{option} is for the service {}, and the cluster has {name}",
+        Store::NAME
+    )))
 }
 
 /// Writes the last text or bytes of a key, without a newline.
-fn print_raw(client: &mut Client<ErasedService>, query: ErasedQuery) -> Result<(), CliError> {
+fn print_raw(client: &mut QuicConnection, query: ErasedQuery) -> Result<(), CliError> {
     let StoreQuery::Get(key) = query.get::<Store>().clone() else {
         return Err(CliError::usage("--raw is only for `query get KEY`"));
     };
@@ -263,13 +268,10 @@ fn print_raw(client: &mut Client<ErasedService>, query: ErasedQuery) -> Result<(
     Ok(())
 }
 
-fn save_session(
-    client: &mut Client<ErasedService>,
-    session: Option<SessionFile>,
-) -> Result<(), CliError> {
+fn save_session(client: &mut QuicConnection, session: Option<SessionFile>) -> Result<(), CliError> {
     // A false token of `--token` must not enter the file.
     if let Some(session) = session
-        && client.connection().check_tokens().is_ok()
+        && client.check_tokens().is_ok()
     {
         let saved = session.save(&client.token());
         saved.map_err(|error| {
@@ -299,7 +301,7 @@ fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, CliErro
 
 fn send_update(
     service: &ErasedSyntax,
-    client: &mut Client<ErasedService>,
+    client: &mut QuicConnection,
     op: ErasedOp,
     as_json: bool,
 ) -> Result<(), CliError> {
@@ -337,7 +339,7 @@ fn send_update(
 
 fn print_answer(
     service: &ErasedSyntax,
-    client: &mut Client<ErasedService>,
+    client: &mut QuicConnection,
     query: ErasedQuery,
     as_json: bool,
 ) -> Result<(), CliError> {
@@ -367,7 +369,7 @@ fn print_answer(
 /// Prints each notification until the process is asked to stop.
 fn print_changes(
     service: &ErasedSyntax,
-    client: &mut Client<ErasedService>,
+    client: &mut QuicConnection,
     query: &ErasedQuery,
     since: Since,
     as_json: bool,
@@ -387,7 +389,7 @@ fn print_changes(
                     program_name()
                 );
             }
-            if ErasedService::is_store()
+            if service.table.is::<Store>()
                 && let StoreQuery::Changes(_) = query.get::<Store>()
             {
                 let ops = news.updates.iter().map(|update| update.op.get::<Store>());
@@ -425,19 +427,20 @@ pub fn to_cli_error(error: &ClientError) -> CliError {
 }
 
 fn session(
+    service: &'static ServiceTable,
     args: &CallArgs,
     config: &Config,
-) -> Result<(Client<ErasedService>, Option<SessionFile>), CliError> {
+) -> Result<(QuicConnection, Option<SessionFile>), CliError> {
     let timeout = args.timeout_ms.map(Duration::from_millis);
     let (seen, file) = match &args.session {
         None => (None, None),
         Some(path) => {
             let patience = timeout.unwrap_or(REQUEST_TIMEOUT);
-            let (file, seen) = open_session(path, config, patience)?;
+            let (file, seen) = open_session(path, config.codec(service), patience)?;
             (Some(seen), Some(file))
         }
     };
-    let mut client = Client::builder(config).connect().map_err(CliError::usage)?;
+    let mut client = QuicConnection::builder(service, config).connect().map_err(CliError::usage)?;
     if let Some(timeout) = timeout {
         client.set_timeout(timeout);
     }
@@ -460,12 +463,12 @@ fn session(
 /// Opens a session file, and waits while other processes use it.
 fn open_session(
     path: &Path,
-    config: &Config,
+    codec: Codec,
     patience: Duration,
 ) -> Result<(SessionFile, SessionToken), CliError> {
     let start = Instant::now();
     loop {
-        match SessionFile::open(path, config.codec()) {
+        match SessionFile::open(path, codec) {
             Err(SessionFileError::InUse) if start.elapsed() < patience => {
                 thread::sleep(SESSION_POLL)
             }

@@ -75,7 +75,6 @@ pub fn check(args: &CheckArgs) -> Result<ExitCode, CliError> {
             "the ready-made services have no samples. Run `check` with the program of your own service",
         ));
     };
-    service.table.install();
     let printer = Printer::new(args);
     // The file is created before the search, which can take minutes.
     let file = match &args.json {
@@ -89,7 +88,9 @@ pub fn check(args: &CheckArgs) -> Result<ExitCode, CliError> {
     panic::set_hook(Box::new(|info| {
         PANIC.get_or_init(|| info.to_string().replace('\n', " "));
     }));
-    let searched = panic::catch_unwind(AssertUnwindSafe(|| search_and_print(args, &printer)));
+    let searched = panic::catch_unwind(AssertUnwindSafe(|| {
+        service.table.scope(|| search_and_print(args, &printer))
+    }));
     let (code, report) =
         searched.map_err(|_| CliError::new(4, format!("internal: {}", first_panic())))??;
     if let Some(mut file) = file {

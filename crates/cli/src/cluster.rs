@@ -222,7 +222,7 @@ fn exit_message(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
     if matches!(status.code(), Some(0 | 5)) && note_departure(replica, dir) {
         return format!("{replica:?}: ended ({status}), because it is no member any more");
     }
-    let why = match status.code() {
+    let reason = match status.code() {
         None => "killed".to_string(),
         Some(0) => "asked to stop".to_string(),
         Some(2) => "fix the error above first".to_string(),
@@ -232,7 +232,7 @@ fn exit_message(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
     };
     let config = dir.join(format!("rm{}.toml", replica.0));
     let again = format!("`chinwag serve --config {}` starts it again", config.display());
-    format!("{replica:?}: ended ({status}): {why}. {again}")
+    format!("{replica:?}: ended ({status}): {reason}. {again}")
 }
 
 /// Waits for a stop signal or for the end of all replicas. Then asks the remaining ones to stop. Until then,

@@ -1,8 +1,8 @@
 //! Compares the values of replicas for `chinwag doctor` and `chinwag repair`, which print the verdicts.
 
-use crate::status::StatusClient;
 use chinwag_node::host::{CAPTURE_IDLE_TIMEOUT, Comparison, Verdict};
 use chinwag_proto::ReplicaId;
+use chinwag_runtime::client::QuicConnection;
 use std::{
     thread,
     time::{Duration, Instant},
@@ -14,7 +14,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 /// Compares the values of these replicas. Each has the time `within` to capture its value, and the same time
 /// again to apply the updates of the others.
 pub fn compare(
-    client: &mut StatusClient,
+    client: &mut QuicConnection,
     replicas: &[ReplicaId],
     within: Duration,
 ) -> Vec<Verdict> {
@@ -26,8 +26,7 @@ pub fn compare(
             return comparison.verdicts();
         }
         // The wait for a silent replica must not cost the others their captures.
-        for (from, report) in
-            client.connection().value_reports(&requests, within.min(CAPTURE_IDLE_TIMEOUT / 4))
+        for (from, report) in client.value_reports(&requests, within.min(CAPTURE_IDLE_TIMEOUT / 4))
         {
             comparison.on_report(began.elapsed(), from, report);
         }

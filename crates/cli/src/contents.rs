@@ -1,9 +1,11 @@
 //! Verifies and prints the contents of a replica, a row at a time. `directory.rs` and `backup.rs` open it.
 
 use crate::{CliError, progress::Bar};
-use chinwag_node::storage::{catch_read_failure, verify_tables};
-use chinwag_proto::{Datum, Replica};
-use chinwag_reflect::erased::ErasedService;
+use chinwag_node::{
+    protocol::Replica,
+    storage::{catch_read_failure, verify_tables},
+};
+use chinwag_proto::Datum;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -13,7 +15,7 @@ use std::{
 
 /// Decodes all rows of a replica, which take about this number of bytes, and prints its content.
 pub fn verify_and_print(
-    mut replica: Replica<ErasedService>,
+    mut replica: Replica,
     bar: &Bar,
     bytes: u64,
     json: bool,
@@ -35,7 +37,7 @@ pub fn verify_and_print(
     }
 }
 
-fn write_text(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool) -> io::Result<()> {
+fn write_text(out: &mut impl Write, replica: &Replica, all: bool) -> io::Result<()> {
     writeln!(
         out,
         "intact: received {:?}, applied {:?}, log records {}, deduplication entries {}",
@@ -47,7 +49,7 @@ fn write_text(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool)
     if all { writeln!(out, "value {:?}", replica.value()) } else { Ok(()) }
 }
 
-fn write_json(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool) -> io::Result<()> {
+fn write_json(out: &mut impl Write, replica: &Replica, all: bool) -> io::Result<()> {
     let [replica_ts, value_ts, discarded] =
         [replica.replica_ts(), replica.value_ts(), replica.discarded()].map(|ts| json!(ts));
     write!(

@@ -6,9 +6,10 @@ use crate::{
     progress::Bar,
     services,
 };
-use chinwag_node::storage::journal_name;
-use chinwag_proto::Change;
-use chinwag_reflect::erased::ErasedService;
+use chinwag_node::{
+    protocol::{Change, ServiceTable},
+    storage::journal_name,
+};
 use chinwag_runtime::files::{Inspection, inspect};
 use clap::Args;
 use serde_json::{Value, json};
@@ -45,11 +46,11 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
         return backup::inspect(&args.directory, args.json, all);
     }
     let found = inspect(&args.directory).map_err(CliError::usage)?;
-    services::select(&found.identity.service).map_err(CliError::usage)?;
+    let service = services::select(&found.identity.service).map_err(CliError::usage)?.table;
     let json = args.json;
     self::print(json, "directory", &summary_json(&found), || summary_text(&found));
     if all {
-        dump_all(&found, json)?;
+        dump_all(service, &found, json)?;
     }
     if let Some(damage) = &found.damage {
         return Err(CliError::new(1, damage));
@@ -57,15 +58,18 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     let bar = Bar::new();
     bar.begin("verifying the files", found.table_bytes());
     let replica = found.verify_files(&bar.progress());
-    let replica = replica.and_then(|()| found.replica::<ErasedService>(&bar.progress()));
+    let replica = replica.and_then(|()| found.replica(service, &bar.progress()));
     let replica = replica.map_err(|error| CliError::new(1, error))?;
     verify_and_print(replica, &bar, found.table_bytes(), json, all)
 }
 
-fn dump_all(found: &Inspection, json: bool) -> Result<(), CliError> {
+fn dump_all(
+    service: &'static ServiceTable,
+    found: &Inspection,
+    json: bool,
+) -> Result<(), CliError> {
     for batch in &found.batches {
-        let changes =
-            found.changes::<ErasedService>(batch).map_err(|error| CliError::new(1, error))?;
+        let changes = found.changes(service, batch).map_err(|error| CliError::new(1, error))?;
         let sequence = batch.sequence;
         let offset = batch.offset;
         let file = journal_name(batch.file);
@@ -81,7 +85,7 @@ fn dump_all(found: &Inspection, json: bool) -> Result<(), CliError> {
     Ok(())
 }
 
-fn describe(change: &Change<ErasedService>) -> Vec<String> {
+fn describe(change: &Change) -> Vec<String> {
     let (first, records) = match change {
         Change::Log { replica_ts, records } => (format!("log up to {replica_ts:?}"), &records[..]),
         Change::Trim { upto } => (format!("trim up to {upto:?}"), &[][..]),

@@ -2,7 +2,6 @@
 
 use crate::{CliError, config_with, reload_flag, services, stop_flag};
 use chinwag_node::config::Origin;
-use chinwag_reflect::erased::ErasedService;
 use chinwag_runtime::{
     http::{Api, Settings},
     net::STOP_POLL,
@@ -45,7 +44,7 @@ pub struct GatewayArgs {
 pub fn run(args: &GatewayArgs) -> Result<(), CliError> {
     args.logs.start()?;
     let config = config_with(&args.config, args.keys.as_ref())?;
-    services::select_for(&config, &args.config)?;
+    let service = services::select_for(&config, &args.config)?.table;
     let stop = stop_flag()?;
     let settings = Settings {
         tokens: args.api_tokens.clone(),
@@ -60,7 +59,7 @@ pub fn run(args: &GatewayArgs) -> Result<(), CliError> {
             matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData);
         CliError::new(if is_misconfigured { 2 } else { 1 }, format!("--listen: {error}"))
     };
-    let api = Api::new::<ErasedService>(config, &settings, None).map_err(failed)?;
+    let api = Api::new(service, config, &settings, None).map_err(failed)?;
     let metrics = args.http_listen.map(|at| api.serve_metrics(at)).transpose();
     let _metrics = metrics.map_err(|error| CliError::new(1, format!("--http-listen: {error}")))?;
     let _server = api.listen(args.listen).map_err(failed)?;

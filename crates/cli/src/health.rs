@@ -5,7 +5,7 @@ use crate::{
     comparison::{self, describe},
     config_with,
     output::rename_program,
-    status::{self, StatusArgs, StatusClient},
+    status::{self, StatusArgs},
 };
 use chinwag_node::{
     config::Config,
@@ -15,7 +15,7 @@ use chinwag_node::{
     wire::{LinkError, LostPeer, PanicReport, Status},
 };
 use chinwag_proto::{MemberName, ReplicaId};
-use chinwag_runtime::net;
+use chinwag_runtime::{client::QuicConnection, net};
 use clap::Args;
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -51,10 +51,10 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let mut client = status::client(&config, wait)?;
     // Connects and measures the round trips, so that neither counts against the first replica.
     status::ask_all(&mut client, wait / 2);
-    let known = client.connection().known_replicas();
+    let known = client.known_replicas();
     let asked = known.iter().map(|KnownReplica { name, address, .. }| {
         let start = Instant::now();
-        let status = client.connection().status(name.id, wait);
+        let status = client.status(name.id, wait);
         Probe { replica: name.id, member: *name, name: address, status, took: start.elapsed() }
     });
     let asked: Vec<_> = asked.collect();
@@ -102,7 +102,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
 }
 
 /// Compares the values of the replicas that have answered.
-fn compare(client: &mut StatusClient, asked: &[Probe<'_>], within: Duration) -> Vec<Verdict> {
+fn compare(client: &mut QuicConnection, asked: &[Probe<'_>], within: Duration) -> Vec<Verdict> {
     let ids = |is_wanted: fn(&&Probe<'_>) -> bool| -> Vec<_> {
         asked.iter().filter(is_wanted).map(|one| one.replica).collect()
     };

@@ -111,8 +111,8 @@ pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
     let KeygenArgs { ring: path, json } = args;
     if path.exists() {
         let path = path.display();
-        let why = format!("{path}: already exists. `chinwag keys add` adds a key to it");
-        return Err(CliError::usage(why));
+        let reason = format!("{path}: already exists. `chinwag keys add` adds a key to it");
+        return Err(CliError::usage(reason));
     }
     let ring = new_ring().map_err(CliError::usage)?;
     ring.write(path).map_err(CliError::usage)?;
@@ -135,7 +135,7 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
     | KeysCommand::Revoke { ring: path, .. }
     | KeysCommand::ForClients { ring: path, .. }) = &args.action;
     let mut ring = KeyRing::read(path).map_err(CliError::usage)?;
-    let problem = |why: String| CliError::usage(format!("{}: {why}", path.display()));
+    let problem = |reason: String| CliError::usage(format!("{}: {reason}", path.display()));
     let mut added = None;
     match &args.action {
         KeysCommand::List { .. } => {
@@ -182,8 +182,8 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
 /// Fails if the ring of a client would overwrite one with the keys of replicas.
 fn protect_replica_ring(file: &Path) -> Result<(), CliError> {
     if KeyRing::read(file).is_ok_and(|old| old.primary(KeyUse::Peer).is_some()) {
-        let why = format!("{}: has the keys of replicas; name another file", file.display());
-        return Err(CliError::usage(why));
+        let reason = format!("{}: has the keys of replicas; name another file", file.display());
+        return Err(CliError::usage(reason));
     }
     Ok(())
 }

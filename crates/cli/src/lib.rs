@@ -76,7 +76,7 @@ pub fn run<S: Service>() -> ExitCode {
 
 /// Runs the program of a service that has its own [`Syntax`] on the command line.
 pub fn run_with_syntax<S: Syntax>() -> ExitCode {
-    run_program(vec![ErasedSyntax::of::<S>(ServiceTable::of::<S>())])
+    run_program(vec![ErasedSyntax::of::<S>()])
 }
 
 /// Runs the program `chinwag`, which has the ready-made services. Only its `main.rs` calls this function.

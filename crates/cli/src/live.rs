@@ -4,16 +4,17 @@
 
 use crate::{
     cluster::replica_config,
-    status::{self, StatusClient},
+    status::{self},
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     session::KnownReplica,
     transport::Clock,
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::{Order, ReplicaId};
 use chinwag_reflect::view::{CARDS, STYLE};
 use chinwag_runtime::{
+    client::QuicConnection,
     http::pages::{self as http, Request},
     net::SystemClock,
     telemetry::{
@@ -43,7 +44,7 @@ struct SnapshotCache {
     clock: SystemClock,
     last: Mutex<Option<(Duration, String)>>,
     /// The client that learns the members.
-    client: Mutex<StatusClient>,
+    client: Mutex<QuicConnection>,
 }
 
 /// Serves the page on a free loopback port, and returns its address. `main` is the configuration of the
@@ -86,9 +87,8 @@ impl SnapshotCache {
             _ => {
                 let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
                 // The first reply shows a change, and a later call gets the new members.
-                let _ = client.catch_up_nearest();
-                let text = cluster(&self.main, &client.connection().known_replicas(), &self.clock)
-                    .to_string();
+                let _ = client.catch_up_nearest(Some(Order::Causal));
+                let text = cluster(&self.main, &client.known_replicas(), &self.clock).to_string();
                 *last = Some((now, text.clone()));
                 text
             }
@@ -122,14 +122,14 @@ fn cluster(main: &Path, known: &[KnownReplica], clock: &SystemClock) -> Value {
     json!({ "cluster": config.cluster, "service": config.service, "replicas": replicas })
 }
 
-/// Returns the snapshot of a replica (`live`), or the reason why there is none (`why`).
+/// Returns the snapshot of a replica (`live`), or the reason why there is none (`reason`).
 fn replica(name: &str, path: &Path, clock: &SystemClock) -> Value {
     let config = Config::read(path).ok().and_then(|config| config.replica);
     let data = config.as_ref().and_then(ReplicaConfig::api_address);
     let data = data.map(|api| format!("http://{api}/"));
     match state(path, clock) {
         Ok(live) => json!({ "name": name, "live": live, "data": data }),
-        Err(why) => json!({ "name": name, "why": why }),
+        Err(reason) => json!({ "name": name, "why": reason }),
     }
 }
 

@@ -1,16 +1,16 @@
 //! `chinwag members` and `chinwag remove`. A replica joins by `chinwag serve --join`.
 
-use crate::{CliError, config_with, services, status::StatusArgs, survey::Survey};
+use crate::{CliError, config_with, status::StatusArgs, survey::Survey};
 use chinwag_node::{
     config::Config,
+    protocol::ServiceTable,
     transport::Transport,
     wire::{Codec, GroupReply, GroupRequest, Packet},
 };
 use chinwag_proto::{
     ChangeRefusal, Group, GroupAction, GroupCommand, MemberName, MemberState, ReplicaId, Sender,
-    Service, Timestamp,
+    Timestamp,
 };
-use chinwag_reflect::erased::ErasedService;
 use chinwag_runtime::{
     net::{ReplicaTransport, lookup},
     settings::replica_options,
@@ -141,7 +141,8 @@ pub fn find(survey: &Survey, text: &str) -> Result<MemberName, CliError> {
 /// Refuses a removal that cannot succeed, and asks before one that can lose data.
 fn check(survey: &Survey, name: MemberName, args: &RemoveArgs) -> Result<(), CliError> {
     let address = survey.address_of(name);
-    let refused = |why: String| Err(CliError::new(1, format!("{name} is not removed: {why}")));
+    let refused =
+        |reason: String| Err(CliError::new(1, format!("{name} is not removed: {reason}")));
     match (args.lost, survey.answer_of(name)) {
         (false, Some(_)) => Ok(()),
         (false, None) => refused(format!(
@@ -164,7 +165,7 @@ fn check(survey: &Survey, name: MemberName, args: &RemoveArgs) -> Result<(), Cli
                  are safe, and so are those that several replicas have acknowledged \
                  (`durability.ack_replicas`)."
             );
-            confirm(&format!("Remove {name}?"), args.yes).or_else(|why| refused(why.into()))
+            confirm(&format!("Remove {name}?"), args.yes).or_else(|reason| refused(reason.into()))
         }
     }
 }
@@ -210,7 +211,7 @@ impl Removal {
         let action = if args.lost {
             GroupAction::RemoveLost { id }
         } else {
-            GroupAction::Leave { id, held: Timestamp::zero(1) }
+            GroupAction::Leave { id, replica_ts: Timestamp::zero(1) }
         };
         Self {
             name,
@@ -239,8 +240,9 @@ impl Removal {
                     (1, "is not removed")
                 };
                 let name = self.name;
-                let why = format!("{name} {outcome}: the command has waited for {step}. Repeat it");
-                return Err(CliError::new(code, why));
+                let reason =
+                    format!("{name} {outcome}: the command has waited for {step}. Repeat it");
+                return Err(CliError::new(code, reason));
             }
             if self.began.elapsed() >= QUIET_FOR && self.shown != step {
                 eprintln!("waits for {step}");
@@ -340,13 +342,6 @@ pub struct Link {
 
 impl Link {
     pub fn open(settings: &Config, to: SocketAddr) -> io::Result<Self> {
-        // The messages are the same for every service, so any one will do.
-        services::ready_made_table(Counter::NAME).install();
-        Self::bind(settings, to)
-    }
-
-    /// Opens a link in a process that has selected its service.
-    pub fn bind(settings: &Config, to: SocketAddr) -> io::Result<Self> {
         let own: IpAddr = match to.ip() {
             ip if ip.is_loopback() => ip,
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -354,7 +349,8 @@ impl Link {
         };
         let options = replica_options(settings, ReplicaId::READER)?;
         let transport = ReplicaTransport::bind((own, 0).into(), options)?;
-        Ok(Self { transport, codec: settings.codec() })
+        // The messages are the same for every service, so any one will do.
+        Ok(Self { transport, codec: settings.codec(ServiceTable::of::<Counter>()) })
     }
 
     fn reaches(&self, to: SocketAddr) -> bool {
@@ -368,14 +364,13 @@ impl Link {
         request: GroupRequest,
         wait: Duration,
     ) -> Option<GroupReply> {
-        let request = Packet::<ErasedService>::GroupRequest(request);
+        let request = Packet::GroupRequest(request);
         let bytes = self.codec.encode(Sender::Replica(ReplicaId::READER), &request);
         self.transport.send(to.into(), bytes.expect("the request is short")).ok()?;
         let deadline = Instant::now() + wait;
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             if let Ok(Some((_, bytes))) = self.transport.receive(left)
-                && let Ok((_, Packet::<ErasedService>::GroupReply(reply))) =
-                    self.codec.decode(&bytes)
+                && let Ok((_, Packet::GroupReply(reply))) = self.codec.decode(&bytes)
             {
                 return Some(reply);
             }

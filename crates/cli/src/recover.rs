@@ -67,8 +67,8 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     }
     if !is_done {
         if survivors.len() > lost.len() {
-            let why = "a majority of the members answers, so `chinwag remove --lost` works";
-            return Err(refusal(why, &survey));
+            let reason = "a majority of the members answers, so `chinwag remove --lost` works";
+            return Err(refusal(reason, &survey));
         }
         let [survivors, lost] = [&survivors, &lost].map(|names| texts(names).join(", "));
         eprintln!(
@@ -77,7 +77,7 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
              an error. If the removed members still run, there are two clusters afterwards, and both grant \
              locks."
         );
-        confirm(&format!("Remove {lost}?"), args.yes).map_err(|why| refusal(why, &survey))?;
+        confirm(&format!("Remove {lost}?"), args.yes).map_err(|reason| refusal(reason, &survey))?;
         survey = finish(args, &config, survey, keeper)?;
     }
     let members = texts(&names(&survey.group));
@@ -139,14 +139,14 @@ fn finish(
         let next = survey.repeat(config, wait).ok();
         survey = next.filter(|next| next.group.epoch >= survey.group.epoch).unwrap_or(survey);
     }
-    let why = format!(
+    let reason = format!(
         "the recovery may still take effect: it needs the votes of all survivors. The members are {}. \
          Repeat the command",
         listed(&survey)
     );
-    Err(CliError::new(3, why))
+    Err(CliError::new(3, reason))
 }
 
-fn refusal(why: &str, survey: &Survey) -> CliError {
-    CliError::new(1, format!("nothing is recovered: {why}. The members are {}", listed(survey)))
+fn refusal(reason: &str, survey: &Survey) -> CliError {
+    CliError::new(1, format!("nothing is recovered: {reason}. The members are {}", listed(survey)))
 }

@@ -6,7 +6,7 @@ use crate::{
     config_with,
     members::{self, CHECK_INTERVAL, Link},
     services,
-    status::{self, StatusArgs, StatusClient},
+    status::{self, StatusArgs},
     survey::Survey,
 };
 use chinwag_node::{
@@ -14,7 +14,7 @@ use chinwag_node::{
     wire::{GroupReply, GroupRequest, RepairProgress, RepairRequest},
 };
 use chinwag_proto::{MemberName, ReplicaId};
-use chinwag_runtime::net::lookup;
+use chinwag_runtime::{client::QuicConnection, net::lookup};
 use clap::Args;
 use serde_json::json;
 use std::{
@@ -61,7 +61,7 @@ pub struct RepairArgs {
 /// Repairs a member, and waits until its value equals that of the source.
 pub fn repair(args: &RepairArgs) -> Result<(), CliError> {
     let config = config_with(&args.cluster.config, args.cluster.keys.as_ref())?;
-    services::select_for(&config, &args.cluster.config)?;
+    let service = services::select_for(&config, &args.cluster.config)?.table;
     let wait = Duration::from_millis(args.cluster.timeout_ms);
     let patience = Duration::from_secs(args.wait_s.into());
     let survey = Survey::take(&config, wait)?;
@@ -70,13 +70,13 @@ pub fn repair(args: &RepairArgs) -> Result<(), CliError> {
     if named.is_some_and(|(source, _)| source == name) {
         return Err(CliError::usage(format!("--from: name another member than {name}")));
     }
-    let mut link = Link::bind(&survey.settings, address)
+    let mut link = Link::open(&survey.settings, address)
         .map_err(|error| CliError::usage(format!("cannot ask for a repair: {error}")))?;
-    let mut client = status::data_client(&config, wait)?;
+    let mut client = status::data_client(service, &config, wait)?;
     // The replies tell the client the present members.
     status::ask_all(&mut client, wait);
     let answering: Vec<_> = members::answering(&survey).iter().map(|name| name.id).collect();
-    let refused = |why: &str| CliError::new(1, format!("{name} is not repaired: {why}"));
+    let refused = |reason: &str| CliError::new(1, format!("{name} is not repaired: {reason}"));
 
     // A named source needs no evidence, so that a member that cannot be compared can be repaired too.
     let evidence_within = if named.is_some() { Duration::ZERO } else { patience };
@@ -123,11 +123,11 @@ pub fn repair(args: &RepairArgs) -> Result<(), CliError> {
     let ticket = now.as_secs() << 32 | u64::from(now.subsec_nanos());
     let request = RepairRequest { member: name.id, source: source.id, ticket };
     copy(&mut link, request, address, source_address, wait, patience)
-        .map_err(|(code, why)| CliError::new(code, format!("{name} {why}")))?;
+        .map_err(|(code, reason)| CliError::new(code, format!("{name} {reason}")))?;
 
     if !is_equal(&groups(&mut client, &answering, &pair, patience)) {
-        let why = "but no comparison has confirmed equal values. See `chinwag doctor`";
-        return Err(CliError::new(1, format!("{name} has installed a copy of {source}, {why}")));
+        let reason = "but no comparison has confirmed equal values. See `chinwag doctor`";
+        return Err(CliError::new(1, format!("{name} has installed a copy of {source}, {reason}")));
     }
     report(args, name, source, Some(file));
     Ok(())
@@ -151,7 +151,7 @@ fn find(survey: &Survey, text: &str) -> Result<(MemberName, SocketAddr), CliErro
 /// Compares the `asked` members until the `needed` ones take part, or `patience` has passed. Prints the
 /// verdicts, and returns the groups with equal values.
 fn groups(
-    client: &mut StatusClient,
+    client: &mut QuicConnection,
     asked: &[ReplicaId],
     needed: &[ReplicaId],
     patience: Duration,
@@ -205,7 +205,9 @@ fn copy(
                     return Err((1, "is not repaired: its copies have failed. See its log".into()));
                 }
             }
-            Some(GroupReply::Refused(why)) => return Err((1, format!("is not repaired: {why}"))),
+            Some(GroupReply::Refused(reason)) => {
+                return Err((1, format!("is not repaired: {reason}")));
+            }
             Some(GroupReply::Repair(RepairProgress::Waiting | RepairProgress::Copying)) => {
                 answered_at = Instant::now();
             }

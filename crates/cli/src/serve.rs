@@ -4,12 +4,12 @@ use crate::{CliError, logs, read_config, reload_flag, services, stop_flag};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::HostError,
+    protocol::ServiceTable,
     storage::StorageError,
     wire::StateError,
 };
-use chinwag_reflect::erased::ErasedService;
 use chinwag_runtime::{
-    server::{Server, ServerError, ServerOptions},
+    server::{ErasedServer, ServerError, ServerOptions},
     settings,
 };
 use clap::Args;
@@ -104,11 +104,11 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
         },
     };
     let config = args.applied_to(config, &place)?;
-    services::select_for(&config, &place)?;
-    let mut served = run_server(config.clone(), start.clone());
+    let service = services::select_for(&config, &place)?.table;
+    let mut served = run_server(service, config.clone(), start.clone());
     if let Err(ServerError::Host(HostError::MustJoin)) = served {
         info!("new replica: joins, because the cluster has begun without this data directory");
-        served = run_server(config, start);
+        served = run_server(service, config, start);
     }
     match served {
         Err(ServerError::Io(error)) if error.kind() == ErrorKind::Interrupted => Ok(()),
@@ -185,8 +185,12 @@ impl ReplicaArgs {
     }
 }
 
-fn run_server(config: Config, start: ServerOptions) -> Result<(), ServerError> {
-    let server = Server::<ErasedService>::start(config, start)?;
+fn run_server(
+    service: &'static ServiceTable,
+    config: Config,
+    start: ServerOptions,
+) -> Result<(), ServerError> {
+    let server = ErasedServer::start(service, config, start)?;
     // Report readiness before the replica accepts updates, because that may need peers which start later.
     logs::notify_supervisor(&NotifyState::Ready);
     let served = server.run();

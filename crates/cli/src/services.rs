@@ -1,30 +1,16 @@
 //! The services of this program, and the choice of one by its name.
 //!
 //! No command is generic. Each one calls [`select`] and then works with `ErasedService`, so the commands are
-//! compiled once, and not again when a user edits a service. A process runs one command for one service.
+//! compiled once, and not again when a user edits a service.
 
 use crate::{
     CliError, Syntax,
     syntax::{JSON_USAGE, parse_json, render_json},
 };
 use chinwag_node::config::Config;
-use chinwag_proto::{Encoding, Service};
-use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable};
+use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable};
 use chinwag_services::{BankAccount, BulletinBoard, Counter, OrSet, Store};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{path::Path, sync::OnceLock};
-
-/// The stack of the main thread for a service with the compact encoding, in bytes.
-const COMPACT_STACK_BYTES: u64 = 64 << 20;
-
-/// The services of the program `chinwag`.
-static READY_MADE: [&ServiceTable; 5] = [
-    ServiceTable::of::<Store>(),
-    ServiceTable::of::<Counter>(),
-    ServiceTable::of::<OrSet>(),
-    ServiceTable::of::<BulletinBoard>(),
-    ServiceTable::of::<BankAccount>(),
-];
 
 static SERVICES: OnceLock<Vec<ErasedSyntax>> = OnceLock::new();
 
@@ -32,8 +18,8 @@ static SERVICES: OnceLock<Vec<ErasedSyntax>> = OnceLock::new();
 pub struct ErasedSyntax {
     pub table: &'static ServiceTable,
     pub usage: &'static str,
-    pub parse_update: fn(&[&str]) -> Result<ErasedOp, String>,
-    pub parse_query: fn(&[&str]) -> Result<ErasedQuery, String>,
+    parse_update: fn(&[&str]) -> Result<ErasedOp, String>,
+    parse_query: fn(&[&str]) -> Result<ErasedQuery, String>,
     pub follow_up_query: fn(&ErasedOp) -> Option<ErasedQuery>,
     pub warning: fn(&ErasedOp, &ErasedAnswer) -> Option<String>,
     pub next_page: fn(&ErasedQuery, &ErasedAnswer) -> Option<ErasedQuery>,
@@ -58,10 +44,18 @@ impl ErasedSyntax {
         }
     }
 
-    /// Returns a service with its own syntax. The table must be that of `S`.
-    pub fn of<S: Syntax>(table: &'static ServiceTable) -> Self {
+    pub fn parse_update(&self, words: &[&str]) -> Result<ErasedOp, String> {
+        self.table.scope(|| (self.parse_update)(words))
+    }
+
+    pub fn parse_query(&self, words: &[&str]) -> Result<ErasedQuery, String> {
+        self.table.scope(|| (self.parse_query)(words))
+    }
+
+    /// Returns a service with its own syntax.
+    pub fn of<S: Syntax>() -> Self {
         Self {
-            table,
+            table: ServiceTable::of::<S>(),
             usage: S::USAGE,
             parse_update: |words| S::parse_update(words).map(ErasedOp::new::<S>),
             parse_query: |words| S::parse_query(words).map(ErasedQuery::new::<S>),
@@ -78,15 +72,13 @@ impl ErasedSyntax {
 
 /// Returns the services of the program `chinwag`.
 pub fn ready_made() -> Vec<ErasedSyntax> {
-    fn of<S: Syntax>() -> ErasedSyntax {
-        ErasedSyntax::of::<S>(ready_made_table(S::NAME))
-    }
-    vec![of::<Store>(), of::<Counter>(), of::<OrSet>(), of::<BulletinBoard>(), of::<BankAccount>()]
-}
-
-/// Returns the table of a ready-made service, which every program has.
-pub fn ready_made_table(name: &str) -> &'static ServiceTable {
-    READY_MADE.iter().find(|table| table.name() == name).expect("the service is ready-made")
+    vec![
+        ErasedSyntax::of::<Store>(),
+        ErasedSyntax::of::<Counter>(),
+        ErasedSyntax::of::<OrSet>(),
+        ErasedSyntax::of::<BulletinBoard>(),
+        ErasedSyntax::of::<BankAccount>(),
+    ]
 }
 
 /// Sets the services of this program. The first one is the default.
@@ -104,30 +96,14 @@ pub fn names() -> Vec<&'static str> {
     all().iter().map(|service| service.table.name()).collect()
 }
 
-/// Makes `ErasedService` stand for the service with this name. The error is a message for the user.
+/// Returns the service with this name. The error is a message for the user.
 pub fn select(name: &str) -> Result<&'static ErasedSyntax, String> {
     let unknown = || format!("this program has no service {name:?}, but {}", names().join(", "));
-    let service = all().iter().find(|service| service.table.name() == name).ok_or_else(unknown)?;
-    service.table.install();
-    if ErasedService::encoding() == Encoding::Compact {
-        enlarge_stack();
-    }
-    Ok(service)
+    all().iter().find(|service| service.table.name() == name).ok_or_else(unknown)
 }
 
-/// Selects the service of the configuration that was read from this path.
+/// Returns the service of the configuration that was read from this path.
 pub fn select_for(config: &Config, path: &Path) -> Result<&'static ErasedSyntax, CliError> {
     select(&config.service)
         .map_err(|problem| CliError::usage(format!("{}: service: {problem}", path.display())))
-}
-
-/// The compact encoding limits the nesting of an operation by the stack that decoding it takes. Inside a
-/// snapshot, an erased operation takes many times as much.
-fn enlarge_stack() {
-    let Rlimit { current, maximum } = getrlimit(Resource::Stack);
-    let wanted = maximum.map_or(COMPACT_STACK_BYTES, |bytes| bytes.min(COMPACT_STACK_BYTES));
-    if current.is_some_and(|bytes| bytes < wanted) {
-        // After a failure, the old limit applies.
-        let _ = setrlimit(Resource::Stack, Rlimit { current: Some(wanted), maximum });
-    }
 }

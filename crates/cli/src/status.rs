@@ -1,10 +1,9 @@
 //! `chinwag status`: prints the status that each replica reports.
 
 use crate::{CliError, config_with};
-use chinwag_node::{config::Config, session::KnownReplica, wire::Status};
-use chinwag_proto::{ReplicaId, Service};
-use chinwag_reflect::erased::ErasedService;
-use chinwag_runtime::client::Client;
+use chinwag_node::{config::Config, protocol::ServiceTable, session::KnownReplica, wire::Status};
+use chinwag_proto::ReplicaId;
+use chinwag_runtime::client::QuicConnection;
 use chinwag_services::Counter;
 use clap::Args;
 use std::{path::PathBuf, time::Duration};
@@ -28,36 +27,31 @@ pub struct StatusArgs {
 
 /// Returns the status of each replica that answers. The first answer gives the round trips, which extend
 /// `wait`. If there is none, all replicas may be far away, so they get twice that time in addition.
-pub fn ask_all<S: Service>(client: &mut Client<S>, wait: Duration) -> Vec<Option<Status>> {
-    let statuses = client.connection().statuses(wait);
-    if statuses.iter().any(Option::is_some) {
-        statuses
-    } else {
-        client.connection().statuses(wait * 2)
-    }
+pub fn ask_all(client: &mut QuicConnection, wait: Duration) -> Vec<Option<Status>> {
+    let statuses = client.statuses(wait);
+    if statuses.iter().any(Option::is_some) { statuses } else { client.statuses(wait * 2) }
 }
 
 /// Pairs each replica that a client knows with its status in `statuses`.
 pub fn with_replicas(
-    client: &mut StatusClient,
+    client: &mut QuicConnection,
     statuses: &[Option<Status>],
 ) -> Vec<(KnownReplica, Option<Status>)> {
     let paired = |replica: KnownReplica| {
         let status = statuses.get(replica.name.id.index()).cloned().flatten();
         (replica, status)
     };
-    client.connection().known_replicas().into_iter().map(paired).collect()
+    client.known_replicas().into_iter().map(paired).collect()
 }
 
 /// Returns the replica in `--replica`. Asks the cluster first, because it can have other members by now.
 pub fn find_replica(
-    client: &mut StatusClient,
+    client: &mut QuicConnection,
     number: u16,
     wait: Duration,
 ) -> Result<ReplicaId, CliError> {
-    client.connection().status(ReplicaId(number), wait);
-    let known: Vec<_> =
-        client.connection().known_replicas().iter().map(|replica| replica.name.id.0).collect();
+    client.status(ReplicaId(number), wait);
+    let known: Vec<_> = client.known_replicas().iter().map(|replica| replica.name.id.0).collect();
     let allowed = match known[..] {
         _ if known.contains(&number) => return Ok(ReplicaId(number)),
         [.., last] if usize::from(last) + 1 == known.len() => format!("0 to {last}"),
@@ -143,19 +137,22 @@ fn print_links(status: &Status) {
     println!("  changes of the leader: {}", status.leader_changes);
 }
 
-/// A client that asks for nothing but the status, which is the same for every service.
-pub type StatusClient = Client<ErasedService>;
-
 /// Returns a client for the status of replicas with any service.
-pub fn client(config: &Config, wait: Duration) -> Result<StatusClient, CliError> {
+pub fn client(config: &Config, wait: Duration) -> Result<QuicConnection, CliError> {
     // The status is the same for every service, so any one will do.
-    crate::services::ready_made_table(Counter::NAME).install();
-    data_client(config, wait)
+    data_client(ServiceTable::of::<Counter>(), config, wait)
 }
 
-/// Returns a client with a new session, for the selected service.
-pub fn data_client(config: &Config, wait: Duration) -> Result<Client<ErasedService>, CliError> {
-    Client::builder(config).timeout(wait).connect().map_err(|error| CliError::new(1, error))
+/// Returns a client with a new session, for the data of a service.
+pub fn data_client(
+    service: &'static ServiceTable,
+    config: &Config,
+    wait: Duration,
+) -> Result<QuicConnection, CliError> {
+    QuicConnection::builder(service, config)
+        .timeout(wait)
+        .connect()
+        .map_err(|error| CliError::new(1, error))
 }
 
 /// Describes the durability of acknowledged updates in a few words.

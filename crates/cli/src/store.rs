@@ -163,10 +163,10 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
             _ => (2, "Correct the line, and continue"),
         };
         let line = error.line;
-        let why = format!(
+        let reason = format!(
             "{name}: {error}. The earlier lines are imported. {remedy} with --from-line {line}"
         );
-        CliError::new(code, why)
+        CliError::new(code, reason)
     })?;
     println!("imported {}", count(keys));
     Ok(())

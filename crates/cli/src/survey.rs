@@ -96,7 +96,7 @@ impl Survey {
                     let names = survey.group.members().map(|(name, _)| name);
                     addresses.extend(names.map(|name| survey.address_of(name).to_string()));
                 }
-                Ok((Err(why), _)) => problem = Some(format!("{address}: {why}")),
+                Ok((Err(reason), _)) => problem = Some(format!("{address}: {reason}")),
                 Err(error) if error.kind() == ErrorKind::TimedOut => {}
                 Err(error) => problem = Some(format!("{address}: {error}")),
             }

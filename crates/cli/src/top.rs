@@ -2,11 +2,11 @@
 
 use crate::{
     CliError, config_with,
-    status::{StatusClient, client, describe_durability, with_replicas},
+    status::{client, describe_durability, with_replicas},
     stop_flag,
 };
 use chinwag_node::{config::Config, session::KnownReplica, transport::Clock, wire::Status};
-use chinwag_runtime::net::SystemClock;
+use chinwag_runtime::{client::QuicConnection, net::SystemClock};
 use clap::Args;
 use crossterm::{
     cursor::{Hide, MoveTo, Show},
@@ -90,14 +90,14 @@ struct Row {
 type Answer = (KnownReplica, Option<Status>);
 
 struct Poller {
-    client: StatusClient,
+    client: QuicConnection,
     last: Option<(Duration, Vec<Answer>)>,
 }
 
 impl Poller {
     fn poll(&mut self) -> Vec<Row> {
         thread_local!(static CLOCK: SystemClock = SystemClock::default());
-        let statuses = self.client.connection().statuses(ANSWER_TIMEOUT);
+        let statuses = self.client.statuses(ANSWER_TIMEOUT);
         let statuses = with_replicas(&mut self.client, &statuses);
         let now = CLOCK.with(Clock::now);
         let last = self.last.replace((now, statuses.clone()));

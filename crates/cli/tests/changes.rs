@@ -170,8 +170,8 @@ fn wrong_address_never_becomes_a_member() {
     let output =
         joining(&cluster, 0, &free_address()).args(["--advertise", &free_address()]).output();
 
-    let (code, why) = said(&output.unwrap());
-    assert!(code == Some(1) && why.contains("[rm0] do not reach this replica"), "{why}");
+    let (code, reason) = said(&output.unwrap());
+    assert!(code == Some(1) && reason.contains("[rm0] do not reach this replica"), "{reason}");
     assert_eq!(group_at(&cluster, member).unwrap().epoch, 0);
     text(&run(&cluster, &["update", "lock", "door", "ann"]));
 }
@@ -237,8 +237,8 @@ fn wrong_arguments_of_a_new_replica_are_explained() {
         (free, &["--replacing", "two"], "use a name such as rm1"),
         (&"0.0.0.0:7400".into(), &[], "--advertise"),
     ] {
-        let (code, why) = said(&joining(&cluster, 0, address).args(options).output().unwrap());
-        assert!(code == Some(2) && why.contains(expected), "{options:?}: {why}");
+        let (code, reason) = said(&joining(&cluster, 0, address).args(options).output().unwrap());
+        assert!(code == Some(2) && reason.contains(expected), "{options:?}: {reason}");
     }
 }
 
@@ -250,8 +250,8 @@ fn lost_member_is_replaced_with_one_command() {
     cluster.kill(0);
     copy_directory(&cluster.file("rm0"), &cluster.file("old"));
     fs::remove_dir_all(cluster.file("rm0")).unwrap();
-    let (code, why) = said(&run(&cluster, &["serve", "--init"]));
-    assert!(code == Some(5) && why.contains("--replacing"), "{why}");
+    let (code, reason) = said(&run(&cluster, &["serve", "--init"]));
+    assert!(code == Some(5) && reason.contains("--replacing"), "{reason}");
 
     let _successor = replace_first(&cluster);
 
@@ -259,9 +259,9 @@ fn lost_member_is_replaced_with_one_command() {
     cluster.wait_until_all_agree::<OrSet>();
     assert_eq!(elements(&cluster, "bob", "2"), set(["early", "late"]));
     // etcd-io/etcd#2676: the old directory returns.
-    let (code, why) =
+    let (code, reason) =
         said(&run(&cluster, &["serve", "--data-dir", "old", "--listen", &free_address()]));
-    assert!(code == Some(5) && why.contains("was removed as lost"), "{why}");
+    assert!(code == Some(5) && reason.contains("was removed as lost"), "{reason}");
 }
 
 /// basho/riak_kv#679: the successor must not reuse a number that a session has seen.
@@ -284,8 +284,8 @@ fn session_with_a_lost_update_is_refused_and_its_later_one_is_applied() {
 
     add(&cluster, "bob", "0", "new");
     assert_eq!(elements(&cluster, "bob", "2"), set(["early", "new", "orphan"]));
-    let (code, why) = said(&run(&cluster, &["query", "--session", "ann"]));
-    assert!(code == Some(6) && why.contains("removed"), "{why}");
+    let (code, reason) = said(&run(&cluster, &["query", "--session", "ann"]));
+    assert!(code == Some(6) && reason.contains("removed"), "{reason}");
     wait_until("all logs are empty", || {
         cluster.statuses::<OrSet>().is_some_and(|all| all.iter().all(|status| status.log == 0))
     });
@@ -299,14 +299,17 @@ fn survivors_recover_from_the_loss_of_a_majority() {
         |cluster: &Cluster, words: &[&str]| text(&run(cluster, &[&["update"], words].concat()));
     update(&cluster, &["lock", "door", "ann"]);
     cluster.wait_until_all_agree::<Store>();
-    let (code, why) = said(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
-    assert!(code == Some(1) && why.contains("a majority of the members answers"), "{why}");
+    let (code, reason) = said(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
+    assert!(code == Some(1) && reason.contains("a majority of the members answers"), "{reason}");
     for id in [0, 1, 2] {
         cluster.kill(id);
     }
     update(&cluster, &["--session", "bob", "--replica", "4", "put", "window", "open"]);
-    let (code, why) = said(&run(&cluster, &["recover", "--keep", "rm3"]));
-    assert!(code == Some(1) && why.contains("rm0, rm1, rm2") && why.contains("--yes"), "{why}");
+    let (code, reason) = said(&run(&cluster, &["recover", "--keep", "rm3"]));
+    assert!(
+        code == Some(1) && reason.contains("rm0, rm1, rm2") && reason.contains("--yes"),
+        "{reason}"
+    );
 
     text(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
 

@@ -1,7 +1,7 @@
 //! Commands, messages and exit codes of the program, for people and for scripts.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT};
-use chinwag_node::{config::Config, transport::Transport, wire::Packet};
+use chinwag_node::{config::Config, protocol::ServiceTable, transport::Transport, wire::Packet};
 use chinwag_proto::{ReplicaId, Service};
 use chinwag_runtime::{
     net::{ClientOptions, ClientTransport, ReplicaTransport},
@@ -48,9 +48,9 @@ impl One {
         )
         .unwrap();
         thread::spawn(move || {
-            let codec = config.codec().of_service::<Counter>();
+            let codec = config.codec(ServiceTable::of::<Counter>()).with_types();
             while let Ok(Some((client, bytes))) = relay.receive(TIMEOUT) {
-                if let Ok((_, Packet::StatusRequest { .. })) = codec.decode::<Counter>(&bytes) {
+                if let Ok((_, Packet::StatusRequest { .. })) = codec.decode(&bytes) {
                     onward.send(replica.into(), bytes).unwrap();
                     let Ok(Some((_, status))) = onward.receive(TIMEOUT) else { return };
                     relay.send(client, status).unwrap();

@@ -3,14 +3,14 @@
 use crate::common::processes;
 use chinwag_node::{
     host::{Host, HostConfig, Input, SPACE_RETRY_INTERVAL},
+    protocol::{ErasedOp, Message, ServiceTable, Update},
     storage::Identity,
     wire::{ClusterId, Codec, Packet},
 };
 use chinwag_proto::{
-    ClientId, Membership, Message, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
-    Update,
+    ClientId, Membership, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
 };
-use chinwag_runtime::files::{self, DirectoryDisk, DirectoryStorage};
+use chinwag_runtime::files::{self, DirectoryDisk};
 use chinwag_services::Counter;
 use std::{
     fs,
@@ -23,10 +23,10 @@ use std::{
 const GROUP: Membership = Membership::of(1);
 const HEADER: usize = 36;
 
-type DiskHost = Host<Counter, DirectoryStorage>;
+type DiskHost = Host;
 
 fn codec() -> Codec {
-    Codec::new(ClusterId::of("test", "counter"), GROUP)
+    Codec::new(ClusterId::of("test", "counter"), GROUP, ServiceTable::of::<Counter>())
 }
 
 fn open(directory: &Path, init: bool) -> DiskHost {
@@ -41,21 +41,24 @@ fn open(directory: &Path, init: bool) -> DiskHost {
         replica,
         types: Default::default(),
     };
-    let config = HostConfig::without_handshake(ReplicaManager::new(ReplicaId(0), GROUP), codec());
+    let config = HostConfig {
+        grace: Duration::ZERO,
+        ..HostConfig::new(ReplicaManager::new(ReplicaId(0), GROUP), codec())
+    };
     let storage = files::open_storage(directory, &identity, init).unwrap();
     Host::open(config, storage, (), Duration::ZERO).unwrap()
 }
 
-fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
+fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message {
     let client = ClientId(5);
     let serial = Serial { incarnation: 0, number };
     let id = RequestId { client, serial };
-    let update = Update::<Counter> {
+    let update = Update {
         id,
         period: 0,
         acknowledged: serial,
         prev: GROUP.zero(),
-        op: 7,
+        op: ErasedOp::new::<Counter>(7),
         time_ms: 0,
     };
     let packet = Packet::Message(Message::Update(update));
@@ -146,9 +149,9 @@ fn damage_is_located_and_earlier_data_stay_readable() {
     fs::write(path("journal.2"), damaged).unwrap();
 
     for words in [vec!["verify"], vec!["dump"], vec!["dump", "--json"]] {
-        let (code, out, why) = chinwag(&words, directory.path());
+        let (code, out, reason) = chinwag(&words, directory.path());
         assert_eq!(code, 1);
-        assert!(why.contains(&format!("journal.2: corrupt at byte {second}")), "{why}");
+        assert!(reason.contains(&format!("journal.2: corrupt at byte {second}")), "{reason}");
         assert!(words == ["verify"] || out.contains("batch 4") || out.contains("\"number\":4"));
     }
 
@@ -157,30 +160,33 @@ fn damage_is_located_and_earlier_data_stay_readable() {
     let intact = fs::read(&table).unwrap();
     for at in [40, intact.len() / 2, intact.len() - 1] {
         fs::write(&table, [&intact[..at], &[!intact[at]], &intact[at + 1..]].concat()).unwrap();
-        let (code, _, why) = chinwag(&["verify"], directory.path());
-        assert!(code == 1 && why.contains(&format!("{}: corrupt", table.display())), "{at}: {why}");
+        let (code, _, reason) = chinwag(&["verify"], directory.path());
+        assert!(
+            code == 1 && reason.contains(&format!("{}: corrupt", table.display())),
+            "{at}: {reason}"
+        );
     }
     fs::write(&table, intact).unwrap();
     fs::remove_file(path("journal.2")).unwrap();
-    let (code, _, why) = chinwag(&["verify"], directory.path());
+    let (code, _, reason) = chinwag(&["verify"], directory.path());
     assert!(
-        code == 1 && why.contains("journal.2: corrupt at byte 0: the file is missing"),
-        "{why}"
+        code == 1 && reason.contains("journal.2: corrupt at byte 0: the file is missing"),
+        "{reason}"
     );
 }
 
 #[test]
 fn foreign_and_used_directories_are_rejected() {
     let empty = tempfile::tempdir().unwrap();
-    let (code, _, why) = chinwag(&["verify"], empty.path());
+    let (code, _, reason) = chinwag(&["verify"], empty.path());
     assert!(
-        code == 2 && why.contains("is neither a backup nor the data directory of a replica"),
-        "{why}"
+        code == 2 && reason.contains("is neither a backup nor the data directory of a replica"),
+        "{reason}"
     );
     let directory = directory();
     let serving = open(directory.path(), false);
-    let (code, _, why) = chinwag(&["dump"], directory.path());
-    assert!(code == 2 && why.contains("another process uses this directory"), "{why}");
+    let (code, _, reason) = chinwag(&["dump"], directory.path());
+    assert!(code == 2 && reason.contains("another process uses this directory"), "{reason}");
     drop(serving);
 }
 

@@ -13,11 +13,12 @@ mod system;
 
 use crate::common::processes::{chinwag, toml_of, wait_until};
 use chinwag_node::{
+    protocol::{ErasedQuery, Message, ServiceTable},
     session::{ClientError, Route},
     transport::Transport,
     wire::Packet,
 };
-use chinwag_proto::{ClientId, Message, Refusal, ReplicaId, RequestId, Sender, Serial};
+use chinwag_proto::{ClientId, Refusal, ReplicaId, RequestId, Sender, Serial};
 use chinwag_runtime::net::{ClientOptions, ClientTransport};
 use chinwag_services::{OrSet, OrSetOp};
 use cluster::{CLIENTS, Cluster, REPLICAS, in_own_namespaces, may};
@@ -45,7 +46,7 @@ fn survives(has_keys: bool, scenario: impl FnOnce(&mut Cluster, &Progress)) -> (
     let mut cluster = Cluster::start(seed, has_keys);
     let sessions = under_load(seed, &mut cluster, scenario);
     let answers = cluster.wait_until_quiet();
-    verdict(&sessions, &answers).unwrap_or_else(|why| panic!("{why}"));
+    verdict(&sessions, &answers).unwrap_or_else(|reason| panic!("{reason}"));
     let events: usize = sessions.iter().map(Vec::len).sum();
     eprintln!("{events} events of clients, {} elements", answers[0].len());
     (sessions, cluster)
@@ -116,9 +117,9 @@ fn partitioned_replicas_serve_and_later_converge() {
         for client in ALL.iter() {
             progress.wait_to_read(*client, 2);
         }
-        let held = |id| cluster.status(id).unwrap().replica_ts;
-        let minority = held(0);
-        let majority = held(1);
+        let replica_ts = |id| cluster.status(id).unwrap().replica_ts;
+        let minority = replica_ts(0);
+        let majority = replica_ts(1);
         assert!(!minority.covers(&majority) && !majority.covers(&minority), "nothing was cut");
     });
     cluster.stop();
@@ -143,12 +144,14 @@ fn one_way_link_preserves_consistency() {
                 client.set_route(Route::Only(ReplicaId(id)));
                 client.update(OrSetOp::Remove("no such element".into())).unwrap().ts
             });
-            let held = |id| cluster.status(id).unwrap().replica_ts;
+            let replica_ts = |id| cluster.status(id).unwrap().replica_ts;
             progress.wait(&ALL, 15);
-            wait_until("an update passes the open direction", || held(other).covers(&passing));
-            assert!(!held(deaf).covers(&blocked), "an update passed the cut direction");
+            wait_until("an update passes the open direction", || {
+                replica_ts(other).covers(&passing)
+            });
+            assert!(!replica_ts(deaf).covers(&blocked), "an update passed the cut direction");
             part(cluster, |from, to| is_client(from) || is_client(to));
-            wait_until("the blocked update arrives", || held(deaf).covers(&blocked));
+            wait_until("the blocked update arrives", || replica_ts(deaf).covers(&blocked));
         }
     });
     cluster.stop();
@@ -222,9 +225,9 @@ fn links_that_flap_around_a_bridge_leave_no_gap() {
         cluster
             .network
             .set(|from, to| LinkFaults { cut: apart(from, to), ..LinkFaults::default() });
-        let held = |id| cluster.status(id).unwrap().replica_ts;
-        let made = held(0).get(ReplicaId(0));
-        wait_until("news crosses the bridge", || held(1).get(ReplicaId(0)) >= made);
+        let replica_ts = |id| cluster.status(id).unwrap().replica_ts;
+        let made = replica_ts(0).get(ReplicaId(0));
+        wait_until("news crosses the bridge", || replica_ts(1).get(ReplicaId(0)) >= made);
         progress.wait(&ALL, 1);
     });
     cluster.stop();
@@ -314,7 +317,7 @@ fn full_disk_stops_updates_at_one_replica_only() {
         progress.wait(&ALL, 5);
     });
     let answers = cluster.wait_until_quiet();
-    verdict(&sessions, &answers).unwrap_or_else(|why| panic!("{why}"));
+    verdict(&sessions, &answers).unwrap_or_else(|reason| panic!("{reason}"));
     cluster.stop();
 }
 
@@ -323,7 +326,7 @@ fn full_disk_stops_updates_at_one_replica_only() {
 fn violated_guarantees_are_detected() {
     let (sessions, cluster) = survives(false, |_, progress| progress.wait(&ALL, 5));
     let answers = cluster.wait_until_quiet();
-    let why = |sessions: &Sessions, answers: &[BTreeSet<String>]| {
+    let reason = |sessions: &Sessions, answers: &[BTreeSet<String>]| {
         verdict(sessions, answers).expect_err("it was altered")
     };
     let alter = |change: fn(&mut BTreeSet<String>), many: usize| {
@@ -331,7 +334,7 @@ fn violated_guarantees_are_detected() {
         for answer in other.iter_mut().take(many) {
             change(answer);
         }
-        why(&sessions, &other)
+        reason(&sessions, &other)
     };
     let lose = |answer: &mut BTreeSet<String>| drop(answer.pop_first());
     assert!(alter(lose, 1).contains("replicas differ"));
@@ -344,7 +347,7 @@ fn violated_guarantees_are_detected() {
     let mut forgetful = sessions.clone();
     let Some(Event::Read(last)) = forgetful[0].last_mut() else { panic!("it reads at last") };
     last.pop_first();
-    let said = why(&forgetful, &answers);
+    let said = reason(&forgetful, &answers);
     assert!(said.contains("does not hold") && said.contains("MonotonicReads"), "{said}");
 }
 
@@ -368,11 +371,11 @@ fn flooded(mut send: impl FnMut(u64) + Send, scenario: impl FnOnce()) {
 
 /// Checks that this replica answers clients, sends gossip and receives it.
 fn goes_on(cluster: &Cluster, progress: &Progress) {
-    let held = |id| cluster.status(id).map(|status| status.replica_ts);
+    let replica_ts = |id| cluster.status(id).map(|status| status.replica_ts);
     let held_by_now = |id| {
         let mut made = None;
         wait_until("a replica reports its timestamp", || {
-            made = held(id);
+            made = replica_ts(id);
             made.is_some()
         });
         made.expect("it was just waited for")
@@ -381,7 +384,7 @@ fn goes_on(cluster: &Cluster, progress: &Progress) {
     for (from, to) in [(1, 0), (0, 1)] {
         let made = held_by_now(from);
         wait_until("gossip brings the updates to the peer", || {
-            held(to).is_some_and(|held| held.covers(&made))
+            replica_ts(to).is_some_and(|replica_ts| replica_ts.covers(&made))
         });
     }
 }
@@ -421,15 +424,16 @@ fn query_flood_stops_neither_timers_nor_clients() {
     survives(false, |cluster, progress| {
         let answered = || cluster.status(0).map_or(0, |status| status.queries);
         let before = answered();
-        let front_end = ClientId(77);
+        let client = ClientId(77);
         let config = cluster.as_seen_by(End::Client(0));
-        let codec = config.codec();
+        let codec = config.codec(ServiceTable::of::<OrSet>());
         let prev = config.membership().zero();
         let query = |number: u64| {
-            let id = RequestId { client: front_end, serial: Serial { incarnation: 0, number } };
-            let query = Message::Query { id, prev: prev.clone(), query: () };
-            let packet = Packet::<OrSet>::Message(query);
-            codec.encode(Sender::FrontEnd(front_end), &packet).unwrap()
+            let id = RequestId { client, serial: Serial { incarnation: 0, number } };
+            let query =
+                Message::Query { id, prev: prev.clone(), query: ErasedQuery::new::<OrSet>(()) };
+            let packet = Packet::Message(query);
+            codec.encode(Sender::FrontEnd(client), &packet).unwrap()
         };
         let mut transport = ClientTransport::open_alone(ClientOptions::default()).unwrap();
         let to = cluster.address(0).into();

@@ -4,13 +4,13 @@ use crate::common::openmetrics;
 use chinwag_node::{
     config::Config,
     host::{Host, HostConfig, Input},
+    protocol::{ErasedOp, ErasedQuery, Message, ServiceTable, Update},
     storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
     transport::{Address, Clock, Transport},
     wire::{ClusterId, Codec, Packet, PeerReport},
 };
 use chinwag_proto::{
-    ClientId, Membership, Message, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timestamp,
-    Update,
+    ClientId, Membership, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timestamp,
 };
 use chinwag_runtime::{
     http::pages::{
@@ -25,13 +25,11 @@ use chinwag_runtime::{
 };
 use chinwag_services::Counter;
 use std::{
-    cell::Cell,
     collections::BTreeMap,
     io::{Read, Write},
     net::{SocketAddr, TcpStream, UdpSocket},
     path::Path,
-    rc::Rc,
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -40,35 +38,33 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// A clock that the test sets.
 #[derive(Clone, Debug, Default)]
-struct ManualClock(Rc<Cell<Duration>>);
+struct ManualClock(Arc<Mutex<Duration>>);
 
 impl Clock for ManualClock {
     fn now(&self) -> Duration {
-        self.0.get()
+        *self.0.lock().unwrap()
     }
 }
 
-type Watched<D> = Host<Counter, TimedStorage<D, ManualClock>, Telemetry<ManualClock>>;
-
-struct Bench<D> {
+struct Bench {
     clock: ManualClock,
     metrics: Metrics,
     health: Arc<Health>,
-    host: Watched<D>,
+    host: Host,
     sent: Vec<(Address, Vec<u8>)>,
 }
 
 fn codec() -> Codec {
-    Codec::new(ClusterId(7), GROUP)
+    Codec::new(ClusterId(7), GROUP, ServiceTable::of::<Counter>())
 }
 
 fn address(id: u16) -> SocketAddr {
     ([127, 0, 0, 1], 1_000 + id).into()
 }
 
-impl<D: Storage> Bench<D> {
-    fn new(id: u16, storage: D, grace: Duration) -> Self {
-        let clock = ManualClock(Rc::new(Cell::new(SECOND)));
+impl Bench {
+    fn new(id: u16, storage: impl Storage + Send + 'static, grace: Duration) -> Self {
+        let clock = ManualClock(Arc::new(Mutex::new(SECOND)));
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
         let me = ReplicaId(id);
@@ -77,7 +73,7 @@ impl<D: Storage> Bench<D> {
         let config = HostConfig {
             gossip_interval: SECOND / 10,
             grace,
-            ..HostConfig::without_handshake(ReplicaManager::new(me, GROUP), codec())
+            ..HostConfig::new(ReplicaManager::new(me, GROUP), codec())
         };
         let mut host = Host::open(config, storage, watch, clock.now()).unwrap();
         for peer in GROUP.members() {
@@ -89,7 +85,7 @@ impl<D: Storage> Bench<D> {
     }
 
     fn pass(&mut self, time: Duration) {
-        self.clock.0.set(self.clock.now() + time);
+        *self.clock.0.lock().unwrap() = self.clock.now() + time;
         let output = self.host.handle(self.clock.now(), Input::Tick).unwrap();
         self.sent.extend(output.messages);
     }
@@ -139,8 +135,14 @@ fn id(number: u64) -> RequestId {
 fn update(number: u64) -> Vec<u8> {
     let id = id(number);
     let acknowledged = id.serial;
-    let update =
-        Update::<Counter> { id, period: 0, acknowledged, prev: GROUP.zero(), op: 1, time_ms: 0 };
+    let update = Update {
+        id,
+        period: 0,
+        acknowledged,
+        prev: GROUP.zero(),
+        op: ErasedOp::new::<Counter>(1),
+        time_ms: 0,
+    };
     let packet = Packet::Message(Message::Update(update));
     codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
@@ -148,11 +150,12 @@ fn update(number: u64) -> Vec<u8> {
 fn query(number: u64, prev: &[u64]) -> Vec<u8> {
     let id = id(number);
     let prev = prev.iter().copied().collect::<Timestamp>();
-    let packet = Packet::<Counter>::Message(Message::Query { id, prev, query: () });
+    let packet =
+        Packet::Message(Message::Query { id, prev, query: ErasedQuery::new::<Counter>(()) });
     codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
-fn on_disk() -> Bench<FileStorage<FaultyDisk>> {
+fn on_disk() -> Bench {
     let cluster = "test".into();
     let service = "counter".into();
     let cluster_id = ClusterId(7);
@@ -263,7 +266,12 @@ fn metrics_show_drops_full_disks_and_checkpoints() {
     assert!(bench.figures()["chinwag_checkpoint_bytes"] > 0.0);
 
     let moved = bench.moved(&names, |bench| {
-        bench.host.storage_mut().timed().disk().space = Some(0);
+        bench
+            .host
+            .storage_mut::<TimedStorage<FileStorage<FaultyDisk>, ManualClock>>()
+            .timed()
+            .disk()
+            .space = Some(0);
         (1..).map(update).find(|update| {
             bench.take(update);
             bench.host.status().full
@@ -302,7 +310,7 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
     assert_eq!(bench.health.readiness().word(), "recovering", "it remembers nothing");
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
-        let packet = Packet::<Counter>::HeartbeatReply(PeerReport {
+        let packet = Packet::HeartbeatReply(PeerReport {
             replica_ts: GROUP.zero(),
             digests: Vec::new(),
             promises: Default::default(),
@@ -406,18 +414,18 @@ fn clock_jumps_cause_only_delays() {
     bench.take(&query(2, &[1, 1]));
     bench.pass(3_600 * SECOND);
     bench.take(&update(3));
-    let seen = |bench: &Bench<_>| {
+    let seen = |bench: &Bench| {
         let status = bench.host.status();
         (status.log, status.dedup_entries, status.pending)
     };
     assert_eq!(seen(&bench), (2, 2, 0), "nothing is collected because time has passed");
 
-    bench.clock.0.set(SECOND / 2);
+    *bench.clock.0.lock().unwrap() = SECOND / 2;
     bench.take(&query(4, &[2, 1]));
     bench.pass(SAMPLE_INTERVAL);
     bench.sent.clear();
     bench.take(&update(5));
-    let said = codec().decode::<Counter>(&bench.to(address(9))[0]).unwrap().1;
+    let said = codec().decode(&bench.to(address(9))[0]).unwrap().1;
     let acknowledged = matches!(said, Packet::Message(Message::UpdateReply { .. }));
     assert!(acknowledged, "{said:?}");
     peer.take(&update(6));
@@ -426,7 +434,7 @@ fn clock_jumps_cause_only_delays() {
         bench.take_from(address(1), bytes);
     }
     assert_eq!(bench.to(address(9)).len(), 2, "gossip is taken, and both queries are answered");
-    bench.clock.0.set(3_602 * SECOND);
+    *bench.clock.0.lock().unwrap() = 3_602 * SECOND;
     // The first gossip was lost, which the reply to the next one reveals.
     for _ in 0..4 {
         bench.pass(SECOND);

@@ -100,8 +100,8 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     };
     wait_for("READY=1");
     site.wait_for_page(0, "/healthz", "200");
-    let (code, why) = site.page(0, "/readyz").unwrap();
-    assert!(code == "503" && why.contains("waiting for its peers"), "{code} {why}");
+    let (code, reason) = site.page(0, "/readyz").unwrap();
+    assert!(code == "503" && reason.contains("waiting for its peers"), "{code} {reason}");
 
     for id in 1..3 {
         site.start(id, |_| {});
@@ -328,7 +328,7 @@ fn only_permanent_errors_prevent_a_systemd_restart() {
         (&["--init", "--id", "9"], 2, "replica.id: use 0 to 2"),
         (&["--init", "--listen", "192.0.2.1:9"], 2, "without keys"),
     ];
-    for (words, expected, why) in cases {
+    for (words, expected, reason) in cases {
         let mut command = chinwag();
         command.arg("serve").args(words);
         if !words.contains(&"--config") {
@@ -336,7 +336,10 @@ fn only_permanent_errors_prevent_a_systemd_restart() {
         }
         let output = command.output().unwrap();
         let said = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.code() == Some(expected) && said.contains(why), "{words:?}: {said}");
+        assert!(
+            output.status.code() == Some(expected) && said.contains(reason),
+            "{words:?}: {said}"
+        );
     }
 }
 

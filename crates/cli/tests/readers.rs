@@ -217,7 +217,10 @@ fn wrong_arguments_of_a_reader_are_explained() {
         (&[member, listen, "--data-dir", "rm0"], "rm0"),
     ] {
         let output = site.run(&[&["serve", "--follow"], words].concat());
-        let why = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(2) && why.contains(expected), "{words:?}: {output:?}");
+        let reason = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.code() == Some(2) && reason.contains(expected),
+            "{words:?}: {output:?}"
+        );
     }
 }

@@ -4,12 +4,11 @@ use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag_node::{
     config::Config,
     host::{Host, HostConfig, Input},
+    protocol::{ErasedOp, Message, ServiceTable, Update},
     session::{ClientError, Route},
     wire::{Packet, Readiness},
 };
-use chinwag_proto::{
-    ClientId, Message, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
-};
+use chinwag_proto::{ClientId, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp};
 use chinwag_runtime::{files, net};
 use chinwag_services::Counter;
 use std::{
@@ -35,22 +34,28 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
     }
     for (id, op) in (0..).zip(amounts) {
         let config = Config::read(cluster.path(id)).unwrap();
-        let identity = config.identity::<Counter>(ReplicaId(id));
+        let identity = config.identity(ServiceTable::of::<Counter>(), ReplicaId(id));
         let storage =
             files::open_storage(&cluster.file(&format!("rm{id}")), &identity, false).unwrap();
-        let alone = HostConfig { grace: Duration::ZERO, ..HostConfig::new(&config, 1, [0; 24]) };
-        let mut host = Host::<Counter, _>::open(alone, storage, (), Duration::ZERO).unwrap();
+        let alone = HostConfig {
+            grace: Duration::ZERO,
+            ..HostConfig::of(&config, ServiceTable::of::<Counter>(), 1, [0; 24])
+        };
+        let mut host = Host::open(alone, storage, (), Duration::ZERO).unwrap();
         let id = RequestId { client: ClientId(1), serial: Serial::default() };
         let update = Update {
             id,
             period: 0,
             acknowledged: id.serial,
             prev: Timestamp::zero(3),
-            op,
+            op: ErasedOp::new::<Counter>(op),
             time_ms: 0,
         };
-        let packet = Packet::<Counter>::Message(Message::Update(update));
-        let bytes = &config.codec().encode(Sender::FrontEnd(id.client), &packet).unwrap();
+        let packet = Packet::Message(Message::Update(update));
+        let bytes = &config
+            .codec(ServiceTable::of::<Counter>())
+            .encode(Sender::FrontEnd(id.client), &packet)
+            .unwrap();
         let from = net::lookup("127.0.0.1:9").unwrap().into();
         host.handle(Duration::ZERO, Input::Message { from, bytes }).unwrap();
         assert_eq!(host.status().value_ts.weight(), 1);

@@ -149,21 +149,21 @@ fn unsafe_key_rings_and_addresses_are_rejected() {
         assert_eq!(output.status.code(), Some(2));
         String::from_utf8(output.stderr).unwrap()
     };
-    let why = refused(format!("{text}{replica}"));
-    assert!(why.contains("replica.listen") && why.contains("chinwag keygen"), "{why}");
+    let reason = refused(format!("{text}{replica}"));
+    assert!(reason.contains("replica.listen") && reason.contains("chinwag keygen"), "{reason}");
 
     fs::set_permissions(path("ring"), fs::Permissions::from_mode(0o644)).unwrap();
-    let why = refused(format!(
+    let reason = refused(format!(
         "{text}key_file = 'ring'\n{}",
         replica.replace("0.0.0.0:40999", "127.0.0.1:40999")
     ));
-    assert!(why.contains("mode 644") && why.contains("chmod 600"), "{why}");
+    assert!(reason.contains("mode 644") && reason.contains("chmod 600"), "{reason}");
 
     fs::write(path("c.toml"), text.replace("127.0.0.1:9", "192.0.2.1:9")).unwrap();
     let output =
         chinwag().args(["query", "--config"]).arg(path("c.toml")).arg("keys").output().unwrap();
-    let why = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(2) && why.contains("no key ring"), "{why}");
+    let reason = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(2) && reason.contains("no key ring"), "{reason}");
 }
 
 #[test]

@@ -41,7 +41,10 @@ fn lock_of_a_killed_holder_goes_to_the_next() {
 
     let third = run(&cluster, "lock --wait 0s printer -- true");
     assert!(second_fence > first_fence);
-    assert!(matches!(error(&third), (Some(1), why) if why.contains("another holder")), "{third:?}");
+    assert!(
+        matches!(error(&third), (Some(1), reason) if reason.contains("another holder")),
+        "{third:?}"
+    );
 }
 
 #[test]
@@ -290,11 +293,11 @@ fn import_continues_after_a_bad_line_and_equals_the_export() {
     };
     text(&run(&cluster, "update insert s old"));
 
-    let (code, why) = error(&import(lines.join("\n").replace("counter", "count"), "1"));
+    let (code, reason) = error(&import(lines.join("\n").replace("counter", "count"), "1"));
     let before = text(&run(&cluster, "query keys"));
     let rest = import(lines.join("\n").replace(r#""x""#, "skipped"), "3");
 
-    assert!(code == Some(2) && why.contains("line 3: unknown variant `count`"), "{why}");
+    assert!(code == Some(2) && reason.contains("line 3: unknown variant `count`"), "{reason}");
     assert_eq!([before, text(&rest)], ["a\nb\ns", "imported 4 keys"]);
     assert_eq!(text(&run(&cluster, "export")), lines.join("\n"));
 }
@@ -343,6 +346,6 @@ fn import_with_an_unknown_outcome_warns_of_duplicates() {
     cluster.kill(0);
     writeln!(input, "{line}").unwrap();
 
-    let (code, why) = error(&import.wait_with_output().unwrap());
-    assert!(code == Some(3) && why.contains("until all replicas answer"), "{why}");
+    let (code, reason) = error(&import.wait_with_output().unwrap());
+    assert!(code == Some(3) && reason.contains("until all replicas answer"), "{reason}");
 }

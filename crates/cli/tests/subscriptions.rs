@@ -6,11 +6,14 @@ mod remote;
 use crate::common::processes::{Cluster, TIMEOUT};
 use chinwag_node::{
     config::Config,
-    host::{CHECKPOINT_BYTES_MIN, Subscription, Subscriptions},
+    host::CHECKPOINT_BYTES_MIN,
     wire::{Notification, NotificationKind, Since},
 };
 use chinwag_proto::Service;
-use chinwag_runtime::{client::Client, server::Server};
+use chinwag_runtime::{
+    client::Client,
+    server::{Server, Subscription, Subscriptions},
+};
 use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{
     path::PathBuf,
@@ -67,7 +70,7 @@ impl Drop for Site {
     }
 }
 
-fn next<S: Service>(subscription: &mut Subscription<S>) -> Arc<Notification<S>> {
+fn next<S: Service>(subscription: &mut Subscription<S>) -> Notification<S> {
     let mut all = std::iter::from_fn(|| subscription.wait(TIMEOUT));
     all.find(|next| !is_about_contact(next)).expect("a notification")
 }

@@ -2,6 +2,7 @@
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, wait_until};
 use chinwag_node::{
+    protocol::ServiceTable,
     session::{ClientError, Route},
     storage::DurabilityConfig,
     wire::{ClusterId, Codec, Conflict, DurabilityLevel, SessionError},
@@ -11,7 +12,7 @@ use chinwag_runtime::{
     client::{Client, SessionFile, SessionFileError},
     net,
 };
-use chinwag_services::{Counter, OrSet, OrSetOp};
+use chinwag_services::{Counter, OrSet, OrSetOp, Store};
 use std::{
     fs,
     path::Path,
@@ -171,7 +172,7 @@ fn session_file_is_exclusive() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("session");
     let membership = Membership::of(2);
-    let codec = Codec::new(ClusterId::of("test", "kv"), membership);
+    let codec = Codec::new(ClusterId::of("test", "kv"), membership, ServiceTable::of::<Store>());
     let open = || SessionFile::open(&path, codec);
     // A process that another test has just started holds a copy of our file lock for a moment.
     let open_again = || {
@@ -191,7 +192,7 @@ fn session_file_is_exclusive() {
     let (_one, _) = SessionFile::open(&directory.path().join("s.1"), codec).unwrap();
     let (_two, _) = SessionFile::open(&directory.path().join("s.2"), codec).unwrap();
 
-    let other = Codec::new(ClusterId::of("other", "kv"), membership);
+    let other = Codec::new(ClusterId::of("other", "kv"), membership, ServiceTable::of::<Store>());
     let foreign = || SessionFile::open(&path, other);
     wait_until("a foreign session is refused", || {
         matches!(foreign(), Err(SessionFileError::Token(SessionError::Foreign)))
@@ -243,8 +244,8 @@ fn replica_stops_cleanly_and_explains_failed_starts() {
     let busy = cluster.directory.path().join("busy.toml");
     let free = net::free_addresses(1).unwrap()[0].to_string();
     fs::write(&busy, text.replace(&cluster.config.replicas[0], &free)).unwrap();
-    let (code, why) = replica(&busy, false);
-    assert!(code == Some(1) && why.contains("another process"), "{why}");
+    let (code, reason) = replica(&busy, false);
+    assert!(code == Some(1) && reason.contains("another process"), "{reason}");
 
     // Further signals must not kill a replica that is already shutting down.
     let pid = cluster.process(0).id().to_string();
@@ -252,15 +253,15 @@ fn replica_stops_cleanly_and_explains_failed_starts() {
     assert!(Command::new("sh").args(["-c", signals, &pid]).status().unwrap().success());
     assert_eq!(cluster.exit(0).code(), Some(0));
 
-    let (code, why) = replica(&path, true);
-    assert!(code == Some(2) && why.contains("Leave out --init"), "{why}");
+    let (code, reason) = replica(&path, true);
+    assert!(code == Some(2) && reason.contains("Leave out --init"), "{reason}");
     fs::rename(cluster.directory.path().join("rm0"), cluster.directory.path().join("moved"))
         .unwrap();
-    let (code, why) = replica(&path, false);
-    assert!(code == Some(1) && why.contains("--init"), "{why}");
+    let (code, reason) = replica(&path, false);
+    assert!(code == Some(1) && reason.contains("--init"), "{reason}");
     fs::write(&busy, text.replace("id = 0", "id = 5")).unwrap();
-    let (code, why) = replica(&busy, false);
-    assert!(code == Some(2) && why.contains("busy.toml: replica.id: use 0 to 0"), "{why}");
+    let (code, reason) = replica(&busy, false);
+    assert!(code == Some(2) && reason.contains("busy.toml: replica.id: use 0 to 0"), "{reason}");
 }
 
 #[test]
@@ -303,9 +304,9 @@ fn copied_directory_does_not_serve_beside_the_original() {
 
     let ended = chinwag().args(["serve", "--config"]).arg(at("copy.toml")).output().unwrap();
 
-    let why = String::from_utf8(ended.stderr).unwrap();
-    assert_eq!(ended.status.code(), Some(1), "{why}");
-    assert!(why.contains(&format!("reaches it at {}", cluster.config.replicas[1])), "{why}");
+    let reason = String::from_utf8(ended.stderr).unwrap();
+    assert_eq!(ended.status.code(), Some(1), "{reason}");
+    assert!(reason.contains(&format!("reaches it at {}", cluster.config.replicas[1])), "{reason}");
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     let noticed = [0, 2].map(|id| cluster.status::<Counter>(id).unwrap().conflicts);

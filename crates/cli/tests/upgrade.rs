@@ -117,6 +117,6 @@ fn newer_client_gets_a_version_error() {
     let _cluster = Process::spawn(cluster.stdout(Stdio::null()).stderr(Stdio::null()));
     wait_until("the cluster is made", || is_well(&path));
     let done = run("todo", &path, &["update", "{\"Add\":\"milk\"}", "--timeout-ms", "2000"]);
-    let why = String::from_utf8(done.stderr).unwrap();
-    assert!(!done.status.success() && why.contains("has version 2"), "{why}");
+    let reason = String::from_utf8(done.stderr).unwrap();
+    assert!(!done.status.success() && reason.contains("has version 2"), "{reason}");
 }

@@ -108,13 +108,13 @@ pub fn check(history: &History, models: &[ConsistencyModel]) -> Report {
             all(models, |model| if_cyclic(model, cycle, missed.as_ref()))
         }
         Ok(_) if clock_bytes(history) > CLOCK_BYTES_MAX => {
-            let why = format!(
+            let reason = format!(
                 "the clocks would take {} MiB, and at most {} are taken: fewer transactions, or \
                  fewer sessions that write",
                 clock_bytes(history) >> 20,
                 CLOCK_BYTES_MAX >> 20
             );
-            all(models, |_| Verdict::Undecided(why.clone()))
+            all(models, |_| Verdict::Undecided(reason.clone()))
         }
         Ok(sorted) => {
             let order = Order::new(history, &reads, links, &sorted);

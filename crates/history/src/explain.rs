@@ -108,7 +108,7 @@ impl<'a> Explainer<'a> {
         let first = self.node(newer);
         let second = self.node(read.source);
         if source.is_empty() {
-            cycle.push(Link { from: second, to: first, why: LinkKind::Initial });
+            cycle.push(Link { from: second, to: first, reason: LinkKind::Initial });
         }
         let past = past.iter().map(|step| self.link(order, step, derived)).collect();
         self.mention(read.txn, read.op);
@@ -118,7 +118,7 @@ impl<'a> Explainer<'a> {
         cycle.push(Link {
             from: first,
             to: second,
-            why: LinkKind::Constraint(self.reasons.len() - 1),
+            reason: LinkKind::Constraint(self.reasons.len() - 1),
         });
         self.cycle = cycle;
         self.finish(pattern, Some(&order.rank), is_shortest)
@@ -133,7 +133,7 @@ impl<'a> Explainer<'a> {
         let to = self.node(step.to);
         let is_known = |reason: &Reason| (reason.first, reason.second) == (from, to);
         if let Some(known) = self.reasons.iter().position(is_known) {
-            return Link { from, to, why: LinkKind::Constraint(known) };
+            return Link { from, to, reason: LinkKind::Constraint(known) };
         }
         let earlier = earlier(derived, step, run, order);
         let (past, reader) = path_to_reader(order, step, key, earlier);
@@ -142,11 +142,11 @@ impl<'a> Explainer<'a> {
         let key = self.key(key);
         let reader = self.node(reader.txn);
         self.reasons.push(Reason { first: from, second: to, key, reader, past });
-        Link { from, to, why: LinkKind::Constraint(self.reasons.len() - 1) }
+        Link { from, to, reason: LinkKind::Constraint(self.reasons.len() - 1) }
     }
 
     fn plain(&mut self, step: &Edge) -> Link {
-        let why = match step.kind {
+        let reason = match step.kind {
             EdgeKind::Reads(place) if self.is_session_order(place) => LinkKind::Session,
             EdgeKind::Reads(place) => {
                 let read = self.reads[place as usize];
@@ -158,7 +158,7 @@ impl<'a> Explainer<'a> {
         };
         let from = self.node(step.from);
         let to = self.node(step.to);
-        Link { from, to, why }
+        Link { from, to, reason }
     }
 
     fn is_session_order(&self, place: u32) -> bool {

@@ -104,7 +104,7 @@ pub struct Link {
     /// The index of the later operation.
     pub to: usize,
     /// The reason for this order.
-    pub why: LinkKind,
+    pub reason: LinkKind,
 }
 
 /// Why an operation must come before another.
@@ -178,7 +178,7 @@ impl Violation {
         let arrow = |link: &Link, is_in_cycle| CycleArrow {
             from: link.from,
             to: link.to,
-            label: match &link.why {
+            label: match &link.reason {
                 LinkKind::Initial => "initially".to_owned(),
                 LinkKind::Session => "same session".to_owned(),
                 LinkKind::Reads(what) => format!("read {what}"),
@@ -187,7 +187,7 @@ impl Violation {
                     format!("{} read {key} from {}", letter(*reader), letter(link.to))
                 }
             },
-            is_concluded: matches!(link.why, LinkKind::Constraint(_)),
+            is_concluded: matches!(link.reason, LinkKind::Constraint(_)),
             is_in_cycle,
         };
         let in_cycle = self.cycle.iter().map(|link| arrow(link, true));
@@ -207,7 +207,7 @@ impl Violation {
     pub fn because(&self, link: &Link) -> String {
         let from = letter(link.from);
         let to = letter(link.to);
-        match &link.why {
+        match &link.reason {
             LinkKind::Initial => "the initial values come first".to_owned(),
             LinkKind::Session => {
                 let session = self.operations[link.from].session.as_deref().unwrap_or_default();

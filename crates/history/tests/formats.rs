@@ -22,7 +22,7 @@ fn verdicts(text: &str) -> Vec<String> {
             |(_, verdict)| match verdict {
                 Verdict::Holds => "-".to_owned(),
                 Verdict::Violated(violation) => format!("{:?}", violation.pattern),
-                Verdict::Undecided(why) => why,
+                Verdict::Undecided(reason) => reason,
             },
         );
     told.collect()
@@ -129,7 +129,7 @@ fn an_invocation_without_completion_may_have_taken_place() {
 #[test]
 fn invalid_input_is_rejected_with_its_line() {
     let good = "{\"session\":1,\"op\":\"write\",\"key\":\"x\",\"value\":1}\n\n";
-    for (bad, why) in [
+    for (bad, reason) in [
         ("nonsense", "expected ident"),
         (r#"{"session":1,"op":"write","key":"x"}"#, "a write needs a `value`"),
         (r#"{"session":1,"op":"cas","key":"x","value":2}"#, "unknown variant `cas`"),
@@ -145,7 +145,7 @@ fn invalid_input_is_rejected_with_its_line() {
     ] {
         let (line, what) = refused(&format!("{good}{bad}"), Format::Lines);
         assert_eq!(line, 3, "{bad}: {what}");
-        assert!(what.contains(why), "{bad}: {what}");
+        assert!(what.contains(reason), "{bad}: {what}");
     }
     let (line, what) = refused("{:type :ok, :process 0, :value [[:append 0 1]]}", Format::Elle);
     assert!(line == 1 && what.contains("an operation on a list: only registers"), "{what}");
@@ -194,7 +194,7 @@ fn fine_lines() -> String {
 fn incomplete_or_unsupported_histories_are_refused() {
     let event =
         |f: &str, value: &str| format!("{{:type :ok, :process 0, :f :{f}, :value {value}}}");
-    for (text, format, why) in [
+    for (text, format, reason) in [
         (format!("[{}", event("txn", "[[:w x 1]]")), Format::Elle, "the file ends before the `]`"),
         (format!("[{}] 1", event("txn", "[[:w x 1]]")), Format::Elle, "more text after the end"),
         (event("add", "1"), Format::Elle, "a set or a counter"),
@@ -205,7 +205,7 @@ fn incomplete_or_unsupported_histories_are_refused() {
         ("{:type :ok, :value [[:w x 1]]}".to_owned(), Format::Elle, "no `process`"),
     ] {
         let (_, what) = refused(&text, format);
-        assert!(what.contains(why), "{text}: {what}");
+        assert!(what.contains(reason), "{text}: {what}");
     }
 }
 
@@ -275,8 +275,8 @@ fn a_value_can_stand_for_the_initial_one() {
     };
     assert_eq!(verdicts(set_up)[3], "-", "the order of the two writes of x is unknown");
     assert_eq!(judged(set_up), Ok(true));
-    let why = judged(&json_lines("a:x=1 a:x=0")).expect_err("0 is written later").what;
-    assert!(why.contains("x=0 is written here"), "{why}");
+    let reason = judged(&json_lines("a:x=1 a:x=0")).expect_err("0 is written later").what;
+    assert!(reason.contains("x=0 is written here"), "{reason}");
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn levels(plan: &Plan) -> [String; 3] {
     std::array::from_fn(|k| match &judgement.answers[k].1 {
         Verdict::Holds => "-".to_owned(),
         Verdict::Violated(violation) => format!("{:?}", violation.pattern),
-        Verdict::Undecided(why) => panic!("{why}"),
+        Verdict::Undecided(reason) => panic!("{reason}"),
     })
 }
 

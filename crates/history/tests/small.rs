@@ -16,7 +16,7 @@ fn compare_with_definitions(small: &Small) -> [bool; 3] {
     for (k, question) in ConsistencyModel::ALL[..3].iter().enumerate() {
         match judgement.verdict(*question).expect("it was asked") {
             Verdict::Holds => assert!(by_definition[k], "{question:?} holds: {small:?}"),
-            Verdict::Undecided(why) => panic!("{question:?}: {why}: {small:?}"),
+            Verdict::Undecided(reason) => panic!("{question:?}: {reason}: {small:?}"),
             Verdict::Violated(violation) => {
                 assert!(!by_definition[k], "{question:?} of {small:?}:\n{violation}");
                 is_shortest(small, violation);

@@ -6,6 +6,7 @@
 pub mod config;
 pub mod host;
 pub mod pool;
+pub mod protocol;
 #[cfg(feature = "mutants")]
 pub mod seeded;
 pub mod session;

@@ -2,11 +2,12 @@
 //! simulator has audits during changes of the members.
 
 use crate::common::{
-    hosts::{address, codec, config, request, update},
+    hosts::{address, codec_of, config_of, request, update},
     rm,
 };
 use chinwag_node::{
     host::{FIRST_AUDIT_AFTER, Host, HostConfig, Input, Observer},
+    protocol::{Message, Sequencing},
     storage::MemoryStorage,
     wire::{
         AuditMessage, ChunkRequest, Divergence, GroupReply, GroupRequest, NoDigest, Packet,
@@ -14,8 +15,7 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Encoding, Membership, Message, Order, ReplicaId, Sender, Sequencing,
-    Service,
+    AppliedUpdate, ClientId, Encoding, Membership, Order, ReplicaId, Sender, Service,
 };
 use serde::{Deserialize, Serialize};
 use std::{cell::Cell, collections::BTreeMap, time::Duration};
@@ -72,7 +72,7 @@ impl Service for Fragile {
 #[derive(Default)]
 struct Compared(BTreeMap<ReplicaId, u32>);
 
-impl Observer<Fragile> for Compared {
+impl Observer for Compared {
     fn audited(&mut self, peers: &[ReplicaId], _: Option<&Divergence>) {
         for peer in peers {
             *self.0.entry(*peer).or_default() += 1;
@@ -84,14 +84,14 @@ struct Network {
     now: Duration,
     group: Membership,
     interval: Duration,
-    hosts: BTreeMap<u16, Host<Fragile, MemoryStorage, Compared>>,
+    hosts: BTreeMap<u16, Host>,
     /// The sender, the receiver and the bytes of each message.
     travelling: Vec<(u16, u16, Vec<u8>)>,
     /// The chunks of copies, which wait until `chunks_wait_until`.
     delayed: Vec<(u16, u16, Vec<u8>)>,
     chunks_wait_until: Duration,
     /// Selects the lost messages by sender, receiver and content.
-    loses: fn(u16, u16, &Packet<Fragile>) -> bool,
+    loses: fn(u16, u16, &Packet) -> bool,
     /// The members that get an update in each step.
     loaded: Vec<u16>,
     updates: u64,
@@ -102,7 +102,7 @@ struct Network {
     /// The sender of each proposal so far.
     proposers: Vec<u16>,
     /// The packets to clients in the last step.
-    replies: Vec<Packet<Fragile>>,
+    replies: Vec<Packet>,
 }
 
 impl Network {
@@ -130,7 +130,10 @@ impl Network {
     }
 
     fn start(&mut self, id: u16, storage: MemoryStorage) {
-        let config = HostConfig { audit_interval: Some(self.interval), ..config(id, self.group) };
+        let config = HostConfig {
+            audit_interval: Some(self.interval),
+            ..config_of::<Fragile>(id, self.group)
+        };
         let mut host = Host::open(config, storage, Compared::default(), self.now).unwrap();
         for peer in self.group.members() {
             host.set_peer(peer, address(peer.0));
@@ -148,9 +151,9 @@ impl Network {
         self.hosts.get_mut(&to).unwrap().handle_input(self.now, input).unwrap();
     }
 
-    fn send(&mut self, sender: Sender, to: u16, packet: &Packet<Fragile>) {
+    fn send(&mut self, sender: Sender, to: u16, packet: &Packet) {
         let from = if let Sender::Replica(id) = sender { id.0.min(CLIENT) } else { CLIENT };
-        self.deliver(from, to, &codec(self.group).encode(sender, packet).unwrap());
+        self.deliver(from, to, &codec_of::<Fragile>(self.group).encode(sender, packet).unwrap());
     }
 
     fn add(&mut self, at: u16) {
@@ -180,7 +183,7 @@ impl Network {
         for (from, host) in &mut self.hosts {
             for (to, bytes) in host.handle(self.now, Input::Tick).unwrap().messages {
                 let to = to.socket.port() - address(0).port();
-                let (_, packet) = codec(self.group).decode(&bytes).unwrap();
+                let (_, packet) = codec_of::<Fragile>(self.group).decode(&bytes).unwrap();
                 if to == CLIENT {
                     self.refused +=
                         u64::from(matches!(packet, Packet::Message(Message::Refused { .. })));
@@ -211,7 +214,7 @@ impl Network {
     }
 
     fn comparisons(&self, at: u16, with: u16) -> u32 {
-        self.hosts[&at].observer().0.get(&rm(with)).copied().unwrap_or_default()
+        self.hosts[&at].observer::<Compared>().0.get(&rm(with)).copied().unwrap_or_default()
     }
 
     /// Runs until each member has been compared with the next one again.
@@ -261,7 +264,10 @@ impl Network {
             applied.min() == Some((network.updates - network.refused).into())
         });
         let updates = i64::try_from(self.updates - self.refused).unwrap();
-        self.hosts.values().map(|host| host.state().replica.value().0 - updates).collect()
+        self.hosts
+            .values()
+            .map(|host| host.state().replica.value().get::<Fragile>().0 - updates)
+            .collect()
     }
 
     /// Returns whether a member gives the first chunk of a copy to a reader, and of a backup to a client.
@@ -270,7 +276,7 @@ impl Network {
         self.send(Sender::Replica(ReplicaId::READER), at, &Packet::SnapshotRequest(request));
         self.send(Sender::FrontEnd(ClientId(1)), at, &Packet::BackupRequest(request));
         self.step();
-        let has = |is: fn(&Packet<Fragile>) -> bool| self.replies.iter().any(is);
+        let has = |is: fn(&Packet) -> bool| self.replies.iter().any(is);
         [
             has(|packet| matches!(packet, Packet::SnapshotChunk(_))),
             has(|packet| matches!(packet, Packet::BackupChunk(_))),

@@ -1,14 +1,15 @@
 //! Malicious members of the cluster: their messages are rejected and counted, or have a limited effect.
 
-use crate::common::hosts::{self, MemoryHost, config, open};
+use crate::common::hosts::{self, config, open};
 use chinwag_node::{
     config::MissingDependencies,
-    host::{DropReason, HostConfig, Input, WAITING_UPDATES_MAX},
+    host::{Counters, DropReason, Host, HostConfig, Input, WAITING_UPDATES_MAX},
+    protocol::{ErasedOp, ErasedQuery, Message, Update},
     storage::MemoryStorage,
     wire::{Codec, Packet},
 };
 use chinwag_proto::{
-    ClientId, Membership, Message, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
+    ClientId, Membership, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp,
 };
 use chinwag_services::Counter;
 use std::{net::SocketAddr, time::Duration};
@@ -20,11 +21,11 @@ fn codec() -> Codec {
 }
 
 /// The first replica.
-fn host() -> MemoryHost {
+fn host() -> Host {
     host_with(MissingDependencies::Wait)
 }
 
-fn host_with(missing_dependencies: MissingDependencies) -> MemoryHost {
+fn host_with(missing_dependencies: MissingDependencies) -> Host {
     let config = HostConfig { missing_dependencies, ..config(0, GROUP) };
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
     host.handle(Duration::ZERO, Input::Tick).unwrap();
@@ -32,7 +33,7 @@ fn host_with(missing_dependencies: MissingDependencies) -> MemoryHost {
 }
 
 /// Delivers a packet, and returns the replies.
-fn give(host: &mut MemoryHost, sender: Sender, message: Message<Counter>) -> Vec<Packet<Counter>> {
+fn give(host: &mut Host, sender: Sender, message: Message) -> Vec<Packet> {
     let bytes = codec().encode(sender, &Packet::Message(message)).unwrap();
     let from = SocketAddr::from(([127, 0, 0, 1], 7));
     let now = Duration::from_secs(1);
@@ -40,16 +41,23 @@ fn give(host: &mut MemoryHost, sender: Sender, message: Message<Counter>) -> Vec
     output.messages.iter().map(|(_, bytes)| codec().decode(bytes).unwrap().1).collect()
 }
 
-fn update(client: u64, number: u64, prev: [u64; 2]) -> (Sender, Message<Counter>) {
+fn update(client: u64, number: u64, prev: [u64; 2]) -> (Sender, Message) {
     let client = ClientId(client);
     let id = RequestId { client, serial: Serial { incarnation: 0, number } };
     let prev = Timestamp::from_iter(prev);
-    let update = Update { id, period: 0, acknowledged: Serial::default(), prev, op: 1, time_ms: 0 };
+    let update = Update {
+        id,
+        period: 0,
+        acknowledged: Serial::default(),
+        prev,
+        op: ErasedOp::new::<Counter>(1),
+        time_ms: 0,
+    };
     (Sender::FrontEnd(client), Message::Update(update))
 }
 
-fn is_refused(said: &[Packet<Counter>]) -> bool {
-    let overloaded = |packet: &Packet<Counter>| {
+fn is_refused(said: &[Packet]) -> bool {
+    let overloaded = |packet: &Packet| {
         matches!(packet, Packet::Message(Message::Refused { reason: Refusal::Overloaded, .. }))
     };
     said.iter().any(overloaded)
@@ -69,7 +77,7 @@ fn client_with_false_dependencies_fills_only_its_quota() {
     assert!(!say(1, 0, [0, 1 << 40]), "a recorded update is answered again");
     assert!(!say(2, 0, [0, 1 << 40]), "others have their own share");
     assert_eq!(host.status().pending, share + 1);
-    assert_eq!(host.observer().dropped[&DropReason::MissingDependency], share);
+    assert_eq!(host.observer::<Counters>().dropped[&DropReason::MissingDependency], share);
 }
 
 #[test]
@@ -77,7 +85,7 @@ fn replica_can_reject_updates_with_missing_dependencies() {
     let mut host = host_with(MissingDependencies::Reject);
     let (sender, message) = update(1, 0, [0, 1]);
     let said = give(&mut host, sender, message.clone());
-    let asks = |packet: &Packet<Counter>| matches!(packet, Packet::Message(Message::Pull { .. }));
+    let asks = |packet: &Packet| matches!(packet, Packet::Message(Message::Pull { .. }));
     assert!(is_refused(&said) && said.iter().any(asks), "{said:?}");
     assert_eq!(host.status().pending, 0);
 
@@ -101,7 +109,7 @@ fn pull_with_nonexistent_updates_changes_nothing() {
     let pull = Message::Pull { replica_ts: Timestamp::from_iter([1, 0]) };
     assert_eq!(give(&mut host, Sender::Replica(ReplicaId(1)), pull), []);
     assert_eq!(*host.state(), before);
-    assert_eq!(host.observer().dropped[&DropReason::Impossible], 1);
+    assert_eq!(host.observer::<Counters>().dropped[&DropReason::Impossible], 1);
 }
 
 #[test]
@@ -116,10 +124,13 @@ fn refusal_for_a_missing_ordered_update_does_not_panic() {
 #[test]
 fn waiting_queries_fill_only_their_own_share() {
     let mut host = host();
-    let waiting_after = |host: &mut MemoryHost, clients: std::ops::Range<u64>, port, seconds| {
+    let waiting_after = |host: &mut Host, clients: std::ops::Range<u64>, port, seconds| {
         for id in clients.map(hosts::request) {
-            let query =
-                Message::<Counter>::Query { id, prev: Timestamp::from_iter([0, 9]), query: () };
+            let query = Message::Query {
+                id,
+                prev: Timestamp::from_iter([0, 9]),
+                query: ErasedQuery::new::<Counter>(()),
+            };
             let bytes =
                 codec().encode(Sender::FrontEnd(id.client), &Packet::Message(query)).unwrap();
             host.handle_input(

@@ -1,10 +1,10 @@
 //! Hosts in memory, on a virtual clock: readers follow three members.
 
-use crate::common::hosts::{MS, MemoryHost, address, codec, config, open, request, update};
+use crate::common::hosts::{MS, address, codec, config, open, request, update};
 use chinwag_node::{
     host::{
-        DropReason, HostConfig, Input, PROBE_MEMBERS_INTERVAL, READER_POLL_HELD_FOR, READERS_MAX,
-        RECENT_BYTES_MAX, SOURCE_TIMEOUT,
+        Counters, DropReason, Host, HostConfig, Input, PROBE_MEMBERS_INTERVAL,
+        READER_POLL_HELD_FOR, READERS_MAX, RECENT_BYTES_MAX, SOURCE_TIMEOUT,
     },
     storage::MemoryStorage,
     wire::{Pace, Packet, ReaderPoll},
@@ -32,7 +32,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The hosts and the messages between them. Each node has a number, which determines its address.
 struct Network {
     now: Duration,
-    hosts: BTreeMap<u16, MemoryHost>,
+    hosts: BTreeMap<u16, Host>,
     /// The sender, the receiver and the bytes of each message.
     travelling: Vec<(u16, u16, Vec<u8>)>,
     /// The senders and receivers whose messages wait.
@@ -137,7 +137,7 @@ impl Network {
     }
 
     fn value(&self, node: u16) -> i64 {
-        self.hosts[&node].state().replica.value().answer(&()).try_into().unwrap()
+        self.hosts[&node].state().replica.value().get::<Counter>().answer(&()).try_into().unwrap()
     }
 
     /// Gives the same update to each of these nodes. It depends on all that the first one shows.
@@ -163,7 +163,7 @@ impl Network {
 }
 
 fn is_chunk(bytes: &[u8]) -> bool {
-    matches!(codec(GROUP).decode::<Counter>(bytes).unwrap().1, Packet::SnapshotChunk(_))
+    matches!(codec(GROUP).decode(bytes).unwrap().1, Packet::SnapshotChunk(_))
 }
 
 /// Statement 47 of `docs/protocol.md`.
@@ -311,8 +311,8 @@ fn idle_readers_cause_little_traffic() {
 #[test]
 fn member_holds_a_limited_number_of_polls() {
     let mut network = Network::new(RECENT_BYTES_MAX, 0);
-    let progress = ReaderProgress { held: GROUP.zero(), discarded: GROUP.zero(), epoch: 0 };
-    let poll = Packet::<Counter>::ReaderPoll(ReaderPoll { progress, pace: Pace::Round });
+    let progress = ReaderProgress { replica_ts: GROUP.zero(), discarded: GROUP.zero(), epoch: 0 };
+    let poll = Packet::ReaderPoll(ReaderPoll { progress, pace: Pace::Round });
     let bytes = codec(GROUP).encode(Sender::Replica(ReplicaId::READER), &poll).unwrap();
     let member = network.hosts.get_mut(&1).unwrap();
 
@@ -321,7 +321,7 @@ fn member_holds_a_limited_number_of_polls() {
         member.handle_input(network.now + MS, input).unwrap();
     }
 
-    assert_eq!(member.observer().dropped[&DropReason::Overloaded], 5);
+    assert_eq!(member.observer::<Counters>().dropped[&DropReason::Overloaded], 5);
 }
 
 /// Update number k adds 4 to the power k, so a value shows which updates were applied, and how often.

@@ -1,16 +1,15 @@
 //! Which records a host sends to its peer, and when it sends them again. The simulator has the cases with
 //! more replicas.
 
-use crate::common::hosts::{
-    self, GOSSIP_INTERVAL, MS, MemoryHost, address, codec, config, open, request,
-};
+use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address, codec, config, open, request};
 use chinwag_node::{
-    host::{Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL, WINDOW_BYTES_MIN},
+    host::{Host, Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL, WINDOW_BYTES_MIN},
+    protocol::{ErasedQuery, Message},
     storage::MemoryStorage,
     transport::Address,
     wire::Packet,
 };
-use chinwag_proto::{Membership, Message, ReplicaId, Sender};
+use chinwag_proto::{Membership, ReplicaId, Sender};
 use chinwag_services::Counter;
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ const LATER: Duration = Duration::from_millis(10);
 type Messages = Vec<(Address, Vec<u8>)>;
 
 /// Creates a host that gossips after each update and has already sent its first messages.
-fn host(id: u16, batch: u32) -> MemoryHost {
+fn host(id: u16, batch: u32) -> Host {
     let mut config = config(id, GROUP);
     config.node.batch = batch;
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
@@ -30,19 +29,19 @@ fn host(id: u16, batch: u32) -> MemoryHost {
 }
 
 /// Delivers an update of a new client. Returns the messages to the peer.
-fn update(host: &mut MemoryHost, now: Duration, number: u64) -> Messages {
+fn update(host: &mut Host, now: Duration, number: u64) -> Messages {
     let bytes = hosts::update(GROUP, request(number), GROUP.zero(), 1);
     let output =
         host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap();
     output.messages.into_iter().filter(|(to, _)| *to != address(9).into()).collect()
 }
 
-fn tick(host: &mut MemoryHost, now: Duration) -> Messages {
+fn tick(host: &mut Host, now: Duration) -> Messages {
     host.handle(now, Input::Tick).unwrap().messages
 }
 
 /// Delivers all messages, and returns the replies.
-fn deliver(host: &mut MemoryHost, now: Duration, from: u16, messages: &Messages) -> Messages {
+fn deliver(host: &mut Host, now: Duration, from: u16, messages: &Messages) -> Messages {
     let mut back = Vec::new();
     for (_, bytes) in messages {
         let input = Input::Message { from: address(from).into(), bytes };
@@ -53,7 +52,7 @@ fn deliver(host: &mut MemoryHost, now: Duration, from: u16, messages: &Messages)
 
 /// Returns the number of records in these messages.
 fn records(messages: &Messages) -> usize {
-    let count = |(_, bytes): &(Address, Vec<u8>)| match codec(GROUP).decode::<Counter>(bytes) {
+    let count = |(_, bytes): &(Address, Vec<u8>)| match codec(GROUP).decode(bytes) {
         Ok((_, Packet::Message(Message::Gossip(gossip)))) => gossip.log.len(),
         _ => 0,
     };
@@ -61,21 +60,18 @@ fn records(messages: &Messages) -> usize {
 }
 
 fn is_heartbeat(bytes: &[u8]) -> bool {
-    matches!(codec(GROUP).decode::<Counter>(bytes), Ok((_, Packet::Heartbeat { .. })))
+    matches!(codec(GROUP).decode(bytes), Ok((_, Packet::Heartbeat { .. })))
 }
 
 fn pulls(messages: &Messages) -> usize {
     let is_pull = |(_, bytes): &&(Address, Vec<u8>)| {
-        matches!(
-            codec(GROUP).decode::<Counter>(bytes),
-            Ok((_, Packet::Message(Message::Pull { .. })))
-        )
+        matches!(codec(GROUP).decode(bytes), Ok((_, Packet::Message(Message::Pull { .. }))))
     };
     messages.iter().filter(is_pull).count()
 }
 
 /// Returns the number of updates of rm0 that this host holds.
-fn held(host: &MemoryHost) -> u64 {
+fn held(host: &Host) -> u64 {
     host.state().replica.replica_ts().get(ReplicaId(0))
 }
 
@@ -198,15 +194,16 @@ fn long_backlog_needs_no_timer() {
 }
 
 /// Sends a query that depends on this many updates of rm0. Returns the messages to rm0.
-fn query(host: &mut MemoryHost, now: Duration, number: u64, builds_on: u64) -> Messages {
+fn query(host: &mut Host, now: Duration, number: u64, builds_on: u64) -> Messages {
     let output = query_beyond(host, now, number, [builds_on, 0]);
     output.messages.into_iter().filter(|(to, _)| *to == address(0).into()).collect()
 }
 
-fn query_beyond(host: &mut MemoryHost, now: Duration, number: u64, builds_on: [u64; 2]) -> Output {
+fn query_beyond(host: &mut Host, now: Duration, number: u64, builds_on: [u64; 2]) -> Output {
     let id = request(number);
     let prev = builds_on.into_iter().collect();
-    let packet = Packet::Message(Message::<Counter>::Query { id, prev, query: () });
+    let packet =
+        Packet::Message(Message::Query { id, prev, query: ErasedQuery::new::<Counter>(()) });
     let bytes = codec(GROUP).encode(Sender::FrontEnd(id.client), &packet).unwrap();
     host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap()
 }

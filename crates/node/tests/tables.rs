@@ -4,12 +4,11 @@
 use crate::common::hosts;
 use chinwag_node::{
     host::{Counters, Host, Input},
+    protocol::{ErasedOp, Message, ServiceTable, Update, empty_replica},
     storage::{Checkpoint, MemoryStorage, Storage},
     wire::Packet,
 };
-use chinwag_proto::{
-    AppliedUpdate, Membership, Message, Replica, Sender, Service, Table, Tables, Update,
-};
+use chinwag_proto::{AppliedUpdate, Membership, Sender, Service, Table, Tables};
 use chinwag_services::Counter;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -39,28 +38,30 @@ impl Service for Blanks {
     }
 }
 
-type BlanksHost = Host<Blanks, MemoryStorage, Counters>;
+type BlanksHost = Host;
 
 /// Sends the first update of the client with this number.
 fn send(host: &mut BlanksHost, client: u64, op: (u64, u32)) {
     let id = hosts::request(client);
-    let update = Update::<Blanks> {
+    let update = Update {
         id,
         period: 0,
         acknowledged: id.serial,
         prev: GROUP.zero(),
-        op,
+        op: ErasedOp::new::<Blanks>(op),
         time_ms: 0,
     };
     let packet = Packet::Message(Message::Update(update));
-    let bytes = hosts::codec(GROUP).encode(Sender::FrontEnd(id.client), &packet).unwrap();
+    let bytes =
+        hosts::codec_of::<Blanks>(GROUP).encode(Sender::FrontEnd(id.client), &packet).unwrap();
     let input = Input::Message { from: hosts::address(9).into(), bytes: &bytes };
     host.handle(hosts::MS, input).unwrap();
 }
 
 /// Returns a host whose checkpoint has this number of rows with this length.
 fn filled(rows: u64, length: u32) -> BlanksHost {
-    let mut host = hosts::open(hosts::config(0, GROUP), MemoryStorage::default(), Duration::ZERO);
+    let mut host =
+        hosts::open(hosts::config_of::<Blanks>(0, GROUP), MemoryStorage::default(), Duration::ZERO);
     for key in 0..rows {
         send(&mut host, key, (key, length));
     }
@@ -72,9 +73,9 @@ fn filled(rows: u64, length: u32) -> BlanksHost {
 #[test]
 fn short_root_replaces_all_parts_of_a_long_one() {
     let mut storage = MemoryStorage::default();
-    storage.checkpoint(vec![1u8; 3 << 20]).unwrap();
+    storage.checkpoint(vec![1u8; 3 << 20].into()).unwrap();
 
-    storage.checkpoint(b"short").unwrap();
+    storage.checkpoint(b"short".into()).unwrap();
 
     assert_eq!(storage.load().unwrap().snapshot.map(|root| root.len()), Some(5));
 }
@@ -82,10 +83,11 @@ fn short_root_replaces_all_parts_of_a_long_one() {
 /// A migration can drop a table. Its rows would return in a later table with the same name.
 #[test]
 fn checkpoint_deletes_the_rows_of_a_dropped_table() {
-    let storages = [filled(3, 1).into_storage(), MemoryStorage::default()];
+    let storages = [filled(3, 1).into_storage::<MemoryStorage>(), MemoryStorage::default()];
 
     let [used, fresh] = storages.map(|mut storage| {
-        let checkpoint = Checkpoint::of(&mut Replica::<Counter>::empty(2)).unwrap();
+        let checkpoint =
+            Checkpoint::of(&mut empty_replica(ServiceTable::of::<Counter>(), 2)).unwrap();
         storage.checkpoint(checkpoint).unwrap().range(vec![0]..vec![u8::MAX]).collect::<Vec<_>>()
     });
 
@@ -95,7 +97,7 @@ fn checkpoint_deletes_the_rows_of_a_dropped_table() {
 /// A start decodes the whole root, and the rows in it stay in memory.
 #[test]
 fn root_does_not_grow_with_the_backlog() {
-    let storages = [50, 60].map(|rows| filled(rows, 1).into_storage());
+    let storages = [50, 60].map(|rows| filled(rows, 1).into_storage::<MemoryStorage>());
 
     let [shorter, longer] =
         storages.map(|mut storage| storage.load().unwrap().snapshot.unwrap().len());
@@ -108,11 +110,11 @@ fn root_does_not_grow_with_the_backlog() {
 #[test]
 fn short_updates_of_large_rows_begin_a_checkpoint() {
     let mut host = filled(3, 12 << 20);
-    let before = host.observer().checkpoints;
+    let before = host.observer::<Counters>().checkpoints;
 
     let checkpoints = [0, 1, 2].map(|key| {
         send(&mut host, 10 + key, (key, 0));
-        host.observer().checkpoints - before
+        host.observer::<Counters>().checkpoints - before
     });
 
     assert_eq!(checkpoints, [0, 0, 1]);

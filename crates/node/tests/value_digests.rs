@@ -2,7 +2,8 @@
 
 use crate::common::hosts;
 use chinwag_node::{
-    host::{CAPTURE_IDLE_TIMEOUT, Counters, Host, Input, VALUE_DIGEST_REST_FACTOR},
+    host::{CAPTURE_IDLE_TIMEOUT, Host, Input, VALUE_DIGEST_REST_FACTOR},
+    protocol::ErasedOp,
     storage::MemoryStorage,
     wire::{NoDigest, Packet},
 };
@@ -258,7 +259,7 @@ impl Service for Watched {
 const GROUP: Membership = Membership::of(1);
 
 struct Bench {
-    host: Host<Watched, MemoryStorage, Counters>,
+    host: Host,
     now: Duration,
     updates: u64,
 }
@@ -266,12 +267,16 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         DIGESTS.set(0);
-        let host = hosts::open(hosts::config(0, GROUP), MemoryStorage::default(), Duration::ZERO);
+        let host = hosts::open(
+            hosts::config_of::<Watched>(0, GROUP),
+            MemoryStorage::default(),
+            Duration::ZERO,
+        );
         Self { host, now: Duration::ZERO, updates: 0 }
     }
 
-    fn send(&mut self, packet: &Packet<Watched>) -> Packet<Watched> {
-        let codec = hosts::codec(GROUP);
+    fn send(&mut self, packet: &Packet) -> Packet {
+        let codec = hosts::codec_of::<Watched>(GROUP);
         let bytes = codec.encode(Sender::FrontEnd(ClientId(self.updates)), packet).unwrap();
         let input = Input::Message { from: hosts::address(9).into(), bytes: &bytes };
         let output = self.host.handle(self.now, input).unwrap();
@@ -286,7 +291,7 @@ impl Bench {
             period: 0,
             acknowledged: id.serial,
             prev: GROUP.zero(),
-            op,
+            op: ErasedOp::new::<Watched>(op),
             time_ms: 0,
         };
         self.send(&Packet::Message(chinwag_proto::Message::Update(update)));

@@ -2,7 +2,10 @@
 
 use crate::common::{hosts, packets};
 use chinwag_node::{
-    host::{Counters, Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
+    host::{Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
+    protocol::{
+        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ServiceTable, Update,
+    },
     storage::MemoryStorage,
     wire::{
         COUNT_MAX, Chunk, ClusterId, Codec, DecodeError, HEADER_BYTES, INSTANCE_ID_BYTES, KIND_AT,
@@ -10,8 +13,8 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Encoding, Gossip, LogRecord, Membership, Message, ReplicaId,
-    RequestId, Sender, Serial, Service, Timestamp, Update,
+    AppliedUpdate, ClientId, Encoding, Membership, ReplicaId, RequestId, Sender, Serial, Service,
+    Timestamp,
 };
 use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use packets::{GROUP, codec, packet};
@@ -44,7 +47,7 @@ fn damaged() -> impl Strategy<Value = Vec<u8>> {
     )
 }
 
-fn host() -> Host<Store, MemoryStorage, Counters> {
+fn host() -> Host {
     let config = HostConfig { codec: codec(), ..hosts::config(0, GROUP) };
     hosts::open(config, MemoryStorage::default(), Duration::ZERO)
 }
@@ -63,16 +66,16 @@ proptest! {
         prop_assume!(!is_tell && !matches!(packet, Packet::Poll(_) | Packet::PollReply { .. }));
         let bytes = codec().encode(sender, &packet).unwrap();
         for end in 0..bytes.len() {
-            prop_assert!(codec().decode::<Store>(&bytes[..end]).is_err());
+            prop_assert!(codec().decode(&bytes[..end]).is_err());
         }
         let longer = [bytes.as_slice(), &[0]].concat();
-        prop_assert!(codec().decode::<Store>(&longer).is_err());
+        prop_assert!(codec().decode(&longer).is_err());
     }
 
     #[test]
     fn any_bytes_are_read_or_refused(bytes in vec(any::<u8>(), 0..1_300)) {
-        let _ = codec().decode::<Store>(&bytes);
-        let mut ours = codec().encode::<Store>(Sender::Replica(ReplicaId(1)), &Packet::Message(
+        let _ = codec().decode(&bytes);
+        let mut ours = codec().encode(Sender::Replica(ReplicaId(1)), &Packet::Message(
             Message::Pull { replica_ts: GROUP.zero() },
         )).unwrap();
         ours.truncate(12);
@@ -80,7 +83,7 @@ proptest! {
         for (kind, version) in (0..=35).flat_map(|kind| [2, 7, 0x17, 0x27, 0x47].map(|v| (kind, v))) {
             ours[2] = version;
             ours[3] = kind;
-            let _ = codec().decode::<Store>(&ours);
+            let _ = codec().decode(&ours);
         }
     }
 
@@ -94,7 +97,7 @@ proptest! {
                 .and_then(|_| host.handle(now, Input::Tick));
             match outcome {
                 Ok(output) => for (_, bytes) in output.messages {
-                    prop_assert!(codec().decode::<Store>(&bytes).is_ok());
+                    prop_assert!(codec().decode(&bytes).is_ok());
                 },
                 // The damaged message looked like a valid message of a peer. It reported updates that this
                 // replica never made, or its removal.
@@ -106,14 +109,20 @@ proptest! {
     }
 }
 
-fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord<Store>>> {
+fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord>> {
     let record = |(i, length): (usize, &usize)| {
         let seq = i as u64 + 1;
         let op = StoreOp::Put { key: "k".into(), value: "v".repeat(*length) };
         let serial = Serial { incarnation: 0, number: seq };
         let id = RequestId { client: ClientId(7), serial };
-        let update =
-            Update { id, period: 0, acknowledged: serial, prev: GROUP.zero(), op, time_ms: 0 };
+        let update = Update {
+            id,
+            period: 0,
+            acknowledged: serial,
+            prev: GROUP.zero(),
+            op: ErasedOp::new::<Store>(op),
+            time_ms: 0,
+        };
         let origin = ReplicaId(0);
         Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     };
@@ -125,10 +134,13 @@ fn answer_beyond_the_limit_is_reported() {
     let codec = codec().with_value_bytes_max(100_000);
     let is_reported = |count| {
         let answer = StoreAnswer::Keys(vec!["k".repeat(100_000); count]);
-        let reply =
-            Message::<Store>::QueryReply { id: hosts::request(1), ts: GROUP.zero(), answer };
+        let reply = Message::QueryReply {
+            id: hosts::request(1),
+            ts: GROUP.zero(),
+            answer: ErasedAnswer::new::<Store>(answer),
+        };
         let sent = codec.encode_message(Sender::Replica(ReplicaId(0)), &reply).unwrap();
-        matches!(codec.decode::<Store>(&sent).unwrap().1, Packet::AnswerTooLarge { .. })
+        matches!(codec.decode(&sent).unwrap().1, Packet::AnswerTooLarge { .. })
     };
 
     assert_eq!([4, 5].map(is_reported), [false, true]);
@@ -140,7 +152,7 @@ fn request_beyond_the_limit_is_rejected() {
     let read = |length| {
         let update = record_of_lengths(&[length])[0].update.clone();
         let bytes = codec.encode_message(Sender::FrontEnd(ClientId(7)), &Message::Update(update));
-        codec.decode::<Store>(&bytes.unwrap()).err()
+        codec.decode(&bytes.unwrap()).err()
     };
 
     assert_eq!([100_000, 110_000].map(read), [None, Some(DecodeError::TooLong)]);
@@ -160,27 +172,28 @@ fn deeply_nested_request_is_malformed() {
     }
     let id = hosts::request(1);
     let prev = GROUP.zero();
-    let query = Packet::<Nest>::Message(Message::Query { id, prev, query: Nest(None) });
-    let flat = codec().encode(Sender::FrontEnd(id.client), &query).unwrap();
+    let query =
+        Packet::Message(Message::Query { id, prev, query: ErasedQuery::new::<Nest>(Nest(None)) });
+    let nests = hosts::codec_of::<Nest>(GROUP);
+    let flat = nests.encode(Sender::FrontEnd(id.client), &query).unwrap();
     let (head, query_and_types) = flat.split_at(flat.len() - 5);
 
-    let read =
-        |depth| codec().decode::<Nest>(&[head, &vec![1; depth], query_and_types].concat()).err();
+    let read = |depth| nests.decode(&[head, &vec![1; depth], query_and_types].concat()).err();
 
     assert_eq!([100, 1_000_000].map(read), [None, Some(DecodeError::Data)]);
 }
 
 #[test]
 fn invalid_message_is_rejected_with_its_reason() {
-    let pull = Packet::<Store>::Message(Message::Pull { replica_ts: GROUP.zero() });
+    let pull = Packet::Message(Message::Pull { replica_ts: GROUP.zero() });
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &pull).unwrap();
     let changed = |at: usize, byte: u8| {
         let mut bytes = good.clone();
         bytes[at] = byte;
-        codec().decode::<Store>(&bytes).unwrap_err()
+        codec().decode(&bytes).unwrap_err()
     };
-    let other = Codec::new(ClusterId::of("other", "kv"), GROUP);
+    let other = Codec::new(ClusterId::of("other", "kv"), GROUP, ServiceTable::of::<Store>());
 
     assert_eq!(changed(0, b'X'), DecodeError::Magic);
     assert_eq!(changed(2, 9), DecodeError::Version);
@@ -191,19 +204,19 @@ fn invalid_message_is_rejected_with_its_reason() {
         DecodeError::Cluster,
         "only kinds between replicas cover the founders"
     );
-    let fewer = Codec::new(codec().cluster, Membership::of(2));
-    assert_eq!(fewer.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
-    assert_eq!(other.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
+    let fewer = Codec::new(codec().cluster, Membership::of(2), ServiceTable::of::<Store>());
+    assert_eq!(fewer.decode(&good).unwrap_err(), DecodeError::Cluster);
+    assert_eq!(other.decode(&good).unwrap_err(), DecodeError::Cluster);
     assert_eq!(changed(13, 16), DecodeError::Sender, "there is no rm16");
     assert_eq!(changed(12, 1), DecodeError::Sender, "a client does not pull");
-    assert_eq!(codec().decode::<Store>(&vec![0; MESSAGE_BYTES_MAX + 1]), Err(DecodeError::TooLong));
-    assert_eq!(codec().decode::<Store>(&[]), Err(DecodeError::TooShort));
+    assert_eq!(codec().decode(&vec![0; MESSAGE_BYTES_MAX + 1]), Err(DecodeError::TooLong));
+    assert_eq!(codec().decode(&[]), Err(DecodeError::TooShort));
 }
 
 #[test]
 fn impossible_records_are_rejected() {
     let good = record_of_lengths(&[1, 2]);
-    let refused = |log: Vec<Arc<LogRecord<Store>>>| {
+    let refused = |log: Vec<Arc<LogRecord>>| {
         let ts = Timestamp::from_iter([2, 0, 0]);
         let gossip = Gossip {
             log,
@@ -215,7 +228,7 @@ fn impossible_records_are_rejected() {
         };
         let packet = Packet::Message(Message::Gossip(gossip));
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
-        codec().decode::<Store>(&bytes).unwrap_err()
+        codec().decode(&bytes).unwrap_err()
     };
     let mut waits_for_itself = (*good[0]).clone();
     waits_for_itself.update.prev = waits_for_itself.ts.clone();
@@ -236,7 +249,7 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
     let ts = Timestamp::from_iter([2, 0, 0]);
     let mut table = vec![ts.clone(); 3];
     let read = |table| {
-        let gossip = Gossip::<Store> {
+        let gossip = Gossip {
             log: Vec::new(),
             ts: ts.clone(),
             complete: true,
@@ -246,7 +259,7 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
         };
         let packet = Packet::Message(Message::Gossip(gossip));
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
-        codec().decode::<Store>(&bytes).map(|_| ())
+        codec().decode(&bytes).map(|_| ())
     };
     assert_eq!(read(table.clone()), Ok(()));
     table[2].set(ReplicaId(2), 1);
@@ -257,7 +270,7 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
 fn message_of_a_later_version_is_only_counted() {
     let mut host = host();
     let from = SocketAddr::from(([127, 0, 0, 1], 7));
-    let pull = Packet::<Store>::Message(Message::Pull { replica_ts: GROUP.zero() });
+    let pull = Packet::Message(Message::Pull { replica_ts: GROUP.zero() });
     let mut bytes = codec().encode(Sender::Replica(ReplicaId(1)), &pull).unwrap();
     bytes[2] = 0x11;
     let before = host.state().clone();
@@ -270,7 +283,7 @@ fn message_of_a_later_version_is_only_counted() {
 /// a new version of the wire format.
 #[test]
 fn wire_format_is_unchanged() {
-    let hex = |sender, packet: &Packet<Store>| {
+    let hex = |sender, packet: &Packet| {
         let bytes = codec().encode(sender, packet).unwrap();
         bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()
     };
@@ -278,7 +291,7 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.client);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "43574700de0aa6bab6df187001070001000100000000016b02767600000000"
+        "43574800de0aa6bab6df187001070001000100000000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
@@ -292,7 +305,7 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "43574705dd0aa6bab6df18700001010001030003400107000100000000016b027676f0000200016b00f000030001\
+        "43574805dd0aa6bab6df18700001010001030003400107000100000000016b027676f0000200016b00f000030001\
          6b017600000000000000000000"
     );
 }
@@ -318,7 +331,7 @@ fn record_with_an_invalid_reference_is_rejected() {
     let read = |flag| {
         let mut bytes = good.clone();
         bytes[first] |= flag;
-        codec().decode::<Store>(&bytes).map(|_| ())
+        codec().decode(&bytes).map(|_| ())
     };
     assert_eq!(read(0), Ok(()));
     for flag in [0x10, 0x20, 0x80] {
@@ -333,9 +346,12 @@ fn query_with_false_dependencies_expires() {
     let from = SocketAddr::from(([127, 0, 0, 1], 7));
     let id = RequestId { client: ClientId(1), serial: Serial::default() };
     let prev = Timestamp::from_iter([0, 5, 0]);
-    let packet =
-        Packet::Message(Message::Query { id, prev, query: StoreQuery::Keys(Page::default()) });
-    let bytes = codec().encode::<Store>(Sender::FrontEnd(id.client), &packet).unwrap();
+    let packet = Packet::Message(Message::Query {
+        id,
+        prev,
+        query: ErasedQuery::new::<Store>(StoreQuery::Keys(Page::default())),
+    });
+    let bytes = codec().encode(Sender::FrontEnd(id.client), &packet).unwrap();
     host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
     assert_eq!(host.status().waiting, 1);
 
@@ -351,9 +367,9 @@ fn chunks_outside_of_a_snapshot_are_rejected() {
         let transfer = [1; TRANSFER_ID_BYTES];
         let bytes = vec![0; 10];
         let part = Chunk { transfer, total, offset, bytes };
-        let packet = Packet::<Store>::SnapshotChunk(part);
+        let packet = Packet::SnapshotChunk(part);
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
-        codec().decode::<Store>(&bytes).map(|_| ())
+        codec().decode(&bytes).map(|_| ())
     };
     assert_eq!(read(1 << 40, (1 << 40) - 10), Ok(()));
     assert_eq!(read(20, 11), Err(DecodeError::Count), "its end is beyond");
@@ -363,23 +379,23 @@ fn chunks_outside_of_a_snapshot_are_rejected() {
 #[test]
 fn client_cannot_disguise_a_packet_between_replicas() {
     let client = Sender::FrontEnd(ClientId(7));
-    let mut bytes = codec().encode::<Store>(client, &Packet::RestoresRequest).unwrap();
+    let mut bytes = codec().encode(client, &Packet::RestoresRequest).unwrap();
     let peer = Sender::Replica(ReplicaId(1));
-    let of_peer = codec().encode::<Store>(peer, &Packet::OfferRequest).unwrap();
+    let of_peer = codec().encode(peer, &Packet::OfferRequest).unwrap();
     assert_ne!(bytes[KIND_AT], of_peer[KIND_AT]);
 
     // The variant follows the flags and the sender.
     bytes[HEADER_BYTES + 2] = of_peer[HEADER_BYTES + 2];
 
-    assert_eq!(codec().decode::<Store>(&bytes), Err(DecodeError::Sender));
+    assert_eq!(codec().decode(&bytes), Err(DecodeError::Sender));
 }
 
 #[test]
 fn derived_timestamps_are_bounded_and_trimmed() {
     let entries = |counts: &[u64]| {
-        let packet = Packet::<Store>::Heartbeat { replica_ts: counts.iter().copied().collect() };
+        let packet = Packet::Heartbeat { replica_ts: counts.iter().copied().collect() };
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
-        match codec().decode::<Store>(&bytes)?.1 {
+        match codec().decode(&bytes)?.1 {
             Packet::Heartbeat { replica_ts } => Ok(replica_ts.len()),
             other => panic!("{other:?}"),
         }
@@ -395,9 +411,9 @@ fn derived_timestamps_are_bounded_and_trimmed() {
 #[test]
 fn long_derived_packet_of_a_client_is_not_decoded() {
     let request = |at: Timestamp| {
-        let packet = Packet::<Store>::ValueRequest { round: u32::MAX, at: Some(at) };
+        let packet = Packet::ValueRequest { round: u32::MAX, at: Some(at) };
         let bytes = codec().encode(Sender::FrontEnd(ClientId(u64::MAX)), &packet).unwrap();
-        codec().decode::<Store>(&bytes).map(drop)
+        codec().decode(&bytes).map(drop)
     };
 
     assert_eq!(request([COUNT_MAX; 16].into_iter().collect()), Ok(()));

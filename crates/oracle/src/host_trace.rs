@@ -7,11 +7,12 @@
 use crate::trace::{TraceEvent, TraceEventKind};
 use chinwag_node::{
     host::{Observer, Step, StepInput},
+    protocol::ErasedService,
     wire::Readiness,
 };
 use chinwag_proto::{
     Change, Destination, Effects, Hashable, Input, Limits, ManagerState, Message, Replica,
-    ReplicaId, RequestId, Sender, Timer, Timestamp,
+    ReplicaId, RequestId, Sender, Service, Timer, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -37,19 +38,19 @@ impl TraceWriter {
         Ok(Self { file: File::create_new(path)?, has_uncommitted_steps: false })
     }
 
-    fn write<S: Hashable>(&mut self, line: &Line<S>) {
+    fn write(&mut self, line: &Line<ErasedService>) {
         let mut bytes = serde_json::to_vec(line).expect("the types of the service fit JSON");
         bytes.push(b'\n');
         self.file.write_all(&bytes).expect("the test has room for its trace");
     }
 }
 
-impl<S: Hashable> Observer<S> for TraceWriter {
+impl Observer for TraceWriter {
     fn wants_steps(&self) -> bool {
         true
     }
 
-    fn stepped(&mut self, step: &Step<'_, S>) {
+    fn stepped(&mut self, step: &Step<'_>) {
         let replica = &step.state.replica;
         assert!(is_short(replica), "the proved functions have no limits for a log of this length");
         let cause = match step.input {
@@ -72,9 +73,9 @@ impl<S: Hashable> Observer<S> for TraceWriter {
         self.has_uncommitted_steps = true;
     }
 
-    fn committed(&mut self, _: &ManagerState<S>, _: Readiness) {
+    fn committed(&mut self, _: &ManagerState<ErasedService>, _: Readiness) {
         if self.has_uncommitted_steps {
-            self.write(&Line::<S>::Commit);
+            self.write(&Line::Commit);
             self.has_uncommitted_steps = false;
         }
     }
@@ -124,7 +125,7 @@ fn paths(directory: &Path, id: ReplicaId) -> impl Iterator<Item = PathBuf> {
 ///
 /// The host's gossip window and its pacing of discards depend on time, and the proved functions have neither.
 /// Both apply only to longer logs, so with a short one the verdict does not depend on the speed of the run.
-fn is_short<S: Hashable>(replica: &Replica<S>) -> bool {
+fn is_short<S: Service>(replica: &Replica<S>) -> bool {
     let limits = Limits::STANDARD;
     replica.log_len() <= limits.gossip_records.min(limits.answer_records)
         && replica.log_len() as u64 <= limits.discard_records
@@ -133,7 +134,7 @@ fn is_short<S: Hashable>(replica: &Replica<S>) -> bool {
 
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-enum Line<S: Hashable> {
+enum Line<S: Service> {
     Step(Box<WrittenStep<S>>),
     /// The journal has all earlier steps. The host has not yet sent the messages of the latest ones.
     Commit,
@@ -141,7 +142,7 @@ enum Line<S: Hashable> {
 
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-struct WrittenStep<S: Hashable> {
+struct WrittenStep<S: Service> {
     cause: Cause<S>,
     journal: Vec<Change<S>>,
     sends: Vec<(Destination, Message<S>)>,
@@ -164,7 +165,7 @@ impl<S: Hashable> WrittenStep<S> {
 
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-enum Cause<S: Hashable> {
+enum Cause<S: Service> {
     Start,
     Message(Sender, Message<S>),
     Timer(Timer),
@@ -183,7 +184,7 @@ struct DurableState {
 }
 
 impl DurableState {
-    fn of<S: Hashable>(replica: &Replica<S>) -> Self {
+    fn of<S: Service>(replica: &Replica<S>) -> Self {
         Self {
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),

@@ -10,7 +10,6 @@
 
 mod error;
 mod eval;
-mod guard;
 mod host_trace;
 mod oracle;
 mod ordered;
@@ -25,7 +24,6 @@ mod value;
 
 pub use error::{Error, Mismatch};
 pub use eval::{DEPTH_MAX, STEPS_MAX};
-pub use guard::Guard;
 pub use host_trace::{TraceWriter, read_trace};
 pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};

@@ -98,9 +98,9 @@ impl<'a> Registers<'a> {
     ///
     /// If the proved map does not have the form of such a list.
     pub fn siblings(&self) -> Result<Vec<Sibling>, Error> {
-        let sibling = |CoqSibling { key, id: (front_end, number), value, stamps }: CoqSibling| {
+        let sibling = |CoqSibling { key, id: (client, number), value, stamps }: CoqSibling| {
             let serial = Serial { incarnation: 0, number };
-            let id = RequestId { client: ClientId(front_end), serial };
+            let id = RequestId { client: ClientId(client), serial };
             let stamps = stamps.iter().map(|ts| ts.entries().to_vec()).collect();
             Ok(Sibling { key: text(&key)?, id, value: text(&value)?, stamps })
         };

@@ -118,14 +118,14 @@ impl<S: Hashable> Names<S> {
         let mut serials: BTreeMap<ClientId, BTreeSet<Serial>> = BTreeMap::new();
         let mut ops = BTreeSet::new();
         let mut times_ms = BTreeMap::new();
-        let mut name = |front_end, serial| {
+        let mut name = |client, serial| {
             let zero = || BTreeSet::from([Serial::default()]);
-            serials.entry(front_end).or_insert_with(zero).insert(serial);
+            serials.entry(client).or_insert_with(zero).insert(serial);
         };
         let log: Vec<_> = replica.log().collect();
         ids.extend(replica.executed().map(|(id, _)| id));
-        for (front_end, low) in replica.watermarks() {
-            name(front_end, low);
+        for (client, low) in replica.watermarks() {
+            name(client, low);
         }
         for update in updates.into_iter().chain(log.iter().map(|record| &record.update)) {
             name(update.id.client, update.id.serial);
@@ -136,9 +136,8 @@ impl<S: Hashable> Names<S> {
         for id in ids {
             name(id.client, id.serial);
         }
-        let ranked = |(front_end, serials): (_, BTreeSet<_>)| {
-            (front_end, serials.into_iter().collect::<Vec<_>>())
-        };
+        let ranked =
+            |(client, serials): (_, BTreeSet<_>)| (client, serials.into_iter().collect::<Vec<_>>());
         Self {
             serials: serials.into_iter().map(ranked).collect(),
             ops: ops.into_iter().cloned().collect(),
@@ -146,20 +145,20 @@ impl<S: Hashable> Names<S> {
         }
     }
 
-    fn front_end(&self, front_end: ClientId) -> u64 {
-        let place = self.serials.binary_search_by_key(&front_end, |(known, _)| *known);
+    fn client(&self, client: ClientId) -> u64 {
+        let place = self.serials.binary_search_by_key(&client, |(known, _)| *known);
         place.map_or(UNKNOWN, |place| place as u64)
     }
 
-    fn serial(&self, front_end: ClientId, serial: Serial) -> u64 {
-        let Ok(of) = self.serials.binary_search_by_key(&front_end, |(known, _)| *known) else {
+    fn serial(&self, client: ClientId, serial: Serial) -> u64 {
+        let Ok(of) = self.serials.binary_search_by_key(&client, |(known, _)| *known) else {
             return UNKNOWN;
         };
         self.serials[of].1.binary_search(&serial).map_or(UNKNOWN, |place| place as u64)
     }
 
     pub fn id(&self, id: RequestId) -> Id {
-        (self.front_end(id.client), self.serial(id.client, id.serial))
+        (self.client(id.client), self.serial(id.client, id.serial))
     }
 
     /// Translates an identifier back to Rust.
@@ -221,7 +220,7 @@ impl<S: Hashable> Names<S> {
             ran: self.records(from.log().filter(|record| !waits.contains(&record.key()))),
             executed: executed.collect(),
             value: Vec::new(),
-            finished: lows.map(|(id, low)| (self.front_end(id), self.serial(id, low))).collect(),
+            finished: lows.map(|(id, low)| (self.client(id), self.serial(id, low))).collect(),
             discarded: ts(from.discarded()),
             table: table.iter().map(ts).collect(),
         }

@@ -42,7 +42,7 @@ impl Shows {
             Shows::Seeded(name, ..) | Shows::Starts(name, ..) => format!("bug: {name}"),
             Shows::Function(words, ..) => format!("function: {words}"),
             Shows::Trace(words) => format!("trace: {words}"),
-            Shows::Not(why) => format!("none: {why}"),
+            Shows::Not(reason) => format!("none: {reason}"),
         }
     }
 }

@@ -117,20 +117,20 @@ fn gossip_with_120_records_equals_the_proved_one() {
     });
 }
 
-fn why(text: &str) -> String {
+fn reason(text: &str) -> String {
     Program::parse(text).and_then(Oracle::over).err().expect("it is refused").to_string()
 }
 
 #[test]
 fn error_names_its_place_in_the_file() {
-    assert!(why(&EXTRACTED[..1_000]).contains("cannot be read: EOF"));
-    assert!(why("{}").contains("in `module`: no list `declarations`"));
+    assert!(reason(&EXTRACTED[..1_000]).contains("cannot be read: EOF"));
+    assert!(reason("{}").contains("in `module`: no list `declarations`"));
     let text = EXTRACTED.replace("\"on_pull\"", "\"on_push\"");
-    assert!(why(&text).contains("in `on_pull`: there is no such function"), "{}", why(&text));
+    assert!(reason(&text).contains("in `on_pull`: there is no such function"), "{}", reason(&text));
     let text = EXTRACTED.replace("\"Mkgsp\"", "\"Mkgossip\"");
-    assert!(why(&text).contains("in `Mkgossip`: no constructor with 7 arguments is known"));
+    assert!(reason(&text).contains("in `Mkgossip`: no constructor with 7 arguments is known"));
     let text = EXTRACTED.replacen("expr:case", "expr:guess", 1);
-    assert!(why(&text).contains("in `negb`: an expression `expr:guess` is not known"));
+    assert!(reason(&text).contains("in `negb`: an expression `expr:guess` is not known"));
     let large = " ".repeat(chinwag_oracle::FILE_BYTES_MAX + 1);
     assert!(matches!(Program::parse(&large), Err(Error::File(_))));
 }

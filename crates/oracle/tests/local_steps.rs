@@ -103,7 +103,7 @@ fn steps_in_the_larger_models_equal_the_proved_ones() {
 fn steps_in_the_deep_models_equal_the_proved_ones() {
     let deep =
         models(|model| model.expected_size.0 <= DEEP_STATES_MAX && model.tier() == Tier::All);
-    assert_eq!((deep.len(), compare_all(&deep)), (4, (8_452, 303_206_716)));
+    assert_eq!((deep.len(), compare_all(&deep)), (3, (8_030, 281_749_042)));
 }
 
 // ---- seeded bugs ----

@@ -278,7 +278,7 @@ fn play(oracle: &Oracle, rules: &'static Rules, cases: u32) -> (Counts, Option<S
         TestRunner::new_with_rng(config, rng).run(&(1..=5_u16, steps), |(replicas, steps)| {
             let mut cluster = start(oracle, replicas, rules);
             let check = |cluster: &Cluster<'_>| {
-                cluster.check().map_err(|why| TestCaseError::fail(why.to_string()))
+                cluster.check().map_err(|reason| TestCaseError::fail(reason.to_string()))
             };
             check(&cluster)?;
             for choice in steps {
@@ -294,8 +294,8 @@ fn play(oracle: &Oracle, rules: &'static Rules, cases: u32) -> (Counts, Option<S
         });
     let difference = match end {
         Ok(()) => None,
-        Err(TestError::Fail(why, run)) => Some(format!("{why}\n{run:?}")),
-        Err(TestError::Abort(why)) => panic!("{why}"),
+        Err(TestError::Fail(reason, run)) => Some(format!("{reason}\n{run:?}")),
+        Err(TestError::Abort(reason)) => panic!("{reason}"),
     };
     (counts.into_inner(), difference)
 }

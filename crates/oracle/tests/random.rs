@@ -187,11 +187,11 @@ fn play<S: Numbered + Hashable>(
     });
     match end {
         Ok(()) => (compared.get(), None),
-        Err(TestError::Fail(why, run)) => {
+        Err(TestError::Fail(reason, run)) => {
             let part = part.get().expect("something differed");
-            (compared.get(), Some((part, format!("{why}\n{run:#?}"))))
+            (compared.get(), Some((part, format!("{reason}\n{run:#?}"))))
         }
-        Err(TestError::Abort(why)) => panic!("{why}"),
+        Err(TestError::Abort(reason)) => panic!("{reason}"),
     }
 }
 

@@ -1,14 +1,15 @@
 //! Recordings of replicas that served clients over UDP are runs of the proved system, and altered recordings
 //! are not.
 
-use super::support::alterations;
+use super::support::{alterations, guard::Guard};
 use alterations::ALTERATIONS;
 use chinwag_node::{
     config::{ClientConfig, Config, ReplicaConfig},
     host,
+    protocol::ServiceTable,
     session::Route,
 };
-use chinwag_oracle::{Guard, Oracle, Refused, TraceEvent, TraceEventKind, TraceWriter, read_trace};
+use chinwag_oracle::{Oracle, Refused, TraceEvent, TraceEventKind, TraceWriter, read_trace};
 use chinwag_proto::{Change, Input, Message, ReplicaId, ReplicaManager, Sender};
 use chinwag_runtime::{
     client::Client,
@@ -21,7 +22,6 @@ use std::{
     env, fs,
     path::Path,
     process::{Child, Command, Stdio},
-    rc::Rc,
     sync::{
         atomic::{AtomicBool, AtomicUsize, Ordering},
         mpsc::channel,
@@ -102,16 +102,15 @@ fn replica_config(id: u16, directory: &Path) -> ReplicaConfig {
 /// Serves one replica from its start to `stop`. The guard compares each step before it has an effect.
 fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
     let replica = replica_config(id, directory);
-    let identity = config.identity::<Store>(ReplicaId(id));
+    let service = ServiceTable::of::<Store>();
+    let identity = config.identity(service, ReplicaId(id));
     let storage = files::open_storage(&replica.data_dir, &identity, is_first).expect("it opens");
     let node = host::replica_manager(config, &replica);
     let writer = TraceWriter::create(directory, ReplicaId(id)).expect("there is room");
     let clock = SystemClock::default();
     let config = Config { replica: Some(replica), ..config.clone() };
-    let oracle = Oracle::new().expect("the checked-in functions can be read");
-    let observer = (writer, Guard::new(Rc::new(oracle), node));
-    let mut host =
-        server::open::<Store, _, _>(&config, storage, observer, &clock).expect("it starts");
+    let observer = Guard::new(writer, node);
+    let mut host = server::open(service, &config, storage, observer, &clock).expect("it starts");
     let mut socket = server::listen(&config, config.replica.as_ref().expect("it is a replica"))
         .expect("it binds");
     let (sender, addresses) = channel();
@@ -119,7 +118,7 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
         sender.send((peer, address.parse().expect("an address"))).expect("it is here");
     }
     server::serve(&mut host, &mut socket, &clock, &addresses, stop).expect("it serves");
-    let (_, guard) = host.observer();
+    let guard: &Guard = host.observer();
     assert!(guard.compared > 20, "only {} steps were compared", guard.compared);
 }
 

@@ -4,11 +4,11 @@
 //! So every `u64` and `i64` is written as text, even a small one: `"8816227382550578956"`.
 //! In a request, every integer can be text or a number.
 
-use crate::check_json_fields;
-use chinwag_proto::{
-    Datum, Encoding, Service,
-    encoding::{can_use, typed_integers},
+use crate::{
+    check_json_fields,
+    erased::{Erased, Part, ServiceTable},
 };
+use chinwag_proto::{Datum, Encoding, encoding::typed_integers};
 use serde::{
     Deserializer, Serialize,
     de::{
@@ -35,6 +35,14 @@ pub fn parse<T: DeserializeOwned + PartialEq + Serialize>(text: &[u8]) -> Result
     let parsed = convert(serde_json::from_slice(text).map_err(|error| error.to_string())?)?;
     check_json_fields(text, &parsed, |changed| convert(changed).ok())?;
     Ok(parsed)
+}
+
+/// Reads an operation or a query of a service, as [`parse`] does.
+pub fn parse_data<P: Part>(
+    service: &'static ServiceTable,
+    text: &[u8],
+) -> Result<Erased<P>, String> {
+    service.scope(|| parse(text))
 }
 
 /// Estimates the memory for the structure of a parsed text. An object of six bytes takes over 600.
@@ -72,11 +80,15 @@ pub fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
 
 /// Writes data of a service. An integer stays a number where serde would take text for a string, as in a
 /// [`Value`] or a tagged enum, unless JavaScript would round it.
-pub fn write_data<S: Service>(value: &impl Datum) -> Result<Vec<u8>, serde_json::Error> {
-    if const { !can_use::<S>(Encoding::SelfDescribing) } || S::encoding() == Encoding::Compact {
+pub fn write_data(
+    service: &'static ServiceTable,
+    value: &impl Datum,
+) -> Result<Vec<u8>, serde_json::Error> {
+    if service.encoding == Encoding::Compact {
         return write(value);
     }
-    let typed = typed_integers(value).map_err(serde_json::Error::custom)?.into_iter();
+    let typed =
+        service.scope(|| typed_integers(value)).map_err(serde_json::Error::custom)?.into_iter();
     write_with(value, LongNumbers { in_text: false, typed })
 }
 

@@ -4,7 +4,6 @@
 //! prefix of another one. A set or map contributes the sorted digests of its entries, because a sum of
 //! digests resists collisions less well. Only a large one contributes the sum, which needs no memory.
 
-use crate::erased::ErasedService;
 use chinwag_proto::{
     ReadFailure, Service, Timestamp,
     encoding::{DEPTH_MAX, DataError, is_compact, sequence_order::SequenceOrder},
@@ -12,7 +11,7 @@ use chinwag_proto::{
 use serde::{Deserialize, Serialize, Serializer, ser};
 use sha2::{Digest, Sha256};
 use std::{
-    any::{Any, type_name},
+    any::type_name,
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
     ptr,
@@ -45,11 +44,7 @@ impl ValueDigest {
     /// Returns `None` if the service opts out. Fails if the service panics, if its `Serialize` fails, or if
     /// the data exceed [`DEPTH_MAX`]. The time is proportional to the size of the value.
     pub fn of<S: Service>(value: &S, value_ts: &Timestamp) -> Result<Option<Self>, DataError> {
-        if const { S::ERASURE.is_some() }
-            && let Some(erased) = (value as &dyn Any).downcast_ref::<ErasedService>()
-        {
-            return erased.digest(value_ts);
-        }
+        const { assert!(S::ERASURE.is_none(), "an erased value has the method `digest`") };
         // Unwinding is safe, because the service gets only a shared reference to the value.
         catch_unwind(AssertUnwindSafe(|| {
             // Cloning a value that is too deep would overflow the stack, which ends the process.

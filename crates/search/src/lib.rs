@@ -245,12 +245,12 @@ impl Search<'_> {
 
     /// Searches histories with clients and replicas of two versions, for this migration and all earlier ones.
     fn search_upgrades(&mut self, samples: &Samples<ErasedService>) -> Result<(), Failure> {
-        let Some(migration) = Migration::last::<ErasedService>() else { return Ok(()) };
+        let Some(migration) = Migration::last(ServiceTable::current()) else { return Ok(()) };
         if samples.operations.is_none() {
             return Ok(());
         }
         let version = migration.old.version;
-        let old = migration.old.scope(ErasedService::samples);
+        let old = migration.old.samples();
         if old.operations.is_none() || old.queries.is_empty() {
             return Err(Failure::Description(format!(
                 "version {version} has no samples, so its migration cannot be tested. Keep `samples` with \
@@ -438,8 +438,8 @@ fn problem_of(samples: &Samples<ErasedService>) -> Option<String> {
         );
     }
     if let Some(fence) = ErasedService::fence() {
-        if let Err(why) = validate::<ErasedService>(&fence) {
-            return Some(format!("no client can send the fence {fence:?}: {why}"));
+        if let Err(reason) = validate::<ErasedService>(&fence) {
+            return Some(format!("no client can send the fence {fence:?}: {reason}"));
         }
         if ErasedService::order(&fence) == Order::Causal {
             return Some(format!(
@@ -448,8 +448,8 @@ fn problem_of(samples: &Samples<ErasedService>) -> Option<String> {
         }
     }
     samples.queries.iter().find_map(|query| {
-        let why = check_request::<ErasedService, _>(query).err()?;
-        Some(format!("the query {query:?} cannot be sent: {why}"))
+        let reason = check_request::<ErasedService, _>(query).err()?;
+        Some(format!("the query {query:?} cannot be sent: {reason}"))
     })
 }
 

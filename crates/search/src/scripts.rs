@@ -245,9 +245,9 @@ impl Scripts {
         op: ErasedOp,
         old: Option<ErasedOp>,
     ) -> Result<Rc<Operation>, Failure> {
-        if let (Err(why), None) = (validate::<ErasedService>(&op), &old) {
+        if let (Err(reason), None) = (validate::<ErasedService>(&op), &old) {
             return Err(Failure::Description(format!(
-                "no client can send the sample {op:?}: {why}"
+                "no client can send the sample {op:?}: {reason}"
             )));
         }
         let order = self.values.call(path, "order", &op, || ErasedService::order(&op))?;
@@ -273,7 +273,7 @@ impl Scripts {
         let operation = stored.and_then(|()| Operation::new(op, old, order));
         operation
             .map(Rc::new)
-            .map_err(|why| self.values.failure(path, ReplayError::Unstorable(why)))
+            .map_err(|reason| self.values.failure(path, ReplayError::Unstorable(reason)))
     }
 
     // ---- ordered updates ----

@@ -39,7 +39,7 @@ pub fn test_early_values(
     for (path, answers) in early {
         let run = (path.events(), answers.clone());
         let value = subject.replay(&run.0);
-        let value = value.map_err(|why| Counterexample::of_trouble(subject, &run.0, why))?;
+        let value = value.map_err(|reason| Counterexample::of_trouble(subject, &run.0, reason))?;
         let is_equal =
             subject.answers(&value).is_ok_and(|now| first_difference(answers, &now).is_none());
         if !is_equal && let Some(failure) = Counterexample::of_chance(subject, &run) {

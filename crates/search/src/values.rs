@@ -15,7 +15,7 @@ use chinwag_proto::{
     reason_to_decline,
 };
 use chinwag_reflect::{
-    DigestComparison, ValueDigest,
+    DigestComparison,
     erased::{ErasedAnswer, ErasedQuery, ErasedService},
 };
 use std::{
@@ -286,7 +286,7 @@ impl Values {
     fn begin(&mut self, node: &mut Node) -> Result<(), Failure> {
         let path = Path::default();
         let start = |form| {
-            let value = self.subject.start(form).map_err(|why| self.failure(&path, why))?;
+            let value = self.subject.start(form).map_err(|reason| self.failure(&path, reason))?;
             Ok::<_, Failure>(Variant { value, path: path.clone(), settled: None })
         };
         if self.subject.migration.is_some() {
@@ -336,7 +336,7 @@ impl Values {
             (_, earlier) => earlier.clone(),
         };
         let path = variant.path.then(event);
-        let value = value.map_err(|why| self.failure(&path, why))?;
+        let value = value.map_err(|reason| self.failure(&path, reason))?;
         Ok(Variant { value, path, settled })
     }
 
@@ -392,7 +392,7 @@ impl Values {
 
     fn compare(&self, node: &mut Node, variant: &Variant) -> Result<(), Failure> {
         let answers = self.subject.answers(&variant.value);
-        let answers = answers.map_err(|why| self.failure(&variant.path, why))?;
+        let answers = answers.map_err(|reason| self.failure(&variant.path, reason))?;
         let Some(first) = node.variants.first() else {
             node.answers = answers;
             return Ok(());
@@ -439,7 +439,7 @@ impl Values {
         node.restarted = Some(restarted);
 
         let ts = history.timestamp_of(set);
-        let digest = |variant: &Variant| ValueDigest::of(&variant.value, &ts).ok().flatten();
+        let digest = |variant: &Variant| variant.value.digest(&ts).ok().flatten();
         if let [_, .., last] = &node.variants[..]
             && let Some((one, other)) = digest(&first).zip(digest(last))
             && one.compare(&other) == DigestComparison::Different
@@ -458,7 +458,7 @@ impl Values {
         let Some(fence) = ErasedService::fence() else { return Ok(()) };
         let first = &node.variants[0];
         let fence = Operation::new(fence, None, Order::Forced);
-        let fence = Rc::new(fence.map_err(|why| self.failure(&first.path, why.into()))?);
+        let fence = Rc::new(fence.map_err(|reason| self.failure(&first.path, reason.into()))?);
         let prev = history.timestamp_of(set);
         let record = Rc::new(Record {
             id: RequestId::in_model(ClientId::LEADER.0, 0),
@@ -471,7 +471,7 @@ impl Values {
         });
         let next = self.after(first, Event::Apply(Rc::clone(&record)), Form::Original)?;
         let answers =
-            self.subject.answers(&next.value).map_err(|why| self.failure(&next.path, why))?;
+            self.subject.answers(&next.value).map_err(|reason| self.failure(&next.path, reason))?;
         self.test_effect(node, &record, &answers).map_err(|failure| {
             let run = (first.path.events(), node.answers.clone());
             Counterexample::of_chance(&self.subject, &run).unwrap_or(failure)

@@ -6,8 +6,8 @@ use chinwag_services::{data, *};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-fn id(front_end: u64) -> RequestId {
-    RequestId { client: ClientId(front_end), serial: Serial { incarnation: 0, number: 1 } }
+fn id(client: u64) -> RequestId {
+    RequestId { client: ClientId(client), serial: Serial { incarnation: 0, number: 1 } }
 }
 
 fn or_set_operations() -> Vec<OrSetOp> {

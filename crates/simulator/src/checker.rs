@@ -9,14 +9,17 @@ use crate::{
     node::{ClusterConfig, Messages},
     plan::{Action, Plan},
 };
-use chinwag_node::session::ClientSetup;
-use chinwag_proto::{Change, ClientId, ManagerState, ReplicaId, Service};
+use chinwag_node::{
+    protocol::{Change, ErasedOp, ManagerState, ServiceTable},
+    session::ClientSetup,
+};
+use chinwag_proto::{ClientId, ReplicaId, Service};
 use std::{marker::PhantomData, time::Duration};
 
 /// A client of a run: a deployed session, and notes about its requests and observations.
-pub trait Workload<S: Service> {
+pub trait Workload {
     /// Returns its session.
-    fn driver(&mut self) -> &mut Driver<S>;
+    fn driver(&mut self) -> &mut Driver;
 
     /// Processes the results of its session.
     fn poll(&mut self, now: Duration);
@@ -43,15 +46,15 @@ pub trait Workload<S: Service> {
 }
 
 /// The step of a host for a batch of inputs.
-pub struct HostStep<'a, S: Service> {
+pub struct HostStep<'a> {
     /// The replica.
     pub me: ReplicaId,
     /// The replica's state after the step.
-    pub state: &'a ManagerState<S>,
+    pub state: &'a ManagerState,
     /// The replica's inputs and messages.
-    pub messages: &'a Messages<S>,
+    pub messages: &'a Messages,
     /// The changes for its storage.
-    pub written: &'a [Vec<Change<S>>],
+    pub written: &'a [Vec<Change>],
     /// Whether the disk has reported all written data as synced.
     pub synced: bool,
     /// Whether the written data is really synced.
@@ -85,27 +88,27 @@ pub enum Phase {
 /// Checks a run by the properties of the protocol. By default, it checks nothing.
 pub trait Checker {
     /// The replicated service.
-    type Service: Service;
+    const SERVICE: &'static ServiceTable;
     /// The type of the clients.
-    type Workload: Workload<Self::Service>;
+    type Workload: Workload;
 
     /// Creates a checker before the first event.
     fn new(plan: &Plan, config: &ClusterConfig) -> Self;
 
     /// Creates this client before its first request.
-    fn workload(&self, client: u16, driver: Driver<Self::Service>) -> Self::Workload;
+    fn workload(&self, client: u16, driver: Driver) -> Self::Workload;
 
     /// The operation of a client that claims false dependencies. The replicas reject it, so it is never
     /// applied.
-    fn any_op(&self) -> Option<<Self::Service as Service>::Op> {
+    fn any_op(&self) -> Option<ErasedOp> {
         None
     }
 
     /// Processes a step of a host.
-    fn on_step(&mut self, _step: HostStep<'_, Self::Service>) {}
+    fn on_step(&mut self, _step: HostStep<'_>) {}
 
     /// Compares the state with which a host was started with the states that it could have had.
-    fn check_recovery(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) -> Recovery {
+    fn check_recovery(&mut self, _me: ReplicaId, _state: &ManagerState) -> Recovery {
         Recovery::Complete
     }
 
@@ -134,20 +137,20 @@ pub struct Unchecked<S>(PhantomData<S>);
 pub enum NoWorkload {}
 
 impl<S: Service> Checker for Unchecked<S> {
-    type Service = S;
+    const SERVICE: &'static ServiceTable = ServiceTable::of::<S>();
     type Workload = NoWorkload;
 
     fn new(_: &Plan, _: &ClusterConfig) -> Self {
         Self(PhantomData)
     }
 
-    fn workload(&self, _: u16, _: Driver<S>) -> NoWorkload {
+    fn workload(&self, _: u16, _: Driver) -> NoWorkload {
         unreachable!("the plan has no clients")
     }
 }
 
-impl<S: Service> Workload<S> for NoWorkload {
-    fn driver(&mut self) -> &mut Driver<S> {
+impl Workload for NoWorkload {
+    fn driver(&mut self) -> &mut Driver {
         match *self {}
     }
 

@@ -12,15 +12,15 @@ use crate::{
     outcome::{Counts, End, Feature},
     plan::{GATEWAYS_MAX, Plan, Settings},
     random::Random,
-    version,
 };
 use chinwag_node::{
     config::MissingDependencies,
     host::{BATCH_INPUTS_MAX, HostError, Input},
+    protocol::{Change, Message},
     storage::{Durability, StorageError},
     wire::{Codec, DurabilityLevel, Packet, StateError, Status},
 };
-use chinwag_proto::{Change, ClientId, Membership, Message, ReplicaId, Sender};
+use chinwag_proto::{ClientId, Membership, ReplicaId, Sender};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
@@ -70,7 +70,7 @@ pub struct Cluster<C: Checker> {
     queue: BTreeMap<(u64, u64), Scheduled>,
     next: u64,
     /// The replicas, by number.
-    pub nodes: Vec<Node<C::Service>>,
+    pub nodes: Vec<Node>,
     /// The links between replicas and clients.
     pub network: Network,
     /// The next event of each connection, by direction.
@@ -115,6 +115,7 @@ impl<C: Checker> Cluster<C> {
         let batch = batch as u32;
         let fragment = fragment as usize;
         let config = ClusterConfig {
+            service: C::SERVICE,
             membership,
             durability,
             ack_replicas,
@@ -133,7 +134,7 @@ impl<C: Checker> Cluster<C> {
         let workload = |(number, process): (u16, &clients::ClientProcess)| {
             checker.workload(number, Driver::new(process.setup(plan, &config), &config))
         };
-        let nodes = membership.places().map(Node::new);
+        let nodes = membership.places().map(|id| Node::new(id, config.service));
         let mut cluster = Self {
             config,
             codec: config.codec(),
@@ -311,9 +312,12 @@ impl<C: Checker> Cluster<C> {
 
     /// Hands a message to the network.
     pub fn send(&mut self, from: SocketAddr, to: SocketAddr, mut bytes: Vec<u8>) {
-        let codec = self.codec;
+        // An upgraded replica writes operations that the first version cannot read.
+        let sender = self.nodes.iter().find(|node| node_address(node.id) == from);
+        let mut codec = self.codec;
+        codec.service = sender.map_or(codec.service, |node| node.service);
         if let Some(Mutation::Wire(mutation)) = self.config.mutation {
-            let Some(changed) = mutations::change::<C::Service>(mutation, &codec, bytes) else {
+            let Some(changed) = mutations::change(mutation, &codec, bytes) else {
                 return;
             };
             bytes = changed;
@@ -325,7 +329,7 @@ impl<C: Checker> Cluster<C> {
             self.network.enqueue(link, &codec, Parcel { from, to, bytes });
             return self.transmit_by(link, self.now);
         }
-        for (at, bytes) in self.network.send::<C::Service>(self.now, link, &codec, bytes) {
+        for (at, bytes) in self.network.send(self.now, link, &codec, bytes) {
             self.at(at, Scheduled::Message { to, from, bytes });
         }
     }
@@ -340,12 +344,12 @@ impl<C: Checker> Cluster<C> {
             return self.arrive_at_client(client, &bytes);
         }
         let sender = self.nodes.iter().find(|node| node_address(node.id) == from);
-        let sender_version = sender.map(|node| node.version);
+        let sender_version = sender.map(|node| node.service.version);
         let node = &mut self.nodes[usize::from(place)];
         if node.host.is_none() {
             return;
         }
-        if sender_version.is_some_and(|version| version != node.version) {
+        if sender_version.is_some_and(|version| version != node.service.version) {
             self.counts.add(Feature::MixedVersions);
         }
         if node.inbox.len() >= INBOX_MAX {
@@ -383,7 +387,6 @@ impl<C: Checker> Cluster<C> {
         if now < until {
             node.idle_until = now + cost * 1_000;
         }
-        let _program = version::enter(node.version);
         let time = node.time(now);
         let suspect = node.suspect.is_some();
         let Some(host) = node.host.as_mut() else { return };
@@ -398,7 +401,7 @@ impl<C: Checker> Cluster<C> {
         let codec = self.codec;
         let mut handle = || {
             for (from, bytes) in &inputs {
-                if !is_ignored::<C::Service>(mutation, &codec, bytes)? {
+                if !is_ignored(mutation, &codec, bytes)? {
                     host.handle_input(time, Input::Message { from: (*from).into(), bytes })?;
                 }
             }
@@ -440,7 +443,7 @@ impl<C: Checker> Cluster<C> {
     /// Returns whether a replica that has lost state may send this message. Its peers must not receive the
     /// updates that it accepts before it detects the loss, because its right disk will not contain them.
     fn is_harmless(&self, bytes: &[u8]) -> bool {
-        let read = self.codec.decode::<C::Service>(bytes);
+        let read = self.codec.decode(bytes);
         let says =
             |packet: &_| matches!(packet, Packet::Heartbeat { .. } | Packet::HeartbeatReply { .. });
         read.is_ok_and(|(_, packet)| says(&packet))
@@ -464,16 +467,12 @@ pub fn node_address(id: ReplicaId) -> SocketAddr {
 }
 
 /// Returns whether a seeded bug makes the host ignore this message.
-fn is_ignored<S: chinwag_proto::Service>(
-    mutation: Option<Mutation>,
-    codec: &Codec,
-    bytes: &[u8],
-) -> Result<bool, HostError> {
+fn is_ignored(mutation: Option<Mutation>, codec: &Codec, bytes: &[u8]) -> Result<bool, HostError> {
     let Some(Mutation::Host(mutation)) = mutation else { return Ok(false) };
-    match (mutation, codec.decode::<S>(bytes)) {
+    match (mutation, codec.decode(bytes)) {
         (HostMutation::IgnoresPeerReports, Ok((_, Packet::HeartbeatReply { .. }))) => Ok(true),
         (HostMutation::StopsAtGarbage, Err(_)) => {
-            Err(StateError::Unreadable { what: "message", why: "it is garbage".into() }.into())
+            Err(StateError::Unreadable { what: "message", reason: "it is garbage".into() }.into())
         }
         _ => Ok(false),
     }

@@ -4,12 +4,19 @@ use crate::{
     mutations::{DiskMutation, StorageMutation},
     random::Random,
 };
-use chinwag_node::storage::{
-    Checkpoint, Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError, decode_changes,
-    encode_changes, journal_name, journal_number,
+use chinwag_node::{
+    protocol::{Change, ServiceTable},
+    storage::{
+        Checkpoint, Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError, decode_changes,
+        encode_changes, journal_name, journal_number,
+    },
 };
-use chinwag_proto::{Change, Membership, ReplicaId, Rows, Service};
-use std::{cell::RefCell, io, marker::PhantomData, path::PathBuf, rc::Rc, sync::Arc};
+use chinwag_proto::{Membership, ReplicaId, Rows};
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 /// A disk that can report a sync that it did not perform.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +37,7 @@ pub struct SimDisk {
     pub syncs: u64,
     /// Receives the contents of the disk at power loss, while the caller cannot get the disk back from a
     /// function.
-    pub left: Option<Rc<RefCell<Option<FaultyDisk>>>>,
+    pub left: Option<SharedCell<Option<FaultyDisk>>>,
 }
 
 impl SimDisk {
@@ -43,7 +50,7 @@ impl SimDisk {
     fn leave(&self) {
         let is_off = self.disk.fails_at.is_some_and(|at| self.disk.steps() >= at);
         if let (Some(left), true) = (&self.left, is_off) {
-            left.borrow_mut().get_or_insert_with(|| self.disk.clone());
+            left.lock().get_or_insert_with(|| self.disk.clone());
         }
     }
 
@@ -133,12 +140,28 @@ impl Disk for SimDisk {
     }
 }
 
+/// A value that a run shares with the storage or the observer that a host owns.
+#[derive(Clone, Debug, Default)]
+pub struct SharedCell<T>(Arc<Mutex<T>>);
+
+impl<T: Default> SharedCell<T> {
+    /// Returns the value for a change.
+    pub fn lock(&self) -> MutexGuard<'_, T> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the value, and leaves the default.
+    pub fn take(&self) -> T {
+        std::mem::take(&mut self.lock())
+    }
+}
+
 /// The changes that the host passed to its storage since the last check, by batch.
-pub type Written<S> = Rc<RefCell<Vec<Vec<Change<S>>>>>;
+pub type Written = SharedCell<Vec<Vec<Change>>>;
 
 /// The deployed storage on a simulated disk. It can also simulate a seeded bug of the storage.
 #[derive(Debug)]
-pub struct SimStorage<S: Service> {
+pub struct SimStorage {
     /// The deployed storage.
     pub file: FileStorage<SimDisk>,
     /// The seeded bug, if any.
@@ -146,18 +169,18 @@ pub struct SimStorage<S: Service> {
     /// The replica and its group.
     pub me: (ReplicaId, Membership),
     /// The written changes.
-    pub written: Written<S>,
+    pub written: Written,
     /// The batch that a seeded bug holds back.
     pub late: Option<Vec<u8>>,
     /// Decides how long each checkpoint takes.
     pub random: Random,
     /// How often the host is still told that the running checkpoint has not ended.
     pub polls_left: u64,
-    /// The type of the service.
-    pub service: PhantomData<S>,
+    /// The service whose operations are in the journal.
+    pub service: &'static ServiceTable,
 }
 
-impl<S: Service> SimStorage<S> {
+impl SimStorage {
     /// A seeded bug: replaces the journal by an equal one, but the disk has no journal in between.
     fn write_anew(&mut self) -> io::Result<()> {
         let disk = self.file.disk();
@@ -172,8 +195,8 @@ impl<S: Service> SimStorage<S> {
 
     /// Returns the batch without the changes that came by gossip.
     fn without_gossip(&self, batch: &[u8]) -> Vec<u8> {
-        let changes = decode_changes::<S>(self.me.1, batch).unwrap_or_default();
-        let gossiped = |change: &Change<S>| match change {
+        let changes = decode_changes(self.service, self.me.1, batch).unwrap_or_default();
+        let gossiped = |change: &Change| match change {
             Change::Log { records, .. } => records.iter().any(|r| r.origin != self.me.0),
             _ => false,
         };
@@ -182,7 +205,7 @@ impl<S: Service> SimStorage<S> {
     }
 }
 
-impl<S: Service> Storage for SimStorage<S> {
+impl Storage for SimStorage {
     fn directories(&self) -> Vec<u32> {
         self.file.directories()
     }
@@ -228,8 +251,8 @@ impl<S: Service> Storage for SimStorage<S> {
     }
 
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
-        if let Ok(changes) = decode_changes::<S>(self.me.1, batch) {
-            self.written.borrow_mut().push(changes);
+        if let Ok(changes) = decode_changes(self.service, self.me.1, batch) {
+            self.written.lock().push(changes);
         }
         match self.mutation {
             Some(StorageMutation::SkipsGossipRecords) => {

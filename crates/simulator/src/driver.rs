@@ -8,13 +8,14 @@
 
 use crate::{mutations::Mutation, node::ClusterConfig, random::Random};
 use chinwag_node::{
+    protocol::{Event, FrontEndState, Message, Request},
     session::{
         ClientError, ClientSetup, Completion, Operation, OperationId, Output, Route, Session,
     },
     transport::Link,
     wire::{Codec, Packet},
 };
-use chinwag_proto::{ClientId, Event, FrontEndState, Limits, Message, Request, Service, Timestamp};
+use chinwag_proto::{ClientId, Limits, Timestamp};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,
@@ -41,32 +42,32 @@ const DOUBLINGS_MAX: u32 = 6;
 ///
 /// The program waits for its results before it sends its timestamp to another client. The deployed session
 /// does not know the addresses of other clients, because programs exchange its token themselves.
-pub struct Driver<S: Service> {
-    session: Session<S>,
+pub struct Driver {
+    session: Session,
     codec: Codec,
     /// The requests that are not submitted yet, or must be submitted again, in the order of the program.
-    waiting: VecDeque<Request<S>>,
+    waiting: VecDeque<Request>,
     /// The submitted requests without a result, and when to cancel each.
-    open: BTreeMap<OperationId, (Request<S>, Option<Duration>)>,
+    open: BTreeMap<OperationId, (Request, Option<Duration>)>,
     /// The end of the pause after an error.
     resume_at: Option<Duration>,
     /// The timeout of the session after a success.
     timeout: Duration,
     /// The number of errors since the last success.
     errors: u32,
-    events: Vec<Event<S>>,
-    told: Vec<(ClientId, Message<S>)>,
+    events: Vec<Event>,
+    told: Vec<(ClientId, Message)>,
     /// Whether another client has sent a bare timestamp, which the session may be unable to sign.
     was_told: bool,
     random: Random,
 }
 
-impl<S: Service> Driver<S> {
+impl Driver {
     /// Creates a session that has seen nothing.
     pub fn new(setup: ClientSetup, config: &ClusterConfig) -> Self {
         let zero = setup.codec.membership.zero();
         Self {
-            codec: setup.codec.of_service::<S>(),
+            codec: setup.codec.with_types(),
             random: Random::of(&[setup.client.0, 0xca9ce1]),
             timeout: setup.give_up_after,
             errors: 0,
@@ -81,13 +82,13 @@ impl<S: Service> Driver<S> {
     }
 
     /// Continues the session as another process. Returns the requests without a result, oldest first.
-    pub fn renew(&mut self, setup: ClientSetup, config: &ClusterConfig) -> Vec<Request<S>> {
+    pub fn renew(&mut self, setup: ClientSetup, config: &ClusterConfig) -> Vec<Request> {
         let FrontEndState { in_flight, outbox, .. } = self.session.state();
         let sent = in_flight.values().map(|sent| &sent.request).chain(outbox).cloned();
         let left = sent.chain(std::mem::take(&mut self.waiting)).collect();
         self.open.clear();
         self.resume_at = None;
-        self.codec = setup.codec.of_service::<S>();
+        self.codec = setup.codec.with_types();
         let token = self.session.token();
         let seen = self.session.seen().clone();
         if self.was_told {
@@ -100,7 +101,7 @@ impl<S: Service> Driver<S> {
     }
 
     /// Starts a request.
-    pub fn request(&mut self, now: Duration, request: Request<S>) {
+    pub fn request(&mut self, now: Duration, request: Request) {
         self.waiting.push_back(request);
         self.submit_waiting(now);
     }
@@ -108,7 +109,7 @@ impl<S: Service> Driver<S> {
     /// Handles an arriving message.
     pub fn handle_message(&mut self, now: Duration, bytes: &[u8]) {
         let mut awaited_reply = None;
-        match self.codec.decode::<S>(bytes) {
+        match self.codec.decode(bytes) {
             Ok((_, Packet::Message(Message::Tell { body, .. }))) => {
                 self.was_told = true;
                 self.events.push(Event::Told { body });
@@ -159,7 +160,7 @@ impl<S: Service> Driver<S> {
     }
 
     /// Returns the protocol's state of the session.
-    pub fn state(&self) -> &FrontEndState<S> {
+    pub fn state(&self) -> &FrontEndState {
         self.session.state()
     }
 
@@ -170,7 +171,7 @@ impl<S: Service> Driver<S> {
     }
 
     /// Returns the results since the last call.
-    pub fn take_events(&mut self) -> Vec<Event<S>> {
+    pub fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
 
@@ -181,7 +182,7 @@ impl<S: Service> Driver<S> {
     }
 
     /// Returns the messages to other clients.
-    pub fn take_told(&mut self) -> Vec<(ClientId, Message<S>)> {
+    pub fn take_told(&mut self) -> Vec<(ClientId, Message)> {
         std::mem::take(&mut self.told)
     }
 
@@ -213,7 +214,7 @@ impl<S: Service> Driver<S> {
         }
     }
 
-    fn step(&mut self, now: Duration, input: impl FnOnce(&mut Session<S>)) {
+    fn step(&mut self, now: Duration, input: impl FnOnce(&mut Session)) {
         let first_new = self.state().next;
         input(&mut self.session);
         self.handle_completions(now, first_new);
@@ -258,8 +259,8 @@ impl<S: Service> Driver<S> {
 
     /// Cancels and returns the requests that have not left the process, because they would overtake a failed
     /// one.
-    fn take_back(&mut self, now: Duration, first_new: u64) -> BTreeMap<OperationId, Request<S>> {
-        let has_unsent = |state: &FrontEndState<S>| {
+    fn take_back(&mut self, now: Duration, first_new: u64) -> BTreeMap<OperationId, Request> {
+        let has_unsent = |state: &FrontEndState| {
             !state.outbox.is_empty() || state.in_flight.range(first_new..).next().is_some()
         };
         let mut unsent = BTreeMap::new();
@@ -278,7 +279,7 @@ impl<S: Service> Driver<S> {
     }
 }
 
-fn open<S: Service>(setup: ClientSetup, seen: Timestamp, config: &ClusterConfig) -> Session<S> {
+fn open(setup: ClientSetup, seen: Timestamp, config: &ClusterConfig) -> Session {
     let session = Session::new(setup, seen);
     match config.mutation {
         Some(Mutation::Rules(mutant)) => session.with_rules(mutant.rules),

@@ -14,7 +14,7 @@ use crate::{
     checker::Unchecked,
     cluster::Cluster,
     fault::{Fault, Kind},
-    ledger::Ledger,
+    ledger::{First, Ledger},
     mutations::Mutation,
     plan::{Action, Operation, Plan, Settings},
     run::Simulation,
@@ -27,7 +27,7 @@ use subscriber::Subscriber;
 use user::User;
 
 /// The replicas, their disks and the network.
-type Replicas = Cluster<Unchecked<Ledger>>;
+type Replicas = Cluster<Unchecked<First>>;
 
 /// The state of an end-to-end run.
 pub(crate) struct EndToEnd {
@@ -163,7 +163,7 @@ impl EndToEnd {
 }
 
 impl Simulation for EndToEnd {
-    type Checker = Unchecked<Ledger>;
+    type Checker = Unchecked<First>;
 
     fn cluster(&mut self) -> &mut Replicas {
         &mut self.cluster
@@ -216,9 +216,9 @@ impl Simulation for EndToEnd {
             return Some(violation.into());
         }
         // A subscriber needs a replica of its own version, and an old copy can invalidate its position.
-        let is_served =
-            self.oracle.is_causal() && self.cluster.nodes.iter().all(|node| node.version == 1);
-        let applied = replicas[0].value().applied();
+        let is_served = self.oracle.is_causal()
+            && self.cluster.nodes.iter().all(|node| node.service.version == 1);
+        let applied = Ledger::of(replicas[0].value()).applied();
         if is_served && self.subscribers.iter().any(|subscriber| !subscriber.has_seen(&applied)) {
             return Some("every subscriber eventually sees every update".into());
         }

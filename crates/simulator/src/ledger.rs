@@ -2,11 +2,11 @@
 //!
 //! It has two versions. Operations and values carry theirs, so that a missing migration is noticed.
 
-use crate::version;
 use chinwag_models::{
     application::{Application, Op, Operations, Payload, name},
     model::ServiceKind,
 };
+use chinwag_node::protocol::{ErasedOp, ErasedService};
 use chinwag_proto::{
     AppliedUpdate, ClientId, Encoding, MigrateFrom, Migrations, Order, RequestId, Service,
     Timestamp,
@@ -112,6 +112,18 @@ pub struct Entry {
     pub version: u32,
 }
 
+impl Entry {
+    /// Returns the content of an operation of either version.
+    pub fn of(op: &ErasedOp) -> &Self {
+        if op.service().is::<First>() { op.get::<First>() } else { op.get::<Second>() }
+    }
+
+    /// Returns the operation as a client sends it.
+    pub fn erased(self) -> ErasedOp {
+        ErasedOp::new::<First>(self)
+    }
+}
+
 /// The answer to a query, which is a number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reading {
@@ -133,6 +145,15 @@ pub struct Ledger {
 }
 
 impl Ledger {
+    /// Returns the content of a value of either version.
+    pub fn of(value: &ErasedService) -> &Self {
+        if value.service().is::<First>() {
+            &value.get::<First>().0
+        } else {
+            &value.get::<Second>().0
+        }
+    }
+
     /// Returns the set of the applied updates.
     pub fn applied(&self) -> Tags {
         let mut tags = Tags::default();
@@ -143,59 +164,63 @@ impl Ledger {
     }
 }
 
-impl Default for Ledger {
+/// The service in one of its two versions.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Versioned<const VERSION: u32>(Ledger);
+
+/// The version of all clients, and of the replicas before an upgrade.
+pub type First = Versioned<1>;
+
+/// The version of the replicas after an upgrade.
+pub type Second = Versioned<2>;
+
+impl<const VERSION: u32> Default for Versioned<VERSION> {
     fn default() -> Self {
-        Self { ran: Vec::new(), value: Application::default(), version: version::current() }
+        Self(Ledger { ran: Vec::new(), value: Application::default(), version: VERSION })
     }
 }
 
 /// The tag of a leader's empty update.
 pub const FENCE: u32 = u32::MAX;
 
-impl Service for Ledger {
+impl<const VERSION: u32> Service for Versioned<VERSION> {
+    const NAME: &str = "Ledger";
+    const VERSION: u32 = VERSION;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = Entry;
     type Query = u32;
     type Answer = Reading;
 
-    fn version() -> u32 {
-        version::current()
-    }
-
     fn migrations() -> Migrations<Self> {
-        if version::current() == 1 {
-            Migrations::none()
-        } else {
-            erased::migrations_from::<FirstVersion, _>()
-        }
+        if VERSION == 1 { Migrations::none() } else { erased::migrations_from::<First, _>() }
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, Entry>) {
         let AppliedUpdate { op: Entry { tag, op, version }, id, prev, ts, time_ms } = update;
-        let running = version::current();
         assert_eq!(
-            [*version, self.version],
-            [running; 2],
+            [*version, self.0.version],
+            [VERSION; 2],
             "a program applies only data of its version"
         );
-        self.ran.extend(Some(*tag).filter(|tag| *tag != FENCE));
-        self.value.apply(AppliedUpdate { op, id, prev, ts, time_ms });
-        self.value.order.clear();
+        self.0.ran.extend(Some(*tag).filter(|tag| *tag != FENCE));
+        self.0.value.apply(AppliedUpdate { op, id, prev, ts, time_ms });
+        self.0.value.order.clear();
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Entry>) {
         let AppliedUpdate { op: Entry { op, .. }, id, prev, ts, time_ms } = update;
-        self.value.merge_duplicate(AppliedUpdate { op, id, prev, ts, time_ms });
+        self.0.value.merge_duplicate(AppliedUpdate { op, id, prev, ts, time_ms });
     }
 
     fn settled(&mut self, everywhere: &Timestamp) {
-        self.value.settled(everywhere);
+        self.0.value.settled(everywhere);
     }
 
     fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
-        let mut ran = self.ran.clone();
+        let mut ran = self.0.ran.clone();
         ran.sort_unstable();
-        Some((ran, self.value.comparable(applied)?))
+        Some((ran, self.0.value.comparable(applied)?))
     }
 
     fn order(entry: &Entry) -> Order {
@@ -204,11 +229,11 @@ impl Service for Ledger {
 
     fn decide(&self, so_far: &[Entry], entry: &Entry) -> Entry {
         let so_far: Vec<_> = so_far.iter().map(|entry| entry.op.clone()).collect();
-        Entry { op: self.value.decide(&so_far, &entry.op), ..*entry }
+        Entry { op: self.0.value.decide(&so_far, &entry.op), ..*entry }
     }
 
     fn fence() -> Option<Entry> {
-        Some(Entry { tag: FENCE, op: Application::fence()?, version: version::current() })
+        Some(Entry { tag: FENCE, op: Application::fence()?, version: VERSION })
     }
 
     fn declined(entry: &Entry) -> Option<Entry> {
@@ -216,48 +241,13 @@ impl Service for Ledger {
     }
 
     fn answer(&self, query: &u32) -> Reading {
-        Reading { query: *query, applied: self.applied() }
+        Reading { query: *query, applied: self.0.applied() }
     }
 }
 
-/// The first version of [`Ledger`], as the second version knows it: to read requests and to replay journals.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(transparent)]
-struct FirstVersion(Ledger);
-
-impl Default for FirstVersion {
-    fn default() -> Self {
-        Self(Ledger { version: 1, ..Ledger::default() })
-    }
-}
-
-impl Service for FirstVersion {
-    const ENCODING: Encoding = Ledger::ENCODING;
-    type Op = Entry;
-    type Query = <Ledger as Service>::Query;
-    type Answer = <Ledger as Service>::Answer;
-
-    fn apply(&mut self, update: AppliedUpdate<'_, Entry>) {
-        let _program = version::enter(1);
-        self.0.apply(update);
-    }
-
-    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Entry>) {
-        self.0.merge_duplicate(update);
-    }
-
-    fn order(entry: &Entry) -> Order {
-        Ledger::order(entry)
-    }
-
-    fn answer(&self, query: &Self::Query) -> Self::Answer {
-        self.0.answer(query)
-    }
-}
-
-impl MigrateFrom<FirstVersion> for Ledger {
-    fn migrate_value(FirstVersion(old): FirstVersion) -> Self {
-        Self { version: old.version + 1, ..old }
+impl<const VERSION: u32> MigrateFrom<First> for Versioned<VERSION> {
+    fn migrate_value(Versioned(old): First) -> Self {
+        Self(Ledger { version: old.version + 1, ..old })
     }
 
     fn migrate_op(old: Entry) -> Entry {

@@ -26,7 +26,7 @@ pub mod random;
 pub mod run;
 pub mod scenario;
 pub mod shrink;
-mod version;
+pub mod typed;
 
 pub use outcome::{End, Feature, RunResult};
 pub use plan::{PLAN_BEGINS, Plan};

@@ -1,9 +1,9 @@
 //! Runs deployed hosts beside the model, with the steps of a scenario and any transport.
 
+use crate::typed::{erased, typed};
 use chinwag_models::{application::Application, node::Outgoing};
 use chinwag_node::{
     host::{Host, HostError, Input as HostInput, Output},
-    storage::Storage,
     wire::{Codec, Packet},
 };
 use chinwag_proto::{
@@ -24,9 +24,6 @@ pub const GOSSIP_INTERVAL: Duration = GRACE;
 /// One host for each replica, and the network between them. Nodes have positions: replicas by their
 /// numbers, then clients.
 pub trait HostCluster {
-    /// The storage of the hosts.
-    type Storage: Storage;
-
     /// Returns the encoding of messages.
     fn codec(&self) -> Codec;
 
@@ -34,7 +31,7 @@ pub trait HostCluster {
     fn advance_clock(&mut self) -> Duration;
 
     /// Returns the host of this replica.
-    fn host(&mut self, id: ReplicaId) -> &mut Host<Application, Self::Storage>;
+    fn host(&mut self, id: ReplicaId) -> &mut Host;
 
     /// Carries a message from a node to a host. Returns the received bytes and their source address.
     fn deliver_to_host(
@@ -127,8 +124,8 @@ pub fn compare<B: HostCluster>(
     id: ReplicaId,
     state: &ManagerState<Application>,
 ) -> Result<(), String> {
-    match hosts.host(id).state() {
-        same if same == state => Ok(()),
+    match typed().manager(hosts.host(id).state()) {
+        same if same == *state => Ok(()),
         other => Err(format!("{id:?} is {other:?}, and in the model {state:?}")),
     }
 }
@@ -171,7 +168,8 @@ fn encode_for_host<B: HostCluster>(
     message: &Message<Application>,
 ) -> Result<(Vec<u8>, SocketAddr), String> {
     let codec = hosts.codec();
-    let bytes = codec.encode_message(from, message).map_err(context("a message"))?;
+    let bytes =
+        codec.encode_message(from, &erased().message(message)).map_err(context("a message"))?;
     let place = match from {
         Sender::Replica(id) => id.index(),
         Sender::FrontEnd(id) => usize::from(codec.membership.replicas) + id.0 as usize,
@@ -191,7 +189,7 @@ fn sent<B: HostCluster>(
         let (place, bytes) = hosts.deliver_from_host(id, to.socket, &bytes)?;
         let decoded = codec.decode(&bytes).map_err(context("a message"))?;
         let (from, message) = match decoded {
-            (from, Packet::Message(message)) => (from, message),
+            (from, Packet::Message(message)) => (from, typed().message(&message)),
             // The questions after a start are lost, because gossip contains the same information here.
             (_, Packet::Heartbeat { .. }) => continue,
             other => return Err(format!("{id:?} sent an unexpected message: {other:?}")),

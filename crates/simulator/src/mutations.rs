@@ -10,8 +10,11 @@ use chinwag_models::{
     node::DriverMutation,
     properties::is_step_property,
 };
-use chinwag_node::wire::{Codec, Packet};
-use chinwag_proto::{Message, RequestId, Sender, Serial, Service, Timestamp};
+use chinwag_node::{
+    protocol::Message,
+    wire::{Codec, Packet},
+};
+use chinwag_proto::{RequestId, Sender, Serial, Timestamp};
 
 /// Returns all seeded bugs by name. The last field states why a bug has no observable effect, if it has none.
 pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
@@ -34,23 +37,19 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
             | DriverMutation::Store(_)
             | DriverMutation::RepliesBeforeVote => return None,
         };
-        let why = match mutant.expected {
-            Expected::Equivalent(why) => Some(why),
+        let reason = match mutant.expected {
+            Expected::Equivalent(reason) => Some(reason),
             _ if mutant.name == "drops queries that must wait" => Some("every client asks again"),
             Expected::Killed { .. } => None,
         };
-        Some((mutant.name, mutation, why))
+        Some((mutant.name, mutation, reason))
     });
     from_catalogue.chain(simulated().map(|(name, mutation)| (name, mutation, None))).collect()
 }
 
 /// Returns the message as changed by the bug, or `None` if it can no longer be encoded.
-pub fn change<S: Service>(
-    mutation: WireMutation,
-    codec: &Codec,
-    bytes: Vec<u8>,
-) -> Option<Vec<u8>> {
-    let Ok((sender, packet)) = codec.decode::<S>(&bytes) else { return Some(bytes) };
+pub fn change(mutation: WireMutation, codec: &Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
+    let Ok((sender, packet)) = codec.decode(&bytes) else { return Some(bytes) };
     let Packet::Message(message) = packet else { return Some(bytes) };
     let zero = codec.membership.zero();
     let changed = Packet::Message(change_message(mutation, message, &zero));
@@ -62,11 +61,7 @@ pub fn change<S: Service>(
     }
 }
 
-fn change_message<S: Service>(
-    mutation: WireMutation,
-    message: Message<S>,
-    zero: &Timestamp,
-) -> Message<S> {
+fn change_message(mutation: WireMutation, message: Message, zero: &Timestamp) -> Message {
     match (mutation, message) {
         (WireMutation::AllComplete, Message::Gossip(mut gossip)) => {
             gossip.complete = true;

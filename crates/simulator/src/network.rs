@@ -10,10 +10,10 @@ pub use connection::Parcel;
 
 use crate::{plan::Settings, random::Random};
 use chinwag_node::{
+    protocol::Message,
     transport::Link,
     wire::{Codec, Packet},
 };
-use chinwag_proto::{Message, Service};
 use connection::{Connection, Path};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -251,7 +251,7 @@ impl Network {
     // ---- without connections ----
 
     /// Returns the arrival times and contents of the copies, if any arrive. Times are in microseconds.
-    pub fn send<S: Service>(
+    pub fn send(
         &mut self,
         now: u64,
         link: (Endpoint, Endpoint),
@@ -279,7 +279,7 @@ impl Network {
         let free = self.clogged.get(&link).copied().unwrap_or_default().max(now);
         self.stats.clogged += u64::from(free > now);
         let mut arrivals = Vec::new();
-        if random.chance(self.settings.duplicate) && may_duplicate::<S>(codec, &bytes) {
+        if random.chance(self.settings.duplicate) && may_duplicate(codec, &bytes) {
             self.stats.duplicate += 1;
             arrivals.push((free + self.delay(link, &mut random), bytes.clone()));
         }
@@ -287,7 +287,7 @@ impl Network {
             self.stats.late += 1;
             let after = random.between(self.settings.late_ms / 4, self.settings.late_ms) * 1_000;
             arrivals.push((free + after, bytes.clone()));
-            if !may_duplicate::<S>(codec, &bytes) {
+            if !may_duplicate(codec, &bytes) {
                 return arrivals;
             }
         }
@@ -297,7 +297,7 @@ impl Network {
             let changed = corrupt(&mut random, bytes);
             // The protocol relies on the transport to detect changes, so changed messages that can still be
             // decoded are dropped here.
-            match codec.decode::<S>(&changed) {
+            match codec.decode(&changed) {
                 Ok(_) => self.stats.checksum += 1,
                 Err(_) => arrivals.push((at, changed)),
             }
@@ -343,8 +343,8 @@ fn ends_of((from, to): (Endpoint, Endpoint)) -> ((Endpoint, Endpoint), usize) {
 /// A client counts the refusals of an update to know that it has no effect. For this it relies on its
 /// connections to deliver each update and each refusal at most once. Replicas still get duplicates of
 /// updates, because clients repeat them.
-fn may_duplicate<S: Service>(codec: &Codec, bytes: &[u8]) -> bool {
-    codec.decode::<S>(bytes).is_ok_and(|(_, packet)| {
+fn may_duplicate(codec: &Codec, bytes: &[u8]) -> bool {
+    codec.decode(bytes).is_ok_and(|(_, packet)| {
         !matches!(
             packet,
             Packet::Message(Message::Update(_) | Message::Refused { .. })

@@ -2,24 +2,20 @@
 
 use crate::{
     cluster::node_address,
-    disk::{SimDisk, SimStorage, Written},
+    disk::{SharedCell, SimDisk, SimStorage, Written},
     mutations::{ClientMutation, HostMutation, Mutation},
     outcome::Feature,
     random::Random,
-    version,
 };
-use chinwag_node::host::conversion;
 use chinwag_node::{
     config::{Config, MissingDependencies, ReplicaConfig},
-    host::{DropReason, Host, HostConfig, HostError, Observer},
+    host::{DropReason, Host, HostConfig, HostError, Observer, conversion},
+    protocol::{Event, Message, ServiceTable},
     storage::{Durability, DurabilityConfig, FileStorage, Identity},
     wire::{ClusterId, Codec, LostPeer, Schema},
 };
-use chinwag_proto::{Destination, Event, Membership, Message, ReplicaId, Sender, Service};
-use std::{
-    cell::RefCell, collections::VecDeque, marker::PhantomData, net::SocketAddr, num::NonZeroU64,
-    path::PathBuf, rc::Rc, time::Duration,
-};
+use chinwag_proto::{Destination, Membership, ReplicaId, Sender};
+use std::{collections::VecDeque, net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
 
 /// The journal grows by this many bytes at a time. The number is small, so that runs often reach the end of
 /// the reserved space.
@@ -35,71 +31,64 @@ pub const INBOX_MAX: usize = 256;
 const HEARTBEAT: &str = "recovering";
 
 /// The messages of a host since the last check.
-#[derive(Debug)]
-pub struct Messages<S: Service> {
+#[derive(Clone, Debug, Default)]
+pub struct Messages {
     /// Messages that its handlers received.
-    pub received: Vec<(Sender, Message<S>)>,
+    pub received: Vec<(Sender, Message)>,
     /// Messages that the replica sent.
-    pub sent: Vec<(Destination, Message<S>)>,
+    pub sent: Vec<(Destination, Message)>,
     /// The number of messages that it dropped because they were unreadable.
     pub unreadable: u64,
     /// The features that it used.
     pub features: Vec<Feature>,
 }
 
-impl<S: Service> Default for Messages<S> {
-    fn default() -> Self {
-        Self { received: Vec::new(), sent: Vec::new(), unreadable: 0, features: Vec::new() }
-    }
-}
-
 /// An observer that notes the messages of a host.
 #[derive(Clone, Debug)]
-pub struct MessageObserver<S: Service>(pub Rc<RefCell<Messages<S>>>);
+pub struct MessageObserver(pub SharedCell<Messages>);
 
-impl<S: Service> Observer<S> for MessageObserver<S> {
-    fn received(&mut self, from: Sender, message: &Message<S>) {
-        self.0.borrow_mut().received.push((from, message.clone()));
+impl Observer for MessageObserver {
+    fn received(&mut self, from: Sender, message: &Message) {
+        self.0.lock().received.push((from, message.clone()));
     }
 
     fn packet_received(&mut self, kind: &'static str, _bytes: usize) {
         if kind == HEARTBEAT {
-            self.0.borrow_mut().features.push(Feature::Heartbeat);
+            self.0.lock().features.push(Feature::Heartbeat);
         }
     }
 
     fn peers_lost(&mut self, peers: &[LostPeer]) {
         if !peers.is_empty() {
-            self.0.borrow_mut().features.push(Feature::LostPeer);
+            self.0.lock().features.push(Feature::LostPeer);
         }
     }
 
-    fn dropped(&mut self, why: DropReason) {
-        match why {
-            DropReason::Undecodable(_) => self.0.borrow_mut().unreadable += 1,
-            DropReason::LogFull => self.0.borrow_mut().features.push(Feature::FullLog),
+    fn dropped(&mut self, reason: DropReason) {
+        match reason {
+            DropReason::Undecodable(_) => self.0.lock().unreadable += 1,
+            DropReason::LogFull => self.0.lock().features.push(Feature::FullLog),
             _ => {}
         }
     }
 
     /// A deployed replica survives a panic of its service, but a run must report it.
-    fn event(&mut self, event: &Event<S>) {
+    fn event(&mut self, event: &Event) {
         if let Event::Panicked(panic) = event {
             panic!("{panic}");
         }
     }
 
-    fn sent(&mut self, to: Destination, message: &Message<S>, _messages: usize) {
-        self.0.borrow_mut().sent.push((to, message.clone()));
+    fn sent(&mut self, to: Destination, message: &Message, _messages: usize) {
+        self.0.lock().sent.push((to, message.clone()));
     }
 }
-
-/// A host of a run.
-pub type SimHost<S> = Host<S, SimStorage<S>, MessageObserver<S>>;
 
 /// The settings that all hosts of a run share.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterConfig {
+    /// The service of the clients, and of the replicas before an upgrade.
+    pub service: &'static ServiceTable,
     /// The members of the cluster at the beginning.
     pub membership: Membership,
     /// The durability of acknowledged updates.
@@ -127,7 +116,7 @@ impl ClusterConfig {
     /// Returns the codec of the cluster.
     pub fn codec(&self) -> Codec {
         let membership = self.membership;
-        let codec = Codec::new(ClusterId::of("simulated", "any"), membership);
+        let codec = Codec::new(ClusterId::of("simulated", "any"), membership, self.service);
         if self.fragment == 0 { codec } else { codec.with_records_max(self.fragment) }
     }
 
@@ -140,9 +129,9 @@ impl ClusterConfig {
         Identity { cluster, service, cluster_id, membership, replica, types: Schema::default() }
     }
 
-    /// Returns the identity with the types of a service, as the running version has them.
-    pub fn identity_of<S: Service>(&self, replica: ReplicaId) -> Identity {
-        Identity { types: Schema::of::<S>(), ..self.identity(replica) }
+    /// Returns the identity with the types of a service.
+    pub fn identity_of(&self, service: &ServiceTable, replica: ReplicaId) -> Identity {
+        Identity { types: Schema::of_table(service), ..self.identity(replica) }
     }
 
     /// Returns the configuration file of a replica.
@@ -181,10 +170,11 @@ impl ClusterConfig {
 
     /// Derives the settings of a host as the program does, and then adds the seeded bug. The time of a start
     /// is unique, so it serves as the random numbers of the process.
-    fn host_config(&self, id: ReplicaId, now: u64) -> HostConfig {
+    fn host_config(&self, service: &'static ServiceTable, id: ReplicaId, now: u64) -> HostConfig {
         let mut secret = [1; 24];
         secret[..8].copy_from_slice(&(!now).to_le_bytes());
-        let mut config = HostConfig::new(&self.config(id), (now ^ (now >> 16)) as u16, secret);
+        let mut config =
+            HostConfig::of(&self.config(id), service, (now ^ (now >> 16)) as u16, secret);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
         // The checkers of these runs know no group records. The runs in `changes.rs` have them.
         config.retention = None;
@@ -210,11 +200,11 @@ pub enum Suspect {
 }
 
 /// A replica of a run.
-pub struct Node<S: Service> {
+pub struct Node {
     /// The number of the replica.
     pub id: ReplicaId,
     /// The host, while it is running.
-    pub host: Option<SimHost<S>>,
+    pub host: Option<Host>,
     /// The disk, while the host is not running.
     pub disk: Option<SimDisk>,
     /// The replica's own disk, while it runs with another one.
@@ -222,9 +212,9 @@ pub struct Node<S: Service> {
     /// A saved copy of the disk.
     pub backup: Option<SimDisk>,
     /// The messages of the host.
-    pub messages: Rc<RefCell<Messages<S>>>,
+    pub messages: SharedCell<Messages>,
     /// The changes that the host has written.
-    pub written: Written<S>,
+    pub written: Written,
     /// Messages that wait for the next step.
     pub inbox: VecDeque<(SocketAddr, Vec<u8>)>,
     /// The reason why it must refuse to serve when it hears from its peers, if there is one.
@@ -244,7 +234,7 @@ pub struct Node<S: Service> {
     /// Whether the replica has run before.
     pub was_up: bool,
     /// The version of the service in its program.
-    pub version: u32,
+    pub service: &'static ServiceTable,
     clock: Clock,
 }
 
@@ -256,17 +246,17 @@ struct Clock {
     permille: u64,
 }
 
-impl<S: Service> Node<S> {
+impl Node {
     /// Creates a replica that has never started, with an empty disk.
-    pub fn new(id: ReplicaId) -> Self {
+    pub fn new(id: ReplicaId, service: &'static ServiceTable) -> Self {
         Self {
             id,
             host: None,
             disk: None,
             own_disk: None,
             backup: None,
-            messages: Rc::default(),
-            written: Rc::default(),
+            messages: SharedCell::default(),
+            written: SharedCell::default(),
             inbox: VecDeque::new(),
             suspect: None,
             due: None,
@@ -276,7 +266,7 @@ impl<S: Service> Node<S> {
             down_ms: 0,
             start_fails: None,
             was_up: false,
-            version: 1,
+            service,
             clock: Clock { at: 0, shows: 0, permille: 1_000 },
         }
     }
@@ -290,9 +280,8 @@ impl<S: Service> Node<S> {
         now: u64,
         address: impl Fn(ReplicaId) -> SocketAddr,
     ) -> Result<(), HostError> {
-        let _program = version::enter(self.version);
-        self.messages = Rc::default();
-        self.written = Rc::default();
+        self.messages = SharedCell::default();
+        self.written = SharedCell::default();
         self.inbox.clear();
         self.due = None;
         self.slow = (0, 0);
@@ -300,7 +289,7 @@ impl<S: Service> Node<S> {
         // Each process has its own monotonic clock, which begins at zero.
         self.clock = Clock { at: now, shows: 0, permille: self.clock.permille };
         let disk = if first.is_none() { self.convert_directory(cluster, disk)? } else { disk };
-        let identity = cluster.identity_of::<S>(self.id);
+        let identity = cluster.identity_of(self.service, self.id);
         let file = FileStorage::on(disk, &identity, first)?.with_extent(EXTENT);
         let mutation = if let Some(Mutation::Storage(mutation)) = cluster.mutation {
             Some(mutation)
@@ -311,14 +300,14 @@ impl<S: Service> Node<S> {
             file,
             mutation,
             me: (self.id, cluster.membership),
-            written: Rc::clone(&self.written),
+            written: self.written.clone(),
             late: None,
             random: Random::of(&[now, self.id.0.into()]),
             polls_left: 0,
-            service: PhantomData,
+            service: self.service,
         };
-        let observer = MessageObserver(Rc::clone(&self.messages));
-        let config = cluster.host_config(self.id, now);
+        let observer = MessageObserver(self.messages.clone());
+        let config = cluster.host_config(self.service, self.id, now);
         let membership = config.node.membership;
         let mut host = Host::open(config, storage, observer, self.time(now))?;
         for peer in membership.members() {
@@ -334,20 +323,17 @@ impl<S: Service> Node<S> {
         cluster: &ClusterConfig,
         disk: SimDisk,
     ) -> Result<SimDisk, HostError> {
-        let earlier = {
-            let _program = version::enter(1);
-            cluster.identity_of::<S>(self.id)
-        };
-        let next = cluster.identity_of::<S>(self.id);
+        let earlier = cluster.identity_of(cluster.service, self.id);
+        let next = cluster.identity_of(self.service, self.id);
         let open = || FileStorage::on(SimDisk { left: None, ..disk.clone() }, &earlier, None);
         let is_earlier = next != earlier && open().is_ok();
         if !is_earlier {
             return Ok(disk);
         }
-        let node = cluster.host_config(self.id, 0).node;
-        self.messages.borrow_mut().features.push(Feature::Migration);
+        let node = cluster.host_config(self.service, self.id, 0).node;
+        self.messages.lock().features.push(Feature::Migration);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
-        conversion::migrate_in::<S, _>(storage, &node, &next)
+        conversion::migrate_in(self.service, storage, &node, &next)
     }
 
     /// Returns the reading of its clock.
@@ -376,6 +362,6 @@ impl<S: Service> Node<S> {
 
     /// Returns the disk of a running host.
     pub fn disk(&mut self) -> Option<&mut SimDisk> {
-        self.host.as_mut().map(|host| host.storage_mut().file.disk())
+        self.host.as_mut().map(|host| host.storage_mut::<SimStorage>().file.disk())
     }
 }

@@ -112,11 +112,11 @@ pub fn main() -> ExitCode {
     campaign::quiet_panics();
     let ended = std::panic::catch_unwind(|| perform(&cli));
     let ended = ended.unwrap_or_else(|cause| match unwritten(&*cause) {
-        Some(why) => Err((4, why)),
+        Some(reason) => Err((4, reason)),
         None => Err((4, "internal error".into())),
     });
-    ExitCode::from(ended.unwrap_or_else(|(code, why)| {
-        eprintln!("error: {why}");
+    ExitCode::from(ended.unwrap_or_else(|(code, reason)| {
+        eprintln!("error: {reason}");
         code
     }))
 }
@@ -126,8 +126,8 @@ pub fn main() -> ExitCode {
 /// report success.
 fn unwritten(cause: &(dyn std::any::Any + Send)) -> Option<String> {
     let what = cause.downcast_ref::<String>()?;
-    let why = what.strip_prefix("failed printing to stdout: ")?;
-    Some(format!("the output is incomplete: {why}"))
+    let reason = what.strip_prefix("failed printing to stdout: ")?;
+    Some(format!("the output is incomplete: {reason}"))
 }
 
 type Failure = (u8, String);
@@ -149,7 +149,7 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
             (2, format!("--plan {}: {error}{remedy}", path.display()))
         })?;
         let plan = Plan::parse(text.strip_prefix('\u{feff}').unwrap_or(&text));
-        let plan = plan.map_err(|why| (2, format!("--plan {}: {why}", path.display())))?;
+        let plan = plan.map_err(|reason| (2, format!("--plan {}: {reason}", path.display())))?;
         return one(&plan, mutation, cli);
     }
     if cli.mutants {

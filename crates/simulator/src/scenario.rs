@@ -5,7 +5,7 @@
 //! crash is a power loss after which no unsynced data remains.
 
 use crate::{
-    disk::{SimDisk, SimStorage},
+    disk::{SimDisk, SimStorage, Written},
     lockstep::{self, GOSSIP_INTERVAL, GRACE, HostCluster, STEP, context},
     mutations::StorageMutation,
     node::{ClusterConfig, EXTENT},
@@ -14,19 +14,18 @@ use crate::{
 use chinwag_models::{application::Application, node::Outgoing, scenario::SystemUnderTest};
 use chinwag_node::{
     host::{Host, HostConfig},
+    protocol::ServiceTable,
     storage::{Durability, FileStorage},
     wire::Codec,
 };
 use chinwag_proto::{Input, ManagerState, ReplicaId, ReplicaManager};
-use std::{marker::PhantomData, net::SocketAddr, rc::Rc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 /// The first port of the replicas. The ports of clients follow.
 const FIRST_PORT: u16 = 4_000;
 
-type SimHost = Host<Application, SimStorage<Application>>;
-
 /// Simulated hosts that repeat the steps of the model.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Followers {
     hosts: Vec<Member>,
     now: Duration,
@@ -37,9 +36,8 @@ pub struct Followers {
     pub power_losses: usize,
 }
 
-#[derive(Debug)]
 struct Member {
-    host: SimHost,
+    host: Host,
     config: HostConfig,
     backup: SimDisk,
 }
@@ -49,7 +47,8 @@ impl SystemUnderTest for &mut Followers {
         let cluster = cluster_config(node);
         let config = HostConfig {
             gossip_interval: GOSSIP_INTERVAL,
-            ..HostConfig::without_handshake(node.clone(), cluster.codec())
+            grace: Duration::ZERO,
+            ..HostConfig::new(node.clone(), cluster.codec())
         };
         let first = Some(u64::from(node.id.0) + 1);
         let host = self.open(&config, SimDisk::default(), first)?;
@@ -70,7 +69,7 @@ impl SystemUnderTest for &mut Followers {
     fn restart(&mut self, id: ReplicaId, state: &ManagerState<Application>) -> Result<(), String> {
         self.power_losses += 1;
         let Member { host, config, .. } = &mut self.hosts[id.index()];
-        let left = host.storage_mut().file.disk().lose_power(1, || false);
+        let left = host.storage_mut::<SimStorage>().file.disk().lose_power(1, || false);
         let config = config.clone();
         self.hosts[id.index()].host = self.open(&config, left, None)?;
         lockstep::compare(*self, id, state)
@@ -78,7 +77,7 @@ impl SystemUnderTest for &mut Followers {
 
     /// Saves a copy of the synced data.
     fn back_up(&mut self, id: ReplicaId) -> Result<(), String> {
-        let copy = self.host(id).storage_mut().file.disk().lose_power(1, || false);
+        let copy = self.host(id).storage_mut::<SimStorage>().file.disk().lose_power(1, || false);
         self.hosts[id.index()].backup = copy;
         Ok(())
     }
@@ -109,7 +108,7 @@ impl Followers {
         config: &HostConfig,
         disk: SimDisk,
         first: Option<u64>,
-    ) -> Result<SimHost, String> {
+    ) -> Result<Host, String> {
         let now = self.advance_clock();
         let id = config.node.id;
         let membership = config.node.membership;
@@ -120,11 +119,11 @@ impl Followers {
             file: file.with_extent(EXTENT),
             mutation: self.mutation,
             me: (id, membership),
-            written: Rc::default(),
+            written: Written::default(),
             late: None,
             random: Random::of(&[]),
             polls_left: 0,
-            service: PhantomData,
+            service: cluster.service,
         };
         let host = Host::open(config.clone(), storage, (), now);
         let mut host = host.map_err(context("the start of a host"))?;
@@ -137,8 +136,6 @@ impl Followers {
 }
 
 impl HostCluster for Followers {
-    type Storage = SimStorage<Application>;
-
     fn codec(&self) -> Codec {
         self.hosts[0].config.codec
     }
@@ -148,7 +145,7 @@ impl HostCluster for Followers {
         self.now
     }
 
-    fn host(&mut self, id: ReplicaId) -> &mut SimHost {
+    fn host(&mut self, id: ReplicaId) -> &mut Host {
         &mut self.hosts[id.index()].host
     }
 
@@ -182,6 +179,7 @@ fn cluster_config(node: &ReplicaManager) -> ClusterConfig {
     let batch = node.batch;
     let durability = Durability::Fsync;
     ClusterConfig {
+        service: ServiceTable::of::<Application>(),
         membership,
         durability,
         ack_replicas: 1,

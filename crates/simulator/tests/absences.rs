@@ -2,9 +2,10 @@
 //! random run: no update is applied twice or lost, and the values are equal.
 
 use crate::changes::{finish, wait};
-use chinwag_proto::{Replica, rules::STANDARD};
+use chinwag_node::protocol::Replica;
+use chinwag_proto::rules::STANDARD;
 use chinwag_simulator::{
-    changes::{Action, Tally, World},
+    changes::{Action, World},
     plan::Settings,
 };
 
@@ -30,14 +31,14 @@ fn cluster(replicas: u64, amend: impl FnOnce(&mut Settings)) -> World {
     world
 }
 
-fn replica(world: &World, process: usize) -> &Replica<Tally> {
+fn replica(world: &World, process: usize) -> &Replica {
     world.processes[process].replica().unwrap()
 }
 
 fn wait_until_trimmed(world: &mut World, absent: usize) {
-    let held = replica(world, absent).replica_ts().clone();
+    let replica_ts = replica(world, absent).replica_ts().clone();
     wait(world, |world| {
-        [0, 1].iter().all(|other| !held.covers(replica(world, *other).discarded()))
+        [0, 1].iter().all(|other| !replica_ts.covers(replica(world, *other).discarded()))
     });
     world.pass(5_000);
 }

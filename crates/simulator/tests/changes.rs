@@ -5,7 +5,7 @@ use chinwag_node::host::HostError;
 use chinwag_proto::{Rules, rules::STANDARD};
 use chinwag_simulator::{
     End, Plan,
-    changes::{self, Action, ProcessState, World},
+    changes::{self, Action, ProcessState, Tally, World},
     generate,
     plan::Settings,
     run,
@@ -58,11 +58,12 @@ fn leave(world: &mut World, member: usize) {
 /// Returns the sum of a counter to which each update adds 1.
 fn sum(world: &World) -> usize {
     let replica = world.processes[world.members()[0]].replica().unwrap();
-    replica.value().counts.iter().map(|count| usize::from(*count)).sum()
+    replica.value().get::<Tally>().counts.iter().map(|count| usize::from(*count)).sum()
 }
 
 fn wait_for_an_ordered_update(world: &mut World) {
-    let ordered = |world: &World| world.processes[0].replica().unwrap().value().ordered.len();
+    let ordered =
+        |world: &World| world.processes[0].replica().unwrap().value().get::<Tally>().ordered.len();
     let before = ordered(world);
     wait(world, |world| ordered(world) > before);
 }

@@ -169,11 +169,7 @@ fn late_and_copied_updates_are_applied_once() {
         let records = cluster.host(0).state().replica.replica_ts().weight();
         assert!(records > 60, "some were recorded twice: {records} {sending:?}");
         for replica in 0..3 {
-            assert_eq!(
-                cluster.host(replica).state().replica.value().answer(&()),
-                60,
-                "{sending:?}"
-            );
+            assert_eq!(cluster.value(replica).answer(&()), 60, "{sending:?}");
         }
     }
 }
@@ -391,7 +387,7 @@ fn token_is_valid_only_in_its_cluster() {
     let (mut setup, _) = cluster.socket(0);
     setup.codec.cluster = ClusterId::of("other", "any");
     let zero = setup.codec.membership.zero();
-    let mut other = Session::<Counter>::new(setup, zero);
+    let mut other = Session::new(setup, zero);
     assert!(other.merge_token(&token).is_err());
     assert!(matches!("nonsense".parse::<SessionToken>(), Err(SessionError::NotAToken)));
     assert!(serde_json::from_str::<SessionToken>("\"cw0\"").is_err());

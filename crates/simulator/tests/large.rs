@@ -43,7 +43,10 @@ fn assert_settled(cluster: &Shared<Texts>, texts: &[String]) {
     cluster.pass(10 * SECOND);
     for replica in 0..3 {
         let host = cluster.host(replica);
-        assert!(host.state().replica.value().0 == texts.iter().cloned().collect(), "rm{replica}");
+        assert!(
+            host.state().replica.value().get::<Texts>().0 == texts.iter().cloned().collect(),
+            "rm{replica}"
+        );
         assert_eq!(host.status().log, 0, "rm{replica}");
     }
 }

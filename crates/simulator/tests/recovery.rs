@@ -23,7 +23,7 @@ fn takes_update(cluster: &Cluster, replica: u16) -> bool {
     cluster.client_of(replica, ROUND / 10).update(1).is_ok()
 }
 
-fn held(cluster: &Cluster, replica: u16) -> Timestamp {
+fn replica_ts(cluster: &Cluster, replica: u16) -> Timestamp {
     cluster.host(replica).state().replica.replica_ts().clone()
 }
 
@@ -40,9 +40,9 @@ fn restarted_replica_waits_before_it_gossips() {
     cluster.isolate(&[]);
 
     cluster.pass(2 * ROUND);
-    assert_eq!(held(&cluster, 1).weight(), 0);
+    assert_eq!(replica_ts(&cluster, 1).weight(), 0);
     cluster.pass(30 * ROUND);
-    assert_eq!(held(&cluster, 1).weight(), 1);
+    assert_eq!(replica_ts(&cluster, 1).weight(), 1);
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn old_copy_stops_however_late_it_meets_peers() {
         cluster.pass(50 * ROUND);
 
         assert_eq!(stopped(&cluster), [true, false, false], "{updates} updates");
-        assert_eq!([1, 2].map(|id| held(&cluster, id).weight()), [4, 4], "{updates} updates");
+        assert_eq!([1, 2].map(|id| replica_ts(&cluster, id).weight()), [4, 4], "{updates} updates");
     }
 }
 
@@ -181,7 +181,7 @@ fn peers_refuse_an_old_copy_that_hears_nobody() {
     write(&cluster, 0, 5);
     cluster.pass(50 * ROUND);
 
-    assert_eq!(held(&cluster, 1).weight(), 2);
+    assert_eq!(replica_ts(&cluster, 1).weight(), 2);
     assert_eq!(cluster.host(1).status().conflicts, [(ReplicaId(0), Conflict::OldCopy)]);
 }
 
@@ -204,7 +204,7 @@ fn newest_directory_is_accepted_after_an_old_copy() {
     write(&cluster, 0, 1);
     cluster.pass(50 * ROUND);
 
-    assert_eq!([0, 1, 2].map(|id| held(&cluster, id).weight()), [3; 3]);
+    assert_eq!([0, 1, 2].map(|id| replica_ts(&cluster, id).weight()), [3; 3]);
 }
 
 /// rm1 has the forgotten update, and rm2 has the updates of the copy.
@@ -226,7 +226,7 @@ fn peers_with_different_histories_report_and_keep_running() {
     cluster.pass(50 * ROUND);
 
     assert_eq!(stopped(&cluster), [true, false, false]);
-    assert_eq!([1, 2].map(|id| held(&cluster, id).weight()), [2, 4]);
+    assert_eq!([1, 2].map(|id| replica_ts(&cluster, id).weight()), [2, 4]);
     for (id, peer) in [(1, 2), (2, 1)] {
         let conflicts = cluster.host(id).status().conflicts;
         assert!(conflicts.contains(&(ReplicaId(peer), Conflict::OtherHistory)), "{conflicts:?}");
@@ -307,18 +307,18 @@ fn long_absent_peer_catches_up_in_steps() {
     for _ in 0..=2 * Limits::STANDARD.gossip_records {
         client.update(1).unwrap();
     }
-    let all = held(&cluster, 0);
+    let all = replica_ts(&cluster, 0);
 
     cluster.isolate(&[2]);
     cluster.pass(100 * ROUND);
-    assert_eq!(held(&cluster, 1), all);
+    assert_eq!(replica_ts(&cluster, 1), all);
     cluster.restart(0);
     cluster.pass(8 * ROUND);
     assert_eq!(cluster.host(0).state().known_by_peer[1], all);
     cluster.isolate(&[]);
     cluster.pass(100 * ROUND);
 
-    assert_eq!(held(&cluster, 2), all);
+    assert_eq!(replica_ts(&cluster, 2), all);
     assert_eq!(cluster.host(0).state().replica.log_len(), 0);
 }
 
@@ -355,7 +355,7 @@ fn random_restarts_recover_everything_or_stop() {
 
         if !(0..3).any(|id| cluster.has_stopped(id)) {
             let value = |id| cluster.host(id).state().replica.value().clone();
-            let [a, b, c] = [0, 1, 2].map(|id| (held(&cluster, id), value(id)));
+            let [a, b, c] = [0, 1, 2].map(|id| (replica_ts(&cluster, id), value(id)));
             assert!(a == b && b == c, "seed {seed}: {a:?} {b:?} {c:?}");
         }
     }
@@ -375,7 +375,7 @@ fn put_back(cluster: &Cluster, id: u16, copy: SimDisk, seed: u64) {
         if cluster.has_stopped(id) {
             break;
         }
-        assert!(held(cluster, id).covers(known), "seed {seed}: rm{id} lacks {known:?}");
+        assert!(replica_ts(cluster, id).covers(known), "seed {seed}: rm{id} lacks {known:?}");
         assert!(id == 2 || own >= known.get(me), "seed {seed}: rm{id} lost its updates");
     }
 }

@@ -25,7 +25,7 @@ fn scenarios() -> BTreeMap<String, Script> {
     let read = |path: std::path::PathBuf| {
         let name = path.file_stem().expect("it is a file").to_string_lossy().into_owned();
         let text = fs::read_to_string(&path).expect("scenarios are text");
-        let script = Script::read(&text).unwrap_or_else(|why| panic!("{name}: {why}"));
+        let script = Script::read(&text).unwrap_or_else(|reason| panic!("{name}: {reason}"));
         (name, script)
     };
     texts.map(read).collect()
@@ -34,7 +34,7 @@ fn scenarios() -> BTreeMap<String, Script> {
 /// Returns the difference between the simulated hosts and the model, if any.
 fn difference(script: &Script, hosts: &mut Followers) -> Option<String> {
     match script.run(PROTOCOL, hosts) {
-        Ok((_, Some(StopReason::Diverged(why)))) | Err(why) => Some(why),
+        Ok((_, Some(StopReason::Diverged(reason)))) | Err(reason) => Some(reason),
         Ok(_) => None,
     }
 }
@@ -46,9 +46,9 @@ fn every_scenario_runs_alike_on_simulated_hosts() {
     let scenarios = scenarios();
     for (name, script) in &scenarios {
         let mut hosts = Followers::default();
-        let why = difference(script, &mut hosts);
+        let reason = difference(script, &mut hosts);
         let silent = (hosts.messages == 0).then(|| "no message".to_owned());
-        complaints.extend(why.or(silent).map(|why| format!("{name}: {why}")));
+        complaints.extend(reason.or(silent).map(|reason| format!("{name}: {reason}")));
         power_losses += hosts.power_losses;
     }
     assert!(complaints.is_empty(), "\n{}", complaints.join("\n\n"));
@@ -81,11 +81,11 @@ fn host_that_differs_from_the_model_is_found() {
 
     let told = Message::Tell { ts: node.membership.zero(), body: Vec::new() };
     let sends = [(Destination::Replica(ReplicaId(1)), told)];
-    let why = host.step(node.id, &input, &sends, &empty()).expect_err("it sent nothing");
-    assert!(why.starts_with("the host of rm0 sent [], and the model ["), "{why}");
+    let reason = host.step(node.id, &input, &sends, &empty()).expect_err("it sent nothing");
+    assert!(reason.starts_with("the host of rm0 sent [], and the model ["), "{reason}");
 
     let mut other = empty();
     other.pending_acks[1] = true;
-    let why = host.restart(node.id, &other).expect_err("it owes nothing");
-    assert!(why.starts_with("rm0 is ManagerState"), "{why}");
+    let reason = host.restart(node.id, &other).expect_err("it owes nothing");
+    assert!(reason.starts_with("rm0 is ManagerState"), "{reason}");
 }

@@ -136,9 +136,9 @@ fn a_plan_that_makes_no_sense_is_refused() {
         ("replicas 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),
         ("replicas 3\nack_replicas 2\nfault 5 sever 0 1 0", "ack_replicas to 1"),
     ];
-    for (text, why) in cases {
+    for (text, reason) in cases {
         let refused = Plan::parse(text).expect_err(text);
-        assert!(refused.contains(why), "{text}: {refused}");
+        assert!(refused.contains(reason), "{text}: {refused}");
     }
 }
 

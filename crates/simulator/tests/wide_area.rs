@@ -3,12 +3,14 @@
 use crate::{large::Texts, support::blocking::Shared};
 use chinwag_node::{
     config::RequestPolicy,
+    protocol::ErasedOp,
     session::{Operation, Session},
     transport::{Clock, Transport},
     wire::LinkError,
 };
 use chinwag_proto::{ClientId, ReplicaId, RequestId, Serial, Service, Timestamp, Update};
 use chinwag_services::{BankAccount, BankOp, Counter};
+use chinwag_simulator::disk::SimStorage;
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);
@@ -138,14 +140,14 @@ fn immediate_update_succeeds_over_a_satellite_link() {
 
     client.update(BankOp::Interest(10)).unwrap();
 
-    let balance = |replica| cluster.host(replica).state().replica.value().answer(&());
+    let balance = |replica| cluster.value(replica).answer(&());
     assert_eq!([0, 1, 2].map(balance), [110; 3]);
 }
 
 #[test]
 fn peer_with_a_full_disk_is_only_probed() {
     let cluster = Shared::connected(FAST, 20);
-    cluster.host(2).storage_mut().file.disk().fill(0);
+    cluster.host(2).storage_mut::<SimStorage>().file.disk().fill(0);
     let backlog = write(&cluster, 0, 0..100);
     cluster.pass(3 * SECOND);
     cluster.network().sent_bytes.clear();
@@ -153,7 +155,7 @@ fn peer_with_a_full_disk_is_only_probed() {
     cluster.pass(5 * SECOND);
     let probes = cluster.sent_bytes(0, 2) + cluster.sent_bytes(1, 2);
     assert_eq!(texts(&cluster, 2), 0);
-    cluster.host(2).storage_mut().file.disk().disk.space = None;
+    cluster.host(2).storage_mut::<SimStorage>().file.disk().disk.space = None;
     cluster.pass(3 * SECOND);
 
     assert!(probes < backlog, "{probes} bytes in five seconds");
@@ -184,11 +186,11 @@ fn new_session_uses_the_nearest_replica() {
     cluster.set_round_trip((0, CLIENTS), 250);
     cluster.set_round_trip((1, CLIENTS), 100);
     let (setup, mut socket) = cluster.socket(0);
-    let mut session = Session::<Counter>::new(setup, Timestamp::zero(3));
+    let mut session = Session::new(setup, Timestamp::zero(3));
     session.begin_at_nearest();
     let start = cluster.now();
 
-    session.submit(start, Operation::Update(1)).unwrap();
+    session.submit(start, Operation::Update(ErasedOp::new::<Counter>(1))).unwrap();
     while session.poll_completion().is_none() {
         while let Some(transmit) = session.poll_transmit() {
             socket.send(transmit.to.into(), transmit.bytes).unwrap();
@@ -237,7 +239,7 @@ fn write(cluster: &Shared<Texts>, replica: u16, numbers: std::ops::Range<u64>) -
 }
 
 fn texts(cluster: &Shared<Texts>, replica: u16) -> usize {
-    cluster.host(replica).state().replica.value().0.len()
+    cluster.value(replica).0.len()
 }
 
 fn logs<S: Service>(cluster: &Shared<S>) -> [u64; 3] {

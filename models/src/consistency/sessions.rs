@@ -31,7 +31,7 @@ pub type History<U, M = u8> = Vec<Vec<SessionEvent<U, M>>>;
 
 /// A guarantee that a history does not keep.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{guarantee} is broken: event {event} of client {client} {why}")]
+#[error("{guarantee} is broken: event {event} of client {client} {reason}")]
 pub struct Violation {
     /// The violated guarantee.
     pub guarantee: &'static str,
@@ -40,7 +40,7 @@ pub struct Violation {
     /// The index of the session's event that shows the violation.
     pub event: usize,
     /// The error in the answer.
-    pub why: String,
+    pub reason: String,
 }
 
 /// An identifier of updates and messages.
@@ -53,8 +53,8 @@ pub fn read_your_writes<U: Name, M: Name>(history: &History<U, M>) -> Result<(),
     for query in queries(history) {
         for update in query.before().filter_map(as_update) {
             if !query.answer.contains(&update) {
-                let why = format!("does not reflect its own {update:?}");
-                return Err(query.violation("read your writes", why));
+                let reason = format!("does not reflect its own {update:?}");
+                return Err(query.violation("read your writes", reason));
             }
         }
     }
@@ -66,8 +66,9 @@ pub fn monotonic_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<(), 
     for query in queries(history) {
         for update in query.before().filter_map(as_answer).flatten() {
             if !query.answer.contains(update) {
-                let why = format!("does not reflect {update:?}, which the client had been shown");
-                return Err(query.violation("monotonic reads", why));
+                let reason =
+                    format!("does not reflect {update:?}, which the client had been shown");
+                return Err(query.violation("monotonic reads", reason));
             }
         }
     }
@@ -144,8 +145,8 @@ impl<U, M> Query<'_, U, M> {
         self.history[self.at.0][..self.at.1].iter()
     }
 
-    fn violation(&self, guarantee: &'static str, why: String) -> Violation {
-        Violation { guarantee, client: self.at.0, event: self.at.1, why }
+    fn violation(&self, guarantee: &'static str, reason: String) -> Violation {
+        Violation { guarantee, client: self.at.0, event: self.at.1, reason }
     }
 }
 
@@ -198,8 +199,8 @@ fn executed_in_order<U: Name, M: Name>(
         for (cause, effect) in causes {
             let Some(effect_place) = place(effect) else { continue };
             if place(cause).is_none_or(|cause_place| cause_place > effect_place) {
-                let why = format!("reflects {effect:?} without {cause:?} before it");
-                return Err(query.violation(guarantee, why));
+                let reason = format!("reflects {effect:?} without {cause:?} before it");
+                return Err(query.violation(guarantee, reason));
             }
         }
     }
@@ -213,12 +214,12 @@ fn well_formed<U: Name, M>(
 ) -> Result<(), Violation> {
     for (k, update) in query.answer.iter().enumerate() {
         if !updates.contains_key(update) {
-            let why = format!("reflects {update:?}, which no client requested");
-            return Err(query.violation("integrity", why));
+            let reason = format!("reflects {update:?}, which no client requested");
+            return Err(query.violation("integrity", reason));
         }
         if query.answer[..k].contains(update) {
-            let why = format!("reflects {update:?} twice");
-            return Err(query.violation("at most once", why));
+            let reason = format!("reflects {update:?} twice");
+            return Err(query.violation("at most once", reason));
         }
     }
     Ok(())
@@ -264,9 +265,9 @@ impl CausalOrder {
                 false
             });
             if left.len() == before {
-                let why = "is, or depends on, its own cause".to_string();
+                let reason = "is, or depends on, its own cause".to_string();
                 let (client, event) = first;
-                return Err(Violation { guarantee: "causality", client, event, why });
+                return Err(Violation { guarantee: "causality", client, event, reason });
             }
         }
         Ok(Self { pasts })
@@ -277,7 +278,7 @@ impl CausalOrder {
         query: &Query<'_, U, M>,
         updates: &BTreeMap<U, Position>,
     ) -> Result<(), Violation> {
-        let violation = |why| Err(query.violation("causal consistency", why));
+        let violation = |reason| Err(query.violation("causal consistency", reason));
         for (update, at) in updates {
             if self.pasts[&query.at].contains(at) && !query.answer.contains(update) {
                 return violation(format!("does not reflect {update:?}, which is in its past"));

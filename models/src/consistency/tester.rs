@@ -81,9 +81,9 @@ impl<T: Ord, RefObj: SequentialSpec> CausalConsistencyTester<T, RefObj> {
         lens.sum()
     }
 
-    fn invalid(&mut self, why: String) -> Result<&mut Self, String> {
+    fn invalid(&mut self, reason: String) -> Result<&mut Self, String> {
         self.is_valid = false;
-        Err(why)
+        Err(reason)
     }
 }
 
@@ -124,8 +124,8 @@ where
         }
         let session = self.sessions.entry(thread_id).or_default();
         if let Some(pending) = &session.pending {
-            let why = format!("{thread_id:?} invokes {op:?} while {pending:?} has not returned");
-            return self.invalid(why);
+            let reason = format!("{thread_id:?} invokes {op:?} while {pending:?} has not returned");
+            return self.invalid(reason);
         }
         session.pending = Some(op);
         Ok(self)

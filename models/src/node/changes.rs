@@ -133,8 +133,9 @@ impl ChangeRole {
                 let join = GroupAction::Join { address: format!("node{directory}"), directory };
                 group.owner_of(directory).is_none().then_some(join)
             }
-            GroupChange::Leave(member) => (is_safe && member == self.place)
-                .then(|| GroupAction::Leave { id: ReplicaId(member), held: Timestamp::zero(0) }),
+            GroupChange::Leave(member) => (is_safe && member == self.place).then(|| {
+                GroupAction::Leave { id: ReplicaId(member), replica_ts: Timestamp::zero(0) }
+            }),
             GroupChange::Renew | GroupChange::EndPeriod => {
                 let ends_period = request.change == GroupChange::EndPeriod;
                 Some(GroupAction::Renew { epoch: group.epoch, ends_period })

@@ -102,7 +102,7 @@ impl GroupStep<'_> {
         }
         match self.any_peer() {
             Some(peer) => invalid.extend([
-                (peer, GroupAction::Leave { id: me, held: Timestamp::zero(0) }),
+                (peer, GroupAction::Leave { id: me, replica_ts: Timestamp::zero(0) }),
                 (peer, recover(vec![me, peer])),
                 (me, recover(vec![peer])),
             ]),

@@ -44,7 +44,7 @@ struct Questions {
 
 #[derive(Serialize, Deserialize)]
 enum HandshakeMessage {
-    Question { held: Timestamp },
+    Question { replica_ts: Timestamp },
     Answer(Box<Answer>),
 }
 
@@ -54,7 +54,7 @@ struct Answer {
     promises: Promises,
     digests: Vec<(RecordKey, u64)>,
     /// Ghost: the records that the asking replica had at its question.
-    held: Timestamp,
+    replica_ts: Timestamp,
     /// Ghost: the records that the asking replica has confirmed.
     confirmed: Timestamp,
     /// Ghost: the records of the asking replica that the peer has ever received.
@@ -89,7 +89,7 @@ impl ReplicaNode {
     /// Asks all peers which state they expect here.
     pub(super) fn ask_peers(&self, next: &mut ReplicaNodeState) -> Vec<Outgoing> {
         questions_mut(next).are_sent = true;
-        let question = HandshakeMessage::Question { held: next.disk.replica_ts().clone() };
+        let question = HandshakeMessage::Question { replica_ts: next.disk.replica_ts().clone() };
         self.peers().map(|to| self.handshake_message(to, &question)).collect()
     }
 
@@ -121,8 +121,8 @@ impl ReplicaNode {
         match (sender, message) {
             (Sender::Replica(from), Message::Tell { body, .. }) if body.starts_with(HANDSHAKE) => {
                 match postcard::from_bytes(&body[HANDSHAKE.len()..]).expect("a peer encoded it") {
-                    HandshakeMessage::Question { held } => {
-                        sends.push(self.answer(next, from, held))
+                    HandshakeMessage::Question { replica_ts } => {
+                        sends.push(self.answer(next, from, replica_ts))
                     }
                     HandshakeMessage::Answer(answer) => self.on_answer(next, from, &answer),
                 }
@@ -181,7 +181,12 @@ impl ReplicaNode {
         }
     }
 
-    fn answer(&self, local: &mut ReplicaNodeState, to: ReplicaId, held: Timestamp) -> Outgoing {
+    fn answer(
+        &self,
+        local: &mut ReplicaNodeState,
+        to: ReplicaId,
+        replica_ts: Timestamp,
+    ) -> Outgoing {
         // A peer must have the records that it has confirmed, and those that it has made.
         let is_right = |peer: ReplicaId| {
             let mut expected = local.state.known_by_peer[peer.index()].clone();
@@ -197,8 +202,8 @@ impl ReplicaNode {
         let answer = Answer {
             expected: local.state.expected_at(to),
             promises: promises.copied().unwrap_or_default(),
-            digests: Digests::of(&local.disk).shared_with(&held),
-            held,
+            digests: Digests::of(&local.disk).shared_with(&replica_ts),
+            replica_ts,
             confirmed: local.state.known_by_peer[to.index()].clone(),
             records: local.records().filter(|record| record.origin == to).cloned().collect(),
         };
@@ -332,17 +337,18 @@ fn with_vote(was: Promises, vote: &Sequencing<Application>) -> Promises {
 /// second use of a number can reveal it.
 fn shows_loss(local: &ReplicaNodeState, me: ReplicaId, answer: &Answer) -> bool {
     let disk = &local.disk;
-    let held = disk.replica_ts();
+    let replica_ts = disk.replica_ts();
     let is_lost = |record: &Record| {
         let key = record.key();
-        let is_compared = key.seq <= answer.held.get(me);
-        key.seq > held.get(me) || is_compared && disk.record(key).is_some_and(|own| *own != *record)
+        let is_compared = key.seq <= answer.replica_ts.get(me);
+        key.seq > replica_ts.get(me)
+            || is_compared && disk.record(key).is_some_and(|own| *own != *record)
     };
     let Promises { view, ballot, barrier } = answer.promises;
     let votes = disk.votes();
-    !held.covers(&answer.confirmed)
+    !replica_ts.covers(&answer.confirmed)
         || answer.records.iter().any(is_lost)
         || view.is_some_and(|view| view > votes.view)
         || ballot.is_some_and(|ballot| votes.accepted.iter().all(|own| own.ballot < ballot))
-        || barrier > votes.barrier && barrier > held.ordered()
+        || barrier > votes.barrier && barrier > replica_ts.ordered()
 }

@@ -166,7 +166,7 @@ impl ReplicaNode {
                 ReaderReply::TooOld => {
                     let received = next.received.keys().copied();
                     if self.step_properties
-                        && can_send_records(replica, recent, received, &poll.held)
+                        && can_send_records(replica, recent, received, &poll.replica_ts)
                     {
                         next.violations |= violation::READER;
                     }
@@ -203,15 +203,15 @@ fn can_send_records(
     replica: &Replica<Application>,
     recent: &RecentRecords<Application>,
     mut received: impl Iterator<Item = RecordKey>,
-    held: &Timestamp,
+    reader_ts: &Timestamp,
 ) -> bool {
     let is_named = |gap| replica.group().is_some_and(|group| group.gaps.contains(gap));
     let is_kept = |key: RecordKey| {
         key.seq > replica.discarded().get(key.origin) || recent.keys().any(|kept| kept == key)
     };
-    !replica.has_lost(held)
-        && replica.gaps().iter().all(|gap| gap.end <= held.get(gap.origin) || is_named(gap))
-        && received.all(|key| key.seq <= held.get(key.origin) || is_kept(key))
+    !replica.has_lost(reader_ts)
+        && replica.gaps().iter().all(|gap| gap.end <= reader_ts.get(gap.origin) || is_named(gap))
+        && received.all(|key| key.seq <= reader_ts.get(key.origin) || is_kept(key))
 }
 
 /// Returns the printed name of one of these messages, without its first bytes.

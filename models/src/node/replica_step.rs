@@ -510,8 +510,9 @@ impl ReplicaStep<'_> {
         if is_full {
             let is_near = |peer: &&ReplicaId| {
                 let known = &self.after.known_by_peer[peer.index()];
-                let held = self.after.replica.replica_ts().entries();
-                let lag: u64 = held.map(|(origin, n)| n.saturating_sub(known.get(origin))).sum();
+                let replica_ts = self.after.replica.replica_ts().entries();
+                let lag: u64 =
+                    replica_ts.map(|(origin, n)| n.saturating_sub(known.get(origin))).sum();
                 lag <= self.node.limits.batch_lag
             };
             to.iter().eq(self.node.partners.iter().filter(is_near)) && self.after.unsent == 0

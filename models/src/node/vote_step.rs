@@ -103,7 +103,7 @@ impl<'a> VoteStep<'a> {
                 Vote::Chosen { ballot } => self.chosen().any(|chosen| chosen.ballot == *ballot),
                 Vote::RaiseBarrier { position } => is.barrier >= *position,
                 Vote::BarrierRaised { position, replica_ts, epoch } => {
-                    is.barrier >= *position && replica_ts == self.held() && *epoch == 0
+                    is.barrier >= *position && replica_ts == self.replica_ts() && *epoch == 0
                 }
                 Vote::Command(_) => false,
             };
@@ -154,7 +154,7 @@ impl<'a> VoteStep<'a> {
         });
         let mut ordered = logged.filter(|record| record.origin == ReplicaId::SEQUENCER);
         ordered.all(|r| gossip.contains(r) || chosen.iter().any(|p| p.records.contains(r)))
-            && chosen.iter().all(|proposal| last(proposal) <= self.held().ordered())
+            && chosen.iter().all(|proposal| last(proposal) <= self.replica_ts().ordered())
     }
 
     // ---- leaders ----
@@ -183,7 +183,7 @@ impl<'a> VoteStep<'a> {
     /// Returns the proposal that a new leader must complete, because an earlier one may have chosen it.
     fn inherited(&self) -> Option<Proposal> {
         let newest = self.answers().into_values().flatten().max_by_key(|last| last.ballot);
-        newest.filter(|newest| last(newest) > self.held().ordered())
+        newest.filter(|newest| last(newest) > self.replica_ts().ordered())
     }
 
     fn begins_to_lead(&self) -> bool {
@@ -233,7 +233,7 @@ impl<'a> VoteStep<'a> {
             && open(self.before).is_none_or(|earlier| self.chosen().eq([earlier]));
         let Some(records) = self.fresh().map(|fresh| &fresh.records) else { return is_next };
         let value_ts = self.after.replica.value_ts();
-        let ordered = self.held().ordered();
+        let ordered = self.replica_ts().ordered();
         let fits = |(position, record): (u64, &Arc<LogRecord<Application>>)| {
             let has_reason = match self.request(record.update.id) {
                 Some(request) => self.is_ready(self.after, request),
@@ -291,7 +291,8 @@ impl<'a> VoteStep<'a> {
     }
 
     fn is_prepared(&self, barrier: &Barrier) -> bool {
-        let is_held = |voter| barrier.raised_by.get(voter).is_some_and(|ts| self.held().covers(ts));
+        let is_held =
+            |voter| barrier.raised_by.get(voter).is_some_and(|ts| self.replica_ts().covers(ts));
         self.is.barrier >= barrier.position && self.voters.iter().all(is_held)
     }
 
@@ -498,12 +499,12 @@ impl<'a> VoteStep<'a> {
                 }
             }
             Vote::RaiseBarrier { position } => {
-                let replica_ts = self.held().clone();
+                let replica_ts = self.replica_ts().clone();
                 self.sends(from, &Vote::BarrierRaised { position: *position, replica_ts, epoch: 0 })
             }
             Vote::BarrierRaised { position, replica_ts, .. } => {
                 let counts = barrier(self.before).is_some_and(|own| own.position == *position);
-                !counts || self.held().covers(replica_ts) || self.pulls_from(from)
+                !counts || self.replica_ts().covers(replica_ts) || self.pulls_from(from)
             }
             Vote::Joined { view, .. } if *view == mine => {
                 let waits = matches!(self.after.sequencer.phase, Phase::Candidate { .. });
@@ -564,7 +565,7 @@ impl<'a> VoteStep<'a> {
                 voters.all(|to| accepted_by.contains(&to) || self.sends(to, &again))
             }
             (Phase::Leader { barrier: Some(Barrier { position, raised_by, .. }), .. }, _) => {
-                let is_fetched = |(from, ts)| self.held().covers(ts) || self.pulls_from(from);
+                let is_fetched = |(from, ts)| self.replica_ts().covers(ts) || self.pulls_from(from);
                 voters.all(|to| self.sends(to, &Vote::RaiseBarrier { position: *position }))
                     && raised_by.iter().map(|(from, ts)| (*from, ts)).all(is_fetched)
             }
@@ -580,7 +581,7 @@ impl<'a> VoteStep<'a> {
             }
             _ => {
                 self.before.sequencer != self.after.sequencer
-                    || self.before.replica.replica_ts() != self.held()
+                    || self.before.replica.replica_ts() != self.replica_ts()
             }
         };
         let offered = &self.after.sequencer.offered;
@@ -593,7 +594,7 @@ impl<'a> VoteStep<'a> {
         {
             return false;
         }
-        let ordered = self.held().ordered();
+        let ordered = self.replica_ts().ordered();
         let Phase::Leader { proposal: None, barrier, .. } = &self.after.sequencer.phase else {
             return true;
         };
@@ -626,7 +627,10 @@ impl<'a> VoteStep<'a> {
             }
             _ => return true,
         };
-        let from = match prev.entries().find(|(origin, count)| *count > self.held().get(*origin)) {
+        let from = match prev
+            .entries()
+            .find(|(origin, count)| *count > self.replica_ts().get(*origin))
+        {
             Some((ReplicaId::SEQUENCER, _)) if self.was.view != View::NONE => self.was.view.leader,
             Some((origin, _)) => origin,
             None => return true,
@@ -647,7 +651,7 @@ impl<'a> VoteStep<'a> {
         let restarts = self.step.fx.start_timers.contains(&Timer::Order);
         let was_follower = self.before.sequencer.phase == Phase::Follower;
         let is_new_view = self.is.view != self.was.view;
-        let is_blocked = self.is.barrier > self.held().ordered();
+        let is_blocked = self.is.barrier > self.replica_ts().ordered();
         let has_position = |id: &RequestId| {
             self.request(*id).is_none() && self.after.replica.timestamp_of(*id).is_some()
         };
@@ -681,12 +685,12 @@ impl<'a> VoteStep<'a> {
         2 * count > self.voters.len() + 1
     }
 
-    fn held(&self) -> &'a Timestamp {
+    fn replica_ts(&self) -> &'a Timestamp {
         self.after.replica.replica_ts()
     }
 
     fn has_dependencies(&self, proposal: &Proposal) -> bool {
-        proposal.records.first().is_some_and(|first| self.held().covers(&first.update.prev))
+        proposal.records.first().is_some_and(|first| self.replica_ts().covers(&first.update.prev))
     }
 
     fn request(&self, id: RequestId) -> Option<&'a Update<Application>> {
@@ -730,7 +734,7 @@ impl<'a> VoteStep<'a> {
     }
 
     fn pulls_from(&self, peer: ReplicaId) -> bool {
-        let pull = Message::Pull { replica_ts: self.held().clone() };
+        let pull = Message::Pull { replica_ts: self.replica_ts().clone() };
         self.step.fx.sends.contains(&(Destination::Replica(peer), pull))
     }
 

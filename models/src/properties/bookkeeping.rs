@@ -90,9 +90,9 @@ pub fn value_within_log(view: &View<'_>) -> bool {
 pub fn log_has_no_gaps(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
-        let held = replica.replica_ts();
+        let replica_ts = replica.replica_ts();
         let gone = replica.discarded();
-        let complete = held.entries().all(|(origin, count)| {
+        let complete = replica_ts.entries().all(|(origin, count)| {
             let gaps = || replica.gaps().iter().filter(move |gap| gap.origin == origin);
             let next =
                 |seq| gaps().fold(seq, |seq, gap| if gap.last == seq { gap.end } else { seq }) + 1;
@@ -104,7 +104,7 @@ pub fn log_has_no_gaps(view: &View<'_>) -> bool {
                 m.received.contains_key(&key) && logged == (seq > gone.get(origin) || is_blocked)
             })
         });
-        complete && m.received.keys().all(|key| key.seq <= held.get(key.origin))
+        complete && m.received.keys().all(|key| key.seq <= replica_ts.get(key.origin))
     })
 }
 

@@ -43,7 +43,7 @@ pub fn export(
         if writer.stop.is_some() {
             break;
         }
-        writer.take(step).map_err(|why| format!("step {}: {why}", taken + 1))?;
+        writer.take(step).map_err(|reason| format!("step {}: {reason}", taken + 1))?;
         taken += 1;
     }
     let is_broken = |claim: &&PropertyInfo| claim.is_found_by(trace.verdict);
@@ -176,7 +176,7 @@ impl Writer<'_> {
     fn add_paragraph(&mut self, lines: Vec<String>) -> Result<(), String> {
         let mut block = block(lines);
         for (_, line) in &block.lines {
-            let command = Command::read(line).map_err(|why| format!("`{line}`: {why}"))?;
+            let command = Command::read(line).map_err(|reason| format!("`{line}`: {reason}"))?;
             let stop = self.run.execute(&command, &mut block.expected).err();
             match stop {
                 None => continue,
@@ -184,8 +184,8 @@ impl Writer<'_> {
                     block.expected.extend(property_names.iter().map(|s| format!("VIOLATED: {s}")));
                     self.stop = Some(StopReason::Violated(property_names));
                 }
-                Some(StopReason::Diverged(why) | StopReason::InvalidCommand(why)) => {
-                    return Err(format!("`{line}`: {why}"));
+                Some(StopReason::Diverged(reason) | StopReason::InvalidCommand(reason)) => {
+                    return Err(format!("`{line}`: {reason}"));
                 }
             }
             break;

@@ -34,16 +34,18 @@ impl Script {
         let broken = match stop {
             None => Vec::new(),
             Some(StopReason::Violated(property_names)) => property_names,
-            Some(StopReason::Diverged(why) | StopReason::InvalidCommand(why)) => return Err(why),
+            Some(StopReason::Diverged(reason) | StopReason::InvalidCommand(reason)) => {
+                return Err(reason);
+            }
         };
-        let why = broken.iter().enumerate().flat_map(|(number, property_name)| {
+        let reasons = broken.iter().enumerate().flat_map(|(number, property_name)| {
             // The first violated property determines the title.
             let of = if number == 0 { String::new() } else { format!("“{property_name}”: ") };
             run.explain_violation(property_name)
                 .into_iter()
                 .map(move |reason| format!("{of}{reason}"))
         });
-        let why = why.collect();
+        let reasons = reasons.collect();
         let mut recording = run.recording();
         recording.run.title = title.into();
         recording.scenario = Some(self.write());
@@ -62,7 +64,7 @@ impl Script {
                 more => format!("Violated: {}, and {more} more properties", broken[0]),
             };
             recording.verdict = if is_as_said { Verdict::AsExpected } else { Verdict::Unexpected };
-            recording.mark_violated(broken.iter().map(|s| (*s).into()).collect(), why);
+            recording.mark_violated(broken.iter().map(|s| (*s).into()).collect(), reasons);
             if is_as_said {
                 recording.headline += ", as expected";
             }

@@ -118,7 +118,7 @@ impl Script {
             printed.blocks.push(Block { lines, expected: Vec::new() });
             let output = &mut printed.blocks.last_mut().expect("it was just added").expected;
             for (number, line) in block.commands() {
-                let at = |why| format!("line {number}: {line}: {why}");
+                let at = |reason| format!("line {number}: {line}: {reason}");
                 let command = Command::read(line).map_err(at)?;
                 run.line(line);
                 let stop = run.execute(&command, output).err();
@@ -126,9 +126,9 @@ impl Script {
                     output.extend(property_names.iter().map(|s| format!("VIOLATED: {s}")));
                 }
                 match stop {
-                    Some(StopReason::InvalidCommand(why)) => return Err(at(why)),
-                    Some(StopReason::Diverged(why)) => {
-                        return Ok((printed, Some(StopReason::Diverged(at(why)))));
+                    Some(StopReason::InvalidCommand(reason)) => return Err(at(reason)),
+                    Some(StopReason::Diverged(reason)) => {
+                        return Ok((printed, Some(StopReason::Diverged(at(reason)))));
                     }
                     Some(stop) => return Ok((printed, Some(stop))),
                     None => {}

@@ -90,15 +90,15 @@ fn answer(
         return Response::text(431, "the head of the request is too large");
     }
     if !is_local(request, address) {
-        let why = "only for this machine, as its loopback address or localhost, with the port";
-        return Response::text(403, why);
+        let reason = "only for this machine, as its loopback address or localhost, with the port";
+        return Response::text(403, reason);
     }
     let mut body = Vec::new();
     let read = request.as_reader().take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut body);
     let is_incomplete = request.body_length().is_some_and(|length| body.len() < length);
     if read.is_err() || is_incomplete || body.len() > BODY_BYTES_MAX {
-        let why = format!("the body is incomplete, or has more than {BODY_BYTES_MAX} bytes");
-        return Response::text(413, &why);
+        let reason = format!("the body is incomplete, or has more than {BODY_BYTES_MAX} bytes");
+        return Response::text(413, &reason);
     }
     let url = request.url();
     respond(&Request {

@@ -21,11 +21,14 @@ pub fn catalogue() -> Value {
         json!({ "name": model.name, "purpose": model.purpose, "refutes": refutes })
     });
     let mutants = MUTANTS.iter().map(|mutant| {
-        let (model, by, why) = match mutant.expected {
+        let (model, by, reason) = match mutant.expected {
             Expected::Killed { model, by } => (model, Some(by), None),
-            Expected::Equivalent(why) => ("two-clients", None, Some(why)),
+            Expected::Equivalent(reason) => ("two-clients", None, Some(reason)),
         };
-        json!({ "name": mutant.name, "assumption": mutant.assumption, "model": model, "by": by, "why": why })
+        json!({
+            "name": mutant.name, "assumption": mutant.assumption, "model": model, "by": by,
+            "why": reason,
+        })
     });
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
         let listed = WITNESS_MODELS.iter().find(|(property_name, _)| *property_name == p.name);

@@ -114,7 +114,7 @@ fn from_file(file: &Path, mutant: Option<&'static Mutant>) -> Result<StartPage, 
     let (title, script) = scenario::read(&scenario_of(file).map_err(complain)?)?;
     // Record the run once here, to report errors at the start.
     let recorded = recorded::record(&title, &script, mutant.map(ProtocolVariant::from));
-    recorded.map_err(|CliError(why)| complain(why))?;
+    recorded.map_err(|CliError(reason)| complain(reason))?;
     let mut start_page = StartPage::run(format!("the scenario {title}"), Opened { title, script })?;
     if let Some(mutant) = mutant {
         start_page.hash += &format!("&bug={}", mutant.name.replace(' ', "+"));

@@ -88,8 +88,8 @@ pub fn record(
     by: Option<ProtocolVariant>,
 ) -> Result<Recording, CliError> {
     if by.is_some() && script.enables_bug() {
-        let why = "the scenario already names a seeded bug: remove its line `bug ..` first";
-        return Err(CliError(why.to_owned()));
+        let reason = "the scenario already names a seeded bug: remove its line `bug ..` first";
+        return Err(CliError(reason.to_owned()));
     }
     script.record(by.unwrap_or(PROTOCOL), title).map_err(CliError)
 }

@@ -120,7 +120,7 @@ fn bars(label: &str, numbers: &[u64]) -> String {
 
 /// Returns a chart, or the reason for its absence, as a part of an HTML page.
 fn inline(chart: Result<String, String>) -> String {
-    let svg = chart.unwrap_or_else(|why| escape(&why));
+    let svg = chart.unwrap_or_else(|reason| escape(&reason));
     // Only a standalone SVG file needs the namespace.
     svg.replace(" xmlns=\"http://www.w3.org/2000/svg\"", "")
 }

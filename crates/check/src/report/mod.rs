@@ -153,8 +153,8 @@ fn model(one: &ModelResult) -> Vec<String> {
         }
         None if one.panicked => (Default::default(), "-", (Style::Bad, "PANICKED".into())),
         None => {
-            let why = format!("not begun: {}", table::stop_reason());
-            (Default::default(), "CUT OFF", (Style::Warn, why))
+            let reason = format!("not begun: {}", table::stop_reason());
+            (Default::default(), "CUT OFF", (Style::Warn, reason))
         }
     };
     let mut verdict = styled(style, &words);

@@ -4,18 +4,20 @@
 use chinwag_node::{
     config::Config,
     host::{Host, HostConfig, Input},
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, Replica, ServiceTable},
     session::{Acknowledged, ClientError, ClientSetup, REQUEST_TIMEOUT, Route},
     storage::MemoryStorage,
     transport::{Address, Clock, Transport},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
-use chinwag_proto::{ClientId, Replica, ReplicaId, Service};
-use chinwag_reflect::{DigestComparison, ValueDigest};
+use chinwag_proto::{ClientId, ReplicaId, Service};
+use chinwag_reflect::DigestComparison;
 use chinwag_runtime::client::Connection;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
     fmt, io,
+    marker::PhantomData,
     net::SocketAddr,
     rc::Rc,
     time::Duration,
@@ -57,18 +59,19 @@ const CONVERGENCE_POLL: Duration = Duration::from_millis(10);
 /// # Panics
 ///
 /// All methods panic if a number names no replica, and if a replica stops with an error.
-pub struct Cluster<S: Service>(Shared<S>);
+pub struct Cluster<S: Service>(Shared, PhantomData<S>);
 
 /// A session with a [`Cluster`]. Its methods are those of [`Client`](chinwag_runtime::client::Client).
-pub struct ClusterClient<S: Service>(Connection<S, Socket<S>, Shared<S>>);
+pub struct ClusterClient<S: Service>(Connection<Socket, Shared>, PhantomData<S>);
 
-struct Shared<S: Service>(Rc<RefCell<World<S>>>);
+struct Shared(Rc<RefCell<World>>);
 
-struct Socket<S: Service>(Shared<S>, Address);
+struct Socket(Shared, Address);
 
-struct World<S: Service> {
+struct World {
+    service: &'static ServiceTable,
     now: Duration,
-    nodes: Vec<Node<S>>,
+    nodes: Vec<Node>,
     delay: Duration,
     /// The messages with their senders and receivers, by their arrival and then by their number.
     in_transit: BTreeMap<(Duration, u64), (Address, Address, Vec<u8>)>,
@@ -77,10 +80,10 @@ struct World<S: Service> {
     inboxes: BTreeMap<Address, VecDeque<(Address, Vec<u8>)>>,
 }
 
-struct Node<S: Service> {
+struct Node {
     config: Config,
     /// `None` while the replica is down.
-    host: Option<Host<S, MemoryStorage>>,
+    host: Option<Host>,
     /// The data of a replica that is down.
     storage: MemoryStorage,
     wake_at: Duration,
@@ -98,8 +101,8 @@ impl<S: Service> Cluster<S> {
                  [replica]\nid = {id}\ndata_dir = \"unused\"\n",
                 S::name()
             );
-            let config =
-                Config::parse("Cluster::new".as_ref(), &text).unwrap_or_else(|why| panic!("{why}"));
+            let config = Config::parse("Cluster::new".as_ref(), &text)
+                .unwrap_or_else(|reason| panic!("{reason}"));
             Node {
                 config,
                 host: None,
@@ -110,6 +113,7 @@ impl<S: Service> Cluster<S> {
         };
         assert!(replicas > 0, "a cluster needs one replica at least");
         let world = World {
+            service: ServiceTable::of::<S>(),
             now: Duration::ZERO,
             nodes: (0..replicas).map(node).collect(),
             delay: Duration::from_millis(1),
@@ -117,7 +121,7 @@ impl<S: Service> Cluster<S> {
             count: 0,
             inboxes: BTreeMap::new(),
         };
-        let cluster = Self(Shared(Rc::new(RefCell::new(world))));
+        let cluster = Self(Shared(Rc::new(RefCell::new(world))), PhantomData);
         for id in 0..replicas {
             cluster.0.0.borrow_mut().start(id);
         }
@@ -136,7 +140,7 @@ impl<S: Service> Cluster<S> {
         let setup = ClientSetup {
             client: ClientId(address.channel),
             incarnation: 0,
-            codec: config.codec(),
+            codec: config.codec(world.service),
             replicas: (0..).take(world.nodes.len()).map(|id| Some(address_of(id))).collect(),
             retry_after: config.retry_after(),
             give_up_after: REQUEST_TIMEOUT,
@@ -145,7 +149,7 @@ impl<S: Service> Cluster<S> {
         let mut connection =
             Connection::new(setup, Socket(self.0.clone(), address), self.0.clone());
         connection.build_on_latest(true);
-        ClusterClient(connection)
+        ClusterClient(connection, PhantomData)
     }
 
     /// Begins a session that uses only this replica.
@@ -215,7 +219,7 @@ impl<S: Service> Cluster<S> {
         let mut world = self.0.0.borrow_mut();
         let host =
             world.node(replica).host.as_ref().unwrap_or_else(|| panic!("rm{replica} is down"));
-        host.state().replica.value().clone()
+        host.state().replica.value().get::<S>().clone()
     }
 
     /// Waits until all running replicas have applied the same updates, and compares them.
@@ -241,14 +245,14 @@ impl<S: Service> Cluster<S> {
         let world = self.0.0.borrow();
         for ((one, first), (other, second)) in world.running().zip(world.running().skip(1)) {
             for query in S::samples().queries {
-                let [a, b] = [first, second].map(|replica| replica.value().answer(&query));
+                let [a, b] =
+                    [first, second].map(|replica| replica.value().get::<S>().answer(&query));
                 assert!(
                     a == b || format!("{a:?}") == format!("{b:?}"),
                     "after the same updates, {one:?} answers {query:?} with {a:?}, and {other:?} with {b:?}"
                 );
             }
-            let digests =
-                [first, second].map(|own| ValueDigest::of(own.value(), &own.applied_ts()));
+            let digests = [first, second].map(|own| own.value().digest(&own.applied_ts()));
             if let [Ok(Some(a)), Ok(Some(b))] = digests {
                 assert!(
                     a.compare(&b) != DigestComparison::Different,
@@ -264,12 +268,12 @@ impl<S: Service> Cluster<S> {
 impl<S: Service> ClusterClient<S> {
     /// Changes the value: see [`Client::update`](crate::Client::update).
     pub fn update(&mut self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
-        self.0.update(op)
+        self.0.update(ErasedOp::new::<S>(op)).map(Acknowledged::typed::<S>)
     }
 
     /// Reads the value: see [`Client::query`](crate::Client::query).
     pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
-        self.0.query(query)
+        self.0.query(ErasedQuery::new::<S>(query)).map(ErasedAnswer::into_typed::<S>)
     }
 
     /// Waits for the updates with an unknown outcome: see [`Client::flush`](crate::Client::flush).
@@ -300,7 +304,7 @@ impl<S: Service> ClusterClient<S> {
 
     /// Subscribes to the answer of a query: see [`Client::subscribe`](crate::Client::subscribe).
     pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
-        self.0.subscribe(query, since)
+        self.0.subscribe(&ErasedQuery::new::<S>(query.clone()), since)
     }
 
     /// Waits for the next notification, at most for this virtual time.
@@ -308,7 +312,7 @@ impl<S: Service> ClusterClient<S> {
         &mut self,
         at_most: Duration,
     ) -> Result<Option<Notification<S>>, ClientError> {
-        self.0.next_notification(at_most)
+        Ok(self.0.next_notification(at_most)?.as_ref().map(Notification::typed))
     }
 
     /// Selects the replicas for all further requests.
@@ -322,8 +326,8 @@ impl<S: Service> ClusterClient<S> {
     }
 }
 
-impl<S: Service> World<S> {
-    fn node(&mut self, replica: u16) -> &mut Node<S> {
+impl World {
+    fn node(&mut self, replica: u16) -> &mut Node {
         let count = self.nodes.len();
         let node = self.nodes.get_mut(usize::from(replica));
         node.unwrap_or_else(|| panic!("the cluster has {count} replicas, and no rm{replica}"))
@@ -331,12 +335,12 @@ impl<S: Service> World<S> {
 
     fn start(&mut self, replica: u16) {
         self.count += 1;
-        let Self { now, count, .. } = *self;
+        let Self { service, now, count, .. } = *self;
         let replicas = self.nodes.len();
         let node = self.node(replica);
-        let config = HostConfig::new(&node.config, count as u16, [replica as u8 + 1; 24]);
+        let config = HostConfig::of(&node.config, service, count as u16, [replica as u8 + 1; 24]);
         let host = Host::open(config, std::mem::take(&mut node.storage), (), now);
-        let mut host = host.unwrap_or_else(|why| panic!("rm{replica} cannot start: {why}"));
+        let mut host = host.unwrap_or_else(|reason| panic!("rm{replica} cannot start: {reason}"));
         for peer in (0..).take(replicas) {
             host.set_peer(ReplicaId(peer), address_of(peer));
         }
@@ -344,7 +348,7 @@ impl<S: Service> World<S> {
         node.wake_at = now;
     }
 
-    fn running(&self) -> impl Iterator<Item = (ReplicaId, &Replica<S>)> {
+    fn running(&self) -> impl Iterator<Item = (ReplicaId, &Replica)> {
         let all = (0..).map(ReplicaId).zip(&self.nodes);
         all.filter_map(|(id, node)| Some((id, &node.host.as_ref()?.state().replica)))
     }
@@ -390,8 +394,9 @@ impl<S: Service> World<S> {
         let now = self.now;
         let node = self.node(replica);
         let Some(host) = &mut node.host else { return };
-        let output =
-            host.handle(now, input).unwrap_or_else(|why| panic!("rm{replica} has stopped: {why}"));
+        let output = host
+            .handle(now, input)
+            .unwrap_or_else(|reason| panic!("rm{replica} has stopped: {reason}"));
         // Time must pass, even if a replica always has work.
         node.wake_at = output.wake_at.max(now + Duration::from_micros(1));
         for (to, bytes) in output.messages {
@@ -422,13 +427,13 @@ fn replica_at(address: Address) -> Option<u16> {
     address.socket.port().checked_sub(FIRST_PORT)
 }
 
-impl<S: Service> Clone for Shared<S> {
+impl Clone for Shared {
     fn clone(&self) -> Self {
         Self(Rc::clone(&self.0))
     }
 }
 
-impl<S: Service> Clock for Shared<S> {
+impl Clock for Shared {
     fn now(&self) -> Duration {
         self.0.borrow().now
     }
@@ -438,7 +443,7 @@ impl<S: Service> Clock for Shared<S> {
     }
 }
 
-impl<S: Service> Transport for Socket<S> {
+impl Transport for Socket {
     fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
         self.0.0.borrow_mut().send(self.1, to, bytes);
         Ok(())
@@ -456,7 +461,7 @@ impl<S: Service> Transport for Socket<S> {
     }
 }
 
-impl<S: Service> Drop for Socket<S> {
+impl Drop for Socket {
     fn drop(&mut self) {
         if let Ok(mut world) = self.0.0.try_borrow_mut() {
             world.inboxes.remove(&self.1);

@@ -3,3 +3,5 @@
 
 #[path = "../../../node/tests/common/hosts.rs"]
 pub mod hosts;
+#[path = "../../../simulator/tests/support/typed.rs"]
+pub mod typed;

@@ -1,9 +1,9 @@
 //! Errors of the operating system when datagrams are sent or received (fault 14).
 
 use super::{address, config, is_reply, open, update};
-use chinwag::{ReplicaId, ServerError, services::Counter};
+use chinwag::{ReplicaId, ServerError};
 use chinwag_node::{
-    host::DropReason,
+    host::{Counters, DropReason},
     storage::MemoryStorage,
     transport::{Address, Clock, Transport},
 };
@@ -64,14 +64,14 @@ fn socket_errors_are_counted_and_fatal_only_if_persistent() {
     let stop = AtomicBool::new(false);
     let (_addresses, none) = channel::<(ReplicaId, SocketAddr)>();
     let clock = SystemClock::default();
-    let mut host = open::<Counter, _>(config(0), MemoryStorage::default(), Duration::ZERO);
+    let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
 
     let each = ERRORS.into_iter().map(Err);
     let arrives = (1..=9).flat_map(|n| each.clone().chain([Ok(update(n))])).collect();
     let fails = ERRORS.into();
     let mut struck = Struck { arrives, fails, sent: Vec::new(), stop: &stop };
     serve(&mut host, &mut struck, &clock, &none, &stop).unwrap();
-    let dropped = &host.observer().dropped;
+    let dropped = &host.observer::<Counters>().dropped;
     assert_eq!(dropped[&DropReason::NotReceived], 9 * ERRORS.len() as u64);
     assert_eq!(host.state().replica.replica_ts().get(ReplicaId(0)), 9);
     let codec = super::codec();
@@ -102,12 +102,12 @@ fn slow_inputs_do_not_share_a_batch() {
     let batches = [Duration::ZERO, Duration::from_millis(60)].map(|step| {
         let stop = AtomicBool::new(false);
         let (_addresses, none) = channel::<(ReplicaId, SocketAddr)>();
-        let mut host = open::<Counter, _>(config(0), MemoryStorage::default(), Duration::ZERO);
+        let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
         let arrives = (1..=9).map(|n| Ok(update(n))).collect();
         let mut socket = Struck { arrives, fails: VecDeque::new(), sent: Vec::new(), stop: &stop };
         serve(&mut host, &mut socket, &SteppingClock { now: Cell::default(), step }, &none, &stop)
             .unwrap();
-        host.observer().batches
+        host.observer::<Counters>().batches
     });
     assert_eq!(batches, [1, 9]);
 }

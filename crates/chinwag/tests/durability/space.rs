@@ -1,8 +1,11 @@
 //! The behaviour of a replica with a full disk, and its recovery.
 
 use super::*;
-use chinwag_node::host::{CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL};
-use chinwag_proto::{Gossip, LogRecord, Refusal, Update};
+use chinwag_node::{
+    host::{CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL},
+    protocol::{ErasedOp, Gossip, LogRecord, Update},
+};
+use chinwag_proto::Refusal;
 use std::sync::Arc;
 
 /// Room for the reserve, one extent of the journal and a little more.
@@ -19,7 +22,7 @@ fn update(number: u64) -> Vec<u8> {
 
 /// Sends updates, beginning with this number, until the replica rejects one for lack of space. Returns the
 /// number of that update.
-fn fill(host: &mut DiskHost, now: Duration, first: u64) -> u64 {
+fn fill(host: &mut Host, now: Duration, first: u64) -> u64 {
     for number in first.. {
         let packet = send(host, now, &update(number)).unwrap().swap_remove(0).1;
         if !is_reply(&packet) {
@@ -32,8 +35,8 @@ fn fill(host: &mut DiskHost, now: Duration, first: u64) -> u64 {
 }
 
 /// Delivers gossip of a peer with this replica timestamp and these records.
-fn gossip(host: &mut DiskHost, from: u16, held: [u64; 2], log: Vec<Arc<LogRecord<Counter>>>) {
-    let ts = Timestamp::from_iter(held);
+fn gossip(host: &mut Host, from: u16, replica_ts: [u64; 2], log: Vec<Arc<LogRecord>>) {
+    let ts = Timestamp::from_iter(replica_ts);
     let gossip = Gossip {
         log,
         ts,
@@ -42,7 +45,7 @@ fn gossip(host: &mut DiskHost, from: u16, held: [u64; 2], log: Vec<Arc<LogRecord
         table: Vec::new(),
         group: Default::default(),
     };
-    let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
+    let packet = Packet::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(from)), &packet).unwrap();
     host.handle(MS, Input::Message { from: address(from).into(), bytes: &bytes }).unwrap();
 }
@@ -50,19 +53,19 @@ fn gossip(host: &mut DiskHost, from: u16, held: [u64; 2], log: Vec<Arc<LogRecord
 #[test]
 fn full_disk_refuses_updates_until_there_is_space() {
     let mut host = on_disk(Durability::Fsync);
-    host.storage_mut().disk().space = Some(SPACE);
+    host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
 
     let refused = fill(&mut host, MS, 1);
     let was_full = host.status().full;
     let repeated = send(&mut host, MS, &update(refused - 1)).unwrap().swap_remove(0).1;
     let answered = send(&mut host, MS, &query(1_000)).unwrap().swap_remove(0).1;
-    host.storage_mut().disk().space = None;
+    host.storage_mut::<OnDisk>().disk().space = None;
     let told = tick(&mut host, MS + SPACE_RETRY_INTERVAL);
 
     assert!(refused > 10 && was_full);
     assert!(is_reply(&repeated), "it is there already");
     let Packet::Message(Message::QueryReply { answer, .. }) = answered else { panic!("no answer") };
-    assert_eq!(answer, i128::from(refused) - 1);
+    assert_eq!(answer.into_typed::<Counter>(), i128::from(refused) - 1);
     assert!(told.iter().any(|(_, packet)| claimed(packet).is_some()), "it is mute");
     assert!(!host.status().full, "it recovers without a further update");
     assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap()[0].1));
@@ -72,13 +75,19 @@ fn full_disk_refuses_updates_until_there_is_space() {
 #[test]
 fn gossip_is_taken_although_the_disk_is_full() {
     let mut host = on_disk(Durability::Fsync);
-    host.storage_mut().disk().space = Some(SPACE);
+    host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
     let refused = fill(&mut host, MS, 1);
 
     let id = request(9_999);
     let prev = GROUP.zero();
-    let update =
-        Update { id, period: 0, acknowledged: id.serial, prev: prev.clone(), op: 1, time_ms: 0 };
+    let update = Update {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev: prev.clone(),
+        op: ErasedOp::new::<Counter>(1),
+        time_ms: 0,
+    };
     let record = LogRecord::new(ReplicaId(1), prev.with(ReplicaId(1), 1), update);
     gossip(&mut host, 1, [0, 1], vec![Arc::new(record)]);
 
@@ -88,7 +97,7 @@ fn gossip_is_taken_although_the_disk_is_full() {
 #[test]
 fn full_disk_drains_when_absent_replicas_return() {
     let mut host = on_disk(Durability::Fsync);
-    host.storage_mut().disk().space = Some(SPACE);
+    host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
     let refused = fill(&mut host, MS, 1);
 
     for peer in [1, 2] {
@@ -108,10 +117,10 @@ fn full_disk_drains_when_absent_replicas_return() {
 fn checkpoint_is_postponed_on_a_full_disk() {
     let mut host = on_disk(Durability::Fsync);
     send(&mut host, MS, &update(1)).unwrap();
-    host.storage_mut().disk().space = Some(0);
+    host.storage_mut::<OnDisk>().disk().space = Some(0);
     let full = host.checkpoint();
     assert!(matches!(full, Err(HostError::Storage(StorageError::NoSpace { .. }))));
-    host.storage_mut().disk().space = Some(SPACE);
+    host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
     assert!(is_reply(&send(&mut host, MS, &update(2)).unwrap()[0].1));
     assert_eq!(durable(&mut host).get(ReplicaId(0)), 2);
 }

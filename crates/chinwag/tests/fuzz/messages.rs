@@ -1,19 +1,23 @@
 //! Valid messages of every kind.
 
 use chinwag::{
-    ReplicaId, RequestId, Timestamp,
+    ReplicaId, RequestId, Service, Timestamp,
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
-use chinwag_node::wire::{
-    AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
-    Flow, GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PeerLink,
-    PeerReport, Rejection, RepairRequest, RestoreOffer, Schema, Status, TRANSFER_ID_BYTES,
-    ValueReport,
+use chinwag_node::{
+    protocol::{
+        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ServiceTable, Update,
+    },
+    wire::{
+        AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
+        Flow, GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet,
+        PeerLink, PeerReport, Rejection, RepairRequest, RestoreOffer, Schema, Status,
+        TRANSFER_ID_BYTES, ValueReport,
+    },
 };
 use chinwag_proto::{
-    ClientId, ClusterSecret, Gossip, Group, GroupAction, GroupCommand, GroupReport, LogRecord,
-    MemberEpoch, Membership, Message, Promises, RecordKey, Refusal, Restore, Sender, Serial,
-    Update,
+    ClientId, ClusterSecret, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch,
+    Membership, Promises, RecordKey, Refusal, Restore, Sender, Serial,
 };
 use chinwag_reflect::ValueDigest;
 use std::sync::Arc;
@@ -23,7 +27,12 @@ pub const GROUP: Membership = Membership::of(3);
 
 /// Returns the codec of this cluster.
 pub fn codec() -> Codec {
-    Codec::new(ClusterId::of("test", "kv"), GROUP)
+    codec_of::<Store>()
+}
+
+/// Returns the codec of the same cluster with any service.
+pub fn codec_of<S: Service>() -> Codec {
+    Codec::new(ClusterId::of("test", "kv"), GROUP, ServiceTable::of::<S>())
 }
 
 /// Returns the message with this name.
@@ -33,7 +42,7 @@ pub fn named(name: &str) -> Vec<u8> {
 
 /// Returns at least one message of each kind, with its name.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
-    let encoded = |(name, sender, packet): (&str, Sender, Packet<Store>)| {
+    let encoded = |(name, sender, packet): (&str, Sender, Packet)| {
         (name.to_string(), codec().encode(sender, &packet).expect("it is small"))
     };
     packets().into_iter().map(encoded).chain([with_flow()]).collect()
@@ -43,13 +52,13 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
 fn with_flow() -> (String, Vec<u8>) {
     let gossip = gossip(2, false);
     let wanted = [ReplicaId(0), ReplicaId::SEQUENCER].into_iter().collect();
-    let flow = Flow { number: 9, seen: 1, held: gossip.ts.clone(), wanted };
+    let flow = Flow { number: 9, seen: 1, replica_ts: gossip.ts.clone(), wanted };
     let packet = Packet::Message(Message::Gossip(gossip));
     let bytes = codec().encode_for_peer(ReplicaId(1), &packet, || flow, vec![7]);
     ("gossip-flow".into(), bytes.expect("it is small"))
 }
 
-fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
+fn packets() -> Vec<(&'static str, Sender, Packet)> {
     let front_end = ClientId(0x1234_5678_9abc_def0);
     let id = RequestId { client: front_end, serial: Serial { incarnation: 1, number: 300 } };
     let ts = Timestamp::from_iter([5, 700, 2]);
@@ -66,7 +75,8 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let to = InstanceId { directory: 7, process: 1 };
     let restore = Restore { backup: 1 << 60, kept: ts.clone(), start: 1 << 51, agreed: true };
     let other = Some(([10, 0, 0, 1], 4_001).into());
-    let rejected = Packet::Rejected { to, why: Rejection::SecondProcess, other, timeline: 1 << 51 };
+    let rejected =
+        Packet::Rejected { to, reason: Rejection::SecondProcess, other, timeline: 1 << 51 };
     let digests = vec![(ReplicaId(1), value_report(&ts).digest.unwrap())];
     let repair = RepairRequest { member: ReplicaId(1), source: ReplicaId(2), ticket: 7 };
     let message = Packet::Message;
@@ -81,8 +91,24 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
             replica,
             message(Message::UpdateReply { id, ts: ts.clone(), decided: None }),
         ),
-        ("query", client, message(Message::Query { id, prev: ts.clone(), query })),
-        ("answer", replica, message(Message::QueryReply { id, ts: ts.clone(), answer })),
+        (
+            "query",
+            client,
+            message(Message::Query {
+                id,
+                prev: ts.clone(),
+                query: ErasedQuery::new::<Store>(query),
+            }),
+        ),
+        (
+            "answer",
+            replica,
+            message(Message::QueryReply {
+                id,
+                ts: ts.clone(),
+                answer: ErasedAnswer::new::<Store>(answer),
+            }),
+        ),
         ("refused", replica, message(Message::Refused { id, reason: Refusal::Overloaded })),
         ("gossip", replica, message(Message::Gossip(gossip(6, false)))),
         ("gossip-table", replica, message(Message::Gossip(gossip(1, true)))),
@@ -121,7 +147,7 @@ fn value_report(ts: &Timestamp) -> ValueReport {
     ValueReport { types: Schema::of::<Store>().types(), value_ts: ts.clone(), digest }
 }
 
-fn update(number: u64) -> Update<Store> {
+fn update(number: u64) -> Update {
     let serial = Serial { incarnation: 1, number };
     let id = RequestId { client: ClientId(77), serial };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(number as usize % 9) };
@@ -130,12 +156,12 @@ fn update(number: u64) -> Update<Store> {
         period: 0,
         acknowledged: serial,
         prev: Timestamp::from_iter([0, 600, 1]),
-        op,
+        op: ErasedOp::new::<Store>(op),
         time_ms: 0,
     }
 }
 
-pub fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
+pub fn gossip(records: u64, with_table: bool) -> Gossip {
     let ts = Timestamp::from_iter([records, 700, 2]);
     let record = |seq| {
         let update = update(seq);

@@ -2,7 +2,7 @@
 
 use super::{
     bounded, files,
-    messages::{GROUP, codec, seeds},
+    messages::{GROUP, codec, codec_of, seeds},
     within,
 };
 use chinwag::{
@@ -13,11 +13,12 @@ use chinwag::{
 };
 use chinwag_node::{
     host::{Counters, Host, HostConfig, HostError, Input},
+    protocol::{ErasedOp, ErasedQuery, Message, Update},
     session::{ClientSetup, Session},
     storage::MemoryStorage,
     wire::Packet,
 };
-use chinwag_proto::{ClientId, Message, ReplicaManager, Sender, Serial, Update};
+use chinwag_proto::{ClientId, ReplicaManager, Sender, Serial};
 use std::{
     fmt::{Debug, Display},
     net::SocketAddr,
@@ -53,14 +54,15 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
 }
 
 fn decodes<S: Service>(bytes: &[u8]) -> bool {
+    let codec = codec_of::<S>();
     let bytes_max = ALLOCATED_ALWAYS + ALLOCATED_PER_BYTE * bytes.len() as u64;
-    let Ok((sender, packet)) = within(bytes_max, || codec().decode::<S>(bytes)) else {
+    let Ok((sender, packet)) = within(bytes_max, || codec.decode(bytes)) else {
         return false;
     };
     // No program writes a packet of another version, so the check cannot write it again.
     if !matches!(packet, Packet::OtherVersion { .. }) {
-        let written = codec().encode(sender, &packet).expect("a decoded packet can be encoded");
-        assert_eq!(codec().decode::<S>(&written), Ok((sender, packet)));
+        let written = codec.encode(sender, &packet).expect("a decoded packet can be encoded");
+        assert_eq!(codec.decode(&written), Ok((sender, packet)));
     }
     true
 }
@@ -68,12 +70,12 @@ fn decodes<S: Service>(bytes: &[u8]) -> bool {
 fn long_update() -> Vec<u8> {
     let id = RequestId { client: ClientId(7), serial: Serial::default() };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(400) };
-    let update = Update::<Store> {
+    let update = Update {
         id,
         period: 0,
         acknowledged: id.serial,
         prev: GROUP.zero(),
-        op,
+        op: ErasedOp::new::<Store>(op),
         time_ms: 0,
     };
     let packet = Packet::Message(Message::Update(update));
@@ -83,10 +85,13 @@ fn long_update() -> Vec<u8> {
 /// A replica receives several messages. Returns whether it has
 /// accepted an update.
 pub fn replica(mut input: &[u8]) -> bool {
-    let config = HostConfig::without_handshake(ReplicaManager::new(ReplicaId(0), GROUP), codec());
+    let config = HostConfig {
+        grace: Duration::ZERO,
+        ..HostConfig::new(ReplicaManager::new(ReplicaId(0), GROUP), codec())
+    };
     let storage = MemoryStorage::default();
     let mut now = Duration::ZERO;
-    let mut host = Host::<Store, _, _>::open(config, storage, Counters::default(), now).unwrap();
+    let mut host = Host::open(config, storage, Counters::default(), now).unwrap();
     for peer in GROUP.members() {
         host.set_peer(peer, address(peer.0));
     }
@@ -109,7 +114,7 @@ pub fn replica(mut input: &[u8]) -> bool {
                 Err(error) => panic!("a message stops the replica: {error}"),
             };
             for (_, bytes) in output.messages {
-                codec().decode::<Store>(&bytes).expect("the replica sends valid messages");
+                codec().decode(&bytes).expect("the replica sends valid messages");
             }
         }
     }
@@ -133,7 +138,10 @@ pub fn token(bytes: &[u8]) -> bool {
     });
     let subscribed = parse::<Position>(text).is_some_and(|position| {
         let query = StoreQuery::Get("door".into());
-        bounded(bytes, || session.subscribe(&query, Since::Position(position))).is_ok()
+        bounded(bytes, || {
+            session.subscribe(&ErasedQuery::new::<Store>(query), Since::Position(position))
+        })
+        .is_ok()
     });
     merged | subscribed | parse::<RequestId>(text).is_some() | parse::<Place>(text).is_some()
 }
@@ -153,7 +161,7 @@ fn parse<T: Debug + Display + FromStr + PartialEq>(text: &str) -> Option<T> {
     Some(value)
 }
 
-fn session() -> Session<Store> {
+fn session() -> Session {
     let setup = ClientSetup {
         client: ClientId(7),
         incarnation: 0,

@@ -6,13 +6,14 @@ use super::{
 };
 use chinwag::{ReplicaId, services::Store};
 use chinwag_node::{
+    protocol::{Change, LogRecord, ServiceTable, empty_replica},
     storage::{
         Backup, BackupWriter, Disk, FaultyDisk, FileStorage, Identity, Saved, Storage,
-        StorageError, StreamWriter, decode_changes, encode_changes, verify_tables,
+        StorageError, StreamWriter, decode_changes, encode_changes, snapshot, verify_tables,
     },
     wire::Schema,
 };
-use chinwag_proto::{Change, LogRecord, Replica, View, encoding, rules::STANDARD};
+use chinwag_proto::{View, rules::STANDARD};
 use std::{path::Path, sync::LazyLock};
 
 /// The journal grows in small steps, so that it fits into a short input.
@@ -88,11 +89,12 @@ pub fn journal_seeds() -> Vec<Vec<u8>> {
 }
 
 pub fn batch(bytes: &[u8]) -> bool {
-    let Ok(changes) = bounded(bytes, || decode_changes::<Store>(GROUP, bytes)) else {
+    let Ok(changes) = bounded(bytes, || decode_changes(ServiceTable::of::<Store>(), GROUP, bytes))
+    else {
         return false;
     };
     let written = encode_changes(&changes).expect("decoded changes can be encoded");
-    assert_eq!(decode_changes(GROUP, &written), Ok(changes));
+    assert_eq!(decode_changes(ServiceTable::of::<Store>(), GROUP, &written), Ok(changes));
     true
 }
 
@@ -108,25 +110,30 @@ pub fn batch_seeds() -> Vec<Vec<u8>> {
 
 /// The input is the state of a replica in a checkpoint, a backup or a transfer.
 pub fn snapshot(bytes: &[u8]) -> bool {
-    let decode = |bytes: &[u8]| encoding::decode::<Store, Replica<Store>>(bytes);
+    let decode = |bytes: &[u8]| snapshot::decode(ServiceTable::of::<Store>(), bytes);
     let Ok(replica) = bounded(bytes, || decode(bytes)) else { return false };
-    let written = encoding::encode::<Store, _>(&replica).expect("a decoded state can be encoded");
+    let written = snapshot::encode(&replica).expect("a decoded state can be encoded");
     assert_eq!(decode(&written).ok().as_ref(), Some(&replica));
     replica.is_sound()
 }
 
 pub fn snapshot_seeds() -> Vec<Vec<u8>> {
-    let mut replica = Replica::empty(GROUP.replicas.into());
+    let mut replica = empty_replica(ServiceTable::of::<Store>(), GROUP.replicas.into());
     replica.commit(&STANDARD, &log());
-    vec![encoding::encode::<Store, _>(&replica).unwrap()]
+    vec![snapshot::encode(&replica).unwrap()]
 }
 
 /// The input is the stream in a backup file, whose checksums are corrected.
 pub fn backup(stream: &[u8]) -> bool {
     static TEXT: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let stream = &backup_seeds()[0];
-        let mut writer = BackupWriter::new(IDENTITY.clone(), Vec::new(), Path::new("backup"));
-        writer.push::<Store>(stream).unwrap();
+        let mut writer = BackupWriter::new(
+            ServiceTable::of::<Store>(),
+            IDENTITY.clone(),
+            Vec::new(),
+            Path::new("backup"),
+        );
+        writer.push(stream).unwrap();
         writer.into_inner().strip_suffix(stream.as_slice()).unwrap().to_vec()
     });
     let parse = |bytes: &[u8]| Backup::parse(Path::new("backup"), bytes).ok();
@@ -141,12 +148,14 @@ pub fn backup(stream: &[u8]) -> bool {
     }
     let Some(backup) = bounded(&bytes, || parse(&bytes)) else { return false };
     bounded(&bytes, || {
-        backup.replica::<Store>().is_ok_and(|mut replica| verify_tables(&mut replica).is_ok())
+        backup
+            .replica(ServiceTable::of::<Store>())
+            .is_ok_and(|mut replica| verify_tables(&mut replica).is_ok())
     })
 }
 
 pub fn backup_seeds() -> Vec<Vec<u8>> {
-    let mut replica = Replica::empty(GROUP.replicas.into());
+    let mut replica = empty_replica(ServiceTable::of::<Store>(), GROUP.replicas.into());
     replica.commit(&STANDARD, &log());
     vec![StreamWriter::new(&mut replica, &Saved::default().rows).unwrap().read(usize::MAX).unwrap()]
 }
@@ -161,7 +170,7 @@ pub fn identity_seeds() -> Vec<Vec<u8>> {
 }
 
 /// Returns two blocked records, and one that is applied.
-fn log() -> Change<Store> {
+fn log() -> Change {
     let mut records = gossip(3, false).log;
     let mut update = records[0].update.clone();
     update.prev = GROUP.zero();

@@ -6,6 +6,7 @@ use chinwag_history::formats::{self, Format};
 use chinwag_models::scenario::{Command, Script};
 use chinwag_node::{
     pool::parse_idempotency_key,
+    protocol::ServiceTable,
     wire::{ClusterId, Codec},
 };
 use chinwag_proto::Membership;
@@ -21,7 +22,7 @@ use tempfile::NamedTempFile;
 pub fn config(bytes: &[u8]) -> bool {
     let parse = |text: &str| Config::parse(Path::new("rm0.toml"), text).map_err(|e| e.to_string());
     let Some(config) = decode(bytes, |text| parse(text).ok()) else { return false };
-    assert_eq!(config.codec().membership, config.membership());
+    assert_eq!(config.codec(ServiceTable::of::<Store>()).membership, config.membership());
     assert_eq!(parse(&toml::to_string(&config).unwrap()), Ok(config));
     true
 }
@@ -78,7 +79,10 @@ pub fn idempotency_key_seeds() -> Vec<Vec<u8>> {
 
 /// An import sends only valid updates.
 pub fn import(bytes: &[u8]) -> bool {
-    let mut import = Import::<ImportProblem>::new(Codec::new(ClusterId(7), Membership::of(1)), 1);
+    let mut import = Import::<ImportProblem>::new(
+        Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<Store>()),
+        1,
+    );
     let mut rest = bytes;
     bounded(bytes, || {
         loop {

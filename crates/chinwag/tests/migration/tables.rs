@@ -66,10 +66,10 @@ impl MigrateFrom<OnDisk> for Texts {
 /// Starts a replica, and adds one row before a checkpoint and one after it. Returns all rows.
 fn extend<S: Service<Op = u8, Query = (), Answer = String>>(path: &Path, first: u8) -> String {
     let mut host = open::<S>(path, first == 0).unwrap();
-    send(&mut host, first.into(), first);
+    send::<S>(&mut host, first.into(), first);
     host.checkpoint().unwrap();
-    send(&mut host, (first + 1).into(), first + 1);
-    host.state().replica.value().answer(&())
+    send::<S>(&mut host, (first + 1).into(), first + 1);
+    host.state().replica.value().get::<S>().answer(&())
 }
 
 #[test]
@@ -80,8 +80,8 @@ fn table_replaces_a_map_without_a_migration_but_not_the_reverse() {
 
     assert_eq!(extend::<OnDisk>(path, 2), "[0, 1, 2, 3]");
 
-    let why = open::<InMemory>(path, false).map(drop).unwrap_err().to_string();
-    assert!(why.contains("which `Service::tables` does not name"), "{why}");
+    let reason = open::<InMemory>(path, false).map(drop).unwrap_err().to_string();
+    assert!(reason.contains("which `Service::tables` does not name"), "{reason}");
     assert_eq!(extend::<OnDisk>(path, 4), "[0, 1, 2, 3, 4, 5]");
 }
 
@@ -107,7 +107,7 @@ fn short_operations_that_make_large_rows_cause_a_checkpoint() {
     let directory = tempfile::tempdir().unwrap();
     let mut host = open::<Pages>(directory.path(), true).unwrap();
     let has_begun = |number: u8| {
-        send(&mut host, number.into(), number);
+        send::<Pages>(&mut host, number.into(), number);
         directory.path().join("journal.2").exists()
     };
 

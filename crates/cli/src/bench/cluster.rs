@@ -3,19 +3,20 @@
 use chinwag_node::{
     config::RequestPolicy,
     host::{Counters, Host, HostConfig},
+    protocol::ServiceTable,
     session::ClientSetup,
     storage::Identity,
     transport::{Address, Link, Transport},
     wire::{ClusterId, Codec, Schema},
 };
 use chinwag_proto::{Membership, ReplicaId, ReplicaManager};
-use chinwag_reflect::erased::ErasedService;
 use chinwag_runtime::{
     client::{self, QuicConnection},
     files::{self, DirectoryStorage},
     net::{ClientOptions, ClientTransport, ReplicaOptions, ReplicaTransport, SystemClock},
     server,
 };
+use chinwag_services::Store;
 use std::{
     error::Error,
     io,
@@ -66,7 +67,8 @@ impl Cluster {
     pub fn start(gossip: GossipSettings, directory: &Path) -> Result<Self, Box<dyn Error>> {
         let membership = Membership::of(gossip.replicas);
         // All replicas run in this program, so their types are equal.
-        let codec = Codec::new(ClusterId::of("bench", "kv"), membership);
+        let codec =
+            Codec::new(ClusterId::of("bench", "kv"), membership, ServiceTable::of::<Store>());
         let bind = |id| {
             let request_bytes_max = codec.request_bytes_max();
             let options = ReplicaOptions {
@@ -106,7 +108,8 @@ impl Cluster {
         node.batch = gossip.batch;
         let config = HostConfig {
             gossip_interval: gossip.every,
-            ..HostConfig::without_handshake(node, self.codec)
+            grace: Duration::ZERO,
+            ..HostConfig::new(node, self.codec)
         };
         let name = "bench".into();
         let service = "kv".into();
@@ -116,7 +119,7 @@ impl Cluster {
             cluster_id: cluster,
             membership,
             replica,
-            types: Schema::of::<ErasedService>(),
+            types: Schema::of::<Store>(),
         };
         let data = directory.join(format!("rm{}", replica.0));
         let storage = files::open_storage(&data, &identity, true)?;
@@ -140,7 +143,7 @@ impl Cluster {
     }
 
     /// A client that has seen nothing.
-    pub fn client(&self) -> io::Result<QuicConnection<ErasedService>> {
+    pub fn client(&self) -> io::Result<QuicConnection> {
         let setup = ClientSetup {
             client: client::random_client_id()?,
             incarnation: 0,
@@ -199,10 +202,10 @@ fn serve(
 ) -> Result<Counters, String> {
     let clock = SystemClock::default();
     let counters = Counters::default();
-    let host = Host::<ErasedService, _, _>::open(config, storage, counters, Duration::ZERO);
+    let host = Host::open(config, storage, counters, Duration::ZERO);
     let mut host = host.map_err(|error| error.to_string())?;
     server::serve(&mut host, &mut transport, &clock, told, stop).map_err(|e| e.to_string())?;
-    Ok(host.observer().clone())
+    Ok(host.observer::<Counters>().clone())
 }
 
 /// A transport that counts the messages to peers.

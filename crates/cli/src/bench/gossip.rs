@@ -5,9 +5,9 @@ use super::{
     load::Target,
     sessions::Sessions,
 };
-use chinwag_node::{session::Route, transport::Transport};
-use chinwag_proto::{ReplicaId, Request};
-use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService};
+use chinwag_node::{protocol::Request, session::Route, transport::Transport};
+use chinwag_proto::ReplicaId;
+use chinwag_reflect::erased::{ErasedOp, ErasedQuery};
 use chinwag_runtime::{
     client,
     net::{ClientOptions, ClientTransport},
@@ -177,7 +177,7 @@ fn fill(cluster: &Cluster, updates: u64) -> Result<(), Box<dyn Error>> {
     let work = (0..CLIENTS).map(|client| Request::Update(put(client))).collect();
     let to = vec![cluster.addresses[0]];
     let first = client::random_client_id()?.0;
-    let mut sessions: Sessions<ErasedService> = Sessions::new(cluster.codec, to, work, first);
+    let mut sessions: Sessions = Sessions::new(cluster.codec, to, work, first);
     let mut in_flight: Vec<_> = (0..CLIENTS).map(|client| sessions.request(client)).collect();
     let mut asked = CLIENTS as u64;
     for (to, bytes) in &in_flight {

@@ -8,15 +8,13 @@ mod report;
 mod sessions;
 
 use crate::{CliError, config_with, services, survey::Survey};
-use chinwag_node::config::Config;
-use chinwag_proto::{MemberName, Request, Service};
-use chinwag_reflect::erased::ErasedService;
+use chinwag_node::{config::Config, protocol::Request};
+use chinwag_proto::MemberName;
 use chinwag_runtime::{
     client,
     net::{self, ClientOptions, ClientTransport},
     settings,
 };
-use chinwag_services::Store;
 use clap::{Args, Subcommand};
 use cluster::GossipSettings;
 use load::{Load, Measurement};
@@ -150,7 +148,6 @@ pub fn run(bench: &BenchCommand) -> Result<(), CliError> {
 }
 
 fn gossip(args: &GossipArgs) -> Result<(), CliError> {
-    services::ready_made_table(Store::NAME).install();
     let every = Duration::from_millis(args.gossip_interval_ms);
     let settings = GossipSettings { replicas: args.replicas, every, batch: args.batch };
     let report = gossip::measure(settings, args.updates, &args.dir)
@@ -192,7 +189,7 @@ fn cases(
         fs::write(path, report::csv(&rows)).map_err(failed)?;
     }
     if let Some(path) = &args.svg {
-        report::plot(&rows, path).map_err(|why| CliError::usage(format!("--svg: {why}")))?;
+        report::plot(&rows, path).map_err(|reason| CliError::usage(format!("--svg: {reason}")))?;
     }
     if rows.iter().all(|row| row.answered > 0) {
         Ok(())
@@ -236,9 +233,9 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
             words.iter().map(|word| word.replace(CLIENT, &format!("{client:05}"))).collect();
         let words: Vec<_> = words.iter().map(String::as_str).filter(|w| !w.is_empty()).collect();
         let work = if updates {
-            (service.parse_update)(&words).map(Request::Update)
+            service.parse_update(&words).map(Request::Update)
         } else {
-            (service.parse_query)(&words).map(Request::Query)
+            service.parse_query(&words).map(Request::Query)
         };
         work.map_err(CliError::usage)
     };
@@ -251,12 +248,12 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
         let mut transport = ClientTransport::open(options).map_err(io)?;
         let first = client::random_client_id().map_err(io)?;
         if transport.begin_session(first) != first {
-            let why = "a named key has one session at a time: use the shared client key";
-            return Err(CliError::usage(why));
+            let reason = "a named key has one session at a time: use the shared client key";
+            return Err(CliError::usage(reason));
         }
         let work = (0..load.clients).map(work).collect::<Result<Vec<_>, _>>()?;
-        let mut sessions: Sessions<ErasedService> =
-            Sessions::new(config.codec(), addresses.clone(), work, first.0);
+        let mut sessions: Sessions =
+            Sessions::new(config.codec(service.table), addresses.clone(), work, first.0);
         sessions.is_short_lived = args.new_sessions;
         load::drive(&mut transport, &mut sessions, load).map_err(io)
     })

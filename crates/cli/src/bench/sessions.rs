@@ -1,18 +1,18 @@
 //! Sessions under load: front ends of the protocol, as many as there are clients.
 
 use super::load::Target;
-use chinwag_node::wire::{Codec, Packet};
-use chinwag_proto::{
-    ClientId, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal, Request, Routing,
-    Sender, Service,
+use chinwag_node::{
+    protocol::{Effects, Event, FrontEndState, Input, Message, Request},
+    wire::{Codec, Packet},
 };
+use chinwag_proto::{ClientId, FrontEnd, Refusal, Routing, Sender};
 use std::{collections::HashMap, net::SocketAddr};
 
 /// The identifiers of short-lived sessions are this far apart, so that they look random to a table.
 const ID_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Clients, each of which uses one replica. They are assigned to the replicas in a circle.
-pub struct Sessions<S: Service> {
+pub struct Sessions {
     /// Whether each request begins a new session.
     pub is_short_lived: bool,
     codec: Codec,
@@ -21,18 +21,13 @@ pub struct Sessions<S: Service> {
     /// The place of each present session in `clients`.
     places: HashMap<ClientId, usize>,
     replacement: Option<(usize, Vec<u8>)>,
-    clients: Vec<(FrontEnd, FrontEndState<S>, Request<S>)>,
+    clients: Vec<(FrontEnd, FrontEndState, Request)>,
 }
 
-impl<S: Service> Sessions<S> {
+impl Sessions {
     /// Creates one client for each request, which it sends repeatedly. Client identifiers count from `first`.
-    pub fn new(
-        codec: Codec,
-        addresses: Vec<SocketAddr>,
-        work: Vec<Request<S>>,
-        first: u64,
-    ) -> Self {
-        let client = |(i, work): (u64, Request<S>)| {
+    pub fn new(codec: Codec, addresses: Vec<SocketAddr>, work: Vec<Request>, first: u64) -> Self {
+        let client = |(i, work): (u64, Request)| {
             let id = ClientId(first.wrapping_add(i));
             let front_end = FrontEnd::new(id, 0, codec.membership, Routing::Any);
             let state = front_end.start(codec.membership.zero());
@@ -51,7 +46,7 @@ impl<S: Service> Sessions<S> {
         }
     }
 
-    fn encode(&self, client: usize, message: Message<S>) -> Vec<u8> {
+    fn encode(&self, client: usize, message: Message) -> Vec<u8> {
         let sender = Sender::FrontEnd(self.clients[client].0.id);
         self.codec
             .encode(sender, &Packet::Message(message))
@@ -59,7 +54,7 @@ impl<S: Service> Sessions<S> {
     }
 }
 
-impl<S: Service> Target for Sessions<S> {
+impl Target for Sessions {
     fn request(&mut self, client: usize) -> (SocketAddr, Vec<u8>) {
         let (front_end, state, work) = &mut self.clients[client];
         if self.is_short_lived {
@@ -76,7 +71,7 @@ impl<S: Service> Target for Sessions<S> {
     }
 
     fn reply(&mut self, bytes: &[u8]) -> Option<usize> {
-        let (sender, packet) = self.codec.decode::<S>(bytes).ok()?;
+        let (sender, packet) = self.codec.decode(bytes).ok()?;
         let Packet::Message(message) = packet else { return None };
         let (Message::UpdateReply { id, .. }
         | Message::QueryReply { id, .. }

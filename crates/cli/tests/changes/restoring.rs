@@ -229,8 +229,11 @@ fn second_restore_refuses_sessions_of_the_first() {
     }
 
     assert_eq!(ask(&cluster, "third"), (Some(0), "first\nthird\n".into()));
-    let (code, why) = ask(&cluster, "second");
-    assert!(code == Some(6) && why.contains("restored from an older backup"), "{code:?}: {why}");
+    let (code, reason) = ask(&cluster, "second");
+    assert!(
+        code == Some(6) && reason.contains("restored from an older backup"),
+        "{code:?}: {reason}"
+    );
 
     // If one replica is lost again, it cannot be restored from the backup, because the others have newer
     // updates.
@@ -238,10 +241,10 @@ fn second_restore_refuses_sessions_of_the_first() {
     cluster.kill(1);
     fs::remove_dir_all(data_dir(&cluster, 1)).unwrap();
     text(&run(&cluster, &["restore", "monday", "--config", "rm1.toml"]));
-    let (code, why) = said(&run(&cluster, &["serve", "--config", "rm1.toml"]));
+    let (code, reason) = said(&run(&cluster, &["serve", "--config", "rm1.toml"]));
     // The error depends on the first message that arrives: the peers have newer updates, or they know another
     // directory.
-    assert!(matches!(code, Some(2 | 5)) && why.contains("--replacing"), "{code:?}: {why}");
+    assert!(matches!(code, Some(2 | 5)) && reason.contains("--replacing"), "{code:?}: {reason}");
 }
 
 #[test]
@@ -274,11 +277,11 @@ fn unsuitable_backup_is_rejected() {
     text(&run(&cluster, &back_up));
     assert_eq!(fs::metadata(path("good")).unwrap().permissions().mode() & 0o777, 0o600);
     let good = fs::read(path("good")).unwrap();
-    let (code, why) = said(&run(&cluster, &back_up));
-    assert!(code == Some(2) && why.contains("good: already exists"), "{why}");
+    let (code, reason) = said(&run(&cluster, &back_up));
+    assert!(code == Some(2) && reason.contains("good: already exists"), "{reason}");
     assert_eq!(fs::read(path("good")).unwrap(), good);
-    let (code, why) = said(&run(&cluster, &["restore", "good", "--config", "rm0.toml"]));
-    assert!(code == Some(2) && why.contains("needs an empty data directory"), "{why}");
+    let (code, reason) = said(&run(&cluster, &["restore", "good", "--config", "rm0.toml"]));
+    assert!(code == Some(2) && reason.contains("needs an empty data directory"), "{reason}");
     assert!(cluster.status::<Counter>(0).is_some(), "the replica in it goes on");
     let piped = run(&cluster, &["backup", "-", "--config", "rm0.toml"]);
     fs::write(path("piped"), &piped.stdout).unwrap();
@@ -286,11 +289,11 @@ fn unsuitable_backup_is_rejected() {
 
     cluster.kill(0);
     fs::remove_dir_all(data_dir(&cluster, 0)).unwrap();
-    let (code, why) = said(&run(
+    let (code, reason) = said(&run(
         &cluster,
         &["backup", "none", "--config", "rm0.toml", "--replica", "0", "--timeout-ms", "200"],
     ));
-    assert!(code == Some(1) && why.contains("rm0 cannot provide a backup"), "{why}");
+    assert!(code == Some(1) && reason.contains("rm0 cannot provide a backup"), "{reason}");
     let text_of = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let replaced = |from: &str, to: &str| {
         let at = text_of(&good).find(from).unwrap();
@@ -302,20 +305,20 @@ fn unsuitable_backup_is_rejected() {
         (good[..good.len() - 1].to_vec(), "its end is missing"),
         (good[..40].to_vec(), "damaged in its first lines"),
         (flipped, "damaged: the block at byte"),
-        (replaced("format = 5", "format = 2"), "format 2"),
+        (replaced("format = 6", "format = 2"), "format 2"),
         (replaced("cluster = \"test\"", "cluster = \"tent\""), "damaged in its first lines"),
         (b"something else".to_vec(), "not a backup"),
     ];
     for (bytes, expected) in cases {
         fs::write(path("bad"), bytes).unwrap();
-        let (code, why) = said(&run(&cluster, &["restore", "bad", "--config", "rm0.toml"]));
-        assert!(code == Some(2) && why.contains(expected), "{expected}: {why}");
+        let (code, reason) = said(&run(&cluster, &["restore", "bad", "--config", "rm0.toml"]));
+        assert!(code == Some(2) && reason.contains(expected), "{expected}: {reason}");
         assert!(!data_dir(&cluster, 0).exists(), "{expected}");
         assert_ne!(said(&run(&cluster, &["verify", "bad"])).0, Some(0), "{expected}");
     }
     let other = fs::read_to_string(cluster.path(0)).unwrap().replace("\"counter\"", "\"kv\"");
     fs::write(path("kv.toml"), other).unwrap();
-    let (code, why) = said(&run(&cluster, &["restore", "good", "--config", "kv.toml"]));
-    assert!(code == Some(2) && why.contains("of service \"counter\""), "{why}");
+    let (code, reason) = said(&run(&cluster, &["restore", "good", "--config", "kv.toml"]));
+    assert!(code == Some(2) && reason.contains("of service \"counter\""), "{reason}");
     assert!(!data_dir(&cluster, 0).exists());
 }

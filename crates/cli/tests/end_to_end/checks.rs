@@ -62,7 +62,7 @@ pub fn of_answers(events: &[Event]) -> Violations {
             found.push((problem, format!("{event:?}")));
         }
     }
-    found.extend(inconsistency(events).map(|why| (Problem::Inconsistent, why)));
+    found.extend(inconsistency(events).map(|reason| (Problem::Inconsistent, reason)));
     found
 }
 
@@ -215,7 +215,7 @@ fn inconsistency(events: &[Event]) -> Option<String> {
     check(&history, &questions).answers.into_iter().find_map(|(question, verdict)| match verdict {
         Verdict::Holds => None,
         Verdict::Violated(violation) => Some(format!("{}: {violation}", question.name())),
-        Verdict::Undecided(why) => Some(format!("{} is undecided: {why}", question.name())),
+        Verdict::Undecided(reason) => Some(format!("{} is undecided: {reason}", question.name())),
     })
 }
 

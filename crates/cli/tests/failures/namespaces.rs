@@ -19,8 +19,8 @@ fn replicas_partitioned_by_the_kernel_serve_and_converge() {
     command.args(&through[1..]).arg("bash").arg(script).arg(program());
     let output = command.arg(directory.path()).output().unwrap();
     let said = text(&output.stdout);
-    let why = text(&output.stderr);
-    assert!(output.status.success(), "{said}{why}");
+    let reason = text(&output.stderr);
+    assert!(output.status.success(), "{said}{reason}");
 
     let (acknowledged, answer) = said.split_once("all: ").unwrap();
     let of = |words: &str| words.split_whitespace().map(String::from).collect::<BTreeSet<_>>();

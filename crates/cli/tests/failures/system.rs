@@ -69,14 +69,17 @@ fn unusable_directory_is_reported_at_the_start() {
     let mut cluster = Cluster::new(seed(), false);
     let directory = cluster.path("rm0");
     let elsewhere = cluster.path("elsewhere");
-    let mut refused = |through: &[&str], why: &str| {
+    let mut refused = |through: &[&str], reason: &str| {
         let log = cluster.path("rm0.log");
         let _ = fs::remove_file(&log);
         let command = cluster.command(0, true, through);
         cluster.spawn(0, command);
         let code = cluster.wait_for_end(0).code();
         let said = fs::read_to_string(log).unwrap();
-        assert!(code == Some(4) && said.contains("rm0") && said.contains(why), "{code:?}: {said}");
+        assert!(
+            code == Some(4) && said.contains("rm0") && said.contains(reason),
+            "{code:?}: {said}"
+        );
     };
     fs::write(&directory, "a file").unwrap();
     refused(&[], "Not a directory");

@@ -3,6 +3,7 @@
 use super::Site;
 use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag_node::{
+    protocol::ErasedOp,
     session::{ClientError, IdempotencyKey, Route},
     wire::{Notification, NotificationKind, Since},
 };
@@ -165,7 +166,11 @@ fn named_key_carries_long_updates_and_notifications() {
         let position = client.next_notification().await.unwrap().unwrap().position;
         client.connection().restart();
         let key = IdempotencyKey { name: "a".into(), number: 2, operation: [3; 32], time_ms: None };
-        client.connection().update_with_key(&key, put.clone()).await.unwrap();
+        client
+            .connection()
+            .update_with_key(&key, ErasedOp::new::<Store>(put.clone()))
+            .await
+            .unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Position(position)).unwrap();
         client.next_notification().await.unwrap().unwrap()
     });

@@ -130,8 +130,9 @@ impl Events {
             _ => (None, value),
         };
         if !value.is_null() && *self.names_keys.get_or_insert(key.is_some()) != key.is_some() {
-            let why = "some operations name a key, and others do not: only registers can be judged";
-            return Err(why.to_owned());
+            let reason =
+                "some operations name a key, and others do not: only registers can be judged";
+            return Err(reason.to_owned());
         }
         let key = match key {
             Some(key) => name(key).ok_or("a key must be a string or an integer")?,

@@ -11,6 +11,7 @@ pub(crate) mod interval;
 mod origin;
 mod toml_reader;
 
+use crate::{protocol::ServiceTable, wire::limits::REQUEST_BYTES_EXTRA};
 pub use client::{COPIES_MAX, ClientConfig, Hedge, RequestPolicy};
 pub use interval::INTERVAL_MS_MAX;
 pub use origin::Origin;
@@ -22,7 +23,7 @@ use crate::{
     transport::CongestionControl,
     wire::{ClusterId, Codec, ENTRIES_MAX, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE},
 };
-use chinwag_proto::{ADDRESS_BYTES_MAX, Group, MemberName, Membership, ReplicaId, Service};
+use chinwag_proto::{ADDRESS_BYTES_MAX, Group, MemberName, Membership, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -275,7 +276,7 @@ impl Config {
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let error =
             |key: &str, problem| ConfigError { path: path.into(), key: key.into(), problem };
-        let config: Self = from_toml(text).map_err(|why| error("", why))?;
+        let config: Self = from_toml(text).map_err(|reason| error("", reason))?;
         config.check(path)?;
         Ok(config)
     }
@@ -362,24 +363,28 @@ impl Config {
 
     /// Returns the encoding of the cluster's messages.
     #[doc(hidden)]
-    pub fn codec(&self) -> Codec {
+    pub fn codec(&self, service: &'static ServiceTable) -> Codec {
         let membership = self.membership();
-        Codec::new(ClusterId::of(&self.cluster, &self.service), membership)
+        Codec::new(ClusterId::of(&self.cluster, &self.service), membership, service)
             .with_value_bytes_max(self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT))
+    }
+
+    /// Returns the maximum size of an encoded update or query, in bytes.
+    #[doc(hidden)]
+    pub fn request_bytes_max(&self) -> usize {
+        self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT) + REQUEST_BYTES_EXTRA
     }
 
     /// Returns the identity of a replica's data directory, with the types of this service.
     #[doc(hidden)]
-    pub fn identity<S: Service>(&self, replica: ReplicaId) -> Identity {
-        let cluster = self.cluster.clone();
-        let service = self.service.clone();
+    pub fn identity(&self, service: &'static ServiceTable, replica: ReplicaId) -> Identity {
         Identity {
-            cluster,
-            service,
-            cluster_id: self.codec().cluster,
+            cluster: self.cluster.clone(),
+            service: self.service.clone(),
+            cluster_id: self.codec(service).cluster,
             membership: self.membership(),
             replica,
-            types: Schema::of::<S>(),
+            types: Schema::of_table(service),
         }
     }
 
@@ -553,8 +558,8 @@ impl ReplicaConfig {
         }
         for (key, text) in [("http_listen", &self.http_listen), ("api", &self.api)] {
             if text.as_deref().is_some_and(|text| page_address(text).is_none()) {
-                let why = "use a port, or a literal `address:port`; not port 0";
-                return found(key, why.into());
+                let reason = "use a port, or a literal `address:port`; not port 0";
+                return found(key, reason.into());
             }
         }
         if let Some(problem) = interval_problem(self.gossip_interval_ms) {

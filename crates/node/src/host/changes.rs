@@ -2,11 +2,11 @@
 //! replica. `readers/joining.rs` has the side of the new replica, and the protocol makes all decisions.
 
 use super::{HostError, state_machine::StateMachine};
-use crate::wire::Packet;
-use chinwag_proto::{
-    ChangeRefusal, Gossip, GroupAction, GroupCommand, Message, Phase, Replica, ReplicaId,
-    ReplicaManager, Service,
+use crate::{
+    protocol::{Gossip, Message, Replica},
+    wire::Packet,
 };
+use chinwag_proto::{ChangeRefusal, GroupAction, GroupCommand, Phase, ReplicaId, ReplicaManager};
 use std::{collections::BTreeSet, time::Duration};
 
 /// How long a member keeps a command after it has arrived last. Otherwise a command that found no majority
@@ -29,11 +29,7 @@ impl Departure {
     ///
     /// The first request can be lost, and the operator's command can have ended. The timeout for the leader
     /// does not help then, because each proposal of an ordered update restarts it.
-    pub fn next_request<S: Service>(
-        &mut self,
-        now: Duration,
-        machine: &StateMachine<S>,
-    ) -> Option<GroupCommand> {
+    pub fn next_request(&mut self, now: Duration, machine: &StateMachine) -> Option<GroupCommand> {
         let state = machine.state();
         let leave = state.replica.leave()?;
         // Each command would extend the time for which another one is kept.
@@ -48,13 +44,13 @@ impl Departure {
     /// Handles the notice of one of this number of members, which has `kept` records of this replica and
     /// knows this number of `changes`. Errors:
     /// the replica must end now.
-    pub fn on_notice<S: Service>(
+    pub fn on_notice(
         &mut self,
         from: ReplicaId,
         members: u16,
         kept: u64,
         changes: u64,
-        machine: &StateMachine<S>,
+        machine: &StateMachine,
     ) -> Result<(), HostError> {
         self.told_by.insert(from);
         let replica = machine.replica();
@@ -78,11 +74,7 @@ impl Departure {
 
 /// Returns the number of the last record of a former member that this replica has, if its packet tells which
 /// numbers it has used. Later members with its entry continue after a gap.
-pub(super) fn kept_of<S: Service>(
-    former: ReplicaId,
-    packet: &Packet<S>,
-    replica: &Replica<S>,
-) -> Option<u64> {
+pub(super) fn kept_of(former: ReplicaId, packet: &Packet, replica: &Replica) -> Option<u64> {
     let (Packet::Heartbeat { replica_ts: peer_ts }
     | Packet::Message(
         Message::Pull { replica_ts: peer_ts }
@@ -99,19 +91,16 @@ pub(super) fn kept_of<S: Service>(
 /// Returns whether gossip counts further records with the entry of this replica, and the entry may belong to
 /// a later member. Such gossip is no evidence of lost data. It arrives if another member has the address of
 /// this one, which was removed. If the replica is still a member, the reply to its heartbeat shows the loss.
-pub(super) fn may_be_for_successor<S: Service>(
-    gossip: &Gossip<S>,
-    machine: &StateMachine<S>,
-) -> bool {
+pub(super) fn may_be_for_successor(gossip: &Gossip, machine: &StateMachine) -> bool {
     let me = machine.node().id;
     let replica = machine.replica();
     gossip.group.sender.epoch > replica.epoch() && gossip.ts.get(me) > replica.count_of(me)
 }
 
 /// Returns the reason why this member does not submit a command. `answers` tells whether a peer is reachable.
-pub(super) fn objection<S: Service>(
+pub(super) fn objection(
     command: &GroupCommand,
-    machine: &StateMachine<S>,
+    machine: &StateMachine,
     ack_replicas: u16,
     answers: impl Fn(ReplicaId) -> bool,
 ) -> Option<ChangeRefusal> {

@@ -4,16 +4,13 @@
 //! To the protocol, a held reply is a delayed message. A dropped reply or request is a lost one, and its
 //! client repeats the request.
 
-use super::{Context, Envelope, Observer};
+use super::{Context, Envelope};
 use crate::{
-    storage::Storage,
+    protocol::{ManagerState, Message},
     transport::Address,
     wire::{VERSION_AT, codec::service_version},
 };
-use chinwag_proto::{
-    ClientId, Destination, HeldReplies, ManagerState, Message, ReplicaId, RequestId, Sender,
-    Service, Timestamp,
-};
+use chinwag_proto::{ClientId, Destination, HeldReplies, ReplicaId, RequestId, Sender, Timestamp};
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
@@ -62,9 +59,10 @@ impl Clients {
     }
 
     /// Remembers where to send replies, if the message is from a client. Clients have no configured address.
-    pub fn on_message<S: Service>(&mut self, envelope: Envelope<'_>) {
+    pub fn on_message(&mut self, envelope: Envelope<'_>, own_version: u32) {
         if let Sender::FrontEnd(client) = envelope.sender {
-            let version = service_version::<S>(envelope.bytes[VERSION_AT]).unwrap_or(S::version());
+            let version =
+                service_version(envelope.bytes[VERSION_AT], own_version).unwrap_or(own_version);
             self.set_address(client, envelope.from, version);
         }
     }
@@ -87,32 +85,29 @@ impl Clients {
     }
 
     /// Holds the reply to an update if too few replicas have the update. Returns whether it must wait.
-    pub fn hold_reply<S: Service>(
+    pub fn hold_reply(
         &mut self,
         now: Duration,
         id: RequestId,
         ts: &Timestamp,
-        state: &ManagerState<S>,
+        state: &ManagerState,
     ) -> bool {
         self.held_replies.hold(id, ts, now, state)
     }
 
     /// Returns the replies whose updates enough replicas have by now, and drops replies for clients that
     /// have given up.
-    pub fn take_acknowledged<S: Service>(
+    pub fn take_acknowledged(
         &mut self,
         now: Duration,
-        state: &ManagerState<S>,
-    ) -> Vec<(Destination, Message<S>)> {
+        state: &ManagerState,
+    ) -> Vec<(Destination, Message)> {
         self.held_replies.release(state, |since| now < *since + QUERY_TIMEOUT)
     }
 
     /// Drops queries and ordered updates that have been blocked for too long. Clients can disappear or claim
     /// false dependencies, and their requests would use up the limits.
-    pub fn expire_blocked<S: Service>(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-    ) {
+    pub fn expire_blocked(&mut self, cx: &mut Context) {
         let now = cx.now;
         if now < self.check_at {
             return;
@@ -139,7 +134,7 @@ impl Clients {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::fixtures::{MEMBERS, PEER, Parts, address, config, update};
+    use crate::host::fixtures::{MEMBERS, PEER, Parts, address, config, total, update};
 
     #[test]
     fn table_is_bounded_and_keeps_the_recent_half() {
@@ -179,7 +174,7 @@ mod tests {
         let id = update(1, 0).id;
         parts.step(
             Sender::FrontEnd(id.client),
-            Message::Query { id, prev: MEMBERS.zero().with(PEER, 1), query: () },
+            Message::Query { id, prev: MEMBERS.zero().with(PEER, 1), query: total() },
         );
 
         let waiting = [1, 2].map(|checks| {

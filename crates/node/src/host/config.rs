@@ -3,6 +3,7 @@
 use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX, Retention};
 use crate::{
     config::{Config, MissingDependencies, ReplicaConfig},
+    protocol::ServiceTable,
     storage::{Background, Durability},
     wire::Codec,
 };
@@ -62,48 +63,14 @@ pub struct HostConfig {
 }
 
 impl HostConfig {
-    /// Returns the settings of the replica that a configuration file describes. Each process needs other
-    /// random numbers.
-    ///
-    /// # Panics
-    ///
-    /// If the configuration has no section `[replica]`.
-    pub fn new(config: &Config, process_id: u16, random_secret: [u8; 24]) -> Self {
-        let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
-        let (durability, ack_replicas) = replica.durability.of();
-        Self {
-            node: replica_manager(config, replica),
-            codec: config.codec(),
-            gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
-            audit_interval: Some(Duration::from_secs(replica.audit_interval_s.into()))
-                .filter(|interval| !interval.is_zero()),
-            grace: START_GRACE,
-            durability,
-            ack_replicas,
-            missing_dependencies: replica.missing_dependencies,
-            log_records_max: replica.log_records_max.map(NonZeroU64::get),
-            retention: Some(Retention::of(replica)),
-            process_id,
-            proposed_secret: Some(ClusterSecret::new(random_secret)),
-            checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
-            background: Background::Inline,
-            recent_bytes_max: RECENT_BYTES_MAX,
-            first_source: config.followed_member().unwrap_or(ReplicaId(0)),
-            first_group: config.group.clone(),
-            applicant: None,
-            description: config.description(),
-        }
-    }
-
-    /// Returns the settings of a host that serves at once, for tests and benchmarks: it waits neither for the
-    /// reports of its peers nor for a secret.
-    pub fn without_handshake(node: ReplicaManager, codec: Codec) -> Self {
+    /// Returns the defaults, on which [`HostConfig::of`] builds. They have no secret, audits or retention.
+    pub fn new(node: ReplicaManager, codec: Codec) -> Self {
         Self {
             node,
             codec,
             gossip_interval: Duration::from_millis(100),
             audit_interval: None,
-            grace: Duration::ZERO,
+            grace: START_GRACE,
             durability: Durability::Fsync,
             ack_replicas: 1,
             missing_dependencies: MissingDependencies::default(),
@@ -118,6 +85,38 @@ impl HostConfig {
             first_group: None,
             applicant: None,
             description: String::new(),
+        }
+    }
+
+    /// Returns the settings of the replica that a configuration file describes. Each process needs other
+    /// random numbers.
+    ///
+    /// # Panics
+    ///
+    /// If the configuration has no section `[replica]`.
+    pub fn of(
+        config: &Config,
+        service: &'static ServiceTable,
+        process_id: u16,
+        random_secret: [u8; 24],
+    ) -> Self {
+        let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
+        let (durability, ack_replicas) = replica.durability.of();
+        Self {
+            gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
+            audit_interval: Some(Duration::from_secs(replica.audit_interval_s.into()))
+                .filter(|interval| !interval.is_zero()),
+            durability,
+            ack_replicas,
+            missing_dependencies: replica.missing_dependencies,
+            log_records_max: replica.log_records_max.map(NonZeroU64::get),
+            retention: Some(Retention::of(replica)),
+            process_id,
+            proposed_secret: Some(ClusterSecret::new(random_secret)),
+            first_source: config.followed_member().unwrap_or(ReplicaId(0)),
+            first_group: config.group.clone(),
+            description: config.description(),
+            ..Self::new(replica_manager(config, replica), config.codec(service))
         }
     }
 }

@@ -2,43 +2,47 @@
 
 use crate::{
     host::HostError,
+    protocol::{Replica, ServiceTable},
     storage::{
         Checkpoint, Disk, FileStorage, Identity, Storage, background::catch_panic,
         migration::recover_from,
     },
 };
-use chinwag_proto::{MemberName, Replica, ReplicaManager, Service};
+use chinwag_proto::{MemberName, ReplicaManager};
 
 /// Migrates a storage on any disk: the storage of `node` becomes that of `next`. Returns the disk.
-pub fn migrate_in<S: Service, D: Disk>(
+pub fn migrate_in<D: Disk>(
+    service: &'static ServiceTable,
     storage: FileStorage<D>,
     node: &ReplicaManager,
     next: &Identity,
 ) -> Result<D, HostError> {
-    rewrite::<S, D>(storage, node, next, |_| {})
+    rewrite(service, storage, node, next, |_| {})
 }
 
 /// Turns the storage of a reader into that of the member in [`HostError::Joined`], whose identity is `next`.
 /// Returns the disk.
-pub fn promote_in<S: Service, D: Disk>(
+pub fn promote_in<D: Disk>(
+    service: &'static ServiceTable,
     storage: FileStorage<D>,
     reader: &ReplicaManager,
     name: MemberName,
     next: &Identity,
 ) -> Result<D, HostError> {
-    rewrite::<S, D>(storage, reader, next, |replica| reader.promote(replica, name))
+    rewrite(service, storage, reader, next, |replica| reader.promote(replica, name))
 }
 
 /// Recovers the replica of `node`, changes it, and stores it together with its next identity.
-pub fn rewrite<S: Service, D: Disk>(
+pub fn rewrite<D: Disk>(
+    service: &'static ServiceTable,
     mut storage: FileStorage<D>,
     node: &ReplicaManager,
     next: &Identity,
-    change: impl FnOnce(&mut Replica<S>),
+    change: impl FnOnce(&mut Replica),
 ) -> Result<D, HostError> {
     let saved = storage.load()?;
-    let mut replica = recover_from::<S>(storage.types(), node, &saved)?;
-    change(&mut replica);
+    let mut replica = recover_from(service, storage.types(), node, &saved)?;
+    service.scope(|| change(&mut replica));
     let checkpoint = catch_panic(|| Ok(Checkpoint::of(&mut replica)?))?;
     Ok(storage.change_identity(next, checkpoint)?)
 }

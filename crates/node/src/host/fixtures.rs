@@ -1,25 +1,37 @@
 //! The values and the neighbouring parts that the tests of a part need.
 
 use super::{
-    Context, Counters, Envelope, HostConfig, journal::Journal, outbox::Outbox,
-    state_machine::StateMachine,
+    Context, Envelope, HostConfig, journal::Journal, observer::Observers, outbox::Outbox,
+    state_machine::StateMachine, status::Statistics,
 };
 use crate::{
+    protocol::{Effects, ErasedOp, ErasedQuery, Input, Message, ServiceTable, Update},
     storage::{Checkpoint, MemoryStorage, Saved, Storage, StorageError},
     transport::Address,
     wire::{ClusterId, Codec, Packet},
 };
 use chinwag_proto::{
-    ClientId, Effects, Input, Membership, Message, ReplicaId, ReplicaManager, RequestId, Rows,
-    Sender, Serial, Update,
+    ClientId, Membership, ReplicaId, ReplicaManager, RequestId, Rows, Sender, Serial,
 };
 use chinwag_services::Counter;
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{any::Any, net::SocketAddr, sync::Arc, time::Duration};
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const MEMBERS: Membership = Membership::of(2);
 pub const PEER: ReplicaId = ReplicaId(1);
+
+pub const COUNTER: &ServiceTable = ServiceTable::of::<Counter>();
+
+/// Returns the operation that adds this amount to the counter.
+pub fn add(amount: i64) -> ErasedOp {
+    ErasedOp::new::<Counter>(amount)
+}
+
+/// Returns the query for the total of the counter.
+pub fn total() -> ErasedQuery {
+    ErasedQuery::new::<Counter>(())
+}
 
 pub fn address(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
@@ -27,26 +39,29 @@ pub fn address(port: u16) -> SocketAddr {
 
 /// Returns the settings of the first of two replicas.
 pub fn config() -> HostConfig {
-    HostConfig::without_handshake(
-        ReplicaManager::new(ReplicaId(0), MEMBERS),
-        Codec::new(ClusterId(7), MEMBERS),
-    )
+    HostConfig {
+        grace: Duration::ZERO,
+        ..HostConfig::new(
+            ReplicaManager::new(ReplicaId(0), MEMBERS),
+            Codec::new(ClusterId(7), MEMBERS, COUNTER),
+        )
+    }
 }
 
 /// Returns the first update of a client, which depends on this number of the peer's updates.
-pub fn update(client: u64, of_peer: u64) -> Update<Counter> {
+pub fn update(client: u64, of_peer: u64) -> Update {
     let id = RequestId { client: ClientId(client), serial: Serial::default() };
     Update {
         id,
         period: 0,
         acknowledged: id.serial,
         prev: MEMBERS.zero().with(PEER, of_peer),
-        op: 1,
+        op: add(1),
         time_ms: 0,
     }
 }
 
-pub fn from_client(now: Duration, client: ClientId) -> Envelope<'static> {
+pub(super) fn from_client(now: Duration, client: ClientId) -> Envelope<'static> {
     Envelope { now, sender: Sender::FrontEnd(client), from: address(9).into(), bytes: &[0; 40] }
 }
 
@@ -89,31 +104,37 @@ impl Storage for TestStorage {
 }
 
 /// The parts on which most other parts depend, for an empty replica.
-pub type Parts = Context<Counter, TestStorage, Counters>;
+pub(super) type Parts = Context;
 
 impl Parts {
     pub fn new(config: &HostConfig) -> Self {
-        let mut observer = Counters::default();
+        let statistics = Statistics::new(config.node.id);
+        let mut observer = Observers { statistics, outside: Box::new(()) };
         let (journal, saved) =
-            Journal::open(TestStorage::default(), config, Duration::ZERO).unwrap();
+            Journal::open(Box::new(TestStorage::default()), config, Duration::ZERO).unwrap();
         let (machine, ..) =
-            StateMachine::recover(config.node.clone(), saved, &mut observer).unwrap();
+            StateMachine::recover(COUNTER, config.node.clone(), saved, &mut observer).unwrap();
         Self { now: Duration::ZERO, machine, journal, outbox: Outbox::new(config, &[]), observer }
     }
 
+    pub fn storage(&mut self) -> &mut TestStorage {
+        (self.journal.storage_mut() as &mut dyn Any).downcast_mut().unwrap()
+    }
+
     /// Lets the protocol handle a message, and queues the changes.
-    pub fn step(&mut self, sender: Sender, message: Message<Counter>) {
+    pub fn step(&mut self, sender: Sender, message: Message) {
         let mut fx = Effects::default();
-        self.machine.step(Input::Message(sender, message), &mut fx, &mut self.observer).unwrap();
+        let input = Input::Message(sender, message);
+        COUNTER.scope(|| self.machine.step(input, &mut fx, &mut self.observer)).unwrap();
         self.journal.queue(&mut fx.journal);
     }
 
-    pub fn record(&mut self, update: Update<Counter>) {
+    pub fn record(&mut self, update: Update) {
         self.step(Sender::FrontEnd(update.id.client), Message::Update(update));
     }
 
     /// Returns the packets that were queued for a certain address.
-    pub fn sent(&mut self) -> Vec<(Address, Packet<Counter>)> {
+    pub fn sent(&mut self) -> Vec<(Address, Packet)> {
         let released = self.outbox.take_released(&mut self.observer);
         released
             .iter()

@@ -3,6 +3,9 @@
 
 use super::{HostConfig, HostError, Observer};
 use crate::{
+    protocol::{
+        Change, ErasedService, ManagerState, Message, Proposal, Replica, Sequencing, Update,
+    },
     storage::{
         Background, CHANGE_BYTES_EXTRA, Checkpoint, Durability, Saved, Storage, StorageError,
         StreamWriter,
@@ -12,11 +15,8 @@ use crate::{
     },
     wire::{GROUP_BYTES_MAX, StateError},
 };
-use chinwag_proto::{
-    Change, ManagerState, Message, Order, Phase, Proposal, Replica, ReplicaId, Rows, Sequencing,
-    Service, ServicePanic, Update, encoding::DataError,
-};
-use std::{mem, sync::Arc, time::Duration};
+use chinwag_proto::{Order, Phase, ReplicaId, Rows, Service, ServicePanic, encoding::DataError};
+use std::{any::Any, mem, sync::Arc, time::Duration};
 use tracing::error;
 
 /// A checkpoint begins when the batches since the last one exceed this size and that of the root, in bytes.
@@ -49,13 +49,17 @@ const REPORT_FULL_FOR: Duration = Duration::from_secs(60);
 /// because every attempt encodes about as many.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 4 << 20;
 
+/// A storage that a host can take to another thread, and give back with its type.
+pub(super) trait OwnedStorage: Storage + Any + Send {}
+
+impl<D: Storage + Any + Send> OwnedStorage for D {}
+
 /// The storage of a replica, and the changes that it does not have yet.
-#[derive(Debug)]
-pub(super) struct Journal<S: Service, D> {
-    storage: D,
+pub(super) struct Journal {
+    storage: Box<dyn OwnedStorage>,
     durability: Durability,
     /// The changes of all steps since the last write.
-    queued: Vec<Change<S>>,
+    queued: Vec<Change>,
     sync: SyncState,
     /// Bytes that the queued changes take at most.
     reserved: usize,
@@ -121,10 +125,10 @@ struct DiskSpace {
     retry_at: Duration,
 }
 
-impl<S: Service, D: Storage> Journal<S, D> {
+impl Journal {
     /// Opens the storage, and returns its content.
     pub fn open(
-        mut storage: D,
+        mut storage: Box<dyn OwnedStorage>,
         config: &HostConfig,
         now: Duration,
     ) -> Result<(Self, Saved), HostError> {
@@ -163,15 +167,15 @@ impl<S: Service, D: Storage> Journal<S, D> {
         Ok(saved)
     }
 
-    pub fn storage(&self) -> &D {
-        &self.storage
+    pub fn storage(&self) -> &dyn OwnedStorage {
+        &*self.storage
     }
 
-    pub fn storage_mut(&mut self) -> &mut D {
-        &mut self.storage
+    pub fn storage_mut(&mut self) -> &mut dyn OwnedStorage {
+        &mut *self.storage
     }
 
-    pub fn into_storage(self) -> D {
+    pub fn into_storage(self) -> Box<dyn OwnedStorage> {
         self.storage
     }
 
@@ -182,11 +186,11 @@ impl<S: Service, D: Storage> Journal<S, D> {
     // ---- writing ----
 
     /// Moves the changes of a step into the next batch.
-    pub fn queue(&mut self, changes: &mut Vec<Change<S>>) {
+    pub fn queue(&mut self, changes: &mut Vec<Change>) {
         self.queued.append(changes);
     }
 
-    pub fn queued(&self) -> &[Change<S>] {
+    pub fn queued(&self) -> &[Change] {
         &self.queued
     }
 
@@ -197,7 +201,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
         now: Duration,
         tells_peers: bool,
         has_subscribers: bool,
-        observer: &mut impl Observer<S>,
+        observer: &mut dyn Observer,
     ) -> Result<(), HostError> {
         self.reserved = 0;
         self.reserved_for_votes = 0;
@@ -266,8 +270,8 @@ impl<S: Service, D: Storage> Journal<S, D> {
     pub fn reserve(
         &mut self,
         now: Duration,
-        state: &ManagerState<S>,
-        message: &Message<S>,
+        state: &ManagerState,
+        message: &Message,
         bytes: usize,
     ) -> Result<bool, HostError> {
         match message {
@@ -281,8 +285,10 @@ impl<S: Service, D: Storage> Journal<S, D> {
             ) => self.reserve_for_step(now, state, proposal_bytes_max(proposal)),
             Message::Sequencing(_) => self.reserve_for_step(now, state, bytes),
             Message::Update(Update { op, .. }) => {
-                let bytes = if S::order(op) == Order::Causal { bytes } else { 2 * bytes };
-                let frees_space = || ServicePanic::catch("frees_space", op, || S::frees_space(op));
+                let bytes =
+                    if ErasedService::order(op) == Order::Causal { bytes } else { 2 * bytes };
+                let frees_space =
+                    || ServicePanic::catch("frees_space", op, || ErasedService::frees_space(op));
                 Ok(self.reserve_for_update(now, bytes)?
                     || frees_space() == Ok(true) && self.reserve_for_step(now, state, bytes)?)
             }
@@ -299,7 +305,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
     pub fn reserve_for_step(
         &mut self,
         now: Duration,
-        state: &ManagerState<S>,
+        state: &ManagerState,
         bytes: usize,
     ) -> Result<bool, HostError> {
         let votes = vote_bytes_max(state).saturating_sub(self.reserved_for_votes);
@@ -352,8 +358,8 @@ impl<S: Service, D: Storage> Journal<S, D> {
     /// be one of the same replica.
     pub fn checkpoint(
         &mut self,
-        replica: &mut Replica<S>,
-        observer: &mut impl Observer<S>,
+        replica: &mut Replica,
+        observer: &mut dyn Observer,
     ) -> Result<(), HostError> {
         self.finish_checkpoint(replica, true, observer)?;
         let end = match self.begin_checkpoint(replica, |checkpoint, _| checkpoint)? {
@@ -370,8 +376,8 @@ impl<S: Service, D: Storage> Journal<S, D> {
     /// Does [`Journal::checkpoint`]. Returns false if the disk is full and nothing has changed.
     pub fn try_checkpoint(
         &mut self,
-        replica: &mut Replica<S>,
-        observer: &mut impl Observer<S>,
+        replica: &mut Replica,
+        observer: &mut dyn Observer,
     ) -> Result<bool, HostError> {
         had_space(self.checkpoint(replica, observer))
     }
@@ -380,8 +386,8 @@ impl<S: Service, D: Storage> Journal<S, D> {
     pub fn advance_checkpoint(
         &mut self,
         now: Duration,
-        replica: &mut Replica<S>,
-        observer: &mut impl Observer<S>,
+        replica: &mut Replica,
+        observer: &mut dyn Observer,
     ) -> Result<(), HostError> {
         if mem::take(&mut self.must_recount) {
             self.changes.recount(replica);
@@ -451,7 +457,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
     /// Begins the checkpoint of a replica that a peer has sent. Returns its end if it fails at once.
     pub fn begin_checkpoint_of_copy(
         &mut self,
-        replica: &mut Replica<S>,
+        replica: &mut Replica,
     ) -> Result<Option<CheckpointEnd>, HostError> {
         self.begin_checkpoint(replica, |checkpoint, replica| {
             let replica = replica.clone();
@@ -462,9 +468,9 @@ impl<S: Service, D: Storage> Journal<S, D> {
     /// Returns the end of the running checkpoint of this replica, if it has come.
     pub fn finish_checkpoint(
         &mut self,
-        replica: &mut Replica<S>,
+        replica: &mut Replica,
         wait: bool,
-        observer: &mut impl Observer<S>,
+        observer: &mut dyn Observer,
     ) -> Result<Option<CheckpointEnd>, HostError> {
         if self.running.is_none() {
             return Ok(None);
@@ -491,8 +497,8 @@ impl<S: Service, D: Storage> Journal<S, D> {
     /// that fails at once.
     fn begin_checkpoint(
         &mut self,
-        replica: &mut Replica<S>,
-        amend: impl FnOnce(Checkpoint, &Replica<S>) -> Checkpoint,
+        replica: &mut Replica,
+        amend: impl FnOnce(Checkpoint, &Replica) -> Checkpoint,
     ) -> Result<Option<CheckpointEnd>, HostError> {
         assert!(self.queued.is_empty(), "a checkpoint would be ahead of its journal");
         self.sync()?;
@@ -510,7 +516,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
 
     fn abandon_checkpoint(
         &mut self,
-        replica: &mut Replica<S>,
+        replica: &mut Replica,
         error: StorageError,
     ) -> Result<CheckpointEnd, HostError> {
         let Running { frozen, batch_bytes, .. } = self.running.take().expect("it is running");
@@ -525,7 +531,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
     }
 
     /// Begins the stream of the replica for a new peer or a backup, unless encoding has failed recently.
-    pub fn stream(&mut self, now: Duration, replica: &mut Replica<S>) -> Option<StreamWriter> {
+    pub fn stream(&mut self, now: Duration, replica: &mut Replica) -> Option<StreamWriter> {
         if self.snapshot_failure.is_some() && now < self.checkpoint_from {
             return None;
         }
@@ -579,7 +585,7 @@ fn had_space(result: Result<(), HostError>) -> Result<bool, HostError> {
 }
 
 /// Returns the space for the open proposals, because a short message can complete them.
-fn vote_bytes_max<S: Service>(state: &ManagerState<S>) -> usize {
+fn vote_bytes_max(state: &ManagerState) -> usize {
     let ManagerState { replica, sequencer, .. } = state;
     let own = match &sequencer.phase {
         Phase::Leader { proposal, .. } => proposal,
@@ -594,14 +600,14 @@ fn vote_bytes_max<S: Service>(state: &ManagerState<S>) -> usize {
 }
 
 /// Returns the space for a proposal, which enters the journal twice: as a vote, and as log records.
-fn proposal_bytes_max<S: Service>(proposal: &Proposal<S>) -> usize {
+fn proposal_bytes_max(proposal: &Proposal) -> usize {
     let group = proposal.group.as_ref().map_or(0, |_| 2 * GROUP_BYTES_MAX);
     group
         + proposal.records.iter().map(|record| 2 * record_bytes_max(&record.update)).sum::<usize>()
 }
 
 /// Returns the space for a record in the journal. Messages have a shorter form, so their size is no bound.
-fn record_bytes_max<S: Service>(update: &Update<S>) -> usize {
+fn record_bytes_max(update: &Update) -> usize {
     const ORIGIN_NUMBER_AND_BARRIER: usize = 3 + 10 + 10;
     update.bytes() + ORIGIN_NUMBER_AND_BARRIER
 }
@@ -609,9 +615,12 @@ fn record_bytes_max<S: Service>(update: &Update<S>) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::{
-        HostConfig,
-        fixtures::{MS, Parts, SECOND, config, update},
+    use crate::{
+        host::{
+            HostConfig,
+            fixtures::{COUNTER, MS, Parts, SECOND, config, update},
+        },
+        protocol::empty_replica,
     };
 
     /// Writes one update of this client. Returns the number of syncs so far.
@@ -624,7 +633,7 @@ mod tests {
     ) -> u32 {
         parts.record(update(client, 0));
         parts.journal.write(now, tells_peers, has_subscribers, &mut parts.observer).unwrap();
-        parts.journal.storage().syncs
+        parts.storage().syncs
     }
 
     #[test]
@@ -640,7 +649,7 @@ mod tests {
     fn unsound_copy_is_not_stored() {
         let mut journal = Parts::new(&config()).journal;
 
-        let end = journal.begin_checkpoint_of_copy(&mut Replica::empty(17)).unwrap();
+        let end = journal.begin_checkpoint_of_copy(&mut empty_replica(COUNTER, 17)).unwrap();
 
         assert!(matches!(end, Some(CheckpointEnd::Unencodable(_))), "{end:?}");
         assert_eq!(journal.reload().unwrap().snapshot, None);

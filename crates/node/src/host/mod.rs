@@ -29,7 +29,7 @@ pub mod conversion;
 mod deferred;
 mod error;
 #[cfg(test)]
-mod fixtures;
+pub(crate) mod fixtures;
 mod installer;
 mod journal;
 mod lifecycle;
@@ -46,6 +46,7 @@ mod status;
 mod subscriptions;
 mod timers;
 
+use crate::protocol::ServiceTable;
 pub use admission::{Penalties, WAITING_UPDATES_MAX};
 pub use audit::{
     CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, Comparison, FIRST_AUDIT_AFTER,
@@ -58,6 +59,7 @@ pub use error::HostError;
 pub use journal::{
     CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, CHECKPOINT_WHEN_IDLE_FOR, SPACE_RETRY_INTERVAL,
 };
+use observer::Observers;
 pub use observer::{Counters, DropReason, Observer, Step, StepInput};
 pub use peers::{
     HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, QUIET_GOSSIP_INTERVAL, SILENT_AFTER,
@@ -68,12 +70,15 @@ pub use readers::{
     RECENT_BYTES_MAX, SOURCE_TIMEOUT,
 };
 pub use retention::{BACKLOG_BYTES_MAX, Retention};
-pub use status::lagging_replicas;
-pub use status::{lags, recorded_by};
+pub use status::{lagging_replicas, lags, recorded_by};
+use std::any::Any;
 pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
 pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
 
 use crate::{
+    protocol::{
+        Change, Effects, Gossip, Input as NodeInput, ManagerState, Message, Sequencing, Update,
+    },
     storage::{Storage, catch_read_failure},
     transport::{Address, Link},
     wire::{
@@ -85,15 +90,14 @@ use crate::{
 use admission::{Admission, Decision, Denial};
 use audit::Audits;
 use chinwag_proto::{
-    Change, Destination, Effects, Gossip, GossipWindow, Group, GroupCommand, Input as NodeInput,
-    ManagerState, Message, Phase, Refusal, ReplicaId, ReplicaManager, RequestId, Sender,
-    Sequencing, Service, Timer, Timestamp, Update,
+    Destination, GossipWindow, Group, GroupCommand, Phase, Refusal, ReplicaId, ReplicaManager,
+    RequestId, Sender, Timer, Timestamp,
 };
 use clients::Clients;
 use context::Context;
 use deferred::Deferred;
 use installer::{Reason, SnapshotInstaller, SnapshotProgress};
-use journal::Journal;
+use journal::{Journal, OwnedStorage};
 use lifecycle::Lifecycle;
 use outbox::Outbox;
 use peers::Peers;
@@ -116,14 +120,15 @@ const BACKGROUND_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How often the observer gets the measurements of the links.
 const LINK_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
+const OTHER_TYPE: &str = "the caller names the type that it has passed to `Host::open`";
+
 /// A replica with its storage and timers.
-#[derive(Debug)]
-pub struct Host<S: Service, D, O = ()> {
-    cx: Context<S, D, (Statistics, O)>,
-    role: Role<S>,
+pub struct Host {
+    cx: Context,
+    role: Role,
     lifecycle: Lifecycle,
     peers: Peers,
-    installer: SnapshotInstaller<S>,
+    installer: SnapshotInstaller,
     retention: LogRetention,
     /// When to drop the command to change the members that the protocol keeps.
     drop_command_at: Duration,
@@ -134,13 +139,13 @@ pub struct Host<S: Service, D, O = ()> {
     deferred: Deferred,
     timers: Timers,
     snapshots: Snapshots,
-    subscribers: Subscribers<S>,
-    audits: Audits<S>,
+    subscribers: Subscribers,
+    audits: Audits,
     report_links_at: Duration,
     /// The settings that all processes of the cluster share, as the text of a configuration file.
     settings: String,
     /// Empty lists for the effects of the next step, so that steps do not allocate them.
-    spare_effects: Effects<S>,
+    spare_effects: Effects,
 }
 
 /// An event for a host to handle.
@@ -178,31 +183,41 @@ struct Envelope<'a> {
 /// The result of handling a packet: the reason if the packet was dropped, or an error that stops the host.
 type Handled = Result<Option<DropReason>, HostError>;
 
-impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+/// Runs an entry point of a host in the scope of its service. A row that cannot be read becomes an error.
+fn guard<T>(
+    service: &'static ServiceTable,
+    run: impl FnOnce() -> Result<T, HostError>,
+) -> Result<T, HostError> {
+    service.scope(|| catch_read_failure(run))?
+}
+
+impl Host {
     /// Recovers the replica from the storage, or starts with an empty one.
     pub fn open(
         config: HostConfig,
-        storage: D,
-        observer: O,
+        storage: impl Storage + Send + 'static,
+        observer: impl Observer,
         now: Duration,
     ) -> Result<Self, HostError> {
-        catch_read_failure(|| Self::recover(config, storage, observer, now))?
+        let service = config.codec.service;
+        guard(service, || Self::recover(config, Box::new(storage), Box::new(observer), now))
     }
 
     fn recover(
         config: HostConfig,
-        storage: D,
-        observer: O,
+        storage: Box<dyn OwnedStorage>,
+        observer: Box<dyn Observer>,
         now: Duration,
     ) -> Result<Self, HostError> {
-        if let Some(place) = Schema::unprotected::<S>() {
+        if let Some(place) = Schema::unprotected(config.codec.service) {
             return Err(HostError::OpaqueType(place));
         }
-        let mut observer = (Statistics::new(config.node.id), observer);
+        let mut observer =
+            Observers { statistics: Statistics::new(config.node.id), outside: observer };
         let (journal, saved) = Journal::open(storage, &config, now)?;
         observer.recovered(&saved);
         let (machine, feed, start_timers) =
-            StateMachine::recover(config.node.clone(), saved, &mut observer)?;
+            StateMachine::recover(config.codec.service, config.node.clone(), saved, &mut observer)?;
         let lifecycle = Lifecycle::start(&config, now, &machine);
         let directories = journal.storage().directories();
         let group = match &config.first_group {
@@ -252,22 +267,22 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Handles an input. [`Host::commit`] releases its outputs.
     pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
         self.set_time(now);
-        catch_read_failure(|| match input {
+        guard(self.service(), || match input {
             Input::Message { from, bytes } => self.on_bytes(from, bytes, !self.deferred.is_empty()),
             Input::Tick => self.handle_timeout(),
-        })?
+        })
     }
 
     /// Fires a timer before it expires. [`Host::commit`] releases the messages.
     pub fn fire_timer(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
         self.cx.now = now;
-        catch_read_failure(|| self.step(NodeInput::Timer(timer)))?
+        guard(self.service(), || self.step(NodeInput::Timer(timer)))
     }
 
     /// Makes all queued changes as durable as necessary, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
         self.set_time(now);
-        catch_read_failure(|| self.write_and_send())?
+        guard(self.service(), || self.write_and_send())
     }
 
     fn set_time(&mut self, now: Duration) {
@@ -337,9 +352,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if self.installer.is_installing() {
             return Ok(());
         }
-        catch_read_failure(|| {
+        guard(self.service(), || {
             self.cx.journal.checkpoint(self.cx.machine.replica_mut(), &mut self.cx.observer)
-        })?
+        })
     }
 
     // ---- reports of the event loop ----
@@ -386,7 +401,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if now >= self.report_links_at {
             self.report_links_at = now + LINK_REPORT_INTERVAL;
             let links: Vec<_> = self.peers.links().collect();
-            let leader_changes = self.cx.observer.0.leader_changes();
+            let leader_changes = self.cx.observer.statistics.leader_changes();
             self.cx.observer.links_measured(&links, leader_changes);
         }
     }
@@ -398,7 +413,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Sets how many datagrams the transport has dropped by itself, for the status.
     pub fn set_transport_drops(&mut self, count: u64) {
-        self.cx.observer.0.set_transport_drops(count);
+        self.cx.observer.statistics.set_transport_drops(count);
     }
 
     /// Counts a datagram that the transport lost.
@@ -417,7 +432,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     // ---- access ----
 
     /// Returns the state of the replica.
-    pub fn state(&self) -> &ManagerState<S> {
+    pub fn state(&self) -> &ManagerState {
         self.cx.machine.state()
     }
 
@@ -432,7 +447,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub fn status(&self) -> Status {
         let problem = self.peers.unreadable_data().or(self.cx.journal.snapshot_failure());
         let membership = self.cx.machine.node().membership;
-        let mut status = self.cx.observer.0.status(membership, self.cx.machine.state());
+        let mut status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
         if self.lifecycle.is_restoring() {
             // The agreed start can be higher. A session that had caught up with this one would then be lost.
             status.replica_ts = membership.zero();
@@ -473,28 +488,33 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its
     /// first notification with the next commit.
-    pub fn subscriptions(&self, waker: Waker) -> Subscriptions<S> {
+    pub fn subscriptions(&self, waker: Waker) -> Subscriptions {
         self.subscribers.handle(waker)
     }
 
-    /// Returns the observer.
-    pub fn observer(&self) -> &O {
-        &self.cx.observer.1
+    /// Returns the service that the replica runs.
+    pub fn service(&self) -> &'static ServiceTable {
+        self.cx.machine.service()
     }
 
-    /// Returns the storage.
-    pub fn storage(&self) -> &D {
-        self.cx.journal.storage()
+    /// Returns the observer. Panics if the host was opened with another type.
+    pub fn observer<O: Observer>(&self) -> &O {
+        (&*self.cx.observer.outside as &dyn Any).downcast_ref().expect(OTHER_TYPE)
     }
 
-    /// Returns the storage, to change its behaviour in tests.
-    pub fn storage_mut(&mut self) -> &mut D {
-        self.cx.journal.storage_mut()
+    /// Returns the storage. Panics if the host was opened with another type.
+    pub fn storage<D: Storage + 'static>(&self) -> &D {
+        (self.cx.journal.storage() as &dyn Any).downcast_ref().expect(OTHER_TYPE)
     }
 
-    /// Ends the host, and returns its storage.
-    pub fn into_storage(self) -> D {
-        self.cx.journal.into_storage()
+    /// Returns the storage, to change its behaviour in tests. Panics as [`Host::storage`] does.
+    pub fn storage_mut<D: Storage + 'static>(&mut self) -> &mut D {
+        (self.cx.journal.storage_mut() as &mut dyn Any).downcast_mut().expect(OTHER_TYPE)
+    }
+
+    /// Ends the host, and returns its storage. Panics as [`Host::storage`] does.
+    pub fn into_storage<D: Storage + 'static>(self) -> D {
+        *(self.cx.journal.into_storage() as Box<dyn Any>).downcast().expect(OTHER_TYPE)
     }
 
     // ---- decode ----
@@ -547,14 +567,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return None;
         }
         if error == DecodeError::Data
-            && let Some(packet) = self.cx.outbox.codec().unreadable::<S>(bytes)
+            && let Some(packet) = self.cx.outbox.codec().unreadable(bytes)
         {
             match (packet.sender, packet.request) {
                 (Sender::Replica(peer), None) => {
                     self.peers.on_unreadable(now, peer, &packet.problem)
                 }
                 (sender @ Sender::FrontEnd(_), Some(id)) => {
-                    self.clients.on_message::<S>(Envelope { now, sender, from, bytes });
+                    self.clients
+                        .on_message(Envelope { now, sender, from, bytes }, self.service().version);
                     self.refuse(id, Refusal::Encoding.into(), None);
                     return None;
                 }
@@ -570,7 +591,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Verifies the sender of a packet, and passes the packet to the part that handles it.
-    fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
+    fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
         let Envelope { sender, bytes, .. } = envelope;
         if let Sender::Replica(peer) = sender {
             // The sender can have the entry of this replica by now.
@@ -627,11 +648,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Handles the packet of a peer at a member, or of a client at any replica.
-    fn on_packet_of_peer_or_client(
-        &mut self,
-        envelope: Envelope<'_>,
-        packet: Packet<S>,
-    ) -> Handled {
+    fn on_packet_of_peer_or_client(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
         let Envelope { now, sender, from, bytes } = envelope;
         // The agreement after a restore comes before the verification of peers, because it records them.
         if let Sender::Replica(peer) = sender
@@ -701,8 +718,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.on_snapshot_progress(progress);
             }
             (_, Packet::OtherVersion { id, types: client }) => {
-                self.clients.set_address(id.client, from, S::version());
-                let reason = Refusal::OtherVersion { client, replica: Schema::of::<S>().types() };
+                self.clients.set_address(id.client, from, self.service().version);
+                let reason = Refusal::OtherVersion {
+                    client,
+                    replica: Schema::of_table(self.service()).types(),
+                };
                 self.refuse(id, reason.into(), None);
             }
             (_, Packet::Poll(poll)) => {
@@ -769,7 +789,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     // ---- readers ----
 
     /// Handles the packet of a reader or an operator at a member.
-    fn on_packet_of_reader(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
+    fn on_packet_of_reader(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
         let Envelope { now, from, .. } = envelope;
         Ok(match packet {
             Packet::GroupRequest(request @ GroupRequest::Repair(_))
@@ -797,7 +817,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         })
     }
 
-    fn on_followed_gossip(&mut self, envelope: Envelope<'_>, gossip: Gossip<S>) -> Handled {
+    fn on_followed_gossip(&mut self, envelope: Envelope<'_>, gossip: Gossip) -> Handled {
         let before = self.cx.machine.replica().replica_ts().clone();
         let reply = Gossip { log: Vec::new(), ..gossip.clone() };
         let handled = self.on_message(envelope, Message::Gossip(gossip));
@@ -923,7 +943,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Follows the changes of a step that concern the group.
-    fn on_group_changes(&mut self, changes: &[Change<S>]) {
+    fn on_group_changes(&mut self, changes: &[Change]) {
         let now = self.cx.now;
         for change in changes {
             match change {
@@ -993,12 +1013,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     // ---- verify the peer ----
 
     /// Drops the packet unless its sender is the known process of this peer, with the same history.
-    fn verify_peer(
-        &mut self,
-        envelope: Envelope<'_>,
-        peer: ReplicaId,
-        packet: &Packet<S>,
-    ) -> Handled {
+    fn verify_peer(&mut self, envelope: Envelope<'_>, peer: ReplicaId, packet: &Packet) -> Handled {
         if matches!(packet, Packet::Rejected { to, .. } if *to != self.cx.outbox.codec().instance) {
             return Ok(Some(DropReason::Unexpected));
         }
@@ -1027,7 +1042,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     // ---- admit ----
 
     /// Passes a message to the protocol if it is admitted.
-    fn on_message(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Handled {
+    fn on_message(&mut self, envelope: Envelope<'_>, message: Message) -> Handled {
         let Envelope { sender, bytes, .. } = envelope;
         if self.installer.is_repairing() && matches!(sender, Sender::Replica(_)) {
             return Ok(Some(DropReason::Repairing));
@@ -1042,7 +1057,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.lifecycle.on_group(group.membership());
             }
         }
-        self.clients.on_message::<S>(envelope);
+        self.clients.on_message(envelope, self.service().version);
         let is_foreign = matches!(sender, Sender::FrontEnd(_))
             && self.cx.outbox.codec().names_other_cluster(bytes);
         let is_installing = self.role.is_member() && self.installer.is_installing();
@@ -1057,7 +1072,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Passes an admitted message to the protocol, and notes which records it shows to be missing.
-    fn accept(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Result<(), HostError> {
+    fn accept(&mut self, envelope: Envelope<'_>, message: Message) -> Result<(), HostError> {
         let Envelope { now, sender, .. } = envelope;
         let replica_ts = self.cx.machine.replica().replica_ts();
         let mut gossip = None;
@@ -1122,7 +1137,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// The only exit for a request that the host refuses: writes the reply and the metric. `request` is the
     /// decoded request, if there is one.
-    fn refuse(&mut self, id: RequestId, denial: Denial, request: Option<&Message<S>>) {
+    fn refuse(&mut self, id: RequestId, denial: Denial, request: Option<&Message>) {
         let Denial { reason, counted_as } = denial;
         let mut fx = Effects::default();
         fx.sends.push((Destination::FrontEnd(id.client), Message::Refused { id, reason }));
@@ -1139,7 +1154,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     // ---- step ----
 
     /// Runs a handler of the protocol, and queues its effects.
-    fn step(&mut self, input: NodeInput<S>) -> Result<(), HostError> {
+    fn step(&mut self, input: NodeInput) -> Result<(), HostError> {
         let now = self.cx.now;
         let mut fx = mem::take(&mut self.spare_effects);
         if now >= self.drop_command_at {
@@ -1173,7 +1188,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Returns the limits for a step that sends gossip to one peer.
-    fn window_for(&self, input: &NodeInput<S>) -> Option<GossipWindow> {
+    fn window_for(&self, input: &NodeInput) -> Option<GossipWindow> {
         let (NodeInput::Timer(Timer::Gossip { to })
         | NodeInput::Message(Sender::Replica(to), Message::Pull { .. })) = input
         else {
@@ -1184,7 +1199,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     /// Lets gossip follow each proposal and forwarded update at once, because they depend on its records.
-    fn send_dependencies(&mut self, fx: &Effects<S>) {
+    fn send_dependencies(&mut self, fx: &Effects) {
         for (to, message) in &fx.sends {
             if let (
                 &Destination::Replica(to),
@@ -1382,7 +1397,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Releases all output. The journal has all changes, and is synced if any of the output is for a peer.
     fn send(
         &mut self,
-        messages: &mut Vec<(Destination, Message<S>)>,
+        messages: &mut Vec<(Destination, Message)>,
     ) -> Result<Vec<(Address, Vec<u8>)>, HostError> {
         let now = self.cx.now;
         for (to, message) in messages.drain(..) {
@@ -1423,7 +1438,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Returns whether to send a message of the protocol now. To the protocol, the others are delayed or
     /// lost.
-    fn is_due(&mut self, to: Destination, message: &Message<S>) -> bool {
+    fn is_due(&mut self, to: Destination, message: &Message) -> bool {
         let now = self.cx.now;
         match (to, message) {
             (_, Message::UpdateReply { id, ts, .. }) => {
@@ -1441,7 +1456,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
-    fn release(&mut self, to: Destination, message: Message<S>) {
+    fn release(&mut self, to: Destination, message: Message) {
         match (to, message) {
             (Destination::Replica(peer), Message::Gossip(gossip)) => {
                 self.peers.release_gossip(&mut self.cx, peer, gossip);
@@ -1462,7 +1477,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
-    fn release_to_peer(&mut self, peer: ReplicaId, packet: &Packet<S>) {
+    fn release_to_peer(&mut self, peer: ReplicaId, packet: &Packet) {
         if let Some(address) = self.peers.address(self.cx.now, peer) {
             let flow = || self.peers.flow(peer, self.cx.machine.replica().replica_ts());
             self.cx.outbox.release_to_peer(address, packet, flow, &mut self.cx.observer);
@@ -1526,6 +1541,7 @@ mod tests {
     use super::*;
     use crate::{
         config::MissingDependencies,
+        host::fixtures::total,
         storage::Durability,
         wire::{Codec, Rejection, Since},
     };
@@ -1538,7 +1554,7 @@ mod tests {
         let config = HostConfig { missing_dependencies: MissingDependencies::Reject, ..config() };
         let codec = config.codec;
         let observer = Counters::default();
-        let mut host: Host<Counter, _, _> =
+        let mut host: Host =
             Host::open(config, TestStorage::default(), observer, Duration::ZERO).unwrap();
         let id = update(1, 1).id;
         let bytes = codec
@@ -1548,21 +1564,16 @@ mod tests {
             .handle(MS, Input::Message { from: address(9).into(), bytes: &bytes.unwrap() })
             .unwrap();
 
-        let reply =
-            Packet::<Counter>::Message(Message::Refused { id, reason: Refusal::Overloaded });
+        let reply = Packet::Message(Message::Refused { id, reason: Refusal::Overloaded });
         assert_eq!(codec.decode(&output.messages[0].1).unwrap().1, reply);
-        assert_eq!(host.observer().dropped[&DropReason::MissingDependency], 1);
+        assert_eq!(host.observer::<Counters>().dropped[&DropReason::MissingDependency], 1);
     }
 
-    fn open(config: HostConfig, storage: TestStorage) -> Host<Counter, TestStorage> {
+    fn open(config: HostConfig, storage: TestStorage) -> Host {
         Host::open(config, storage, (), Duration::ZERO).unwrap()
     }
 
-    fn deliver(
-        host: &mut Host<Counter, TestStorage>,
-        sender: Sender,
-        packet: &Packet<Counter>,
-    ) -> Result<Output, HostError> {
+    fn deliver(host: &mut Host, sender: Sender, packet: &Packet) -> Result<Output, HostError> {
         let bytes = config().codec.encode(sender, packet).unwrap();
         host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
     }
@@ -1572,10 +1583,11 @@ mod tests {
         let config = HostConfig { durability: Durability::Interval(SECOND), ..config() };
         let mut host = open(config, TestStorage::default());
         let subscriptions = host.subscriptions(Waker::noop().clone());
-        let mut subscription = subscriptions.subscribe((), Since::Now).unwrap();
+        let mut subscription = subscriptions.subscribe(total(), Since::Now).unwrap();
         host.commit(Duration::ZERO).unwrap();
-        let mut next =
-            || subscription.wait(Duration::ZERO).and_then(|notification| notification.answer);
+        let mut next = || {
+            subscription.try_next().and_then(|notification| notification.typed::<Counter>().answer)
+        };
         assert_eq!(next(), Some(0));
 
         let update = update(1, 0);
@@ -1595,7 +1607,7 @@ mod tests {
     fn updates_wait_for_a_slow_checkpoint_but_queries_do_not() {
         let mut host =
             open(HostConfig { checkpoint_bytes_min: 1, ..config() }, TestStorage::default());
-        host.storage_mut().is_slow = true;
+        host.storage_mut::<TestStorage>().is_slow = true;
         let mut replies = |message| {
             deliver(&mut host, Sender::FrontEnd(ClientId(1)), &Packet::Message(message))
                 .unwrap()
@@ -1607,9 +1619,9 @@ mod tests {
             (0..3).map(|number| Message::Update(Update { id: id(number), ..update(1, 0) }));
 
         let of_updates: Vec<_> = updates.map(&mut replies).collect();
-        let of_query = replies(Message::Query { id: id(3), prev: MEMBERS.zero(), query: () });
+        let of_query = replies(Message::Query { id: id(3), prev: MEMBERS.zero(), query: total() });
         host.handle(Duration::ZERO, Input::Tick).unwrap();
-        host.storage_mut().is_slow = false;
+        host.storage_mut::<TestStorage>().is_slow = false;
         let wake_at = host.commit(MS).unwrap().wake_at;
         let later = host.handle(MS, Input::Tick).unwrap().messages;
 
@@ -1626,18 +1638,18 @@ mod tests {
 
         let batches = [CHECKPOINT_WHEN_IDLE_FOR, CHECKPOINT_WHEN_IDLE_FOR + MS].map(|now| {
             host.commit(now).unwrap();
-            host.storage_mut().load().unwrap().batches.len()
+            host.storage_mut::<TestStorage>().load().unwrap().batches.len()
         });
 
         assert_eq!(batches, [1, 0]);
     }
 
     /// Returns a host that was restored from backup 1, and offers the start 1,000.
-    fn restored() -> Host<Counter, TestStorage> {
+    fn restored() -> Host {
         let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config());
         let replica = machine.replica().restored(machine.node().rules(), 2, true, (1, 1_000));
         machine.install(replica, &mut journal, &mut observer).unwrap();
-        open(config(), journal.into_storage())
+        open(config(), *(journal.into_storage() as Box<dyn Any>).downcast().unwrap())
     }
 
     #[test]
@@ -1655,18 +1667,14 @@ mod tests {
     }
 
     /// Lets a process with this data directory send a packet as the peer.
-    fn deliver_from(
-        host: &mut Host<Counter, TestStorage>,
-        directory: u32,
-        packet: &Packet<Counter>,
-    ) -> Result<Output, HostError> {
+    fn deliver_from(host: &mut Host, directory: u32, packet: &Packet) -> Result<Output, HostError> {
         let codec = Codec { instance: InstanceId { directory, process: 1 }, ..config().codec };
         let bytes = codec.encode(Sender::Replica(PEER), packet).unwrap();
         host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
     }
 
     /// Lets the host verify its peer, for which it has recorded this data directory.
-    fn record_peer(host: &mut Host<Counter, TestStorage>, directory: u32) {
+    fn record_peer(host: &mut Host, directory: u32) {
         host.peers = Peers::new(&config(), &[1, directory], Duration::ZERO);
         host.set_peer(PEER, address(1));
     }
@@ -1704,11 +1712,11 @@ mod tests {
         .unwrap();
 
         let results = [0, 1_000].map(|timeline| {
-            let why = Rejection::OtherDirectory;
+            let reason = Rejection::OtherDirectory;
             deliver_from(
                 &mut host,
                 8,
-                &Packet::Rejected { to: InstanceId::default(), why, other: None, timeline },
+                &Packet::Rejected { to: InstanceId::default(), reason, other: None, timeline },
             )
         });
 
@@ -1719,7 +1727,7 @@ mod tests {
     fn restore_ends_after_the_disk_was_full() {
         let mut host = restored();
         let offer = RestoreOffer { backup: 1, start: 1_000, agreed: false };
-        host.storage_mut().is_full = true;
+        host.storage_mut::<TestStorage>().is_full = true;
         deliver(
             &mut host,
             Sender::Replica(PEER),
@@ -1728,7 +1736,7 @@ mod tests {
         .unwrap();
         assert!(host.awaits_data());
 
-        host.storage_mut().is_full = false;
+        host.storage_mut::<TestStorage>().is_full = false;
         host.handle(SECOND, Input::Tick).unwrap();
 
         assert!(!host.awaits_data());
@@ -1755,10 +1763,10 @@ mod tests {
         let mut host = open(config(), TestStorage::default());
         host.peers = Peers::new(&config(), &[1, 0], Duration::ZERO);
         let earlier = InstanceId { directory: 7, process: 1 };
-        let why = Rejection::SecondProcess;
+        let reason = Rejection::SecondProcess;
 
         let stops = [earlier, host.cx.outbox.codec().instance].map(|to| {
-            let rejected = Packet::Rejected { to, why, other: None, timeline: 0 };
+            let rejected = Packet::Rejected { to, reason, other: None, timeline: 0 };
             deliver(&mut host, Sender::Replica(PEER), &rejected).is_err()
         });
 

@@ -1,17 +1,16 @@
 //! The interface for logs and metrics. `Telemetry` implements it.
 
+use super::status::Statistics;
 use crate::{
+    protocol::{Change, Event, Input, ManagerState, Message},
     storage::Saved,
     wire::{Conflict, DecodeError, Divergence, LostPeer, PeerLink, Readiness},
 };
-use chinwag_proto::{
-    Change, Destination, Event, Input, ManagerState, Membership, Message, Refusal, ReplicaId,
-    RequestId, Sender, Service,
-};
-use std::{collections::BTreeMap, net::SocketAddr};
+use chinwag_proto::{Destination, Membership, Refusal, ReplicaId, RequestId, Sender};
+use std::{any::Any, collections::BTreeMap, net::SocketAddr};
 
 /// Observes a host. All methods do nothing by default, and none can change the host.
-pub trait Observer<S: Service> {
+pub trait Observer: Any + Send {
     /// The replica was recovered from this data.
     fn recovered(&mut self, saved: &Saved) {
         let _ = saved;
@@ -23,7 +22,7 @@ pub trait Observer<S: Service> {
     }
 
     /// A message arrived and is about to be handled.
-    fn received(&mut self, from: Sender, message: &Message<S>) {
+    fn received(&mut self, from: Sender, message: &Message) {
         let _ = (from, message);
     }
 
@@ -33,7 +32,7 @@ pub trait Observer<S: Service> {
     }
 
     /// Changes became durable in one batch of this size, in bytes.
-    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+    fn journalled(&mut self, changes: &[Change], bytes: usize) {
         let _ = (changes, bytes);
     }
 
@@ -43,7 +42,7 @@ pub trait Observer<S: Service> {
     }
 
     /// A message was released as this number of fragments.
-    fn sent(&mut self, to: Destination, message: &Message<S>, fragments: usize) {
+    fn sent(&mut self, to: Destination, message: &Message, fragments: usize) {
         let _ = (to, message, fragments);
     }
 
@@ -85,7 +84,7 @@ pub trait Observer<S: Service> {
     }
 
     /// All inputs are committed. These are the new state and its readiness.
-    fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
+    fn committed(&mut self, state: &ManagerState, readiness: Readiness) {
         let _ = (state, readiness);
     }
 
@@ -96,134 +95,140 @@ pub trait Observer<S: Service> {
 
     /// One atomic step was taken. Nothing of it is durable yet, and nothing has been sent. The host does not
     /// report the installation of a copy, a rollback after a panic, or the expiry of a command.
-    fn stepped(&mut self, step: &Step<'_, S>) {
+    fn stepped(&mut self, step: &Step<'_>) {
         let _ = step;
     }
 
     /// Reports an event that concerns the operator.
-    fn event(&mut self, event: &Event<S>) {
+    fn event(&mut self, event: &Event) {
         let _ = event;
     }
 }
 
 /// One atomic step of a host, with its results.
 #[derive(Clone, Copy, Debug)]
-pub struct Step<'a, S: Service> {
+pub struct Step<'a> {
     /// The cause of the step.
-    pub input: StepInput<'a, S>,
+    pub input: StepInput<'a>,
     /// Changes of the durable replica.
-    pub journal: &'a [Change<S>],
+    pub journal: &'a [Change],
     /// The messages to send.
-    pub sends: &'a [(Destination, Message<S>)],
+    pub sends: &'a [(Destination, Message)],
     /// The state after the step.
-    pub state: &'a ManagerState<S>,
+    pub state: &'a ManagerState,
 }
 
 /// The cause of a step.
 #[derive(Clone, Copy, Debug)]
-pub enum StepInput<'a, S: Service> {
+pub enum StepInput<'a> {
     /// The start, with the recovered data.
     Started,
     /// A handler of the protocol ran.
-    Handled(&'a Input<S>),
+    Handled(&'a Input),
     /// Queries and ordered updates that were blocked for too long were dropped.
     GaveUp(&'a [RequestId]),
 }
 
 /// A pair of observers passes every event to both.
-impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
+/// The observers of a host. Each event goes to both.
+pub(super) struct Observers {
+    pub statistics: Statistics,
+    pub outside: Box<dyn Observer>,
+}
+
+impl Observer for Observers {
     fn recovered(&mut self, saved: &Saved) {
-        self.0.recovered(saved);
-        self.1.recovered(saved);
+        self.statistics.recovered(saved);
+        self.outside.recovered(saved);
     }
 
-    fn received(&mut self, from: Sender, message: &Message<S>) {
-        self.0.received(from, message);
-        self.1.received(from, message);
+    fn received(&mut self, from: Sender, message: &Message) {
+        self.statistics.received(from, message);
+        self.outside.received(from, message);
     }
 
     fn dropped(&mut self, reason: DropReason) {
-        self.0.dropped(reason);
-        self.1.dropped(reason);
+        self.statistics.dropped(reason);
+        self.outside.dropped(reason);
     }
 
-    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
-        self.0.journalled(changes, bytes);
-        self.1.journalled(changes, bytes);
+    fn journalled(&mut self, changes: &[Change], bytes: usize) {
+        self.statistics.journalled(changes, bytes);
+        self.outside.journalled(changes, bytes);
     }
 
     fn checkpointed(&mut self, bytes: usize) {
-        self.0.checkpointed(bytes);
-        self.1.checkpointed(bytes);
+        self.statistics.checkpointed(bytes);
+        self.outside.checkpointed(bytes);
     }
 
-    fn sent(&mut self, to: Destination, message: &Message<S>, fragments: usize) {
-        self.0.sent(to, message, fragments);
-        self.1.sent(to, message, fragments);
+    fn sent(&mut self, to: Destination, message: &Message, fragments: usize) {
+        self.statistics.sent(to, message, fragments);
+        self.outside.sent(to, message, fragments);
     }
 
     fn packet_received(&mut self, kind: &'static str, bytes: usize) {
-        self.0.packet_received(kind, bytes);
-        self.1.packet_received(kind, bytes);
+        self.statistics.packet_received(kind, bytes);
+        self.outside.packet_received(kind, bytes);
     }
 
     fn packet_sent(&mut self, kind: &'static str, bytes: usize) {
-        self.0.packet_sent(kind, bytes);
-        self.1.packet_sent(kind, bytes);
+        self.statistics.packet_sent(kind, bytes);
+        self.outside.packet_sent(kind, bytes);
     }
 
     fn started(&mut self, membership: Membership) {
-        self.0.started(membership);
-        self.1.started(membership);
+        self.statistics.started(membership);
+        self.outside.started(membership);
     }
 
     fn peers_lost(&mut self, peers: &[LostPeer]) {
-        self.0.peers_lost(peers);
-        self.1.peers_lost(peers);
+        self.statistics.peers_lost(peers);
+        self.outside.peers_lost(peers);
     }
 
     fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
-        self.0.links_measured(links, leader_changes);
-        self.1.links_measured(links, leader_changes);
+        self.statistics.links_measured(links, leader_changes);
+        self.outside.links_measured(links, leader_changes);
     }
 
     fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
-        self.0.conflict(peer, at, conflict);
-        self.1.conflict(peer, at, conflict);
+        self.statistics.conflict(peer, at, conflict);
+        self.outside.conflict(peer, at, conflict);
     }
 
     fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
-        self.0.audited(peers, divergence);
-        self.1.audited(peers, divergence);
+        self.statistics.audited(peers, divergence);
+        self.outside.audited(peers, divergence);
     }
 
     fn query_blocked(&mut self, id: RequestId) {
-        self.0.query_blocked(id);
-        self.1.query_blocked(id);
+        self.statistics.query_blocked(id);
+        self.outside.query_blocked(id);
     }
 
-    fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
-        self.0.committed(state, readiness);
-        self.1.committed(state, readiness);
+    fn committed(&mut self, state: &ManagerState, readiness: Readiness) {
+        self.statistics.committed(state, readiness);
+        self.outside.committed(state, readiness);
     }
 
     fn wants_steps(&self) -> bool {
-        self.0.wants_steps() || self.1.wants_steps()
+        self.statistics.wants_steps() || self.outside.wants_steps()
     }
 
-    fn stepped(&mut self, step: &Step<'_, S>) {
-        self.0.stepped(step);
-        self.1.stepped(step);
+    fn stepped(&mut self, step: &Step<'_>) {
+        self.statistics.stepped(step);
+        self.outside.stepped(step);
     }
 
-    fn event(&mut self, event: &Event<S>) {
-        self.0.event(event);
-        self.1.event(event);
+    fn event(&mut self, event: &Event) {
+        self.statistics.event(event);
+        self.outside.event(event);
     }
 }
 
 /// The observer that ignores all events.
-impl<S: Service> Observer<S> for () {}
+impl Observer for () {}
 
 /// Why an incoming or outgoing message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -341,12 +346,12 @@ pub struct Counters {
     pub checkpoints: u64,
 }
 
-impl<S: Service> Observer<S> for Counters {
+impl Observer for Counters {
     fn recovered(&mut self, saved: &Saved) {
         self.torn_bytes += saved.torn_bytes;
     }
 
-    fn received(&mut self, _from: Sender, message: &Message<S>) {
+    fn received(&mut self, _from: Sender, message: &Message) {
         *self.received.entry(message.kind()).or_default() += 1;
     }
 
@@ -354,7 +359,7 @@ impl<S: Service> Observer<S> for Counters {
         *self.dropped.entry(reason).or_default() += 1;
     }
 
-    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+    fn journalled(&mut self, changes: &[Change], bytes: usize) {
         self.batches += 1;
         self.changes += changes.len() as u64;
         self.journal_bytes += bytes as u64;
@@ -364,7 +369,7 @@ impl<S: Service> Observer<S> for Counters {
         self.checkpoints += 1;
     }
 
-    fn sent(&mut self, _to: Destination, message: &Message<S>, fragments: usize) {
+    fn sent(&mut self, _to: Destination, message: &Message, fragments: usize) {
         *self.sent.entry(message.kind()).or_default() += fragments as u64;
     }
 }

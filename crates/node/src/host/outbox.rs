@@ -5,33 +5,31 @@
 
 use super::{DropReason, HostConfig, Observer};
 use crate::{
+    protocol::{ErasedService, Gossip, Message, Replica},
     transport::Address,
     wire::{Codec, EncodeError, Flow, InstanceId, Packet, payload},
 };
-use chinwag_proto::{
-    ClusterSecret, Destination, Digests, Gossip, Membership, Message, Replica, ReplicaId, Sender,
-    Service,
-};
+use chinwag_proto::{ClusterSecret, Destination, Digests, Membership, ReplicaId, Sender};
 use std::{mem, net::SocketAddr};
 
 /// The output of a host, from the step that causes it until the end of the next commit.
 #[derive(Debug)]
-pub(super) struct Outbox<S: Service> {
+pub(super) struct Outbox {
     me: ReplicaId,
     codec: Codec,
     /// Whether gossip carries the digests of records.
     sends_digests: bool,
     /// The messages of the protocol.
-    messages: Vec<(Destination, Message<S>)>,
+    messages: Vec<(Destination, Message)>,
     /// The packets of the runtime for peers.
-    packets: Vec<(ReplicaId, Packet<S>)>,
+    packets: Vec<(ReplicaId, Packet)>,
     /// Encoded packets for a certain address, each with the name of its kind.
     addressed: Vec<(Address, &'static str, Vec<u8>)>,
     /// The messages that the current commit has released. Empty between commits.
     released: Vec<(Address, Vec<u8>)>,
 }
 
-impl<S: Service> Outbox<S> {
+impl Outbox {
     /// Creates an empty outbox. Its messages name this process and its data directory, if `directories` has
     /// a number for this replica.
     pub fn new(config: &HostConfig, directories: &[u32]) -> Self {
@@ -42,7 +40,7 @@ impl<S: Service> Outbox<S> {
         };
         Self {
             me,
-            codec: Codec { instance, ..config.codec.of_service::<S>() },
+            codec: Codec { instance, ..config.codec.with_types() },
             sends_digests: !config.grace.is_zero(),
             messages: Vec::new(),
             packets: Vec::new(),
@@ -62,7 +60,7 @@ impl<S: Service> Outbox<S> {
     }
 
     /// Writes further messages as this replica, which has these members.
-    pub fn set_group(&mut self, membership: Membership, replica: &Replica<S>) {
+    pub fn set_group(&mut self, membership: Membership, replica: &Replica) {
         self.codec.membership = membership;
         self.codec.member_epoch = replica.member_epoch();
         self.codec.period = replica.period_of(self.me);
@@ -72,28 +70,28 @@ impl<S: Service> Outbox<S> {
     // ---- queueing ----
 
     /// Returns the queued messages of the protocol.
-    pub fn messages(&self) -> &[(Destination, Message<S>)] {
+    pub fn messages(&self) -> &[(Destination, Message)] {
         &self.messages
     }
 
-    pub fn messages_mut(&mut self) -> &mut Vec<(Destination, Message<S>)> {
+    pub fn messages_mut(&mut self) -> &mut Vec<(Destination, Message)> {
         &mut self.messages
     }
 
     /// Queues a packet for a peer.
-    pub fn queue_packet(&mut self, peer: ReplicaId, packet: Packet<S>) {
+    pub fn queue_packet(&mut self, peer: ReplicaId, packet: Packet) {
         self.packets.push((peer, packet));
     }
 
     /// Queues a packet for a certain address.
-    pub fn queue_addressed(&mut self, to: Address, packet: &Packet<S>) {
+    pub fn queue_addressed(&mut self, to: Address, packet: &Packet) {
         if let Some(bytes) = self.encode(packet) {
             self.queue_bytes(to, payload::name(packet), bytes);
         }
     }
 
     /// Encodes a packet that several receivers get. Returns `None` if it cannot be encoded.
-    pub fn encode(&self, packet: &Packet<S>) -> Option<Vec<u8>> {
+    pub fn encode(&self, packet: &Packet) -> Option<Vec<u8>> {
         self.codec.encode(Sender::Replica(self.me), packet).ok()
     }
 
@@ -113,7 +111,7 @@ impl<S: Service> Outbox<S> {
     // ---- releasing ----
 
     /// Returns the queued packets for peers.
-    pub fn take_packets(&mut self) -> Vec<(ReplicaId, Packet<S>)> {
+    pub fn take_packets(&mut self) -> Vec<(ReplicaId, Packet)> {
         mem::take(&mut self.packets)
     }
 
@@ -121,10 +119,10 @@ impl<S: Service> Outbox<S> {
     pub fn release_gossip(
         &mut self,
         to: SocketAddr,
-        fragment: Gossip<S>,
+        fragment: Gossip,
         flow: Flow,
-        digests: &Digests<'_, S>,
-        observer: &mut impl Observer<S>,
+        digests: &Digests<'_, ErasedService>,
+        observer: &mut dyn Observer,
     ) -> usize {
         let digests = if self.sends_digests { digests.of_gossip(&fragment) } else { Vec::new() };
         let packet = Packet::Message(Message::Gossip(fragment));
@@ -136,9 +134,9 @@ impl<S: Service> Outbox<S> {
     pub fn release_to_peer(
         &mut self,
         to: SocketAddr,
-        packet: &Packet<S>,
+        packet: &Packet,
         flow: impl FnOnce() -> Flow,
-        observer: &mut impl Observer<S>,
+        observer: &mut dyn Observer,
     ) {
         let encoded = self.codec.encode_for_peer(self.me, packet, flow, Vec::new());
         self.release(to.into(), payload::name(packet), encoded, observer);
@@ -149,8 +147,8 @@ impl<S: Service> Outbox<S> {
         &mut self,
         to: Address,
         version: u32,
-        reply: &Message<S>,
-        observer: &mut impl Observer<S>,
+        reply: &Message,
+        observer: &mut dyn Observer,
     ) {
         let codec = self.codec.for_service_version(version);
         self.release(
@@ -162,18 +160,13 @@ impl<S: Service> Outbox<S> {
     }
 
     /// Releases any other packet for a client.
-    pub fn release_to_client(
-        &mut self,
-        to: Address,
-        packet: &Packet<S>,
-        observer: &mut impl Observer<S>,
-    ) {
+    pub fn release_to_client(&mut self, to: Address, packet: &Packet, observer: &mut dyn Observer) {
         let encoded = self.codec.encode(Sender::Replica(self.me), packet);
         self.release(to, payload::name(packet), encoded, observer);
     }
 
     /// Ends a commit, and returns all of its messages.
-    pub fn take_released(&mut self, observer: &mut impl Observer<S>) -> Vec<(Address, Vec<u8>)> {
+    pub fn take_released(&mut self, observer: &mut dyn Observer) -> Vec<(Address, Vec<u8>)> {
         for (to, kind, bytes) in mem::take(&mut self.addressed) {
             self.release(to, kind, Ok(bytes), observer);
         }
@@ -186,7 +179,7 @@ impl<S: Service> Outbox<S> {
         to: Address,
         kind: &'static str,
         encoded: Result<Vec<u8>, EncodeError>,
-        observer: &mut impl Observer<S>,
+        observer: &mut dyn Observer,
     ) -> usize {
         let Ok(bytes) = encoded else {
             observer.dropped(DropReason::Unencodable);
@@ -204,11 +197,10 @@ mod tests {
     use super::*;
     use crate::host::fixtures::{MEMBERS, PEER, Parts, address, config, update};
     use chinwag_proto::Refusal;
-    use chinwag_services::Counter;
 
     #[test]
     fn only_replies_to_clients_need_no_sync() {
-        let needs_sync = |queue: fn(&mut Outbox<Counter>)| {
+        let needs_sync = |queue: fn(&mut Outbox)| {
             let mut outbox = Parts::new(&config()).outbox;
             queue(&mut outbox);
             outbox.addresses_peers()

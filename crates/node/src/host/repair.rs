@@ -7,7 +7,7 @@
 
 use super::installer::{Reason, SnapshotInstaller};
 use crate::wire::{GroupReply, RepairProgress, RepairRequest, SNAPSHOT_IDLE_TIMEOUT};
-use chinwag_proto::{ChangeRefusal, Membership, ReplicaId, Service};
+use chinwag_proto::{ChangeRefusal, Membership, ReplicaId};
 use std::time::Duration;
 use tracing::info;
 
@@ -20,13 +20,13 @@ pub(super) struct Repair {
 
 impl Repair {
     /// Handles the request of an operator at the member `me`.
-    pub fn on_request<S: Service>(
+    pub fn on_request(
         &mut self,
         now: Duration,
         request: RepairRequest,
         me: ReplicaId,
         membership: Membership,
-        installer: &mut SnapshotInstaller<S>,
+        installer: &mut SnapshotInstaller,
     ) -> GroupReply {
         let RepairRequest { member, source, ticket } = request;
         let are_members =
@@ -63,14 +63,13 @@ impl Repair {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag_services::Counter;
 
     #[test]
     fn permission_is_for_one_member_and_expires() {
         let [source, member, other] = [0, 1, 2].map(ReplicaId);
         let mut repair = Repair::default();
         let request = RepairRequest { member, source, ticket: 1 };
-        let mut installer = SnapshotInstaller::<Counter>::new(0);
+        let mut installer = SnapshotInstaller::new(0);
 
         repair.on_request(Duration::ZERO, request, source, Membership::of(3), &mut installer);
 

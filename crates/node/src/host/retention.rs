@@ -6,7 +6,7 @@
 
 use super::state_machine::StateMachine;
 use crate::{config::ReplicaConfig, wire::TransferId};
-use chinwag_proto::{GroupAction, GroupCommand, Period, ReplicaId, Service, Timestamp};
+use chinwag_proto::{GroupAction, GroupCommand, Period, ReplicaId, Timestamp};
 use std::{collections::BTreeMap, num::NonZeroU64, time::Duration};
 
 /// The size of the operations that a replica keeps for an absent member, in bytes.
@@ -130,7 +130,7 @@ impl LogRetention {
     }
 
     /// Returns whether the next step may discard records.
-    pub fn may_discard<S: Service>(&mut self, now: Duration, machine: &StateMachine<S>) -> bool {
+    pub fn may_discard(&mut self, now: Duration, machine: &StateMachine) -> bool {
         if machine.replica().log_len() < PACED_FROM_RECORDS
             || !machine.node().has_records_to_discard(machine.state())
         {
@@ -154,10 +154,10 @@ impl LogRetention {
     }
 
     /// Returns the records to trim in the next step.
-    pub fn next_trim<S: Service>(
+    pub fn next_trim(
         &mut self,
         now: Duration,
-        machine: &StateMachine<S>,
+        machine: &StateMachine,
         inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<Timestamp> {
         let replica = machine.replica();
@@ -173,10 +173,10 @@ impl LogRetention {
     }
 
     /// Returns the command with which this member asks for a renewal now.
-    pub fn next_renewal<S: Service>(
+    pub fn next_renewal(
         &mut self,
         now: Duration,
-        machine: &StateMachine<S>,
+        machine: &StateMachine,
         inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<GroupCommand> {
         let retention = self.settings?;
@@ -209,10 +209,10 @@ impl LogRetention {
     }
 
     /// Returns the records that no present member needs from this replica, if its log is too long.
-    fn needless<S: Service>(
+    fn needless(
         &mut self,
         now: Duration,
-        machine: &StateMachine<S>,
+        machine: &StateMachine,
         inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<Timestamp> {
         let backlog_max = self.settings?.backlog_records_max;
@@ -253,7 +253,6 @@ impl LogRetention {
 mod tests {
     use super::*;
     use crate::host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, config, update};
-    use chinwag_services::Counter;
 
     const ME: ReplicaId = ReplicaId(0);
     const RETENTION: Retention = Retention {
@@ -263,7 +262,7 @@ mod tests {
     };
 
     /// Returns a replica with this number of records, all of which its peer lacks.
-    fn with_records(count: u64) -> (LogRetention, StateMachine<Counter>) {
+    fn with_records(count: u64) -> (LogRetention, StateMachine) {
         let mut parts = Parts::new(&config());
         for client in 1..=count {
             parts.record(update(client, 0));

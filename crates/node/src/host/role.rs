@@ -2,30 +2,30 @@
 //! reader that has joined ends, and starts again as a member.
 
 use super::{
-    Context, Envelope, HostConfig, HostError, Observer,
+    Context, Envelope, HostConfig, HostError,
     changes::Departure,
     installer::{SnapshotInstaller, SnapshotProgress},
     readers::{Following, Joining, Readers},
     repair::Repair,
 };
 use crate::{
-    storage::Storage,
+    protocol::Gossip,
     wire::{NameProbe, Packet},
 };
-use chinwag_proto::{Gossip, Group, MemberName, ReplicaId, Service};
+use chinwag_proto::{Group, MemberName, ReplicaId};
 use std::time::Duration;
 
 /// Whether a replica is a member or a reader.
 #[derive(Debug)]
-pub(super) enum Role<S: Service> {
-    Member(Box<Member<S>>),
+pub(super) enum Role {
+    Member(Box<Member>),
     Reader(Box<Reader>),
 }
 
 /// The parts that only a member has.
 #[derive(Debug)]
-pub(super) struct Member<S: Service> {
-    pub readers: Readers<S>,
+pub(super) struct Member {
+    pub readers: Readers,
     pub repair: Repair,
     pub departure: Departure,
     /// The last probe whose name the driver has yet to look up. New replicas repeat theirs.
@@ -41,16 +41,16 @@ pub(super) struct Reader {
 }
 
 /// The work that remains for the host after a reader has handled a packet.
-pub(super) enum ReaderOutcome<S: Service> {
+pub(super) enum ReaderOutcome {
     Done,
     /// The protocol must handle this gossip.
-    Gossip(Gossip<S>),
+    Gossip(Gossip),
     Snapshot(SnapshotProgress),
     /// Readers do not handle this kind of packet.
     Unexpected,
 }
 
-impl<S: Service> Role<S> {
+impl Role {
     pub fn new(config: &HostConfig, group: &Group, now: Duration, has_data: bool) -> Self {
         if config.node.is_reader() {
             Self::Reader(Box::new(Reader {
@@ -86,8 +86,8 @@ impl<S: Service> Role<S> {
     /// succeed.
     pub fn advance(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &mut SnapshotInstaller<S>,
+        cx: &mut Context,
+        installer: &mut SnapshotInstaller,
     ) -> Result<(), HostError> {
         match self {
             Self::Member(member) => member.readers.answer(cx),
@@ -103,11 +103,7 @@ impl<S: Service> Role<S> {
     }
 
     /// Returns the earliest time at which a part of this role has work to do.
-    pub fn deadline(
-        &self,
-        cx: &Context<S, impl Storage, impl Observer<S>>,
-        installer: &SnapshotInstaller<S>,
-    ) -> Option<Duration> {
+    pub fn deadline(&self, cx: &Context, installer: &SnapshotInstaller) -> Option<Duration> {
         match self {
             Self::Member(member) => member.readers.deadline(cx.now),
             Self::Reader(reader) => {
@@ -120,14 +116,14 @@ impl<S: Service> Role<S> {
 
 impl Reader {
     /// Handles the packet of a member.
-    pub fn on_packet<S: Service>(
+    pub fn on_packet(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &mut SnapshotInstaller<S>,
+        cx: &mut Context,
+        installer: &mut SnapshotInstaller,
         envelope: Envelope<'_>,
         member: ReplicaId,
-        packet: Packet<S>,
-    ) -> Result<ReaderOutcome<S>, HostError> {
+        packet: Packet,
+    ) -> Result<ReaderOutcome, HostError> {
         Ok(match packet {
             Packet::ReaderAnswer(answer) => {
                 let gossip = self.following.on_answer(cx, installer, member, envelope, answer);
@@ -148,12 +144,7 @@ impl Reader {
     }
 
     /// Notes that the protocol has handled the gossip of a member, which is given without its records.
-    pub fn on_gossip_handled<S: Service>(
-        &mut self,
-        cx: &Context<S, impl Storage, impl Observer<S>>,
-        gossip: &Gossip<S>,
-        has_advanced: bool,
-    ) {
+    pub fn on_gossip_handled(&mut self, cx: &Context, gossip: &Gossip, has_advanced: bool) {
         if let Some(joining) = &mut self.joining {
             joining.on_reply(gossip, &cx.machine);
         }

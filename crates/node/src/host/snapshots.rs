@@ -1,13 +1,13 @@
 //! Sends the replica in chunks: to readers and members, and to a client as a backup.
 //! `storage/stream.rs` makes the bytes, and `installer/download.rs` receives them.
 
-use super::{Context, DropReason, HostError, Observer, outbox::Outbox};
+use super::{Context, DropReason, HostError, outbox::Outbox};
 use crate::{
-    storage::{Background, Storage, StorageError, StreamWriter, background::Task},
+    storage::{Background, StorageError, StreamWriter, background::Task},
     transport::Address,
     wire::{CHUNK_BYTES_MAX, Chunk, ChunkRequest, Packet, SNAPSHOT_IDLE_TIMEOUT, TransferId},
 };
-use chinwag_proto::{ClientId, Service};
+use chinwag_proto::ClientId;
 use std::{collections::VecDeque, time::Duration};
 
 /// Maximum number of readers that get a copy at once, and of members. The others repeat their requests.
@@ -67,9 +67,9 @@ impl Snapshots {
     ///
     /// The replica keeps only one backup. Another client waits until this one has all chunks, or is silent
     /// for [`SNAPSHOT_IDLE_TIMEOUT`].
-    pub fn on_request<S: Service>(
+    pub fn on_request(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        cx: &mut Context,
         to: Receiver,
         request: ChunkRequest,
     ) -> Option<DropReason> {
@@ -118,10 +118,7 @@ impl Snapshots {
     }
 
     /// Queues the chunks that are ready, and begins to read the next ones. Errors: the tables are damaged.
-    pub fn advance<S: Service>(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-    ) -> Result<(), HostError> {
+    pub fn advance(&mut self, cx: &mut Context) -> Result<(), HostError> {
         let background = self.background;
         for place in self.places() {
             let Some(transfer) = place else { continue };
@@ -250,7 +247,7 @@ impl std::fmt::Debug for Source {
     }
 }
 
-fn send<S: Service>(to: Receiver, chunk: Chunk, outbox: &mut Outbox<S>) {
+fn send(to: Receiver, chunk: Chunk, outbox: &mut Outbox) {
     match to {
         Receiver::Reader(address) | Receiver::Member(address) => {
             outbox.queue_addressed(address, &Packet::SnapshotChunk(chunk))

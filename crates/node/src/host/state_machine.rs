@@ -5,25 +5,31 @@
 //! deal with panics in the methods that only read the value.
 
 use super::{HostError, Observer, Step, StepInput, journal::Journal};
-use crate::storage::{
-    Saved, Storage,
-    recovery::{catch_interruption, replay},
+use crate::{
+    protocol::{
+        Effects, ErasedService, Event, Feed, Input, ManagerState, Message, Replica, ServiceTable,
+        empty_replica,
+    },
+    storage::{
+        Saved,
+        recovery::{catch_interruption, replay},
+    },
 };
 use chinwag_proto::{
-    ClusterSecret, Digests, Effects, Event, Feed, GossipWindow, Input, Interruption, ManagerState,
-    Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer,
+    ClusterSecret, Digests, GossipWindow, Interruption, Membership, ReplicaId, ReplicaManager,
+    RequestId, Sender, Timer,
 };
 use std::mem;
 
 /// The replica of the protocol: its constants and its variables.
 #[derive(Debug)]
-pub(super) struct StateMachine<S: Service> {
+pub(super) struct StateMachine {
     /// Its `membership` follows the newest group record, for the other parts of the host.
     node: ReplicaManager,
     founders: Membership,
     /// The configured number of records that one step discards.
     discard_records: u64,
-    state: ManagerState<S>,
+    state: ManagerState,
     replacements: u64,
 }
 
@@ -42,14 +48,15 @@ pub(super) struct Rollback {
     pub restart_timers: Option<Vec<Timer>>,
 }
 
-impl<S: Service> StateMachine<S> {
+impl StateMachine {
     /// Replays the saved data. Also returns the updates in the journal, and the timers to start.
     pub fn recover(
+        service: &'static ServiceTable,
         mut node: ReplicaManager,
         saved: Saved,
-        observer: &mut impl Observer<S>,
-    ) -> Result<(Self, Feed<S>, Vec<Timer>), HostError> {
-        let (replica, feed) = replay(&node, &saved, &[], Vec::new())?;
+        observer: &mut dyn Observer,
+    ) -> Result<(Self, Feed, Vec<Timer>), HostError> {
+        let (replica, feed) = replay(service, &node, &saved, &[], Vec::new())?;
         let founders = node.membership;
         node.membership = node.members(&replica);
         observer.started(node.membership);
@@ -71,20 +78,24 @@ impl<S: Service> StateMachine<S> {
         ))
     }
 
+    pub fn service(&self) -> &'static ServiceTable {
+        self.state.replica.value().service()
+    }
+
     pub fn node(&self) -> &ReplicaManager {
         &self.node
     }
 
-    pub fn state(&self) -> &ManagerState<S> {
+    pub fn state(&self) -> &ManagerState {
         &self.state
     }
 
-    pub fn replica(&self) -> &Replica<S> {
+    pub fn replica(&self) -> &Replica {
         &self.state.replica
     }
 
     /// Returns the replica for checkpoints, which move the rows of its tables but change none.
-    pub fn replica_mut(&mut self) -> &mut Replica<S> {
+    pub fn replica_mut(&mut self) -> &mut Replica {
         &mut self.state.replica
     }
 
@@ -93,7 +104,7 @@ impl<S: Service> StateMachine<S> {
         self.replacements
     }
 
-    pub fn digests(&self) -> Digests<'_, S> {
+    pub fn digests(&self) -> Digests<'_, ErasedService> {
         Digests::of(&self.state.replica)
     }
 
@@ -121,9 +132,9 @@ impl<S: Service> StateMachine<S> {
     /// has lost data, or code outside the service has panicked.
     pub fn step(
         &mut self,
-        input: Input<S>,
-        fx: &mut Effects<S>,
-        observer: &mut impl Observer<S>,
+        input: Input,
+        fx: &mut Effects,
+        observer: &mut dyn Observer,
     ) -> Result<Option<InterruptedStep>, HostError> {
         let is_from_peer = matches!(input, Input::Message(Sender::Replica(_), _));
         let (query, update) = match &input {
@@ -158,7 +169,7 @@ impl<S: Service> StateMachine<S> {
     }
 
     /// Reports a step with these effects, which has led to the current state.
-    pub fn trace(&self, input: StepInput<'_, S>, fx: &Effects<S>, observer: &mut impl Observer<S>) {
+    pub fn trace(&self, input: StepInput<'_>, fx: &Effects, observer: &mut dyn Observer) {
         observer.stepped(&Step {
             input,
             journal: &fx.journal,
@@ -168,7 +179,7 @@ impl<S: Service> StateMachine<S> {
     }
 
     /// Drops blocked requests, as if they had been lost.
-    pub fn give_up(&mut self, requests: &[RequestId], observer: &mut impl Observer<S>) {
+    pub fn give_up(&mut self, requests: &[RequestId], observer: &mut dyn Observer) {
         for id in requests {
             self.state.give_up(*id);
         }
@@ -189,7 +200,7 @@ impl<S: Service> StateMachine<S> {
     pub fn roll_back(
         &mut self,
         step: InterruptedStep,
-        journal: &mut Journal<S, impl Storage>,
+        journal: &mut Journal,
     ) -> Result<Rollback, HostError> {
         // A record that the step itself has made is known to nobody, so its update can still be refused.
         // The handler of a known update applies nothing.
@@ -199,10 +210,10 @@ impl<S: Service> StateMachine<S> {
             failures.push(step.interruption);
         }
         // The damaged value is dropped first, so that both need not fit into memory.
-        let empty = Replica::empty(self.node.membership.replicas.into());
+        let empty = empty_replica(self.service(), self.node.membership.replicas.into());
         drop(mem::replace(&mut self.state.replica, empty));
         let saved = journal.reload()?;
-        let (replica, _) = replay(&self.node, &saved, journal.queued(), failures)?;
+        let (replica, _) = replay(self.service(), &self.node, &saved, journal.queued(), failures)?;
 
         let failed_update = new.map(|(_, id)| id);
         // A causal update is applied before its handler changes any other variable. Keeping them spares the
@@ -219,9 +230,9 @@ impl<S: Service> StateMachine<S> {
     /// the disk is full and nothing has changed.
     pub fn install(
         &mut self,
-        mut replica: Replica<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
+        mut replica: Replica,
+        journal: &mut Journal,
+        observer: &mut dyn Observer,
     ) -> Result<Option<Vec<Timer>>, HostError> {
         journal.finish_checkpoint(&mut self.state.replica, true, observer)?;
         if !journal.try_checkpoint(&mut replica, observer)? {
@@ -234,8 +245,8 @@ impl<S: Service> StateMachine<S> {
     pub fn store_secret(
         &mut self,
         secret: ClusterSecret,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
+        journal: &mut Journal,
+        observer: &mut dyn Observer,
     ) -> Result<bool, HostError> {
         self.state.replica.history.secret = Some(secret);
         let is_stored = journal.try_checkpoint(&mut self.state.replica, observer)?;
@@ -246,7 +257,7 @@ impl<S: Service> StateMachine<S> {
     }
 
     /// Continues with a replica that is durable. Returns the timers to start.
-    pub fn restart(&mut self, replica: Replica<S>) -> Vec<Timer> {
+    pub fn restart(&mut self, replica: Replica) -> Vec<Timer> {
         let mut fx = Effects::default();
         self.node.membership = replica.group().map_or(self.founders, |group| group.membership());
         self.state = self.node.start(replica, &mut fx);
@@ -264,9 +275,10 @@ mod tests {
     fn full_disk_leaves_the_state_unchanged() {
         let mut other = Parts::new(&config());
         other.record(update(1, 0));
-        let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config());
+        let mut parts = Parts::new(&config());
+        parts.storage().is_full = true;
+        let Parts { mut machine, mut journal, mut observer, .. } = parts;
         let before = machine.state().clone();
-        journal.storage_mut().is_full = true;
 
         let timers =
             machine.install(other.machine.replica().clone(), &mut journal, &mut observer).unwrap();

@@ -1,14 +1,14 @@
 //! Collects the figures in the status of a replica. The layer `telemetry` has the metrics and the log.
 
 use super::{DropReason, Observer};
-use crate::wire::{
-    DecodeError, DurabilityLevel, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Readiness,
-    Status,
+use crate::{
+    protocol::{Change, Event, ManagerState, Message, Replica},
+    wire::{
+        DecodeError, DurabilityLevel, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Readiness,
+        Status,
+    },
 };
-use chinwag_proto::{
-    Change, Destination, Event, ManagerState, Membership, Message, Phase, Replica, ReplicaId,
-    Service, ServicePanic, Timestamp, View,
-};
+use chinwag_proto::{Destination, Membership, Phase, ReplicaId, ServicePanic, Timestamp, View};
 
 /// The observer that every host has: it keeps the events that the status reports.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Statistics {
 
     /// Returns a status with these figures and those of the protocol. The fields of the other parts are those
     /// of a healthy replica with default settings.
-    pub fn status<S: Service>(&self, membership: Membership, state: &ManagerState<S>) -> Status {
+    pub fn status(&self, membership: Membership, state: &ManagerState) -> Status {
         let ManagerState { replica, waiting, sequencer, .. } = state;
         let lags = lags(self.me, membership, state).take(LAGS_MAX.into());
         Status {
@@ -67,7 +67,7 @@ impl Statistics {
             dedup_entries: replica.executed_count() as u64,
             leads: matches!(sequencer.phase, Phase::Leader { .. }),
             lag: lags.map(|lag| u32::try_from(lag).unwrap_or(u32::MAX)).collect(),
-            service_version: S::version(),
+            service_version: replica.value().service().version,
             dropped: self.dropped + self.transport_drops,
             other_versions: self.other_versions,
             updates: self.updates,
@@ -88,7 +88,7 @@ impl Statistics {
         }
     }
 
-    fn worst_panic<S: Service>(&self, replica: &Replica<S>) -> Option<PanicReport> {
+    fn worst_panic(&self, replica: &Replica) -> Option<PanicReport> {
         if let Some((record, panic)) = replica.failed_records().next() {
             return Some(PanicReport::Blocked { record: record.key(), panic: panic.clone() });
         }
@@ -97,7 +97,7 @@ impl Statistics {
     }
 }
 
-impl<S: Service> Observer<S> for Statistics {
+impl Observer for Statistics {
     fn dropped(&mut self, reason: DropReason) {
         self.dropped += 1;
         if let DropReason::Undecodable(
@@ -108,15 +108,15 @@ impl<S: Service> Observer<S> for Statistics {
         }
     }
 
-    fn journalled(&mut self, changes: &[Change<S>], _bytes: usize) {
+    fn journalled(&mut self, changes: &[Change], _bytes: usize) {
         self.updates += recorded_by(self.me, changes);
     }
 
-    fn sent(&mut self, _to: Destination, message: &Message<S>, _fragments: usize) {
+    fn sent(&mut self, _to: Destination, message: &Message, _fragments: usize) {
         self.queries += u64::from(matches!(message, Message::QueryReply { .. }));
     }
 
-    fn committed(&mut self, state: &ManagerState<S>, _readiness: Readiness) {
+    fn committed(&mut self, state: &ManagerState, _readiness: Readiness) {
         let view = state.replica.votes().view;
         self.leader_changes += u64::from(self.view.replace(view).is_some_and(|last| last != view));
     }
@@ -125,7 +125,7 @@ impl<S: Service> Observer<S> for Statistics {
         self.lost = peers.to_vec();
     }
 
-    fn event(&mut self, event: &Event<S>) {
+    fn event(&mut self, event: &Event) {
         if let Event::Panicked(panic) = event {
             self.last_panic = Some(panic.clone());
         }
@@ -133,7 +133,7 @@ impl<S: Service> Observer<S> for Statistics {
 }
 
 /// Counts the records among the changes that this replica made itself.
-pub fn recorded_by<S: Service>(me: ReplicaId, changes: &[Change<S>]) -> u64 {
+pub fn recorded_by(me: ReplicaId, changes: &[Change]) -> u64 {
     let own = changes.iter().map(|change| match change {
         Change::Log { records, .. } => records.iter().filter(|r| r.key().origin == me).count(),
         _ => 0,
@@ -151,10 +151,10 @@ pub fn lagging_replicas(lags: &[u64]) -> Vec<ReplicaId> {
 
 /// Returns for each replica how many updates it is not known to hold, of those that `me` holds. Zero for `me`
 /// and for entries without a member.
-pub fn lags<S: Service>(
+pub fn lags(
     me: ReplicaId,
     membership: Membership,
-    state: &ManagerState<S>,
+    state: &ManagerState,
 ) -> impl Iterator<Item = u64> + '_ {
     let lag = move |row: &Timestamp| state.replica.count_beyond(row);
     let counts = move |place: ReplicaId| place != me && membership.is_member(place);

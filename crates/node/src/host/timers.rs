@@ -1,6 +1,7 @@
 //! The timers of the protocol and their durations. The other parts have deadlines of their own.
 
-use chinwag_proto::{Effects, ManagerState, Phase, ReplicaId, Service, Timer, View};
+use crate::protocol::{Effects, ManagerState};
+use chinwag_proto::{Phase, ReplicaId, Timer, View};
 use std::{collections::BTreeMap, mem, time::Duration};
 
 /// How long an ordered update may wait before its replica tries to replace the leader, beside four round
@@ -67,12 +68,7 @@ impl Timers {
     }
 
     /// Starts and cancels the timers of a step that has led to this state, and removes them from its effects.
-    pub fn on_step<S: Service>(
-        &mut self,
-        now: Duration,
-        state: &ManagerState<S>,
-        fx: &mut Effects<S>,
-    ) {
+    pub fn on_step(&mut self, now: Duration, state: &ManagerState, fx: &mut Effects) {
         self.back_off.update(state.replica.replica_ts().ordered(), state.replica.votes().view);
         for timer in fx.start_timers.drain(..) {
             let duration = match (timer, &state.sequencer.phase) {

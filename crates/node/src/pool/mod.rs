@@ -5,6 +5,7 @@
 
 mod idempotency;
 
+use crate::protocol::{ErasedOp, ErasedQuery, ErasedService};
 pub use idempotency::{KEY_LENGTH_MAX, parse_idempotency_key};
 
 use crate::session::{CausalContext, ClientError, IdempotencyKey, Operation, REQUEST_TIMEOUT};
@@ -92,11 +93,11 @@ pub enum TokenSource {
 
 /// An update or a query of the API, whose session has merged its tokens.
 #[derive(Debug)]
-pub enum ApiRequest<S: Service> {
+pub enum ApiRequest {
     /// Changes the value.
     Update {
         /// The operation of the service.
-        op: S::Op,
+        op: ErasedOp,
         /// The key under which the client can repeat the update.
         key: Option<IdempotencyKey>,
         /// The place of the tokens.
@@ -105,7 +106,7 @@ pub enum ApiRequest<S: Service> {
     /// Reads the value.
     Query {
         /// The query of the service.
-        query: S::Query,
+        query: ErasedQuery,
         /// Whether the answer must reflect every ordered update that was acknowledged before.
         is_fresh: bool,
         /// The place of the tokens.
@@ -134,7 +135,7 @@ impl Preparation {
     }
 }
 
-impl<S: Service> ApiRequest<S> {
+impl ApiRequest {
     /// Returns the work that must succeed first.
     ///
     /// Without a token, a request builds on all that the replicas hold. Otherwise, an update would replace
@@ -144,7 +145,7 @@ impl<S: Service> ApiRequest<S> {
             Self::Query { is_fresh: true, .. } => Some(Preparation::Synchronize),
             Self::Query { tokens: TokenSource::None, .. } => Some(Preparation::CatchUp(None)),
             Self::Update { op, tokens: TokenSource::None, .. } => {
-                Some(Preparation::CatchUp(Some(S::order(op))))
+                Some(Preparation::CatchUp(Some(ErasedService::order(op))))
             }
             Self::Query { .. } | Self::Update { .. } => None,
         }
@@ -154,7 +155,7 @@ impl<S: Service> ApiRequest<S> {
     ///
     /// Returns `None` for a key without a token in the header. The token fixes the dependencies of the
     /// update. If each server chose them, a repetition would be another update.
-    pub fn into_operation(self) -> Option<Operation<S>> {
+    pub fn into_operation(self) -> Option<Operation> {
         match self {
             Self::Query { query, .. } => Some(Operation::Query(query)),
             Self::Update { op, key: None, .. } => Some(Operation::Update(op)),

@@ -22,6 +22,7 @@ mod subscription;
 pub(crate) mod tests;
 mod trust;
 
+use crate::protocol::{ErasedOp, ErasedQuery};
 pub use directory::{KnownGroup, KnownReplica};
 pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
 pub use operation::{
@@ -39,6 +40,7 @@ use self::{
 };
 use crate::{
     config::RequestPolicy,
+    protocol::{FrontEndState, Message, Request},
     transport::Link,
     wire::{
         Codec, HeaderExtensions, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness,
@@ -46,8 +48,7 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ClientId, FrontEndState, MemberName, Message, Refusal, ReplicaId, Request, RequestId, Sender,
-    Service, ServiceTypes, Timestamp, encoding,
+    ClientId, MemberName, Refusal, ReplicaId, RequestId, Sender, ServiceTypes, Timestamp,
 };
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
@@ -95,6 +96,7 @@ pub struct Transmit {
 /// calls [`Session::handle_timeout`] at [`Session::next_deadline`].
 ///
 /// ```
+/// use chinwag_node::protocol::{ErasedOp, ServiceTable};
 /// use chinwag_node::session::{ClientError, ClientSetup, Operation, Session};
 /// use chinwag_node::wire::{ClusterId, Codec};
 /// use chinwag_proto::{ClientId, Membership};
@@ -105,14 +107,14 @@ pub struct Transmit {
 /// let setup = ClientSetup {
 ///     client: ClientId(1),
 ///     incarnation: 0,
-///     codec: Codec::new(ClusterId(7), membership),
+///     codec: Codec::new(ClusterId(7), membership, ServiceTable::of::<Counter>()),
 ///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
 ///     retry_after: Duration::from_millis(200),
 ///     give_up_after: Duration::from_secs(10),
 ///     sending: Default::default(),
 /// };
-/// let mut session = Session::<Counter>::new(setup, membership.zero());
-/// session.submit(Duration::ZERO, Operation::Update(5)).unwrap();
+/// let mut session = Session::new(setup, membership.zero());
+/// session.submit(Duration::ZERO, Operation::Update(ErasedOp::new::<Counter>(5))).unwrap();
 ///
 /// let completion = loop {
 ///     while session.poll_transmit().is_some() {} // This network loses every message.
@@ -123,12 +125,12 @@ pub struct Transmit {
 /// };
 /// assert!(matches!(completion.result, Err(ClientError::OutcomeUnknown { .. })));
 /// ```
-pub struct Session<S: Service> {
+pub struct Session {
     /// The settings. The present identifier and addresses are in the parts.
     setup: ClientSetup,
-    requests: Requests<S>,
+    requests: Requests,
     replicas: Replicas,
-    subscription: Subscription<S>,
+    subscription: Subscription,
     trust: Trust,
     outbox: VecDeque<Transmit>,
     next_operation: u64,
@@ -152,13 +154,13 @@ impl Context<'_> {
     }
 }
 
-impl<S: Service> Session<S> {
+impl Session {
     /// Creates a session that has seen `seen`: the zero timestamp, or the timestamp of an earlier session.
     ///
     /// Nothing verifies `seen`, and the token of the session is valid only after its first reply. Prefer
     /// [`Session::merge_token`].
     pub fn new(mut setup: ClientSetup, seen: Timestamp) -> Self {
-        setup.codec = setup.codec.of_service::<S>();
+        setup.codec = setup.codec.with_types();
         Self {
             requests: Requests::new(&setup, seen),
             replicas: Replicas::new(&setup),
@@ -194,7 +196,7 @@ impl<S: Service> Session<S> {
     pub fn submit(
         &mut self,
         now: Duration,
-        operation: Operation<S>,
+        operation: Operation,
     ) -> Result<OperationId, ClientError> {
         if self.requests.count() + self.subscription.waiter_count() >= OPERATIONS_MAX {
             return Err(ClientError::QueueFull);
@@ -296,7 +298,7 @@ impl<S: Service> Session<S> {
     }
 
     /// Returns the next operation that has ended.
-    pub fn poll_completion(&mut self) -> Option<Completion<S>> {
+    pub fn poll_completion(&mut self) -> Option<Completion> {
         self.requests.poll_completion().or_else(|| self.subscription.poll_completion())
     }
 
@@ -321,7 +323,7 @@ impl<S: Service> Session<S> {
     }
 
     /// Returns the protocol's state of the session: all that it has seen, and the requests without a reply.
-    pub fn state(&self) -> &FrontEndState<S> {
+    pub fn state(&self) -> &FrontEndState {
         self.requests.dispatcher().state()
     }
 
@@ -391,8 +393,8 @@ impl<S: Service> Session<S> {
     // ---- the subscription ----
 
     /// Replaces the subscription. [`Operation::AwaitNotification`] contacts the replicas.
-    pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
-        let query = encoding::encode_checked::<S, _>(query).map_err(SubscribeError::Encoding)?;
+    pub fn subscribe(&mut self, query: &ErasedQuery, since: Since) -> Result<(), SubscribeError> {
+        let query = query.encode_checked().map_err(SubscribeError::Encoding)?;
         if query.len() > POLL_QUERY_BYTES_MAX {
             return Err(SubscribeError::QueryTooLarge);
         }
@@ -400,7 +402,10 @@ impl<S: Service> Session<S> {
             self.merge_token(token).map_err(SubscribeError::Token)?;
         }
         let id = self.requests.dispatcher().id(0);
-        let types = ServiceTypes { version: S::version(), fingerprint: self.setup.codec.types };
+        let types = ServiceTypes {
+            version: self.setup.codec.service.version,
+            fingerprint: self.setup.codec.types,
+        };
         let mut poll = Poll { id, types, ts: self.seen().clone(), answer: None, proof: 0, query };
         if let Since::Position(position) = since {
             let opened = position.open(self.setup.codec);
@@ -422,7 +427,7 @@ impl<S: Service> Session<S> {
     }
 
     /// Returns the notification that has arrived during an [`Operation::AwaitNotification`].
-    pub fn take_notification(&mut self) -> Option<Notification<S>> {
+    pub fn take_notification(&mut self) -> Option<Notification> {
         self.subscription.take_notification()
     }
 
@@ -527,8 +532,8 @@ impl<S: Service> Session<S> {
     pub fn setup(&self) -> ClientSetup {
         let configured = self.replicas.directory().configured();
         let replicas = configured.map(|contact| self.replicas.address(contact)).collect();
-        let front_end = self.requests.dispatcher().client_id();
-        ClientSetup { client: front_end, replicas, ..self.setup.clone() }
+        let client = self.requests.dispatcher().client_id();
+        ClientSetup { client, replicas, ..self.setup.clone() }
     }
 
     /// Returns the address of a replica, if the session knows it.
@@ -548,7 +553,7 @@ impl<S: Service> Session<S> {
     }
 
     /// Checks an update as [`Session::submit`] does. Returns whether it would catch up first.
-    pub fn check_update(&self, op: &S::Op) -> Result<bool, ClientError> {
+    pub fn check_update(&self, op: &ErasedOp) -> Result<bool, ClientError> {
         self.requests.check_op(self.setup.codec, op).map(|()| self.requests.needs_catch_up())
     }
 
@@ -560,7 +565,7 @@ impl<S: Service> Session<S> {
     // ---- arriving packets ----
 
     /// Decodes a reply for a tool. Its sender has the number that its address has in this session.
-    pub fn decode(&self, from: SocketAddr, bytes: &[u8]) -> Option<(ReplicaId, Packet<S>)> {
+    pub fn decode(&self, from: SocketAddr, bytes: &[u8]) -> Option<(ReplicaId, Packet)> {
         let (Sender::Replica(id), packet) = self.setup.codec.decode(bytes).ok()? else {
             return None;
         };
@@ -577,7 +582,7 @@ impl<S: Service> Session<S> {
         now: Duration,
         id: ReplicaId,
         from: Option<SocketAddr>,
-        packet: Packet<S>,
+        packet: Packet,
         bytes: &[u8],
     ) {
         let HeaderExtensions { secret, timeline, member_epoch, period, .. } =
@@ -686,7 +691,7 @@ impl<S: Service> Session<S> {
     /// Ends the wait for a request whose reply does not fit the types of this program.
     fn on_unreadable(&mut self, bytes: &[u8]) {
         if let Some(Unreadable { sender: Sender::Replica(_), request: Some(id), problem }) =
-            self.setup.codec.unreadable::<S>(bytes)
+            self.setup.codec.unreadable(bytes)
         {
             self.requests.dispatcher_mut().on_unreadable_reply(id, problem);
         }
@@ -717,7 +722,7 @@ impl<S: Service> Session<S> {
         self.requests.end_keyed();
     }
 
-    fn send(&mut self, codec: Codec, to: SocketAddr, packet: &Packet<S>) {
+    fn send(&mut self, codec: Codec, to: SocketAddr, packet: &Packet) {
         let me = Sender::FrontEnd(self.requests.dispatcher().client_id());
         if let Ok(bytes) = codec.encode(me, packet) {
             self.outbox.push_back(Transmit { to, bytes });
@@ -732,7 +737,7 @@ impl<S: Service> Session<S> {
         }
     }
 
-    fn split(&mut self, now: Duration) -> (&mut Requests<S>, &mut Subscription<S>, Context<'_>) {
+    fn split(&mut self, now: Duration) -> (&mut Requests, &mut Subscription, Context<'_>) {
         let Self { setup, requests, replicas, subscription, trust, outbox, .. } = self;
         (requests, subscription, Context { now, setup, replicas, trust, outbox })
     }
@@ -740,7 +745,7 @@ impl<S: Service> Session<S> {
 
 /// Returns the number of entries in the group of a member, or a lower bound above the number of configured
 /// members, if its reply shows one.
-fn entries_in<S: Service>(packet: &Packet<S>, codec: Codec) -> Option<usize> {
+fn entries_in(packet: &Packet, codec: Codec) -> Option<usize> {
     match packet {
         Packet::Status(_, status) => Some(status.lag.len()).filter(|count| *count > 0),
         Packet::Message(Message::UpdateReply { ts, .. } | Message::QueryReply { ts, .. }) => {

@@ -1,7 +1,11 @@
 //! The operations that a caller submits to a session, and their results.
 
 use super::{directory::KnownGroup, trust::Issuer};
-use crate::{session::ClientError, wire::Status};
+use crate::{
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery},
+    session::ClientError,
+    wire::Status,
+};
 use chinwag_proto::{ClientId, Order, Period, ReplicaId, RequestId, Service, Timestamp};
 use sha2::{Digest, Sha256};
 use std::{net::SocketAddr, time::Duration};
@@ -15,13 +19,13 @@ pub struct OperationId(pub(super) u64);
 /// Operations begin in the order of their submission, except for [`Operation::AwaitNotification`]. The
 /// session's timeout counts from the submission.
 #[derive(Debug)]
-pub enum Operation<S: Service> {
+pub enum Operation {
     /// Sends an update after all earlier requests have ended. Ends with [`Output::Acknowledged`].
-    Update(S::Op),
+    Update(ErasedOp),
     /// Sends an update without waiting for earlier updates. Replicas may apply these updates in any order.
-    Independent(S::Op),
+    Independent(ErasedOp),
     /// Sends an update without a timeout. It ends only when the session stops repeating it.
-    Persistent(S::Op),
+    Persistent(ErasedOp),
     /// Sends an update that any client can repeat. The session does not repeat it after an error.
     ///
     /// The session uses another identifier meanwhile, so it must have no other operation.
@@ -31,10 +35,10 @@ pub enum Operation<S: Service> {
         /// [`IdempotencyKey::client_id`], or the identifier that an encrypted channel derives from it.
         client: ClientId,
         /// The operation of the service.
-        op: S::Op,
+        op: ErasedOp,
     },
     /// Sends a query after all earlier requests have ended. Ends with [`Output::Answer`].
-    Query(S::Query),
+    Query(ErasedQuery),
     /// Makes the session see all updates that the reachable replicas hold, and selects the replica for an
     /// update of this order, or with `None` for a query. Ends with [`Output::CaughtUp`].
     CatchUp(Option<Order>),
@@ -66,15 +70,15 @@ pub enum Operation<S: Service> {
 
 /// The result of a successful [`Operation`].
 #[derive(Debug)]
-pub enum Output<S: Service> {
+pub enum Output {
     /// A replica has stored the update.
-    Acknowledged(Acknowledged<S::Op>),
+    Acknowledged(Acknowledged<ErasedOp>),
     /// A replica has answered the query.
     Answer {
         /// The identifier of the query.
         id: RequestId,
         /// The answer.
-        answer: S::Answer,
+        answer: ErasedAnswer,
         /// The timestamp of the answer.
         ts: Timestamp,
     },
@@ -88,18 +92,18 @@ pub enum Output<S: Service> {
 
 /// The end of an operation. Each submitted operation has exactly one.
 #[derive(Debug)]
-pub struct Completion<S: Service> {
+pub struct Completion {
     /// The operation.
     pub id: OperationId,
     /// The result of the operation.
-    pub result: Result<Output<S>, ClientError>,
+    pub result: Result<Output, ClientError>,
     /// After a timeout: the addresses that got the request. If the transport has delivered nothing to them,
     /// [`Session::retract`](super::Session::retract) turns an unknown outcome into one without effect.
     pub sent_to: Vec<SocketAddr>,
 }
 
-impl<S: Service> Completion<S> {
-    pub(super) fn new(id: OperationId, result: Result<Output<S>, ClientError>) -> Self {
+impl Completion {
+    pub(super) fn new(id: OperationId, result: Result<Output, ClientError>) -> Self {
         Self { id, result, sent_to: Vec::new() }
     }
 }
@@ -115,6 +119,15 @@ pub struct Acknowledged<Op> {
     /// For an ordered update: the result of [`Service::decide`], for example the seat that was reserved.
     /// `None` for a causal update, and if the replica has a later version of the service.
     pub outcome: Option<Op>,
+}
+
+impl Acknowledged<ErasedOp> {
+    /// Returns the acknowledgement with the types of its service. Panics if `S` is another service.
+    #[doc(hidden)]
+    pub fn typed<S: Service>(self) -> Acknowledged<S::Op> {
+        let Self { id, ts, outcome } = self;
+        Acknowledged { id, ts, outcome: outcome.map(ErasedOp::into_typed::<S>) }
+    }
 }
 
 /// The updates that a session has seen, for another session in the same process. Unlike a token, it needs no
@@ -152,20 +165,22 @@ impl IdempotencyKey {
         ClientId(u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes")))
     }
 
-    /// Returns the identifier of the update with these dependencies, this period and this time.
+    /// Returns the identifier of the update with these dependencies, this period, this time, and this
+    /// version of the service.
     ///
     /// Each replica applies the first record of an identifier that it gets. So the identifier covers all that
     /// `Service::apply` can see, including the version that gives the operation its meaning.
-    pub fn identifier<S: Service>(
+    pub fn identifier(
         &self,
         prev: &Timestamp,
         period: Period,
         time_ms: u64,
+        version: u32,
     ) -> RequestId {
         let name = Sha256::digest(&self.name);
         let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
         digest.update(self.number.to_be_bytes());
-        digest.update(S::version().to_be_bytes());
+        digest.update(version.to_be_bytes());
         #[cfg(feature = "mutants")]
         if crate::seeded::SeededBug::KeyOmitsDependencies.is_active() {
             return RequestId::of_key(self.client_id(), self.number, digest.finalize().into());
@@ -184,7 +199,6 @@ impl IdempotencyKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag_services::Counter;
 
     #[test]
     fn identifier_keeps_158_bits_of_a_digest() {
@@ -213,7 +227,7 @@ mod tests {
         let all = [Timestamp::from_iter([1, 0]), Timestamp::from_iter([0, 1]), ordered];
 
         let ids: std::collections::BTreeSet<_> =
-            all.iter().map(|prev| key.identifier::<Counter>(prev, 0, 0)).collect();
+            all.iter().map(|prev| key.identifier(prev, 0, 0, 1)).collect();
 
         assert_eq!(ids.len(), 3);
     }

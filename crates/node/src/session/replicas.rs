@@ -521,6 +521,7 @@ impl Replica {
 mod tests {
     use super::*;
     use crate::{
+        host::fixtures::COUNTER,
         session::tests::setup,
         wire::{ClusterId, Codec},
     };
@@ -531,7 +532,7 @@ mod tests {
     const FAR: Contact = Contact(1);
 
     fn two_at(address: Option<SocketAddr>) -> Replicas {
-        let codec = Codec::new(ClusterId(7), Membership::of(2));
+        let codec = Codec::new(ClusterId(7), Membership::of(2), COUNTER);
         let replicas = vec![address; 2];
         Replicas::new(&ClientSetup { client: ClientId(0), codec, replicas, ..setup(None) })
     }

@@ -2,14 +2,14 @@
 //! reply is missing. `wire/poll.rs` has the messages.
 
 use crate::{
+    protocol::ErasedService,
     session::{ClientError, Completion, Contact, Context, OperationId, Output, Replicas, Route},
     wire::{
         Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll, PollError,
         PollResult, SessionError, SessionToken,
     },
 };
-use chinwag_proto::{Refusal, RequestId, Service, encoding};
-use derive_where::derive_where;
+use chinwag_proto::{Refusal, RequestId, encoding};
 use std::{
     collections::{BTreeSet, VecDeque},
     net::SocketAddr,
@@ -20,15 +20,15 @@ use std::{
 const REPLY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 /// Polls are sent only while an operation waits, so a slow reader causes no backlog.
-#[derive_where(Default)]
-pub(super) struct Subscription<S: Service> {
+#[derive(Default)]
+pub(super) struct Subscription {
     state: Option<State>,
     /// The notifications of the last reply that the caller has not taken yet, at most two. They belong to no
     /// operation, so a cancellation cannot lose them.
-    notifications: VecDeque<Notification<S>>,
+    notifications: VecDeque<Notification>,
     /// The operations that wait for a notification.
     waiting: BTreeSet<OperationId>,
-    completions: VecDeque<Completion<S>>,
+    completions: VecDeque<Completion>,
     /// The number of the last poll, in all subscriptions of this session.
     polls: u64,
 }
@@ -52,7 +52,7 @@ struct State {
     is_isolated: bool,
 }
 
-impl<S: Service> Subscription<S> {
+impl Subscription {
     /// Replaces the subscription by one that begins with this poll. The poll gets a new number.
     pub fn start(&mut self, mut poll: Poll) {
         self.polls += 1;
@@ -94,11 +94,11 @@ impl<S: Service> Subscription<S> {
         }
     }
 
-    pub fn poll_completion(&mut self) -> Option<Completion<S>> {
+    pub fn poll_completion(&mut self) -> Option<Completion> {
         self.completions.pop_front()
     }
 
-    pub fn take_notification(&mut self) -> Option<Notification<S>> {
+    pub fn take_notification(&mut self) -> Option<Notification> {
         self.notifications.pop_front()
     }
 
@@ -162,9 +162,10 @@ impl<S: Service> Subscription<S> {
         let Ok((result, rest)) = postcard::take_from_bytes::<PollResult>(&bytes) else {
             return Ok(());
         };
-        let notification: Notification<S> = match result {
+        let notification: Notification = match result {
             PollResult::Served | PollResult::ServedInIsolation => {
-                encoding::decode::<S, _>(rest).map_err(ClientError::UnreadableAnswer)?
+                let decode = || encoding::decode::<ErasedService, _>(rest);
+                cx.setup.codec.service.scope(decode).map_err(ClientError::UnreadableAnswer)?
             }
             PollResult::Failed(PollError::AnswerTooLarge { bytes }) => {
                 return Err(ClientError::AnswerTooLarge { bytes });

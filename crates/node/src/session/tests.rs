@@ -3,11 +3,15 @@ mod periods;
 
 use super::*;
 use crate::{
-    host::{Host, HostConfig},
+    host::{
+        Host, HostConfig,
+        fixtures::{COUNTER, add, total},
+    },
+    protocol::Update,
     storage::MemoryStorage,
     wire::{COUNT_MAX, Claim, ClusterId, ENTRIES_MAX, Position, ResumePoint},
 };
-use chinwag_proto::{ClusterSecret, Membership, RESTORES_MAX, ReplicaManager, Restore, Update};
+use chinwag_proto::{ClusterSecret, Membership, RESTORES_MAX, ReplicaManager, Restore};
 use chinwag_services::Counter;
 
 const START: Duration = Duration::ZERO;
@@ -18,7 +22,7 @@ pub(crate) fn setup(port: Option<u16>) -> ClientSetup {
     ClientSetup {
         client: ClientId(1),
         incarnation: 0,
-        codec: Codec::new(ClusterId(7), Membership::of(1)),
+        codec: Codec::new(ClusterId(7), Membership::of(1), COUNTER),
         replicas: vec![port.map(address)],
         retry_after: Duration::from_millis(200),
         give_up_after: TIMEOUT,
@@ -30,22 +34,22 @@ fn address(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }
 
-fn session(port: Option<u16>) -> Session<Counter> {
+fn session(port: Option<u16>) -> Session {
     Session::new(setup(port), Membership::of(1).zero())
 }
 
 /// Returns the status of a single replica without updates.
 fn empty_status() -> Status {
     let node = ReplicaManager::new(ReplicaId(0), Membership::of(1));
-    let config = HostConfig::without_handshake(node, setup(None).codec);
-    Host::<Counter, _>::open(config, MemoryStorage::default(), (), START).unwrap().status()
+    let config = HostConfig { grace: Duration::ZERO, ..HostConfig::new(node, setup(None).codec) };
+    Host::open(config, MemoryStorage::default(), (), START).unwrap().status()
 }
 
-fn transmits(session: &mut Session<Counter>) -> Vec<Transmit> {
+fn transmits(session: &mut Session) -> Vec<Transmit> {
     std::iter::from_fn(|| session.poll_transmit()).collect()
 }
 
-fn sent_updates(session: &mut Session<Counter>) -> Vec<Update<Counter>> {
+fn sent_updates(session: &mut Session) -> Vec<Update> {
     let codec = session.setup.codec;
     let update = |transmit: Transmit| match codec.decode(&transmit.bytes).unwrap().1 {
         Packet::Message(Message::Update(update)) => Some(update),
@@ -54,24 +58,24 @@ fn sent_updates(session: &mut Session<Counter>) -> Vec<Update<Counter>> {
     transmits(session).into_iter().filter_map(update).collect()
 }
 
-fn reply(session: &mut Session<Counter>, message: Message<Counter>) {
+fn reply(session: &mut Session, message: Message) {
     let bytes =
         session.setup.codec.encode(Sender::Replica(ReplicaId(0)), &Packet::Message(message));
     session.handle_message(START, &bytes.unwrap());
 }
 
-fn acknowledge(session: &mut Session<Counter>, id: RequestId) {
+fn acknowledge(session: &mut Session, id: RequestId) {
     reply(session, Message::UpdateReply { id, ts: Timestamp::from_iter([1]), decided: None });
 }
 
-fn error(session: &mut Session<Counter>) -> ClientError {
+fn error(session: &mut Session) -> ClientError {
     session.poll_completion().unwrap().result.unwrap_err()
 }
 
 /// Returns a session whose update was sent and then cancelled, and the identifier of this update.
-fn session_with_abandoned_update() -> (Session<Counter>, RequestId) {
+fn session_with_abandoned_update() -> (Session, RequestId) {
     let mut session = session(Some(1));
-    let operation = session.submit(START, Operation::Update(1)).unwrap();
+    let operation = session.submit(START, Operation::Update(add(1))).unwrap();
     session.cancel(START, operation);
     let ClientError::OutcomeUnknown { id, .. } = error(&mut session) else { panic!("it was sent") };
     transmits(&mut session);
@@ -81,7 +85,7 @@ fn session_with_abandoned_update() -> (Session<Counter>, RequestId) {
 #[test]
 fn open_request_follows_a_new_address_at_once() {
     let mut session = session(Some(1));
-    session.submit(START, Operation::Query(())).unwrap();
+    session.submit(START, Operation::Query(total())).unwrap();
     transmits(&mut session);
 
     for port in [1, 2] {
@@ -94,11 +98,11 @@ fn open_request_follows_a_new_address_at_once() {
 
 #[test]
 fn only_the_default_timeout_grows_with_the_round_trip() {
-    let fails_at = |prepare: fn(&mut Session<Counter>)| {
+    let fails_at = |prepare: fn(&mut Session)| {
         let mut session = session(Some(1));
         session.allow_for_distance();
         prepare(&mut session);
-        session.submit(START, Operation::Query(())).unwrap();
+        session.submit(START, Operation::Query(total())).unwrap();
         session.measure_links(|_| {
             Some(Link { round_trip: Duration::from_secs(1), ..Link::default() })
         });
@@ -119,7 +123,7 @@ fn only_the_default_timeout_grows_with_the_round_trip() {
 #[test]
 fn request_fails_at_once_without_any_address() {
     let mut session = session(None);
-    session.submit(START, Operation::Query(())).unwrap();
+    session.submit(START, Operation::Query(total())).unwrap();
     assert!(session.poll_completion().is_none(), "the lookup is in progress");
 
     session.handle_lookup(START, 0, "rm0:7400".into(), None);
@@ -131,7 +135,7 @@ fn request_fails_at_once_without_any_address() {
 #[test]
 fn session_sleeps_after_no_replica_had_room() {
     let mut session = session(Some(1));
-    session.submit(START, Operation::Persistent(1)).unwrap();
+    session.submit(START, Operation::Persistent(add(1))).unwrap();
     let id = sent_updates(&mut session)[0].id;
 
     reply(&mut session, Message::Refused { id, reason: Refusal::LogFull });
@@ -148,23 +152,24 @@ fn session_sleeps_after_no_replica_had_room() {
 #[test]
 fn cancelled_update_in_the_queue_is_never_sent() {
     let mut session = session(Some(1));
-    let [query, cancelled, _] = [Operation::Query(()), Operation::Update(1), Operation::Update(2)]
-        .map(|operation| session.submit(START, operation).unwrap());
+    let [query, cancelled, _] =
+        [Operation::Query(total()), Operation::Update(add(1)), Operation::Update(add(2))]
+            .map(|operation| session.submit(START, operation).unwrap());
 
     session.cancel(START, cancelled);
     session.cancel(START, query);
 
     assert!(matches!(error(&mut session), ClientError::EarlierUpdatePending));
     assert!(matches!(error(&mut session), ClientError::TimedOut));
-    let sent: Vec<_> = sent_updates(&mut session).iter().map(|update| update.op).collect();
-    assert_eq!(sent, [2]);
+    let sent: Vec<_> = sent_updates(&mut session).iter().map(|update| update.op.clone()).collect();
+    assert_eq!(sent, [add(2)]);
 }
 
 #[test]
 fn update_that_expires_with_its_predecessor_is_not_sent() {
     let mut session = session(Some(1));
-    session.submit(START, Operation::Query(())).unwrap();
-    session.submit(START, Operation::Update(1)).unwrap();
+    session.submit(START, Operation::Query(total())).unwrap();
+    session.submit(START, Operation::Update(add(1))).unwrap();
 
     session.handle_timeout(TIMEOUT);
 
@@ -175,7 +180,7 @@ fn update_that_expires_with_its_predecessor_is_not_sent() {
 #[test]
 fn later_update_depends_on_an_abandoned_one() {
     let (mut session, abandoned) = session_with_abandoned_update();
-    session.submit(START, Operation::Update(2)).unwrap();
+    session.submit(START, Operation::Update(add(2))).unwrap();
     assert_eq!(sent_updates(&mut session), []);
 
     acknowledge(&mut session, abandoned);
@@ -187,11 +192,11 @@ fn later_update_depends_on_an_abandoned_one() {
 #[test]
 fn abandoned_update_that_fails_for_good_blocks_nothing() {
     let (mut session, id) = session_with_abandoned_update();
-    session.submit(START, Operation::Update(2)).unwrap();
+    session.submit(START, Operation::Update(add(2))).unwrap();
 
     reply(&mut session, Message::Refused { id, reason: Refusal::ServiceFailed });
 
-    assert_eq!(sent_updates(&mut session)[0].op, 2);
+    assert_eq!(sent_updates(&mut session)[0].op, add(2));
 }
 
 #[test]
@@ -220,22 +225,22 @@ fn flush_repeats_an_update_that_its_only_replica_has_refused() {
 #[test]
 fn full_queue_refuses_operations_until_one_ends() {
     let mut session = session(Some(1));
-    let mut submit = || session.submit(START, Operation::Query(()));
+    let mut submit = || session.submit(START, Operation::Query(total()));
     let accepted: Vec<_> = (0..OPERATIONS_MAX).map(|_| submit().unwrap()).collect();
 
     assert!(matches!(submit(), Err(ClientError::QueueFull)));
     session.cancel(START, accepted[0]);
-    assert!(session.submit(START, Operation::Query(())).is_ok());
+    assert!(session.submit(START, Operation::Query(total())).is_ok());
 }
 
 #[test]
 fn new_subscription_serves_the_waiting_operation() {
     let mut session = session(Some(1));
-    session.subscribe(&(), Since::Now).unwrap();
+    session.subscribe(&total(), Since::Now).unwrap();
     session.submit(START, Operation::AwaitNotification).unwrap();
     transmits(&mut session);
 
-    session.subscribe(&(), Since::Now).unwrap();
+    session.subscribe(&total(), Since::Now).unwrap();
     session.handle_timeout(session.next_deadline().unwrap());
 
     assert_eq!(transmits(&mut session).len(), 1);
@@ -254,19 +259,17 @@ fn token(timeline: u64, count: u64) -> SessionToken {
 }
 
 /// Delivers a packet from the cluster in this timeline.
-fn reply_in(timeline: u64, session: &mut Session<Counter>, packet: &Packet<Counter>) {
+fn reply_in(timeline: u64, session: &mut Session, packet: &Packet) {
     let codec = Codec { secret: Some(secret()), timeline, ..session.setup.codec };
     session.handle_message(START, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
 }
 
 /// Lets the restored cluster send any reply, and then its restores if the session asks for them.
-fn contact_restored_cluster(session: &mut Session<Counter>) {
+fn contact_restored_cluster(session: &mut Session) {
     let id = session.requests.dispatcher().id(99);
     reply_in(RESTORED, session, &Packet::AnswerTooLarge { id, bytes: 0 });
     let codec = session.setup.codec;
-    let asks = |sent: &Transmit| {
-        codec.decode::<Counter>(&sent.bytes).unwrap().1 == Packet::RestoresRequest
-    };
+    let asks = |sent: &Transmit| codec.decode(&sent.bytes).unwrap().1 == Packet::RestoresRequest;
     if transmits(session).iter().any(asks) {
         let restore =
             Restore { backup: 1, kept: Timestamp::from_iter([5]), start: RESTORED, agreed: true };
@@ -275,7 +278,7 @@ fn contact_restored_cluster(session: &mut Session<Counter>) {
 }
 
 /// Returns a session that has seen this number of updates before the restore.
-fn session_before_the_restore(count: u64) -> Session<Counter> {
+fn session_before_the_restore(count: u64) -> Session {
     let mut session = session(Some(1));
     session.merge_token(&token(0, count)).unwrap();
     reply_in(0, &mut session, &Packet::Restores(Vec::new()));
@@ -291,7 +294,7 @@ fn newer_token_does_not_hide_lost_updates() {
     contact_restored_cluster(&mut session);
 
     assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
-    session.submit(START, Operation::Update(1)).unwrap();
+    session.submit(START, Operation::Update(add(1))).unwrap();
     assert_eq!(sent_updates(&mut session), []);
 }
 
@@ -335,7 +338,7 @@ fn session_within_the_backup_continues_in_the_new_timeline() {
 fn reply_from_before_the_restore_acknowledges_nothing() {
     let mut session = session_before_the_restore(5);
     contact_restored_cluster(&mut session);
-    session.submit(START, Operation::Update(1)).unwrap();
+    session.submit(START, Operation::Update(add(1))).unwrap();
     let id = sent_updates(&mut session)[0].id;
 
     let late = Message::UpdateReply { id, ts: Timestamp::from_iter([6]), decided: None };
@@ -349,15 +352,17 @@ fn largest_list_of_restores_can_be_encoded() {
     let entries = ENTRIES_MAX;
     let membership = Membership::of(entries.try_into().unwrap());
     let start = COUNT_MAX;
-    let codec =
-        Codec { secret: Some(secret()), timeline: start, ..Codec::new(ClusterId(7), membership) };
+    let codec = Codec {
+        secret: Some(secret()),
+        timeline: start,
+        ..Codec::new(ClusterId(7), membership, COUNTER)
+    };
     let kept = std::iter::repeat_n(start, entries)
         .collect::<Timestamp>()
         .with(ReplicaId::SEQUENCER, start);
     let restores = vec![Restore { backup: u64::MAX, kept, start, agreed: true }; RESTORES_MAX];
 
-    let encoded =
-        codec.encode(Sender::Replica(ReplicaId(0)), &Packet::<Counter>::Restores(restores));
+    let encoded = codec.encode(Sender::Replica(ReplicaId(0)), &Packet::Restores(restores));
 
     assert!(encoded.is_ok());
 }
@@ -410,7 +415,7 @@ fn status_from_before_the_restore_is_forgotten() {
     let mut session = session_before_the_restore(5);
     session.submit(START, Operation::CatchUp(None)).unwrap();
     let sent = transmits(&mut session);
-    let request = session.setup.codec.decode::<Counter>(&sent[0].bytes);
+    let request = session.setup.codec.decode(&sent[0].bytes);
     let Packet::StatusRequest { round } = request.unwrap().1 else { panic!("it asks") };
     let status = Status { replica_ts: Timestamp::from_iter([7]), ..empty_status() };
     reply_in(0, &mut session, &Packet::Status(round, status));
@@ -436,7 +441,7 @@ fn position_names_its_timeline() {
 fn reply_from_before_the_restore_refutes_no_token() {
     let mut session = session_before_the_restore(5);
     session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
-    session.submit(START, Operation::Query(())).unwrap();
+    session.submit(START, Operation::Query(total())).unwrap();
 
     reply_in(0, &mut session, &Packet::Restores(Vec::new()));
 
@@ -460,7 +465,7 @@ fn new_session_returns_to_an_earlier_timeline_only_after_a_silence() {
 #[test]
 fn earlier_update_of_a_lost_session_ends_and_hides_nothing() {
     let mut session = session_before_the_restore(5);
-    session.submit(START, Operation::Persistent(1)).unwrap();
+    session.submit(START, Operation::Persistent(add(1))).unwrap();
     let id = sent_updates(&mut session)[0].id;
     session.merge_token(&token(0, 6)).unwrap();
     contact_restored_cluster(&mut session);

@@ -98,12 +98,12 @@ impl Trust {
 
     /// Admits the updates that another session of this process has seen with `issuer`. Returns false if they
     /// belong to another cluster.
-    pub fn adopt(&mut self, issuer: Issuer, theirs: &Timestamp, seen: &Timestamp) -> bool {
+    pub fn adopt(&mut self, issuer: Issuer, other_ts: &Timestamp, seen: &Timestamp) -> bool {
         if self.judge(issuer, seen) == Verdict::Accepted {
             self.accept(issuer);
             return true;
         }
-        self.admit(&[issuer.claim(theirs)], seen).is_ok()
+        self.admit(&[issuer.claim(other_ts)], seen).is_ok()
     }
 
     /// Handles the cluster that the reply of a reader names. A reader can still have the data of a cluster
@@ -279,11 +279,12 @@ impl Trust {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::fixtures::COUNTER;
     use chinwag_proto::{Membership, ReplicaId};
 
     #[test]
     fn token_contains_the_seen_ordered_updates() {
-        let codec = Codec::new(ClusterId(7), Membership::of(2));
+        let codec = Codec::new(ClusterId(7), Membership::of(2), COUNTER);
         for ordered in [0, 3] {
             let ts = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, ordered);
             let token: SessionToken = SessionToken::of(codec.cluster, &[Claim::new(None, &ts)])

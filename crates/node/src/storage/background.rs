@@ -84,5 +84,5 @@ pub fn catch_read_failure<T>(read: impl FnOnce() -> T) -> Result<T, StorageError
 /// Runs code that reads tables or calls the service, and turns every panic into an error.
 pub fn catch_panic<T>(work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
     catch_unwind(AssertUnwindSafe(|| catch_read_failure(work)?))
-        .unwrap_or_else(|cause| Err(StateError::Panicked { why: panic_message(&*cause) }.into()))
+        .unwrap_or_else(|cause| Err(StateError::Panicked { reason: panic_message(&*cause) }.into()))
 }

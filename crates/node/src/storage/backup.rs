@@ -4,6 +4,7 @@
 //! stream of `stream.rs`.
 
 use crate::{
+    protocol::{Replica, ServiceTable},
     storage::{
         Checkpoint, Disk, FileStorage, Identity, Progress, ReadAt, Saved, Storage, StorageError,
         StreamReader,
@@ -16,7 +17,7 @@ use crate::{
     },
     wire::{Schema, StateError},
 };
-use chinwag_proto::{Replica, ReplicaId, ReplicaManager, Rows, Service, Timestamp};
+use chinwag_proto::{ReplicaId, ReplicaManager, Rows, Timestamp};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{
@@ -29,7 +30,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 5;
+pub const BACKUP_VERSION: u16 = 6;
 
 const TITLE: &str = "chinwag backup\n";
 
@@ -154,6 +155,7 @@ impl From<StorageError> for BackupError {
 /// Writes the stream that a replica sends as a backup file, and verifies it.
 #[derive(Debug)]
 pub struct BackupWriter<W> {
+    service: &'static ServiceTable,
     source: Identity,
     out: W,
     /// The name of the output, for messages.
@@ -166,9 +168,9 @@ pub struct BackupWriter<W> {
 
 impl<W: Write> BackupWriter<W> {
     /// Prepares the backup of the replica with this identity. `path` names the output in errors.
-    pub fn new(source: Identity, out: W, path: &Path) -> Self {
+    pub fn new(service: &'static ServiceTable, source: Identity, out: W, path: &Path) -> Self {
         let reader = StreamReader::default();
-        Self { source, out, path: path.into(), reader, first: Vec::new(), header: None }
+        Self { service, source, out, path: path.into(), reader, first: Vec::new(), header: None }
     }
 
     /// Returns the replica that provides the backup.
@@ -176,9 +178,9 @@ impl<W: Write> BackupWriter<W> {
         self.source.replica
     }
 
-    /// Writes the next bytes of the stream. Returns the header after the last ones. Fails if `S` could not
-    /// restore the backup.
-    pub fn push<S: Service>(&mut self, bytes: &[u8]) -> Result<Option<BackupHeader>, BackupError> {
+    /// Writes the next bytes of the stream. Returns the header after the last ones. Fails if the service
+    /// could not restore the backup.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<Option<BackupHeader>, BackupError> {
         self.reader.push(bytes).map_err(|_| BackupError::BrokenOff(self.source.replica))?;
         let failed = |error| BackupError::Io(self.path.clone(), error);
         if self.header.is_some() {
@@ -186,7 +188,7 @@ impl<W: Write> BackupWriter<W> {
         } else {
             self.first.extend_from_slice(bytes);
             let Some(preamble) = self.reader.preamble() else { return Ok(None) };
-            conversion::<S>(&preamble.types())?;
+            conversion(self.service, &preamble.types())?;
             let source = Identity { types: preamble.types(), ..self.source.clone() };
             let header = BackupHeader::of(&source, &preamble.holds, SystemTime::now());
             let text = toml::to_string(&header).expect("it has only text and numbers");
@@ -258,13 +260,13 @@ impl Backup {
         let mut offset = start;
         while offset < length {
             let bytes = read(offset)?;
-            reader.push(&bytes).map_err(|why| BackupError::Damaged(path.into(), why))?;
+            reader.push(&bytes).map_err(|reason| BackupError::Damaged(path.into(), reason))?;
             offset += bytes.len() as u64;
             progress(bytes.len() as u64);
         }
         if !reader.is_complete() {
-            let why = format!("damaged: its end is missing after {length} bytes");
-            return Err(BackupError::Damaged(path.into(), why));
+            let reason = format!("damaged: its end is missing after {length} bytes");
+            return Err(BackupError::Damaged(path.into(), reason));
         }
         let (schema, rows) = reader.into_rows(file, start, path.into());
         Ok(Self { header, source: Source::Stream(schema, rows), progress: Arc::clone(progress) })
@@ -278,16 +280,21 @@ impl Backup {
         }
     }
 
-    /// Decodes the replica in the backup. Its tables read the backup. Fails if `S` cannot read its types. The
-    /// name of the service is not compared: see [`Backup::check_service`].
-    pub fn replica<S: Service>(&self) -> Result<Replica<S>, BackupError> {
+    /// Decodes the replica in the backup. Its tables read the backup. Fails if the service cannot read its
+    /// types. The name of the service is not compared: see [`Backup::check_service`].
+    pub fn replica(&self, service: &'static ServiceTable) -> Result<Replica, BackupError> {
         let replica = match &self.source {
             Source::Stream(schema, rows) => {
-                recover_rows(schema, counted(Arc::clone(rows), &self.progress))?
+                recover_rows(service, schema, counted(Arc::clone(rows), &self.progress))?
             }
             Source::Directory(found) => {
                 let Identity { replica, membership, ref types, .. } = found.identity;
-                recover_from(types, &ReplicaManager::new(replica, membership), &found.saved)?
+                recover_from(
+                    service,
+                    types,
+                    &ReplicaManager::new(replica, membership),
+                    &found.saved,
+                )?
             }
         };
         catch_panic(|| Ok(check_sound(&replica)?))?;
@@ -296,15 +303,16 @@ impl Backup {
 
     /// Makes the storage of a replica of a new cluster on an empty disk, and returns the disk. No other
     /// directory has this `number`. The cluster counts its updates from the greatest `start` of its replicas.
-    pub fn restore_on<S: Service, D: Disk>(
+    pub fn restore_on<D: Disk>(
         &self,
+        service: &'static ServiceTable,
         disk: D,
         identity: &Identity,
         number: u64,
         start: u64,
     ) -> Result<D, BackupError> {
         self.check_service(&identity.service)?;
-        let mut saved = self.replica::<S>()?;
+        let mut saved = self.replica(service)?;
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
         let rules = ReplicaManager::new(identity.replica, identity.membership).rules();
         let entries = identity.membership.replicas.into();
@@ -312,7 +320,7 @@ impl Backup {
             // Blocked updates read single rows, which the engine finds faster than the file.
             write_rows(storage, &mut saved)?;
             let mut written = Ok(());
-            let pause = |replica: &mut Replica<S>| {
+            let pause = |replica: &mut Replica| {
                 if written.is_ok() && Changes::of(replica).rows >= CHANGED_ROWS_MAX {
                     written = write_rows(storage, replica);
                 }
@@ -325,7 +333,7 @@ impl Backup {
             write_rows(storage, &mut new.map_err(|stop| StateError::ServiceFailed(stop.panic))?)
         };
         Ok(FileStorage::restore_on(disk, identity, number, |storage| {
-            catch_panic(|| fill(storage))
+            catch_panic(|| service.scope(|| fill(storage)))
         })?)
     }
 
@@ -353,10 +361,7 @@ impl Backup {
 }
 
 /// Writes a checkpoint of a replica, and frees the memory of its changes.
-fn write_rows<S: Service>(
-    storage: &mut impl Storage,
-    replica: &mut Replica<S>,
-) -> Result<(), StorageError> {
+fn write_rows(storage: &mut impl Storage, replica: &mut Replica) -> Result<(), StorageError> {
     let frozen = Frozen::of(replica);
     let rows = storage.checkpoint(Checkpoint::of(replica)?)?;
     frozen.rebase(replica, &rows);

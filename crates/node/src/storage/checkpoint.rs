@@ -11,16 +11,14 @@
 //! | 4 | | the position in the journal, which backups leave out |
 
 use crate::{
+    protocol::Replica,
     storage::{Ingestion, StorageError, snapshot},
     wire::StateError,
 };
 use chinwag_proto::{
-    AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Key, Merge, ReadFailure, Replica, Rows,
-    Service, Tables,
-    encoding::{DataError, Scope},
-    keys_with,
+    AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Key, Merge, ReadFailure, Rows, Tables,
+    encoding::DataError, keys_with,
 };
-use chinwag_reflect::erased::ServiceTable;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, iter, ptr,
@@ -70,7 +68,7 @@ impl fmt::Debug for Checkpoint {
 
 impl Checkpoint {
     /// Encodes the root of a replica, and clones its tables. The replica stays as it is.
-    pub fn of<S: Service>(replica: &mut Replica<S>) -> Result<Self, StateError> {
+    pub fn of(replica: &mut Replica) -> Result<Self, StateError> {
         check_names(replica)?;
         let mut tables = BTreeMap::new();
         visit(replica, &mut |name, table| drop(tables.insert(name.prefix(), table.detach())));
@@ -172,14 +170,14 @@ pub(crate) struct Frozen(BTreeMap<Vec<u8>, FrozenLayer>);
 
 impl Frozen {
     /// Freezes the tables of a replica, so that [`Checkpoint::of`] does not copy their changes.
-    pub fn of<S: Service>(replica: &mut Replica<S>) -> Self {
+    pub fn of(replica: &mut Replica) -> Self {
         let mut layers = BTreeMap::new();
         visit(replica, &mut |name, table| drop(layers.insert(name.prefix(), table.freeze())));
         Self(layers)
     }
 
     /// Lets the tables read the rows that the checkpoint has written. Dropping `self` then frees the changes.
-    pub fn rebase<S: Service>(&self, replica: &mut Replica<S>, rows: &Arc<dyn Rows>) {
+    pub fn rebase(&self, replica: &mut Replica, rows: &Arc<dyn Rows>) {
         visit(replica, &mut |name, table| {
             let prefix = name.prefix();
             if let Some(layer) = self.0.get(&prefix) {
@@ -189,7 +187,7 @@ impl Frozen {
     }
 
     /// Turns the changes of a failed checkpoint into recent ones again.
-    pub fn thaw<S: Service>(self, replica: &mut Replica<S>) {
+    pub fn thaw(self, replica: &mut Replica) {
         drop(self);
         visit(replica, &mut |_, table| table.thaw());
     }
@@ -208,14 +206,14 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    pub fn of<S: Service>(replica: &mut Replica<S>) -> Self {
+    pub fn of(replica: &mut Replica) -> Self {
         let mut all = Self::default();
         all.recount(replica);
         all
     }
 
     /// Counts the changes again, if no checkpoint has begun meanwhile. On average, this takes constant time.
-    pub fn recount<S: Service>(&mut self, replica: &mut Replica<S>) {
+    pub fn recount(&mut self, replica: &mut Replica) {
         let mut of_service = 0;
         *self = Self { rows: 0, loaded_bytes: 0, ..*self };
         visit(replica, &mut |name, table| {
@@ -230,13 +228,18 @@ impl Changes {
             let visit = &mut |_: &str, table: &mut dyn AnyTable| {
                 self.estimated_bytes += table.estimate_changed_bytes();
             };
-            replica.value_tables(&mut Tables { encoding: S::encoding(), scope: scope(), visit });
+            let service = replica.value().service();
+            replica.value_tables(&mut Tables {
+                encoding: service.encoding,
+                scope: Some(service),
+                visit,
+            });
         }
     }
 }
 
 /// Returns whether the service names any table.
-pub(crate) fn has_tables<S: Service>(replica: &mut Replica<S>) -> bool {
+pub(crate) fn has_tables(replica: &mut Replica) -> bool {
     let mut found = false;
     visit(replica, &mut |name, _| found |= name.owner == SERVICE);
     found
@@ -251,10 +254,7 @@ pub fn root_of(rows: &dyn Rows) -> Option<Vec<u8>> {
 }
 
 /// Gives the tables of a decoded root their rows.
-pub(crate) fn attach<S: Service>(
-    replica: &mut Replica<S>,
-    rows: &Arc<dyn Rows>,
-) -> Result<(), StateError> {
+pub(crate) fn attach(replica: &mut Replica, rows: &Arc<dyn Rows>) -> Result<(), StateError> {
     let mut catalogue = catalogue_of(&**rows)?;
     visit(replica, &mut |name, table| {
         let prefix = name.prefix();
@@ -265,12 +265,13 @@ pub(crate) fn attach<S: Service>(
     });
     let Some((prefix, _)) = catalogue.iter().find(|(_, len)| **len > 0) else { return Ok(()) };
     let name = String::decode(&mut &prefix[1..]).unwrap_or_default();
-    let why = format!("it has rows of the table {name:?}, which `Service::tables` does not name");
-    Err(StateError::Unreadable { what: "checkpoint", why })
+    let reason =
+        format!("it has rows of the table {name:?}, which `Service::tables` does not name");
+    Err(StateError::Unreadable { what: "checkpoint", reason })
 }
 
 /// Reads and decodes every row of a replica.
-pub fn verify_tables<S: Service>(replica: &mut Replica<S>) -> Result<(), StorageError> {
+pub fn verify_tables(replica: &mut Replica) -> Result<(), StorageError> {
     super::catch_read_failure(|| {
         let mut is_complete = true;
         visit(replica, &mut |_, table| is_complete &= table.verify());
@@ -295,17 +296,18 @@ impl Name<'_> {
     }
 }
 
-fn visit<S: Service>(replica: &mut Replica<S>, call: &mut dyn FnMut(Name<'_>, &mut dyn AnyTable)) {
-    let encoding = S::encoding();
+fn visit(replica: &mut Replica, call: &mut dyn FnMut(Name<'_>, &mut dyn AnyTable)) {
+    let service = replica.value().service();
+    let encoding = service.encoding;
     let visit =
         &mut |text: &str, table: &mut dyn AnyTable| call(Name { owner: PROTOCOL, text }, table);
-    replica.own_tables(&mut Tables { encoding, scope: scope(), visit });
+    replica.own_tables(&mut Tables { encoding, scope: Some(service), visit });
     let visit =
         &mut |text: &str, table: &mut dyn AnyTable| call(Name { owner: SERVICE, text }, table);
-    replica.value_tables(&mut Tables { encoding, scope: scope(), visit });
+    replica.value_tables(&mut Tables { encoding, scope: Some(service), visit });
 }
 
-fn check_names<S: Service>(replica: &mut Replica<S>) -> Result<(), StateError> {
+fn check_names(replica: &mut Replica) -> Result<(), StateError> {
     let mut prefixes = BTreeSet::new();
     let mut result = Ok(());
     visit(replica, &mut |name, _| {
@@ -325,21 +327,20 @@ fn catalogue_of(rows: &dyn Rows) -> Result<Catalogue, StateError> {
     let is_prefix = |prefix: &Vec<u8>| matches!(prefix[..], [PROTOCOL | SERVICE, .., 0]);
     let catalogue = postcard::from_bytes::<Catalogue>(&bytes).ok();
     catalogue.filter(|catalogue| catalogue.keys().all(is_prefix)).ok_or_else(|| {
-        StateError::Unreadable { what: "checkpoint", why: "its list of tables is invalid".into() }
+        StateError::Unreadable {
+            what: "checkpoint",
+            reason: "its list of tables is invalid".into(),
+        }
     })
 }
 
-fn unwritable(why: impl fmt::Display) -> StateError {
-    StateError::Unwritable(DataError::new(why))
+fn unwritable(reason: impl fmt::Display) -> StateError {
+    StateError::Unwritable(DataError::new(reason))
 }
 
 fn miscounted() -> StateError {
-    let why = "a table has another number of rows than it states".into();
-    StateError::Unreadable { what: "checkpoint", why }
-}
-
-fn scope() -> Option<&'static dyn Scope> {
-    Some(ServiceTable::scoped()?)
+    let reason = "a table has another number of rows than it states".into();
+    StateError::Unreadable { what: "checkpoint", reason }
 }
 
 #[cfg(test)]

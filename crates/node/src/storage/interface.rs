@@ -9,7 +9,7 @@ use chinwag_proto::{ReadFailure, ReplicaId, Rows, ServiceTypes};
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 8;
+pub const FORMAT_VERSION: u16 = 9;
 
 /// The advice for a damaged data directory.
 pub const REMEDY: &str = "This replica cannot run with damaged data. Give its place to a new \
@@ -54,11 +54,8 @@ pub trait Storage {
     fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError>;
 
     /// Writes a checkpoint, and returns its rows when it is durable.
-    fn checkpoint(
-        &mut self,
-        checkpoint: impl Into<Checkpoint>,
-    ) -> Result<Arc<dyn Rows>, StorageError> {
-        self.begin_checkpoint(checkpoint.into())?;
+    fn checkpoint(&mut self, checkpoint: Checkpoint) -> Result<Arc<dyn Rows>, StorageError> {
+        self.begin_checkpoint(checkpoint)?;
         Ok(self.finish_checkpoint(true)?.expect("a checkpoint is running"))
     }
 

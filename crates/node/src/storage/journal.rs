@@ -1,14 +1,17 @@
 //! Encoding of journal batches.
 
-use crate::wire::{DecodeError, EncodeError, Reader, StateError, Writer, sequencing, validate};
-use chinwag_proto::{Change, Membership, Service, ServiceTypes};
+use crate::{
+    protocol::{Change, ServiceTable},
+    wire::{DecodeError, EncodeError, Reader, StateError, Writer, sequencing, validate},
+};
+use chinwag_proto::{Membership, ServiceTypes};
 
 /// Maximum number of bytes by which journal changes exceed the message that caused them: the numbers of a
 /// record, and two timestamps of [`ENTRIES_MAX`](crate::wire::ENTRIES_MAX) entries.
 pub const CHANGE_BYTES_EXTRA: usize = 512;
 
 /// Puts changes, in order, into one batch.
-pub fn encode_changes<S: Service>(changes: &[Change<S>]) -> Result<Vec<u8>, EncodeError> {
+pub fn encode_changes(changes: &[Change]) -> Result<Vec<u8>, EncodeError> {
     let mut out = Writer::default();
     for change in changes {
         out.with_order(|out, ordered| write(out, change, if ordered { HAS_ORDER } else { 0 }));
@@ -19,7 +22,7 @@ pub fn encode_changes<S: Service>(changes: &[Change<S>]) -> Result<Vec<u8>, Enco
 /// Flag of a change: each timestamp has the number of ordered updates.
 const HAS_ORDER: u8 = 0x80;
 
-fn write<S: Service>(out: &mut Writer, change: &Change<S>, flags: u8) {
+fn write(out: &mut Writer, change: &Change, flags: u8) {
     match change {
         Change::Log { replica_ts, records } => {
             out.put(&flags).timestamp(replica_ts).put(&records.len());
@@ -40,28 +43,30 @@ fn write<S: Service>(out: &mut Writer, change: &Change<S>, flags: u8) {
 }
 
 /// Reads a batch back.
-pub fn decode_changes<S: Service>(
+pub fn decode_changes(
+    service: &'static ServiceTable,
     membership: Membership,
     bytes: &[u8],
-) -> Result<Vec<Change<S>>, DecodeError> {
-    read(&mut Reader::new(bytes, membership))
+) -> Result<Vec<Change>, DecodeError> {
+    read(&mut Reader::new(bytes, membership, service))
 }
 
 /// Reads a batch that this version of the service has written. The error names the place in the data.
-pub fn read_batch<S: Service>(
+pub fn read_batch(
+    service: &'static ServiceTable,
     membership: Membership,
     version: u32,
     bytes: &[u8],
-) -> Result<Vec<Change<S>>, StateError> {
-    let mut reader = Reader::new(bytes, membership);
+) -> Result<Vec<Change>, StateError> {
+    let mut reader = Reader::new(bytes, membership, service);
     reader.of_types(ServiceTypes { version, fingerprint: 0 }, false);
     read(&mut reader).map_err(|error| {
-        let why = reader.into_problem().map_or(error.to_string(), |problem| problem.to_string());
-        StateError::Unreadable { what: "journal", why }
+        let reason = reader.into_problem().map_or(error.to_string(), |problem| problem.to_string());
+        StateError::Unreadable { what: "journal", reason }
     })
 }
 
-fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Vec<Change<S>>, DecodeError> {
+fn read(reader: &mut Reader<'_>) -> Result<Vec<Change>, DecodeError> {
     let mut changes = Vec::new();
     while !reader.is_empty() {
         let first: u8 = reader.take()?;

@@ -1,46 +1,45 @@
 //! Rebuilds a replica from its snapshot and its journal. `migration.rs` does so for earlier versions.
 
 use crate::{
+    protocol::{Change, Feed, Replica, ServiceTable},
     storage::{Saved, checkpoint::attach, journal::read_batch, snapshot},
     wire::StateError,
 };
-use chinwag_proto::{
-    Change, Digests, Feed, Interruption, ReadFailure, Replica, ReplicaManager, Service,
-    panic_message,
-};
+use chinwag_proto::{Digests, Interruption, ReadFailure, ReplicaManager, panic_message};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Recovers a replica from a checkpoint and the batches after it.
-pub(crate) fn recover<S: Service>(
+pub(crate) fn recover(
+    service: &'static ServiceTable,
     node: &ReplicaManager,
     saved: &Saved,
-) -> Result<Replica<S>, StateError> {
-    replay(node, saved, &[], Vec::new()).map(|(replica, _)| replica)
+) -> Result<Replica, StateError> {
+    replay(service, node, saved, &[], Vec::new()).map(|(replica, _)| replica)
 }
 
 /// Recovers a replica from a snapshot, the batches after it, and further changes. Also returns the updates in
 /// these batches and changes.
 ///
 /// After a panic of the service, the recovery begins again and leaves out that call, as it does `failures`.
-pub(crate) fn replay<S: Service>(
+pub(crate) fn replay(
+    service: &'static ServiceTable,
     node: &ReplicaManager,
     saved: &Saved,
-    further: &[Change<S>],
+    further: &[Change],
     mut failures: Vec<Interruption>,
-) -> Result<(Replica<S>, Feed<S>), StateError> {
+) -> Result<(Replica, Feed), StateError> {
     let rules = node.rules();
     let attempt = |failures| {
         let mut replica = match &saved.snapshot {
             None => Replica::empty(node.membership.replicas.into()),
-            Some(snapshot) => snapshot::decode(snapshot).map_err(|why| StateError::Unreadable {
-                what: "checkpoint",
-                why: why.to_string(),
+            Some(snapshot) => snapshot::decode(service, snapshot).map_err(|reason| {
+                StateError::Unreadable { what: "checkpoint", reason: reason.to_string() }
             })?,
         };
         attach(&mut replica, &saved.rows)?;
         replica.resume(rules, failures);
         let mut feed = Feed::starting_at(rules, replica.value_ts());
-        let mut commit = |changes: &[Change<S>]| {
+        let mut commit = |changes: &[Change]| {
             let mut processed = Vec::new();
             for change in changes {
                 replica.commit_noting(rules, change, &mut processed);
@@ -51,13 +50,13 @@ pub(crate) fn replay<S: Service>(
             feed.reach(replica.value_ts(), replica.gaps().to_vec());
         };
         for batch in &saved.batches {
-            commit(&read_batch(node.membership, S::version(), batch)?);
+            commit(&read_batch(service, node.membership, service.version, batch)?);
         }
         commit(further);
         Ok((replica, feed))
     };
     loop {
-        match catch_interruption(|| attempt(failures.clone()))? {
+        match catch_interruption(|| service.scope(|| attempt(failures.clone())))? {
             Ok(recovered) => return recovered,
             Err(interruption) => {
                 let is_new = failures.iter().all(|known| known.record != interruption.record);
@@ -77,6 +76,6 @@ pub(crate) fn catch_interruption<T>(
     match result.map_err(|cause| cause.downcast::<Interruption>()) {
         Ok(result) => Ok(Ok(result)),
         Err(Ok(interruption)) => Ok(Err(*interruption)),
-        Err(Err(cause)) => Err(StateError::Panicked { why: panic_message(&*cause) }),
+        Err(Err(cause)) => Err(StateError::Panicked { reason: panic_message(&*cause) }),
     }
 }

@@ -6,10 +6,11 @@
 //! the [`Preamble`], the last one is empty, and the others have rows in ascending order of their keys.
 
 use crate::{
+    protocol::Replica,
     storage::{Checkpoint, StorageError, checkpoint::POSITION, engine::Overlay},
     wire::{Schema, StateError},
 };
-use chinwag_proto::{EncodedRows, ReadFailure, Replica, Rows, Service, Timestamp};
+use chinwag_proto::{EncodedRows, ReadFailure, Rows, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{fs::File, io, iter, mem, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
@@ -47,13 +48,11 @@ pub struct StreamWriter {
 
 impl StreamWriter {
     /// Begins the stream of a replica whose tables rest on these rows. It copies the recent changes.
-    pub fn new<S: Service>(
-        replica: &mut Replica<S>,
-        rows: &Arc<dyn Rows>,
-    ) -> Result<Self, StateError> {
-        let schema = Schema::of::<S>().to_string();
+    pub fn new(replica: &mut Replica, rows: &Arc<dyn Rows>) -> Result<Self, StateError> {
+        let service = replica.value().service();
+        let schema = Schema::of_table(service).to_string();
         let preamble =
-            Preamble { version: S::version(), schema, holds: replica.replica_ts().clone() };
+            Preamble { version: service.version, schema, holds: replica.replica_ts().clone() };
         let first = Some((preamble, Checkpoint::of(replica)?));
         Ok(Self { first, rows: Arc::clone(rows), next: Some(vec![0]), checksum: 0 })
     }

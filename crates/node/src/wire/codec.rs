@@ -4,14 +4,19 @@
 //! Both share a byte. Its lower half is the wire version. Its upper half is the last hexadecimal digit of the
 //! service's version, from which a program of a near version infers the whole number.
 
-use crate::wire::{ClusterId, InstanceId, Schema, VALUE_BYTES_DEFAULT};
-use chinwag_proto::{ClusterSecret, MemberEpoch, Membership, Period, Service};
+use crate::{
+    protocol::ServiceTable,
+    wire::{ClusterId, InstanceId, Schema, VALUE_BYTES_DEFAULT},
+};
+use chinwag_proto::{ClusterSecret, MemberEpoch, Membership, Period};
 
 /// Writes and reads the messages of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Codec {
     /// The identifier of the cluster.
     pub cluster: ClusterId,
+    /// The service whose operations, queries and answers the messages have.
+    pub service: &'static ServiceTable,
     /// The members as far as they are known. Decoded timestamps have at least their entries.
     pub membership: Membership,
     /// The number of founding members. Replicas that disagree about it ignore each other, because they would
@@ -42,7 +47,7 @@ pub struct Codec {
 }
 
 /// The version of the wire format. Messages of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 7;
+pub const WIRE_VERSION: u8 = 8;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;
@@ -52,12 +57,17 @@ pub const SERVICE_VERSIONS_APART_MAX: u32 = 7;
 
 impl Codec {
     /// Reads and writes the messages of a cluster.
-    pub const fn new(cluster: ClusterId, membership: Membership) -> Self {
+    pub const fn new(
+        cluster: ClusterId,
+        membership: Membership,
+        service: &'static ServiceTable,
+    ) -> Self {
         let records_max = usize::MAX;
         let instance = InstanceId { directory: 0, process: 0 };
         let value_bytes_max = VALUE_BYTES_DEFAULT;
         Self {
             cluster,
+            service,
             membership,
             founders: membership.replicas,
             member_epoch: MemberEpoch { epoch: 0, generation: 0 },
@@ -74,9 +84,9 @@ impl Codec {
         }
     }
 
-    /// Marks messages with the types of this service, so that replicas with other types refuse them.
-    pub fn of_service<S: Service>(self) -> Self {
-        Self { types: Schema::of::<S>().types().fingerprint, ..self }
+    /// Marks messages with the types of the service, so that replicas with other types refuse them.
+    pub fn with_types(self) -> Self {
+        Self { types: Schema::of_table(self.service).types().fingerprint, ..self }
     }
 
     /// Limits the number of records in each fragment of gossip, for tests.
@@ -90,8 +100,8 @@ impl Codec {
     }
 
     /// The version of the service in answers that are written.
-    pub(crate) fn written<S: Service>(&self) -> u32 {
-        self.service_version.unwrap_or(S::version())
+    pub(crate) fn written(&self) -> u32 {
+        self.service_version.unwrap_or(self.service.version)
     }
 }
 
@@ -100,15 +110,15 @@ pub(crate) fn version_byte(service_version: u32) -> u8 {
     WIRE_VERSION | service_version.to_le_bytes()[0] << WIRE_BITS
 }
 
-/// The version of the service in this byte, for a program with the service `S`. `None`: the wire format is
+/// The version of the service in this byte, for a program with the version `own`. `None`: the wire format is
 /// another one.
-pub(crate) fn service_version<S: Service>(byte: u8) -> Option<u32> {
+pub(crate) fn service_version(byte: u8, own: u32) -> Option<u32> {
     let is_wire = byte & ((1 << WIRE_BITS) - 1) == WIRE_VERSION;
-    let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(S::version().to_le_bytes()[0]) & 0xf);
+    let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(own.to_le_bytes()[0]) & 0xf);
     let version = if ahead <= SERVICE_VERSIONS_APART_MAX {
-        S::version().saturating_add(ahead)
+        own.saturating_add(ahead)
     } else {
-        S::version().saturating_sub(16 - ahead)
+        own.saturating_sub(16 - ahead)
     };
     is_wire.then_some(version)
 }

@@ -2,10 +2,11 @@
 //!
 //! A record begins with one byte. Its low half is the origin, and its high half lists the omitted fields.
 
-use crate::wire::{COUNT_MAX, DecodeError, ENTRIES_MAX, Reader, Writer};
-use chinwag_proto::{
-    ClientId, LogRecord, Period, RecordKey, ReplicaId, RequestId, Service, Timestamp, Update,
+use crate::{
+    protocol::{LogRecord, Update},
+    wire::{COUNT_MAX, DecodeError, ENTRIES_MAX, Reader, Writer},
 };
+use chinwag_proto::{ClientId, Period, RecordKey, ReplicaId, RequestId, Timestamp};
 use std::sync::Arc;
 
 /// The record's number is the next one of the same origin.
@@ -21,10 +22,7 @@ const ORIGIN: u8 = 0x0f;
 const _: () = assert!(ENTRIES_MAX <= ORIGIN as usize + 1);
 
 /// Writes the number of records, and then each record relative to the previous one.
-pub(crate) fn write_records<'a, S: Service>(
-    out: &'a mut Writer,
-    log: &[Arc<LogRecord<S>>],
-) -> &'a mut Writer {
+pub(crate) fn write_records<'a>(out: &'a mut Writer, log: &[Arc<LogRecord>]) -> &'a mut Writer {
     let (ordered, others): (Vec<_>, Vec<_>) =
         log.iter().partition(|record| record.origin == ReplicaId::SEQUENCER);
     out.needs_order(!ordered.is_empty());
@@ -35,7 +33,7 @@ pub(crate) fn write_records<'a, S: Service>(
     out
 }
 
-fn write_ascending<S: Service>(out: &mut Writer, log: &[&Arc<LogRecord<S>>]) {
+fn write_ascending(out: &mut Writer, log: &[&Arc<LogRecord>]) {
     out.put(&log.len());
     let mut before = None;
     for record in log {
@@ -44,14 +42,10 @@ fn write_ascending<S: Service>(out: &mut Writer, log: &[&Arc<LogRecord<S>>]) {
     }
 }
 
-fn write_record<S: Service>(
-    out: &mut Writer,
-    before: Option<&LogRecord<S>>,
-    record: &LogRecord<S>,
-) {
+fn write_record(out: &mut Writer, before: Option<&LogRecord>, record: &LogRecord) {
     let RecordKey { origin, seq } = record.key();
     let Update { id, period, time_ms, acknowledged, prev, op } = &record.update;
-    let is_next = |b: &LogRecord<S>| b.key().origin == origin && b.key().seq + 1 == seq;
+    let is_next = |b: &LogRecord| b.key().origin == origin && b.key().seq + 1 == seq;
     let left_out = [
         (NEXT, before.is_some_and(is_next)),
         (SAME_FRONT_END, before.is_some_and(|b| b.update.id.client == id.client)),
@@ -73,18 +67,16 @@ fn write_record<S: Service>(
     if flags & SAME_PAST == 0 {
         out.put(period).put(time_ms).timestamp(prev);
     }
-    out.data::<S>(op).barrier(record);
+    out.data(op).barrier(record);
 }
 
 /// Returns the fields that [`SAME_PAST`] stands for.
-fn past<S: Service>(update: &Update<S>) -> (Period, u64, &Timestamp) {
+fn past(update: &Update) -> (Period, u64, &Timestamp) {
     (update.period, update.time_ms, &update.prev)
 }
 
 /// Reads the records. A first record that refers to a previous one is invalid.
-pub(crate) fn read_records<S: Service>(
-    reader: &mut Reader<'_>,
-) -> Result<Vec<Arc<LogRecord<S>>>, DecodeError> {
+pub(crate) fn read_records(reader: &mut Reader<'_>) -> Result<Vec<Arc<LogRecord>>, DecodeError> {
     let mut records = reader.ascending(|reader, before| read_record(reader, before, false))?;
     if reader.has_order() {
         records.extend(reader.ascending(|reader, before| read_record(reader, before, true))?);
@@ -92,11 +84,11 @@ pub(crate) fn read_records<S: Service>(
     Ok(records)
 }
 
-fn read_record<S: Service>(
+fn read_record(
     reader: &mut Reader<'_>,
-    before: Option<&LogRecord<S>>,
+    before: Option<&LogRecord>,
     is_ordered: bool,
-) -> Result<LogRecord<S>, DecodeError> {
+) -> Result<LogRecord, DecodeError> {
     let [first] = reader.array()?;
     let origin = if is_ordered { ReplicaId::SEQUENCER } else { ReplicaId((first & ORIGIN).into()) };
     let before_it = before.ok_or(DecodeError::Record);
@@ -125,6 +117,6 @@ fn read_record<S: Service>(
         }
     };
     let id = RequestId { client, serial };
-    let update = Update { id, period, time_ms, acknowledged, prev, op: reader.op::<S>()? };
+    let update = Update { id, period, time_ms, acknowledged, prev, op: reader.op()? };
     reader.made(origin, seq, update)
 }

@@ -47,7 +47,7 @@ impl fmt::Display for NoDigest {
             Self::RateLimited => "replicas limit how often they compute a digest. Try again later",
             Self::Starting => "still starting",
             Self::OptedOut => "the service opts out in `Service::comparable`",
-            Self::Failed(why) => return write!(f, "the digest failed: {why}"),
+            Self::Failed(reason) => return write!(f, "the digest failed: {reason}"),
             Self::Behind => "the updates of the other replicas were not applied there in time",
             Self::NoCapture => {
                 "a restart, a copy, another comparison or too many updates have interrupted it. Try again"

@@ -5,18 +5,21 @@
 //! `codec.rs` explains the version. Kinds are never renumbered. Messages to replicas end with the fingerprint
 //! of the sender's types, and those between replicas also with an [`InstanceId`](crate::wire::InstanceId).
 
-use crate::wire::{
-    Codec, DecodeError, Direction, EncodeError, Flow, HEADER_BYTES, HeaderExtensions,
-    INSTANCE_ID_BYTES, KIND_AT, MAGIC, MESSAGE_BYTES_MAX, Packet, Reader, Writer,
-    codec::{service_version, version_byte},
-    fields::record_bytes,
-    limits::check_length,
-    payload::{self, direction},
-    validate::ensure,
+use crate::{
+    protocol::{ErasedAnswer, ErasedService, Gossip, LogRecord, Message, reason_to_decline},
+    wire::{
+        Codec, DecodeError, Direction, EncodeError, Flow, HEADER_BYTES, HeaderExtensions,
+        INSTANCE_ID_BYTES, KIND_AT, MAGIC, MESSAGE_BYTES_MAX, Packet, Reader, Writer,
+        codec::{service_version, version_byte},
+        fields::record_bytes,
+        limits::check_length,
+        payload::{self, direction},
+        validate::ensure,
+    },
 };
 use chinwag_proto::{
-    ClientId, Gossip, LogRecord, MEMBERS_MAX, MemberEpoch, Message, Refusal, ReplicaId, RequestId,
-    Sender, Service, ServicePanic, ServiceTypes, Timestamp, encoding::DataError, reason_to_decline,
+    ClientId, MEMBERS_MAX, MemberEpoch, Refusal, ReplicaId, RequestId, Sender, Service,
+    ServicePanic, ServiceTypes, Timestamp, encoding::DataError,
 };
 use chinwag_reflect::erased::Earlier;
 
@@ -42,29 +45,29 @@ pub(crate) struct Unreadable {
 
 impl Codec {
     /// Encodes a message of the protocol. A reply takes the form that its client can read.
-    pub fn encode_message<S: Service>(
+    pub fn encode_message(
         &self,
         sender: Sender,
-        message: &Message<S>,
+        message: &Message,
     ) -> Result<Vec<u8>, EncodeError> {
         match message {
             Message::QueryReply { id, ts, answer } => {
                 // The service may shorten or migrate the answer.
-                let encode = || self.answer::<S>(sender, *id, ts, answer);
+                let encode = || self.answer(sender, *id, ts, answer);
                 let reason = match ServicePanic::catch("shortened", id, encode) {
                     Ok(Ok(bytes)) => return Ok(bytes),
                     Ok(Err(_)) => Refusal::Encoding,
                     Err(_) => Refusal::ServiceFailed,
                 };
-                self.encode_message(sender, &Message::<S>::Refused { id: *id, reason })
+                self.encode_message(sender, &Message::Refused { id: *id, reason })
             }
             Message::UpdateReply { id, ts, decided: Some(op) }
-                if self.written::<S>() != S::version() =>
+                if self.written() != self.service.version =>
             {
                 let id = *id;
                 let ts = ts.clone();
-                let packet = match reason_to_decline::<S>(op) {
-                    Some(reason) => Packet::<S>::Declined { id, ts, reason },
+                let packet = match reason_to_decline(op) {
+                    Some(reason) => Packet::Declined { id, ts, reason },
                     None => Packet::Message(Message::UpdateReply { id, ts, decided: None }),
                 };
                 self.encode(sender, &packet)
@@ -74,20 +77,16 @@ impl Codec {
     }
 
     /// Encodes a packet of up to [`MESSAGE_BYTES_MAX`] bytes.
-    pub fn encode<S: Service>(
-        &self,
-        sender: Sender,
-        packet: &Packet<S>,
-    ) -> Result<Vec<u8>, EncodeError> {
+    pub fn encode(&self, sender: Sender, packet: &Packet) -> Result<Vec<u8>, EncodeError> {
         self.encode_with(sender, packet, &self.extensions(payload::kind(packet)))
     }
 
     /// Encodes a packet for a peer, with the state of the flow if its kind has one, and with the digests that
     /// accompany gossip.
-    pub fn encode_for_peer<S: Service>(
+    pub fn encode_for_peer(
         &self,
         sender: ReplicaId,
-        packet: &Packet<S>,
+        packet: &Packet,
         flow: impl FnOnce() -> Flow,
         digests: Vec<u64>,
     ) -> Result<Vec<u8>, EncodeError> {
@@ -123,16 +122,16 @@ impl Codec {
         self.cluster.0 ^ if is_between_replicas { self.founders.into() } else { 0 }
     }
 
-    fn encode_with<S: Service>(
+    fn encode_with(
         &self,
         sender: Sender,
-        packet: &Packet<S>,
+        packet: &Packet,
         extensions: &HeaderExtensions,
     ) -> Result<Vec<u8>, EncodeError> {
         let kind = payload::kind(packet);
         let mut out = Writer::default();
         out.with_order(|out, _| {
-            self.header(out, sender, kind, S::version(), extensions);
+            self.header(out, sender, kind, self.service.version, extensions);
             payload::write(out, packet);
         });
         let direction = direction(kind);
@@ -165,45 +164,45 @@ impl Codec {
         extensions.write(out);
     }
 
-    fn answer<S: Service>(
+    fn answer(
         &self,
         sender: Sender,
         id: RequestId,
         ts: &Timestamp,
-        answer: &S::Answer,
+        answer: &ErasedAnswer,
     ) -> Result<Vec<u8>, EncodeError> {
-        let mut whole = self.encode_answer::<S>(sender, id, ts, answer)?;
+        let mut whole = self.encode_answer(sender, id, ts, answer)?;
         if whole.len() > self.answer_bytes_max()
-            && let Some(short) = S::shortened(answer)
+            && let Some(short) = ErasedService::shortened(answer)
         {
-            whole = self.encode_answer::<S>(sender, id, ts, &short)?;
+            whole = self.encode_answer(sender, id, ts, &short)?;
         }
         if whole.len() <= self.answer_bytes_max() {
             return Ok(whole);
         }
         let bytes = whole.len() as u64;
-        self.encode::<S>(sender, &Packet::AnswerTooLarge { id, bytes })
+        self.encode(sender, &Packet::AnswerTooLarge { id, bytes })
     }
 
-    fn encode_answer<S: Service>(
+    fn encode_answer(
         &self,
         sender: Sender,
         id: RequestId,
         ts: &Timestamp,
-        answer: &S::Answer,
+        answer: &ErasedAnswer,
     ) -> Result<Vec<u8>, EncodeError> {
-        let version = self.written::<S>();
+        let version = self.written();
         let mut out = Writer::default();
         out.with_order(|out, _| {
             let kind = payload::ANSWER;
             self.header(out, sender, kind, version, &self.extensions(kind));
             out.request_id(id).timestamp(ts);
         });
-        if version == S::version() {
-            out.data::<S>(answer);
+        if version == self.service.version {
+            out.data(answer);
         } else {
-            let written =
-                Earlier::find::<S>(version).and_then(|earlier| earlier.encode_answer::<S>(answer));
+            let written = Earlier::find(self.service, version)
+                .and_then(|earlier| earlier.encode_answer(answer));
             let missing = || EncodeError::Service(DataError::new("the answer has no migration"));
             out.raw(&written.ok_or_else(missing)?);
         }
@@ -211,46 +210,43 @@ impl Codec {
     }
 
     /// Cuts gossip into fragments, each of which is a message of its own.
-    pub(crate) fn fragments<S: Service>(&self, gossip: Gossip<S>) -> Vec<Gossip<S>> {
+    pub(crate) fn fragments(&self, gossip: Gossip) -> Vec<Gossip> {
         // Each record counts with at least this size, so that at most `records_max` fit into a fragment.
         let least = FRAGMENT_BYTES_MAX / self.records_max.saturating_add(1) + 1;
         // A record that cannot be encoded has no size, and is refused when it is written.
-        let size = |record: &LogRecord<S>| record_bytes(record, true).unwrap_or(0).max(least);
+        let size = |record: &LogRecord| record_bytes(record, true).unwrap_or(0).max(least);
         gossip.fragments(FRAGMENT_BYTES_MAX, size)
     }
 
     /// Reads one packet. Never panics, and allocates in proportion to the length of the input.
-    pub fn decode<S: Service>(&self, bytes: &[u8]) -> Result<(Sender, Packet<S>), DecodeError> {
+    pub fn decode(&self, bytes: &[u8]) -> Result<(Sender, Packet), DecodeError> {
         let is_request =
             bytes.get(KIND_AT).copied().and_then(direction) == Some(Direction::ToReplica);
         if bytes.len() > if is_request { self.request_bytes_max() } else { MESSAGE_BYTES_MAX } {
             return Err(DecodeError::TooLong);
         }
-        let (sender, kind, mut reader) = self.read_header::<S>(bytes)?;
+        let (sender, kind, mut reader) = self.read_header(bytes)?;
         let packet = payload::read(self, &mut reader, sender, kind)?;
         reader.end()?;
         Ok((sender, packet))
     }
 
     /// Returns the details of a packet that fails with [`DecodeError::Data`].
-    pub(crate) fn unreadable<S: Service>(&self, bytes: &[u8]) -> Option<Unreadable> {
-        let (sender, kind, mut reader) = self.read_header::<S>(bytes).ok()?;
+    pub(crate) fn unreadable(&self, bytes: &[u8]) -> Option<Unreadable> {
+        let (sender, kind, mut reader) = self.read_header(bytes).ok()?;
         let request = payload::request_of(&mut reader.clone(), sender, kind);
-        payload::read::<S>(self, &mut reader, sender, kind).err()?;
+        payload::read(self, &mut reader, sender, kind).err()?;
         Some(Unreadable { sender, request, problem: reader.into_problem()? })
     }
 
     /// Returns the sender and the kind of a packet, and a reader for its payload.
-    fn read_header<'a, S: Service>(
-        &self,
-        bytes: &'a [u8],
-    ) -> Result<(Sender, u8, Reader<'a>), DecodeError> {
-        let mut reader = Reader::new(bytes, self.membership);
+    fn read_header<'a>(&self, bytes: &'a [u8]) -> Result<(Sender, u8, Reader<'a>), DecodeError> {
+        let mut reader = Reader::new(bytes, self.membership, self.service);
         if reader.array()? != MAGIC {
             return Err(DecodeError::Magic);
         }
         let [version, kind] = reader.array()?;
-        let version = service_version::<S>(version).ok_or(DecodeError::Version)?;
+        let version = service_version(version, self.service.version).ok_or(DecodeError::Version)?;
         if u64::from_le_bytes(reader.array()?) != self.cluster_in(kind) {
             return Err(DecodeError::Cluster);
         }
@@ -266,8 +262,8 @@ impl Codec {
             Some(Direction::ToClient) | None => 0,
         };
         let theirs = ServiceTypes { version, fingerprint };
-        let ours = ServiceTypes { version: S::version(), fingerprint: self.types };
-        let is_changed = version == S::version() && !theirs.fits(ours);
+        let ours = ServiceTypes { version: self.service.version, fingerprint: self.types };
+        let is_changed = version == self.service.version && !theirs.fits(ours);
         if is_changed && matches!(sender, Sender::Replica(_)) {
             return Err(DecodeError::Types { theirs, ours });
         }
@@ -296,8 +292,11 @@ impl Codec {
 
     /// Reads only the extensions of an encoded packet. A malformed packet has none.
     pub(crate) fn extensions_in(&self, bytes: &[u8]) -> HeaderExtensions {
-        let mut reader =
-            Reader::new(bytes.get(HEADER_BYTES..).unwrap_or_default(), self.membership);
+        let mut reader = Reader::new(
+            bytes.get(HEADER_BYTES..).unwrap_or_default(),
+            self.membership,
+            self.service,
+        );
         self.sender(&mut reader).map(|(_, extensions)| extensions).unwrap_or_default()
     }
 

@@ -92,14 +92,14 @@ pub enum EncodeError {
 pub enum StateError {
     /// The service cannot decode the stored data.
     #[error(
-        "the {what} is intact, but this service cannot decode it: {why}. If a type was changed, undo \
+        "the {what} is intact, but this service cannot decode it: {reason}. If a type was changed, undo \
          the change, or increase `Service::VERSION` and write a migration"
     )]
     Unreadable {
         /// The unreadable part.
         what: &'static str,
         /// The place and the problem.
-        why: String,
+        reason: String,
     },
     /// The program has other types for a version of the service than the stored data.
     #[error(
@@ -132,12 +132,12 @@ pub enum StateError {
     Unwritable(DataError),
     /// Code outside the service panicked. No change of this batch is durable.
     #[error(
-        "the program panicked: {why:?}. The stored data are intact. If the panic comes from the \
+        "the program panicked: {reason:?}. The stored data are intact. If the panic comes from the \
          service, correct it first; then try again"
     )]
     Panicked {
         /// The message of the panic, at most [`PANIC_TEXT_MAX`](chinwag_proto::PANIC_TEXT_MAX) bytes.
-        why: String,
+        reason: String,
     },
     /// A restore applies all stored updates, and the service panicked on one of them.
     #[error("{0}. Nothing was changed. Correct the service, and try again")]

@@ -1,19 +1,22 @@
 //! The compact encoding of timestamps, updates and records. `payload.rs`, `token.rs` and `journal.rs` combine
 //! them into messages, tokens and files.
 //!
-//! `postcard` encodes each value, except for the data of the service: see [`encoding`].
+//! `postcard` encodes each value, except for the data of the service: see [`chinwag_proto::encoding`].
 //!
 //! Redundant data is left out: the zeros at the end of a timestamp, and the timestamp of a record, which
 //! follows from its dependencies and number.
 
-use crate::wire::Schema;
 pub(crate) use crate::wire::{DecodeError, EncodeError};
-use chinwag_proto::{
-    ClientId, Datum, LogRecord, MEMBERS_MAX, Membership, RecordKey, ReplicaId, RequestId, Serial,
-    Service, ServiceTypes, Timestamp, Update,
-    encoding::{self, Append, DataError, Origin},
+use crate::{
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, LogRecord, ServiceTable, Update},
+    wire::Schema,
 };
-use chinwag_reflect::erased::Earlier;
+use chinwag_proto::{
+    ClientId, MEMBERS_MAX, Membership, RecordKey, ReplicaId, RequestId, Serial, ServiceTypes,
+    Timestamp,
+    encoding::{Append, DataError, Origin},
+};
+use chinwag_reflect::erased::{Earlier, Erased, Part};
 use serde::{Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
@@ -55,23 +58,20 @@ pub(super) fn written_entries(ts: &Timestamp) -> usize {
 }
 
 /// Returns the size of an encoded update, in bytes.
-pub(crate) fn update_bytes<S: Service>(update: &Update<S>) -> Result<usize, EncodeError> {
+pub(crate) fn update_bytes(update: &Update) -> Result<usize, EncodeError> {
     let Update { id, period, time_ms, acknowledged, prev, op } = update;
     let serial = |of: &Serial| number_bytes(of.incarnation) + number_bytes(of.number);
     let ordered = Some(prev.ordered()).filter(|count| *count > 0);
     let counts = prev.counts().take(written_entries(prev)).chain(ordered);
     let counts = 1 + counts.map(number_bytes).sum::<usize>();
-    let op = encoding::size::<S, _>(op).map_err(EncodeError::Service)?;
+    let op = op.size().map_err(EncodeError::Service)?;
     let numbers = number_bytes(*period) + number_bytes(*time_ms);
     Ok(serial(&id.serial) + serial(acknowledged) + numbers + counts + op)
 }
 
 /// Returns the size of an encoded record, in bytes. `has_order`: the message also has the number of ordered
 /// updates for each timestamp, and the barrier of each record.
-pub(crate) fn record_bytes<S: Service>(
-    record: &LogRecord<S>,
-    has_order: bool,
-) -> Result<usize, EncodeError> {
+pub(crate) fn record_bytes(record: &LogRecord, has_order: bool) -> Result<usize, EncodeError> {
     let RecordKey { origin, seq } = record.key();
     let Update { id, prev, .. } = &record.update;
     let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.client.0);
@@ -92,8 +92,8 @@ impl Writer {
     }
 
     /// Writes an operation, a query or an answer.
-    pub fn data<S: Service>(&mut self, value: &impl Datum) -> &mut Self {
-        if let Err(error) = encoding::append::<S, _>(value, &mut self.bytes) {
+    pub fn data(&mut self, value: &Erased<impl Part>) -> &mut Self {
+        if let Err(error) = value.append(&mut self.bytes) {
             self.failed = Some(error);
         }
         self
@@ -150,17 +150,17 @@ impl Writer {
     }
 
     /// Writes an update without its client, which the reader knows.
-    pub fn update<S: Service>(&mut self, update: &Update<S>) -> &mut Self {
+    pub fn update(&mut self, update: &Update) -> &mut Self {
         let Update { id, period, time_ms, acknowledged, prev, op } = update;
         self.serial(id.serial)
             .serial(*acknowledged)
             .put(period)
             .put(time_ms)
             .timestamp(prev)
-            .data::<S>(op)
+            .data(op)
     }
 
-    pub fn record<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
+    pub fn record(&mut self, record: &LogRecord) -> &mut Self {
         let RecordKey { origin, seq } = record.key();
         self.needs_order(origin == ReplicaId::SEQUENCER);
         self.put(&origin.0).put(&seq).put(&record.update.id.client.0).update(&record.update);
@@ -169,7 +169,7 @@ impl Writer {
 
     /// Writes how many ordered updates a causal record waits for beyond its dependencies, or whether an
     /// ordered record is void.
-    pub fn barrier<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
+    pub fn barrier(&mut self, record: &LogRecord) -> &mut Self {
         let beyond = record.ts.ordered() - record.update.prev.ordered();
         match (record.origin, self.ordered) {
             (ReplicaId::SEQUENCER, _) => self.put(&record.is_void),
@@ -189,6 +189,7 @@ impl Writer {
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     membership: Membership,
+    service: &'static ServiceTable,
     /// The types that the bytes have; the service's own, if not given.
     types: Option<ServiceTypes>,
     /// Whether the types have the version of the service, but another schema.
@@ -201,9 +202,10 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(rest: &'a [u8], membership: Membership) -> Self {
+    pub fn new(rest: &'a [u8], membership: Membership, service: &'static ServiceTable) -> Self {
         Self {
             rest,
+            service,
             membership,
             types: None,
             is_changed: false,
@@ -241,46 +243,46 @@ impl<'a> Reader<'a> {
     }
 
     /// The types of the sender.
-    pub fn types<S: Service>(&self) -> ServiceTypes {
-        self.types.unwrap_or(ServiceTypes { version: S::version(), fingerprint: 0 })
+    pub fn types(&self) -> ServiceTypes {
+        self.types.unwrap_or(ServiceTypes { version: self.service.version, fingerprint: 0 })
     }
 
     /// The version of the service that wrote the bytes, if it is another one.
-    fn earlier<S: Service>(&self) -> Result<Option<Earlier>, DecodeError> {
-        match self.types::<S>().version {
+    fn earlier(&self) -> Result<Option<Earlier>, DecodeError> {
+        match self.types().version {
             _ if self.is_changed => Err(DecodeError::ServiceVersion),
-            version if version == S::version() => Ok(None),
-            version => Earlier::find::<S>(version)
-                .filter(|earlier| Schema::of_table(earlier.table()).types().fits(self.types::<S>()))
+            version if version == self.service.version => Ok(None),
+            version => Earlier::find(self.service, version)
+                .filter(|earlier| Schema::of_table(earlier.table()).types().fits(self.types()))
                 .map(Some)
                 .ok_or(DecodeError::ServiceVersion),
         }
     }
 
     /// Reads an operation, also of an earlier version of the service.
-    pub fn op<S: Service>(&mut self) -> Result<S::Op, DecodeError> {
-        match self.earlier::<S>()? {
-            None => self.data(encoding::take::<S, _>),
-            Some(earlier) => self.data(|bytes, origin| earlier.take_op::<S>(bytes, origin)),
+    pub fn op(&mut self) -> Result<ErasedOp, DecodeError> {
+        match self.earlier()? {
+            None => self.own_data(),
+            Some(earlier) => self.data(|bytes, origin| earlier.take_op(bytes, origin)),
         }
     }
 
     /// Reads a query, also of an earlier version of the service.
-    pub fn query<S: Service>(&mut self) -> Result<S::Query, DecodeError> {
-        match self.earlier::<S>()? {
-            None => self.data(encoding::take::<S, _>),
+    pub fn query(&mut self) -> Result<ErasedQuery, DecodeError> {
+        match self.earlier()? {
+            None => self.own_data(),
             Some(earlier) => self
-                .data(|bytes, origin| earlier.take_query::<S>(bytes, origin))?
+                .data(|bytes, origin| earlier.take_query(bytes, origin))?
                 .ok_or(DecodeError::ServiceVersion),
         }
     }
 
     /// Reads an answer, which must be of this version.
-    pub fn answer<S: Service>(&mut self) -> Result<S::Answer, DecodeError> {
-        if self.types::<S>().version != S::version() {
+    pub fn answer(&mut self) -> Result<ErasedAnswer, DecodeError> {
+        if self.types().version != self.service.version {
             return Err(DecodeError::ServiceVersion);
         }
-        self.data(encoding::take::<S, _>)
+        self.own_data()
     }
 
     pub fn take<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
@@ -288,6 +290,11 @@ impl<'a> Reader<'a> {
             postcard::take_from_bytes(self.rest).map_err(|_| DecodeError::Malformed)?;
         self.rest = rest;
         Ok(value)
+    }
+
+    fn own_data<P: Part>(&mut self) -> Result<Erased<P>, DecodeError> {
+        let service = self.service;
+        self.data(|bytes, origin| service.take(bytes, origin))
     }
 
     fn data<T>(
@@ -364,7 +371,7 @@ impl<'a> Reader<'a> {
         Ok(RequestId { client: ClientId(self.take()?), serial: self.serial()? })
     }
 
-    pub fn update<S: Service>(&mut self, client: ClientId) -> Result<Update<S>, DecodeError> {
+    pub fn update(&mut self, client: ClientId) -> Result<Update, DecodeError> {
         let id = RequestId { client, serial: self.serial()? };
         let acknowledged = self.serial()?;
         if acknowledged > id.serial {
@@ -372,17 +379,10 @@ impl<'a> Reader<'a> {
         }
         let period = self.take()?;
         let time_ms = self.take()?;
-        Ok(Update {
-            id,
-            period,
-            time_ms,
-            acknowledged,
-            prev: self.timestamp()?,
-            op: self.op::<S>()?,
-        })
+        Ok(Update { id, period, time_ms, acknowledged, prev: self.timestamp()?, op: self.op()? })
     }
 
-    pub fn record<S: Service>(&mut self) -> Result<LogRecord<S>, DecodeError> {
+    pub fn record(&mut self) -> Result<LogRecord, DecodeError> {
         let origin = ReplicaId(self.take()?);
         let seq = self.count()?;
         let client = ClientId(self.take()?);
@@ -391,12 +391,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Rebuilds the record that a replica made of an update. Fails if no replica can have made it.
-    pub fn made<S: Service>(
+    pub fn made(
         &mut self,
         origin: ReplicaId,
         seq: u64,
-        update: Update<S>,
-    ) -> Result<LogRecord<S>, DecodeError> {
+        update: Update,
+    ) -> Result<LogRecord, DecodeError> {
         // A record that depends on itself would be blocked forever.
         let is_known = origin.0 < MEMBERS_MAX || origin == ReplicaId::SEQUENCER;
         if !is_known || seq <= update.prev.get(origin) {
@@ -412,17 +412,17 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads records. They must be in ascending order, so that no handler gets one twice.
-    pub fn records<S: Service>(&mut self) -> Result<Vec<Arc<LogRecord<S>>>, DecodeError> {
+    pub fn records(&mut self) -> Result<Vec<Arc<LogRecord>>, DecodeError> {
         self.ascending(|reader, _| reader.record())
     }
 
     /// Reads ascending records, each with a function that gets the previous one.
-    pub fn ascending<S: Service>(
+    pub fn ascending(
         &mut self,
-        read: impl Fn(&mut Self, Option<&LogRecord<S>>) -> Result<LogRecord<S>, DecodeError>,
-    ) -> Result<Vec<Arc<LogRecord<S>>>, DecodeError> {
+        read: impl Fn(&mut Self, Option<&LogRecord>) -> Result<LogRecord, DecodeError>,
+    ) -> Result<Vec<Arc<LogRecord>>, DecodeError> {
         let count: usize = self.take()?;
-        let mut records: Vec<Arc<LogRecord<S>>> = Vec::new();
+        let mut records: Vec<Arc<LogRecord>> = Vec::new();
         for _ in 0..count {
             let record = read(self, records.last().map(Arc::as_ref))?;
             if records.last().is_some_and(|last| last.key() >= record.key()) {

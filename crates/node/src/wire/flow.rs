@@ -13,7 +13,7 @@ pub struct Flow {
     /// The number of the last gossip that has arrived from the receiver, whether it was accepted or not.
     pub seen: u64,
     /// The records that the sender has after that gossip.
-    pub held: Timestamp,
+    pub replica_ts: Timestamp,
     /// The origins whose records the sender wants from the receiver.
     pub wanted: Origins,
 }
@@ -42,13 +42,13 @@ fn bit(origin: ReplicaId) -> u32 {
 
 impl Flow {
     pub(super) fn write(&self, out: &mut Writer) {
-        let Self { number, seen, held, wanted } = self;
-        out.put(number).put(seen).timestamp(held).put(&wanted.0);
+        let Self { number, seen, replica_ts, wanted } = self;
+        out.put(number).put(seen).timestamp(replica_ts).put(&wanted.0);
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let (number, seen) = reader.take()?;
-        let held = reader.timestamp()?;
-        Ok(Self { number, seen, held, wanted: Origins(reader.take()?) })
+        let replica_ts = reader.timestamp()?;
+        Ok(Self { number, seen, replica_ts, wanted: Origins(reader.take()?) })
     }
 }

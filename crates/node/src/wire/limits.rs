@@ -1,7 +1,9 @@
 //! The size limits of messages.
 
-use crate::wire::{Codec, EncodeError, fields::update_bytes};
-use chinwag_proto::{Service, Update};
+use crate::{
+    protocol::Update,
+    wire::{Codec, EncodeError, fields::update_bytes},
+};
 use std::ops::RangeInclusive;
 
 /// The default of the setting `value_bytes_max`.
@@ -16,7 +18,7 @@ pub const MESSAGE_BYTES_MAX: usize =
     ANSWER_VALUES * (*VALUE_BYTES_RANGE.end() + REQUEST_BYTES_EXTRA);
 
 /// Room in a request beside its value: for a key, the timestamp and the headers.
-const REQUEST_BYTES_EXTRA: usize = 4 << 10;
+pub(crate) const REQUEST_BYTES_EXTRA: usize = 4 << 10;
 
 /// An answer holds this number of the largest values, so that a key with concurrent values stays readable.
 const ANSWER_VALUES: usize = 4;
@@ -42,7 +44,7 @@ impl Codec {
     }
 
     /// Checks that replicas accept an update of this size.
-    pub fn admit<S: Service>(&self, update: &Update<S>) -> Result<(), EncodeError> {
+    pub fn admit(&self, update: &Update) -> Result<(), EncodeError> {
         check_length(update_bytes(update)? + UPDATE_OVERHEAD, self.request_bytes_max())
     }
 }

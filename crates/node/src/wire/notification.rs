@@ -1,7 +1,10 @@
 //! Subscriptions to the answer of a query: positions, notifications, and subscribers inside the process of a
 //! replica. `host/subscriptions/mod.rs` decides what a subscriber gets.
 
-use crate::wire::{POLL_QUERY_BYTES_MAX, Position, SessionError, SessionToken};
+use crate::{
+    protocol::ErasedService,
+    wire::{POLL_QUERY_BYTES_MAX, Position, SessionError, SessionToken},
+};
 use chinwag_proto::{RequestId, Service, encoding::DataError};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -27,7 +30,7 @@ pub enum Since {
 /// `{"kind":"changed","updates":[{"id":"7a59e1c4.0.3","op":{"Put":…}}],"answer":…,"position":"cw…"}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
-pub struct Notification<S: Service> {
+pub struct Notification<S: Service = ErasedService> {
     /// The reason for the message.
     pub kind: NotificationKind,
     /// The updates since the previous notification that can have changed the answer, in causal order.
@@ -61,7 +64,22 @@ pub enum NotificationKind {
     Connected,
 }
 
-impl<S: Service> Notification<S> {
+impl Notification {
+    /// Returns the notification with the types of its service. Panics if `S` is another service.
+    #[doc(hidden)]
+    pub fn typed<S: Service>(&self) -> Notification<S> {
+        let typed = |SeenUpdate { id, op }: &SeenUpdate| SeenUpdate {
+            id: *id,
+            op: Arc::new(op.get::<S>().clone()),
+        };
+        Notification {
+            kind: self.kind,
+            updates: self.updates.iter().map(typed).collect(),
+            answer: self.answer.as_ref().map(|answer| answer.get::<S>().clone()),
+            position: self.position.clone(),
+        }
+    }
+
     /// Returns the notification that the replica of a subscriber at this position is isolated, or no longer.
     pub(crate) fn of_contact(is_isolated: bool, position: Position) -> Self {
         let kind =
@@ -73,7 +91,7 @@ impl<S: Service> Notification<S> {
 /// An update in a notification.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
-pub struct SeenUpdate<S: Service> {
+pub struct SeenUpdate<S: Service = ErasedService> {
     /// The identifier of the update, the same at every replica.
     pub id: RequestId,
     /// The operation.

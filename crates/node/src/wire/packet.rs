@@ -1,14 +1,15 @@
 //! The kinds of packets. `encoding.rs` encodes and decodes them.
 
-use crate::wire::{
-    AuditMessage, Chunk, ChunkRequest, GroupReply, GroupRequest, InstanceId, Poll, ReaderAnswer,
-    ReaderPoll, Rejection, Status, ValueReport,
+use crate::{
+    protocol::Message,
+    wire::{
+        AuditMessage, Chunk, ChunkRequest, GroupReply, GroupRequest, InstanceId, Poll,
+        ReaderAnswer, ReaderPoll, Rejection, Status, ValueReport,
+    },
 };
 use chinwag_proto::{
-    ClusterSecret, Hashable, Message, Promises, RecordKey, RequestId, Restore, Service,
-    ServiceTypes, Timestamp,
+    ClusterSecret, Promises, RecordKey, RequestId, Restore, ServiceTypes, Timestamp,
 };
-use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -42,10 +43,8 @@ pub enum Direction {
 ///
 /// Encode packets with a [`Codec`](super::Codec), because serde alone covers only some of the variants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[derive_where(Eq, Hash; S: Hashable)]
-#[serde(bound = "")]
 #[allow(clippy::large_enum_variant, reason = "a packet lives only while it is encoded or handled")]
-pub enum Packet<S: Service> {
+pub enum Packet {
     /// An answer is longer than [`Codec::answer_bytes_max`](super::Codec::answer_bytes_max).
     AnswerTooLarge {
         /// The query.
@@ -130,7 +129,7 @@ pub enum Packet<S: Service> {
         /// The process that is not accepted. A later process at the same address ignores the rejection.
         to: InstanceId,
         /// The reason.
-        why: Rejection,
+        reason: Rejection,
         /// The address of the process that is accepted, if it was heard.
         other: Option<SocketAddr>,
         /// The start of the sender's latest restore, or zero without one.
@@ -143,7 +142,7 @@ pub enum Packet<S: Service> {
     // variants when it writes, but not when it reads.
     /// A message of the protocol.
     #[serde(skip)]
-    Message(Message<S>),
+    Message(Message),
     /// A request of a client with data of another version of the service, or of changed types.
     #[serde(skip)]
     OtherVersion {
@@ -165,7 +164,7 @@ pub enum Packet<S: Service> {
     },
     /// The answer of a member to a reader.
     #[serde(skip)]
-    ReaderAnswer(ReaderAnswer<S>),
+    ReaderAnswer(ReaderAnswer),
 }
 
 /// The knowledge of a peer, with which a replica checks that it has not lost state.

@@ -4,14 +4,15 @@
 //! the protocol and other packets with data of the service have their own kinds and are written field by
 //! field, because the service has its own encoding and migrations, and because records are compact.
 
-use crate::wire::{
-    Codec, DecodeError, Direction, KIND_AT, Packet, Poll, Reader, ReaderAnswer, Writer, compact,
-    sequencing,
-    validate::{self, ensure},
+use crate::{
+    protocol::{Gossip, Message, ReaderReply},
+    wire::{
+        Codec, DecodeError, Direction, KIND_AT, Packet, Poll, Reader, ReaderAnswer, Writer,
+        compact, sequencing,
+        validate::{self, ensure},
+    },
 };
-use chinwag_proto::{
-    ClientId, Gossip, GroupReport, MEMBERS_MAX, Message, ReaderReply, RequestId, Sender, Service,
-};
+use chinwag_proto::{ClientId, GroupReport, MEMBERS_MAX, RequestId, Sender};
 
 const UPDATE: u8 = 0;
 const UPDATE_REPLY: u8 = 1;
@@ -75,16 +76,16 @@ pub(super) fn has_flow(kind: u8) -> bool {
 }
 
 /// Returns the kind in the header of a packet.
-pub(super) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
+pub(super) fn kind(packet: &Packet) -> u8 {
     kind_and_name(packet).0
 }
 
 /// Returns the name of a packet, for counters.
-pub(crate) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
+pub(crate) fn name(packet: &Packet) -> &'static str {
     kind_and_name(packet).1
 }
 
-fn kind_and_name<S: Service>(packet: &Packet<S>) -> (u8, &'static str) {
+fn kind_and_name(packet: &Packet) -> (u8, &'static str) {
     match packet {
         Packet::Message(message) => {
             let kind = match message {
@@ -132,7 +133,7 @@ fn kind_and_name<S: Service>(packet: &Packet<S>) -> (u8, &'static str) {
 }
 
 /// Writes the payload. A request leaves out its client, because the header names the sender.
-pub(super) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
+pub(super) fn write(out: &mut Writer, packet: &Packet) {
     match packet {
         Packet::Message(message) => write_message(out, message),
         Packet::OtherVersion { .. } => out,
@@ -150,19 +151,15 @@ pub(super) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
 }
 
 /// Writes the payload of a message of the protocol.
-fn write_message<'a, S: Service>(out: &'a mut Writer, message: &Message<S>) -> &'a mut Writer {
+fn write_message<'a>(out: &'a mut Writer, message: &Message) -> &'a mut Writer {
     match message {
         Message::Update(update) => out.update(update),
         Message::UpdateReply { id, ts, decided: None } => out.request_id(*id).timestamp(ts),
         Message::UpdateReply { id, ts, decided: Some(op) } => {
-            out.request_id(*id).timestamp(ts).data::<S>(op)
+            out.request_id(*id).timestamp(ts).data(op)
         }
-        Message::Query { id, prev, query } => {
-            out.serial(id.serial).timestamp(prev).data::<S>(query)
-        }
-        Message::QueryReply { id, ts, answer } => {
-            out.request_id(*id).timestamp(ts).data::<S>(answer)
-        }
+        Message::Query { id, prev, query } => out.serial(id.serial).timestamp(prev).data(query),
+        Message::QueryReply { id, ts, answer } => out.request_id(*id).timestamp(ts).data(answer),
         Message::Refused { id, reason } => out.request_id(*id).put(reason),
         Message::Gossip(gossip) => write_gossip(out, gossip),
         Message::Pull { replica_ts } => out.timestamp(replica_ts),
@@ -171,7 +168,7 @@ fn write_message<'a, S: Service>(out: &'a mut Writer, message: &Message<S>) -> &
     }
 }
 
-fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a mut Writer {
+fn write_gossip<'a>(out: &'a mut Writer, gossip: &Gossip) -> &'a mut Writer {
     let Gossip { log, ts, complete, asks, table, group } = gossip;
     let flags = if *asks { ASKS } else { 0 };
     if group.is_founding() {
@@ -187,12 +184,12 @@ fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a 
 }
 
 /// Reads and validates the payload of this kind, if this sender may send it.
-pub(super) fn read<S: Service>(
+pub(super) fn read(
     codec: &Codec,
     reader: &mut Reader<'_>,
     sender: Sender,
     kind: u8,
-) -> Result<Packet<S>, DecodeError> {
+) -> Result<Packet, DecodeError> {
     let is_request = direction(kind).ok_or(DecodeError::Kind)? == Direction::ToReplica;
     let mut packet = match sender {
         Sender::FrontEnd(client) if is_request => read_request(reader, client, kind)?,
@@ -206,28 +203,28 @@ pub(super) fn read<S: Service>(
 /// Reads only the identifier of the request to which a payload with data of the service belongs.
 pub(super) fn request_of(reader: &mut Reader<'_>, sender: Sender, kind: u8) -> Option<RequestId> {
     match (kind, sender) {
-        (UPDATE | QUERY, Sender::FrontEnd(front_end)) => {
-            Some(RequestId { client: front_end, serial: reader.serial().ok()? })
+        (UPDATE | QUERY, Sender::FrontEnd(client)) => {
+            Some(RequestId { client, serial: reader.serial().ok()? })
         }
         (ANSWER | DECIDED, Sender::Replica(_)) => reader.request_id().ok(),
         _ => None,
     }
 }
 
-fn read_request<S: Service>(
+fn read_request(
     reader: &mut Reader<'_>,
-    front_end: ClientId,
+    client: ClientId,
     kind: u8,
-) -> Result<Packet<S>, DecodeError> {
+) -> Result<Packet, DecodeError> {
     let (id, message) = match kind {
         UPDATE => {
-            let id = RequestId { client: front_end, serial: reader.clone().serial()? };
-            (id, reader.update(front_end).map(Message::Update))
+            let id = RequestId { client, serial: reader.clone().serial()? };
+            (id, reader.update(client).map(Message::Update))
         }
         QUERY => {
-            let id = RequestId { client: front_end, serial: reader.serial()? };
+            let id = RequestId { client, serial: reader.serial()? };
             let prev = reader.timestamp()?;
-            (id, reader.query::<S>().map(|query| Message::Query { id, prev, query }))
+            (id, reader.query().map(|query| Message::Query { id, prev, query }))
         }
         TELL => {
             let ts = reader.timestamp()?;
@@ -235,7 +232,7 @@ fn read_request<S: Service>(
         }
         POLL => {
             return Ok(Packet::Poll(Poll {
-                id: RequestId { client: front_end, serial: reader.serial()? },
+                id: RequestId { client, serial: reader.serial()? },
                 types: reader.take()?,
                 ts: reader.timestamp()?,
                 answer: reader.take()?,
@@ -247,26 +244,26 @@ fn read_request<S: Service>(
     };
     if matches!(message, Err(DecodeError::ServiceVersion)) {
         reader.remainder();
-        return Ok(Packet::OtherVersion { id, types: reader.types::<S>() });
+        return Ok(Packet::OtherVersion { id, types: reader.types() });
     }
     message.map(Packet::Message)
 }
 
-fn read_from_replica<S: Service>(
+fn read_from_replica(
     codec: &Codec,
     reader: &mut Reader<'_>,
     kind: u8,
-) -> Result<Packet<S>, DecodeError> {
+) -> Result<Packet, DecodeError> {
     Ok(Packet::Message(match kind {
         UPDATE_REPLY | DECIDED => Message::UpdateReply {
             id: reader.request_id()?,
             ts: reader.timestamp()?,
-            decided: if kind == DECIDED { Some(reader.op::<S>()?) } else { None },
+            decided: if kind == DECIDED { Some(reader.op()?) } else { None },
         },
         ANSWER => Message::QueryReply {
             id: reader.request_id()?,
             ts: reader.timestamp()?,
-            answer: reader.answer::<S>()?,
+            answer: reader.answer()?,
         },
         REFUSED => Message::Refused { id: reader.request_id()?, reason: reader.take()? },
         GOSSIP => Message::Gossip(read_gossip(codec, reader)?),
@@ -277,7 +274,7 @@ fn read_from_replica<S: Service>(
             return Ok(Packet::PollReply { id, result: reader.remainder().to_vec() });
         }
         READER_ANSWER => {
-            let mut answer: ReaderAnswer<S> = reader.take()?;
+            let mut answer: ReaderAnswer = reader.take()?;
             answer.reply = match reader.take::<u8>()? {
                 0 => None,
                 1 => Some(ReaderReply::TooOld),
@@ -290,7 +287,7 @@ fn read_from_replica<S: Service>(
     }))
 }
 
-fn read_derived<S: Service>(reader: &mut Reader<'_>, kind: u8) -> Result<Packet<S>, DecodeError> {
+fn read_derived(reader: &mut Reader<'_>, kind: u8) -> Result<Packet, DecodeError> {
     ensure(kind != DESCRIPTION_REQUEST && kind != DESCRIPTION, DecodeError::Sender)?;
     let is_too_long = kind == TO_REPLICA && reader.remaining_bytes() > CLIENT_PACKET_BYTES_MAX;
     ensure(!is_too_long, DecodeError::TooLong)?;
@@ -301,10 +298,7 @@ fn read_derived<S: Service>(reader: &mut Reader<'_>, kind: u8) -> Result<Packet<
     Ok(packet)
 }
 
-fn read_gossip<S: Service>(
-    codec: &Codec,
-    reader: &mut Reader<'_>,
-) -> Result<Gossip<S>, DecodeError> {
+fn read_gossip(codec: &Codec, reader: &mut Reader<'_>) -> Result<Gossip, DecodeError> {
     let (complete, flags): (bool, u8) = reader.take()?;
     let group = match flags & !ASKS {
         0 => GroupReport::default(),

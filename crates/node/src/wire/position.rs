@@ -1,7 +1,10 @@
 //! The position of a subscriber: which updates it has seen, and the answer that it got last.
 
-use crate::wire::{Claim, Codec, SessionError, SessionToken, Signature, signature::sign};
-use chinwag_proto::{ClusterSecret, Service, Timestamp};
+use crate::{
+    protocol::ErasedAnswer,
+    wire::{Claim, Codec, SessionError, SessionToken, Signature, signature::sign},
+};
+use chinwag_proto::{ClusterSecret, Timestamp};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{fmt, str::FromStr};
@@ -80,9 +83,9 @@ impl ResumePoint {
 }
 
 /// Returns a short digest of an answer, the same at every replica.
-pub(crate) fn digest<S: Service>(answer: &S::Answer) -> u64 {
+pub(crate) fn digest(answer: &ErasedAnswer) -> u64 {
     // An answer that cannot be encoded cannot be sent either.
-    let bytes = chinwag_proto::encoding::encode::<S, _>(answer).unwrap_or_default();
+    let bytes = answer.encode().unwrap_or_default();
     let digest = Sha256::digest(&bytes);
     u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
 }

@@ -1,9 +1,7 @@
 //! The messages between a reader and a member. `host/readers/` exchanges them.
 
-use chinwag_proto::{
-    ClusterSecret, Hashable, ReaderProgress, ReaderReply, RecordKey, Service, Timestamp,
-};
-use derive_where::derive_where;
+use crate::protocol::ReaderReply;
+use chinwag_proto::{ClusterSecret, ReaderProgress, RecordKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The request of a reader for its next records.
@@ -28,9 +26,7 @@ pub enum Pace {
 
 /// The answer to a [`ReaderPoll`]. Readers with equal polls get equal answers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[derive_where(Eq, Hash; S: Hashable)]
-#[serde(bound = "")]
-pub struct ReaderAnswer<S: Service> {
+pub struct ReaderAnswer {
     /// The records of the reader according to its poll.
     pub asked: Timestamp,
     /// The secret of the member's cluster.
@@ -44,5 +40,5 @@ pub struct ReaderAnswer<S: Service> {
     /// The reply of the protocol. `None` for a probe.
     // `payload.rs` writes the reply after the derived fields, because it has records.
     #[serde(skip)]
-    pub reply: Option<ReaderReply<S>>,
+    pub reply: Option<ReaderReply>,
 }

@@ -2,10 +2,7 @@
 //! `chinwag_reflect::tracer` finds the structure of the types.
 
 use chinwag_proto::{Encoding, Service, ServiceTypes};
-use chinwag_reflect::{
-    erased::ServiceTable,
-    tracer::{OPAQUE, describe_service},
-};
+use chinwag_reflect::{erased::ServiceTable, tracer::OPAQUE};
 use std::{
     any::TypeId,
     collections::BTreeMap,
@@ -28,11 +25,7 @@ pub struct Schema {
 impl Schema {
     /// Returns the schema of a service.
     pub fn of<S: Service>() -> Self {
-        if const { S::ERASURE.is_some() } {
-            Self::of_table(ServiceTable::current())
-        } else {
-            Self::cached(TypeId::of::<S>(), S::version(), describe_service::<S>)
-        }
+        Self::of_table(ServiceTable::of::<S>())
     }
 
     /// Returns the lines that describe one type of the service: `value`, `operation`, `query` or `answer`.
@@ -40,16 +33,13 @@ impl Schema {
         self.to_string().lines().filter(|line| line.starts_with(part)).map(str::to_owned).collect()
     }
 
-    /// Returns the schema of an erased service.
-    pub(crate) fn of_table(table: &ServiceTable) -> Self {
-        Self::cached(table.type_id, table.version, table.describe)
-    }
-
-    /// The result is cached, because every session needs it.
-    fn cached(service: TypeId, version: u32, describe: fn() -> String) -> Self {
-        static KNOWN: Mutex<BTreeMap<(TypeId, u32), Schema>> = Mutex::new(BTreeMap::new());
+    /// Returns the schema of an erased service. The result is cached, because every session needs it.
+    #[doc(hidden)]
+    pub fn of_table(service: &ServiceTable) -> Self {
+        static KNOWN: Mutex<BTreeMap<TypeId, Schema>> = Mutex::new(BTreeMap::new());
         let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        known.entry((service, version)).or_insert_with(|| Self::new(version, &describe())).clone()
+        let describe = || Self::new(service.version, &(service.describe)());
+        known.entry(service.type_id).or_insert_with(describe).clone()
     }
 
     pub(crate) fn new(version: u32, text: &str) -> Self {
@@ -72,8 +62,8 @@ impl Schema {
     }
 
     /// Returns a place in which neither the schema nor the encoding of a service would reveal a change.
-    pub(crate) fn unprotected<S: Service>() -> Option<String> {
-        let schema = (S::encoding() == Encoding::Compact).then(Self::of::<S>)?;
+    pub(crate) fn unprotected(service: &ServiceTable) -> Option<String> {
+        let schema = (service.encoding == Encoding::Compact).then(|| Self::of_table(service))?;
         schema.places().find(|(_, kind)| *kind == OPAQUE).map(|(place, _)| place.into())
     }
 

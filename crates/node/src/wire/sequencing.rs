@@ -1,15 +1,14 @@
 //! Encoding of the messages about ordered updates. It is not derived, because they contain operations of the
 //! service and compact records.
 
-use crate::wire::{DecodeError, Reader, Writer, compact};
-use chinwag_proto::{Proposal, Sequencing, Service};
+use crate::{
+    protocol::{Proposal, Sequencing},
+    wire::{DecodeError, Reader, Writer, compact},
+};
 use std::sync::Arc;
 
 /// Writes one message: its tag, and then its content.
-pub(super) fn write<'a, S: Service>(
-    out: &'a mut Writer,
-    message: &Sequencing<S>,
-) -> &'a mut Writer {
+pub(super) fn write<'a>(out: &'a mut Writer, message: &Sequencing) -> &'a mut Writer {
     match message {
         Sequencing::Forward(update) => out.put(&(0u8, update.id.client)).update(update),
         Sequencing::NewView { view } => out.put(&(1u8, view)),
@@ -29,7 +28,7 @@ pub(super) fn write<'a, S: Service>(
 }
 
 /// Reads one message, which the caller must validate.
-pub(super) fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Sequencing<S>, DecodeError> {
+pub(super) fn read(reader: &mut Reader<'_>) -> Result<Sequencing, DecodeError> {
     Ok(match reader.take::<u8>()? {
         0 => {
             let client = reader.take()?;
@@ -55,17 +54,12 @@ pub(super) fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Sequencing<S>,
 }
 
 /// Writes a proposal, also for the journal.
-pub(crate) fn write_proposal<'a, S: Service>(
-    out: &'a mut Writer,
-    proposal: &Proposal<S>,
-) -> &'a mut Writer {
+pub(crate) fn write_proposal<'a>(out: &'a mut Writer, proposal: &Proposal) -> &'a mut Writer {
     compact::write_records(out.put(&proposal.ballot), &proposal.records).put(&proposal.group)
 }
 
 /// Reads a proposal, which the caller must validate.
-pub(crate) fn read_proposal<S: Service>(
-    reader: &mut Reader<'_>,
-) -> Result<Arc<Proposal<S>>, DecodeError> {
+pub(crate) fn read_proposal(reader: &mut Reader<'_>) -> Result<Arc<Proposal>, DecodeError> {
     let ballot = reader.take()?;
     let records = compact::read_records(reader)?;
     Ok(Arc::new(Proposal { ballot, records, group: reader.take()? }))

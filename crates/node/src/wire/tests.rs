@@ -4,7 +4,8 @@ use super::{
     fields::{Writer, record_bytes, update_bytes},
     *,
 };
-use chinwag_proto::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update};
+use crate::protocol::{ErasedOp, LogRecord, Update};
+use chinwag_proto::{ClientId, ReplicaId, RequestId, Serial, Timestamp};
 use chinwag_services::{Store, StoreOp};
 
 #[test]
@@ -16,8 +17,14 @@ fn computed_sizes_equal_the_encoded_sizes() {
         let id = RequestId { client: ClientId(n), serial };
         let op = StoreOp::Put { key: key.into(), value: key.repeat(20) };
         let prev: Timestamp = [n, 3, n / 2].into_iter().collect();
-        let update: Update<Store> =
-            Update { id, period: 0, acknowledged: serial, prev, op, time_ms: 0 };
+        let update: Update = Update {
+            id,
+            period: 0,
+            acknowledged: serial,
+            prev,
+            op: ErasedOp::new::<Store>(op),
+            time_ms: 0,
+        };
         let mut out = Writer::default();
         out.update(&update);
         assert_eq!(update_bytes(&update), out.finish().map(|bytes| bytes.len()));

@@ -160,7 +160,7 @@ impl SessionToken {
     #[doc(hidden)]
     pub fn claims(&self, codec: Codec) -> Result<Vec<Claim>, SessionError> {
         let mut claims = Vec::new();
-        let mut reader = Reader::new(&self.0, codec.membership);
+        let mut reader = Reader::new(&self.0, codec.membership, codec.service);
         while !reader.is_empty() {
             let [first, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
             let kind = first & !(HAS_TIMELINE | HAS_PERIOD | HAS_TIME);

@@ -1,14 +1,17 @@
 //! Checks that decoded packets and journal changes break no assumption of the handlers. The fields that
 //! `fields.rs` and `compact.rs` read are checked there: compact timestamps, updates and records.
 
-use crate::wire::{
-    AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, LAGS_MAX,
-    LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, ValueReport, fields::written_entries,
+use crate::{
+    protocol::{Change, Gossip, Message, Proposal, ReaderReply, Sequencing},
+    wire::{
+        AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, LAGS_MAX,
+        LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, ValueReport,
+        fields::written_entries,
+    },
 };
 use chinwag_proto::{
-    ADDRESS_BYTES_MAX, Ballot, Change, GAP_NUMBERS, Gap, Gossip, Group, GroupAction, GroupCommand,
-    MEMBERS_MAX, Membership, Message, Proposal, ReaderProgress, ReaderReply, ReplicaId, Sequencing,
-    Service, Timestamp, View,
+    ADDRESS_BYTES_MAX, Ballot, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, MEMBERS_MAX,
+    Membership, ReaderProgress, ReplicaId, Timestamp, View,
 };
 
 /// The highest number from which entries may continue, so that they stay far below [`COUNT_MAX`].
@@ -17,7 +20,7 @@ const FLOOR_MAX: u64 = COUNT_MAX / 2;
 type Checked = Result<(), DecodeError>;
 
 /// Checks a packet, and gives its derived timestamps their usual number of entries.
-pub(super) fn packet<S: Service>(packet: &mut Packet<S>, members: Membership) -> Checked {
+pub(super) fn packet(packet: &mut Packet, members: Membership) -> Checked {
     match packet {
         Packet::Message(Message::Gossip(message)) => gossip(message),
         Packet::Message(Message::Sequencing(message)) => sequencing(message),
@@ -85,7 +88,7 @@ pub(super) fn packet<S: Service>(packet: &mut Packet<S>, members: Membership) ->
 }
 
 /// Checks a change from the journal.
-pub(crate) fn change<S: Service>(change: &Change<S>) -> Checked {
+pub(crate) fn change(change: &Change) -> Checked {
     match change {
         Change::Join { view: joined } => view(*joined),
         Change::Accept { proposal: accepted } => proposal(accepted),
@@ -116,12 +119,12 @@ fn timestamp(ts: &mut Timestamp, members: Membership) -> Checked {
 }
 
 fn progress(progress: &mut ReaderProgress, members: Membership) -> Checked {
-    timestamp(&mut progress.held, members)?;
+    timestamp(&mut progress.replica_ts, members)?;
     timestamp(&mut progress.discarded, members)?;
     count(progress.epoch)
 }
 
-fn gossip<S: Service>(gossip: &Gossip<S>) -> Checked {
+fn gossip(gossip: &Gossip) -> Checked {
     let Gossip { log, ts, table, group: report, .. } = gossip;
     count(report.sender.epoch)?;
     report.record.as_deref().map_or(Ok(()), group)?;
@@ -131,7 +134,7 @@ fn gossip<S: Service>(gossip: &Gossip<S>) -> Checked {
     ensure(log.iter().all(|record| record.key().seq <= ts.get(record.origin)), DecodeError::Record)
 }
 
-fn sequencing<S: Service>(message: &Sequencing<S>) -> Checked {
+fn sequencing(message: &Sequencing) -> Checked {
     match message {
         Sequencing::NewView { view: new } => view(*new),
         Sequencing::Joined { view: joined, accepted } => {
@@ -157,7 +160,7 @@ fn ballot(ballot: Ballot) -> Checked {
 }
 
 /// A proposal has records with successive positions, or else a group record.
-fn proposal<S: Service>(proposal: &Proposal<S>) -> Checked {
+fn proposal(proposal: &Proposal) -> Checked {
     ballot(proposal.ballot)?;
     proposal.group.as_deref().map_or(Ok(()), group)?;
     ensure(proposal.records.is_empty() == proposal.group.is_some(), DecodeError::Record)?;
@@ -184,7 +187,7 @@ fn command(command: &GroupCommand) -> Checked {
         GroupAction::Join { address, directory } => {
             address.len() <= ADDRESS_BYTES_MAX && *directory != 0
         }
-        GroupAction::Leave { held, .. } => fits(held),
+        GroupAction::Leave { replica_ts, .. } => fits(replica_ts),
         GroupAction::RemoveLost { .. } | GroupAction::Renew { .. } => true,
         GroupAction::Recover { survivors, floor } => {
             survivors.len() <= ENTRIES_MAX && *floor <= FLOOR_MAX

@@ -41,7 +41,7 @@ impl Network {
 
     /// The member keeps running, because it is never told to end.
     fn leave(&mut self, id: u16) {
-        self.submit(id, GroupAction::Leave { id: rm(id), held: self.group.zero() });
+        self.submit(id, GroupAction::Leave { id: rm(id), replica_ts: self.group.zero() });
         self.loses = |_, _, packet| matches!(packet, Packet::Removed { .. });
     }
 

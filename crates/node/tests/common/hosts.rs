@@ -2,12 +2,13 @@
 
 use chinwag_node::{
     host::{Counters, Host, HostConfig},
+    protocol::{ErasedOp, Message, Replica, ServiceTable, Update},
     storage::{BackupWriter, Identity, MemoryStorage, Saved, Storage, StreamWriter},
     wire::{ClusterId, Codec, Packet},
 };
 use chinwag_proto::{
-    ClientId, ClusterSecret, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId,
-    Sender, Serial, Service, Timestamp, Update,
+    ClientId, ClusterSecret, Membership, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
+    Service, Timestamp,
 };
 use chinwag_services::Counter;
 use std::{net::SocketAddr, time::Duration};
@@ -15,8 +16,13 @@ use std::{net::SocketAddr, time::Duration};
 pub const MS: Duration = Duration::from_millis(1);
 pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Returns the codec of a cluster of counters.
 pub fn codec(membership: Membership) -> Codec {
-    Codec::new(ClusterId(7), membership)
+    codec_of::<Counter>(membership)
+}
+
+pub fn codec_of<S: Service>(membership: Membership) -> Codec {
+    Codec::new(ClusterId(7), membership, ServiceTable::of::<S>())
 }
 
 /// The address of a replica, or of a client with a higher number.
@@ -24,22 +30,21 @@ pub fn address(id: u16) -> SocketAddr {
     ([127, 0, 0, 1], 1_000 + id).into()
 }
 
+/// Returns the settings of a replica of the counter.
 pub fn config(id: u16, membership: Membership) -> HostConfig {
+    config_of::<Counter>(id, membership)
+}
+
+pub fn config_of<S: Service>(id: u16, membership: Membership) -> HostConfig {
     HostConfig {
         gossip_interval: GOSSIP_INTERVAL,
-        ..HostConfig::without_handshake(
-            ReplicaManager::new(ReplicaId(id), membership),
-            codec(membership),
-        )
+        grace: Duration::ZERO,
+        ..HostConfig::new(ReplicaManager::new(ReplicaId(id), membership), codec_of::<S>(membership))
     }
 }
 
 /// Starts a host that knows the addresses of its peers.
-pub fn open<S: Service, D: Storage>(
-    config: HostConfig,
-    storage: D,
-    now: Duration,
-) -> Host<S, D, Counters> {
+pub fn open(config: HostConfig, storage: impl Storage + Send + 'static, now: Duration) -> Host {
     let membership = config.node.membership;
     let mut host = Host::open(config, storage, Counters::default(), now).unwrap();
     for peer in membership.members() {
@@ -51,8 +56,8 @@ pub fn open<S: Service, D: Storage>(
 /// Returns the storage of an empty replica that has the secret of its cluster, which verifies tokens.
 pub fn founded<S: Service>(membership: Membership) -> MemoryStorage {
     let proposed_secret = Some(ClusterSecret::new([7; 24]));
-    let config = HostConfig { proposed_secret, ..config(0, membership) };
-    let mut first = open::<S, _>(config, MemoryStorage::default(), Duration::ZERO);
+    let config = HostConfig { proposed_secret, ..config_of::<S>(0, membership) };
+    let mut first = open(config, MemoryStorage::default(), Duration::ZERO);
     first.commit(Duration::ZERO).unwrap();
     first.into_storage()
 }
@@ -64,17 +69,17 @@ pub fn request(number: u64) -> RequestId {
 
 /// The datagram of an update that adds `op`.
 pub fn update(membership: Membership, id: RequestId, prev: Timestamp, op: i64) -> Vec<u8> {
-    let update = Update::<Counter> { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 };
+    let op = ErasedOp::new::<Counter>(op);
+    let update = Update { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 };
     let packet = Packet::Message(Message::Update(update));
     codec(membership).encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
-pub type MemoryHost = Host<Counter, MemoryStorage, Counters>;
-
 /// Returns the backup file of a replica whose tables are in memory.
-pub fn backup_of<S: Service>(mut replica: Replica<S>, identity: Identity) -> Vec<u8> {
+pub fn backup_of(mut replica: Replica, identity: Identity) -> Vec<u8> {
     let stream = StreamWriter::new(&mut replica, &Saved::default().rows).unwrap().read(usize::MAX);
-    let mut writer = BackupWriter::new(identity, Vec::new(), "backup".as_ref());
-    assert!(writer.push::<S>(&stream.unwrap()).unwrap().is_some());
+    let mut writer =
+        BackupWriter::new(replica.value().service(), identity, Vec::new(), "backup".as_ref());
+    assert!(writer.push(&stream.unwrap()).unwrap().is_some());
     writer.into_inner()
 }

@@ -1,16 +1,21 @@
 //! Strategies of proptest for every packet that a node can send.
 
-use chinwag_node::wire::{
-    COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
-    GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet,
-    PanicReport, PeerLink, PeerReport, Poll, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES,
-    ValueReport,
+use chinwag_node::{
+    protocol::{
+        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, Proposal, Sequencing,
+        ServiceTable, Update,
+    },
+    wire::{
+        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
+        GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet,
+        PanicReport, PeerLink, PeerReport, Poll, Rejection, RestoreOffer, Status,
+        TRANSFER_ID_BYTES, ValueReport,
+    },
 };
 use chinwag_proto::{
-    Ballot, ClientId, ClusterSecret, Gossip, Group, GroupAction, GroupCommand, GroupReport,
-    LogRecord, MemberEpoch, Membership, Message, Promises, Proposal, RecordKey, Refusal, ReplicaId,
-    RequestId, Restore, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Timestamp, Update,
-    View,
+    Ballot, ClientId, ClusterSecret, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch,
+    Membership, Promises, RecordKey, Refusal, ReplicaId, RequestId, Restore, Sender, Serial,
+    ServicePanic, ServiceTypes, Timestamp, View,
 };
 use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use proptest::{collection::vec, prelude::*};
@@ -21,7 +26,7 @@ pub const GROUP: Membership = Membership::of(3);
 const TYPES: ServiceTypes = ServiceTypes { version: 3, fingerprint: 7 };
 
 pub fn codec() -> Codec {
-    Codec::new(ClusterId::of("test", "kv"), GROUP)
+    Codec::new(ClusterId::of("test", "kv"), GROUP, ServiceTable::of::<Store>())
 }
 
 pub fn count() -> impl Strategy<Value = u64> {
@@ -44,17 +49,18 @@ pub fn serial() -> impl Strategy<Value = Serial> {
 
 pub fn request_id() -> impl Strategy<Value = RequestId> {
     (any::<u64>(), serial())
-        .prop_map(|(front_end, serial)| RequestId { client: ClientId(front_end), serial })
+        .prop_map(|(client, serial)| RequestId { client: ClientId(client), serial })
 }
 
-pub fn op() -> impl Strategy<Value = StoreOp> {
+pub fn op() -> impl Strategy<Value = ErasedOp> {
     prop_oneof![
         ("[a-z]{0,8}", ".{0,20}").prop_map(|(key, value)| StoreOp::Put { key, value }),
         "[a-z]{0,8}".prop_map(StoreOp::Delete),
     ]
+    .prop_map(ErasedOp::new::<Store>)
 }
 
-pub fn update() -> impl Strategy<Value = Update<Store>> {
+pub fn update() -> impl Strategy<Value = Update> {
     (request_id(), serial(), timestamp(), op()).prop_map(|(id, acknowledged, prev, op)| Update {
         id,
         period: 0,
@@ -65,7 +71,7 @@ pub fn update() -> impl Strategy<Value = Update<Store>> {
     })
 }
 
-pub fn record() -> impl Strategy<Value = Arc<LogRecord<Store>>> {
+pub fn record() -> impl Strategy<Value = Arc<LogRecord>> {
     (update(), 0..4u16, 1..100u64).prop_map(|(mut update, origin, seq)| {
         let origin = if origin == 3 { ReplicaId::SEQUENCER } else { ReplicaId(origin) };
         let before = update.prev.get(origin) % seq;
@@ -74,7 +80,7 @@ pub fn record() -> impl Strategy<Value = Arc<LogRecord<Store>>> {
     })
 }
 
-pub fn gossip() -> impl Strategy<Value = Gossip<Store>> {
+pub fn gossip() -> impl Strategy<Value = Gossip> {
     let table = prop_oneof![Just(Vec::new()), vec(timestamp(), 3)];
     (vec(record(), 0..6), timestamp(), any::<bool>(), any::<bool>(), table, report()).prop_map(
         |(mut log, ts, complete, asks, table, group)| {
@@ -110,8 +116,10 @@ fn command() -> impl Strategy<Value = GroupCommand> {
     let action = prop_oneof![
         ("[a-z]{1,9}:7", 1..u32::MAX)
             .prop_map(|(address, directory)| GroupAction::Join { address, directory }),
-        (id(), vec(0..99u64, 3))
-            .prop_map(|(id, held)| GroupAction::Leave { id, held: Timestamp::from_iter(held) }),
+        (id(), vec(0..99u64, 3)).prop_map(|(id, counts)| GroupAction::Leave {
+            id,
+            replica_ts: Timestamp::from_iter(counts)
+        }),
         id().prop_map(|id| GroupAction::RemoveLost { id }),
         (vec(id(), 0..4), 0..1u64 << 60)
             .prop_map(|(survivors, floor)| GroupAction::Recover { survivors, floor }),
@@ -126,7 +134,7 @@ fn ballot() -> impl Strategy<Value = Ballot> {
     })
 }
 
-fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
+fn sequencing() -> impl Strategy<Value = Sequencing> {
     let proposal = || {
         (ballot(), vec(update(), 1..5), 0..99u64).prop_map(|(ballot, updates, held)| {
             let records = (held..).zip(updates).map(|(before, mut update)| {
@@ -165,7 +173,7 @@ fn lost_peer(seconds: u32) -> LostPeer {
     LostPeer { peer: ReplicaId(300), seconds, link_error: LinkError::OtherAddress(address) }
 }
 
-pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
+pub fn from_replica() -> impl Strategy<Value = Packet> {
     let reasons = [
         Refusal::ReadOnly,
         Refusal::MissingDependency,
@@ -181,7 +189,11 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         sequencing().prop_map(Message::Sequencing),
         (request_id(), timestamp(), vec(".{0,9}", 0..4)).prop_map(|(id, ts, values)| {
             let values = values.into_iter().map(StoreValue::from).collect();
-            Message::QueryReply { id, ts, answer: StoreAnswer::Values(values) }
+            Message::QueryReply {
+                id,
+                ts,
+                answer: ErasedAnswer::new::<Store>(StoreAnswer::Values(values)),
+            }
         }),
         (request_id(), prop::sample::select(reasons.to_vec()))
             .prop_map(|(id, reason)| Message::Refused { id, reason }),
@@ -276,8 +288,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             let restore = |(backup, kept, start)| Restore { backup, kept, start, agreed: true };
             Packet::Restores(restores.into_iter().map(restore).collect())
         }),
-        (any::<u32>(), timestamp(), "[a-z]{0,240}").prop_map(|(round, value_ts, why)| {
-            let digest = Err(NoDigest::Failed(why));
+        (any::<u32>(), timestamp(), "[a-z]{0,240}").prop_map(|(round, value_ts, reason)| {
+            let digest = Err(NoDigest::Failed(reason));
             Packet::ValueReport(round, ValueReport { types: TYPES, value_ts, digest })
         }),
         prop_oneof![
@@ -292,7 +304,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         ],
         (instance(), any::<Option<(u32, u16)>>()).prop_map(|(to, other)| Packet::Rejected {
             to,
-            why: Rejection::Checking,
+            reason: Rejection::Checking,
             timeline: u64::from(to.directory),
             other: other.map(|(ip, port)| (std::net::Ipv4Addr::from(ip), port).into()),
         }),
@@ -320,11 +332,15 @@ pub fn copy_part() -> impl Strategy<Value = Chunk> {
     )
 }
 
-pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
+pub fn from_front_end() -> impl Strategy<Value = Packet> {
     prop_oneof![
         update().prop_map(|update| Packet::Message(Message::Update(update))),
         (request_id(), timestamp(), "[a-z]{0,8}").prop_map(|(id, prev, key)| {
-            Packet::Message(Message::Query { id, prev, query: StoreQuery::Get(key) })
+            Packet::Message(Message::Query {
+                id,
+                prev,
+                query: ErasedQuery::new::<Store>(StoreQuery::Get(key)),
+            })
         }),
         (timestamp(), vec(any::<u8>(), 0..40))
             .prop_map(|(ts, body)| Packet::Message(Message::Tell { ts, body })),
@@ -341,17 +357,17 @@ pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
 }
 
 /// Returns a packet and a possible sender.
-pub fn packet() -> impl Strategy<Value = (Sender, Packet<Store>)> {
+pub fn packet() -> impl Strategy<Value = (Sender, Packet)> {
     prop_oneof![
         (0..3u16, from_replica()).prop_map(|(id, packet)| (Sender::Replica(ReplicaId(id)), packet)),
         (any::<u64>(), from_front_end()).prop_map(|(other, packet)| {
-            let front_end = match &packet {
+            let client = match &packet {
                 Packet::Message(Message::Update(update)) => update.id.client,
                 Packet::Message(Message::Query { id, .. }) => id.client,
                 Packet::Poll(poll) => poll.id.client,
                 _ => ClientId(other),
             };
-            (Sender::FrontEnd(front_end), packet)
+            (Sender::FrontEnd(client), packet)
         }),
     ]
 }

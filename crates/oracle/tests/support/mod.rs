@@ -4,6 +4,7 @@ pub mod alterations;
 pub mod cases;
 pub mod changes;
 pub mod comparison;
+pub mod guard;
 
 use chinwag_models::{
     application::Application,

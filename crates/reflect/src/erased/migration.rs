@@ -2,12 +2,10 @@
 //!
 //! The conversions work on erased data, so that a migration does not compile the recovery again.
 
-use super::{
-    Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Part, ServiceTable, Taken,
-};
+use super::{Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable, Taken};
 use chinwag_proto::{
     MigrateFrom, Migrations, Service, ServicePanic,
-    encoding::{self, DataError, Origin},
+    encoding::{DataError, Origin},
 };
 use std::any::Any;
 
@@ -23,13 +21,11 @@ type MigrationFunctions = (fn(ErasedService) -> ErasedService, fn(ErasedOp) -> E
 /// The migration from one version to the next one.
 pub struct Migration {
     /// The earlier version of the service.
-    pub old: ServiceTable,
+    pub old: &'static ServiceTable,
     /// Converts a value of the earlier version.
     pub value: fn(ErasedService) -> ErasedService,
     /// Converts an operation of the earlier version.
     pub op: fn(ErasedOp) -> ErasedOp,
-    /// Checks that the new version can store a migrated operation.
-    check_op: fn(&ErasedOp) -> Result<(), DataError>,
     /// Converts a query of the earlier version, if the new version has an equivalent.
     pub query: fn(ErasedQuery) -> Option<ErasedQuery>,
     /// Goes in the other direction.
@@ -38,23 +34,19 @@ pub struct Migration {
 
 impl Migration {
     /// Returns the migration from the version before, if the service has one.
-    pub fn last<S: Service>() -> Option<&'static Self> {
-        S::migrations().last.map(Self::of)
-    }
-
-    fn of(any: &'static (dyn Any + Send + Sync)) -> &'static Self {
-        any.downcast_ref().expect("only `migrations_from` adds a migration")
+    pub fn last(service: &ServiceTable) -> Option<&'static Self> {
+        let any: &dyn Any = (service.migration)()?;
+        Some(any.downcast_ref().expect("only `migrations_from` adds a migration"))
     }
 
     const fn new<Old: Service, New: MigrateFrom<Old>>() -> Self {
         Self {
-            old: ServiceTable::of_earlier_version::<Old>(),
-            value: |old| Erased::new::<New>(New::migrate_value(old.into_data::<Old, _>())),
-            op: |old| Erased::new::<New>(New::migrate_op(old.into_data::<Old, _>())),
-            check_op: |new| encoding::encode_checked::<New, _>(new.get::<New>()).map(drop),
-            query: |old| New::migrate_query(old.into_data::<Old, _>()).map(ErasedQuery::new::<New>),
+            old: ServiceTable::of::<Old>(),
+            value: |old| Erased::new::<New>(New::migrate_value(old.into_typed::<Old>())),
+            op: |old| Erased::new::<New>(New::migrate_op(old.into_typed::<Old>())),
+            query: |old| New::migrate_query(old.into_typed::<Old>()).map(ErasedQuery::new::<New>),
             answer: |new| {
-                New::migrate_answer(new.into_data::<New, _>()).map(ErasedAnswer::new::<Old>)
+                New::migrate_answer(new.into_typed::<New>()).map(ErasedAnswer::new::<Old>)
             },
         }
     }
@@ -68,67 +60,60 @@ pub struct Earlier {
 
 impl Earlier {
     /// Returns the earlier version with this number, if the service can read its data.
-    pub fn find<S: Service>(version: u32) -> Option<Self> {
+    pub fn find(mut service: &ServiceTable, version: u32) -> Option<Self> {
         let mut steps = Vec::new();
-        let mut last = S::migrations().last;
         loop {
-            let step = Migration::of(last?);
+            let step = Migration::last(service)?;
             steps.insert(0, step);
             if step.old.version == version {
                 return Some(Self { steps });
             }
-            last = (step.old.migration)();
+            service = step.old;
         }
     }
 
     /// Returns the table of the earlier version.
     pub fn table(&self) -> &'static ServiceTable {
-        &self.steps[0].old
+        self.steps[0].old
     }
 
     /// Decodes and migrates an operation, and returns it with the remaining bytes.
-    pub fn take_op<'a, S: Service>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, S::Op> {
-        let (mut op, rest) = self.take(bytes, origin)?;
+    pub fn take_op<'a>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, ErasedOp> {
+        let (mut op, rest) = self.table().take(bytes, origin)?;
         for step in &self.steps {
             op = catch("migrate_op", || (step.op)(op))?;
             // The journal and the peers get the new operation.
-            (step.check_op)(&op)?;
+            op.encode_checked()?;
         }
-        Ok((op.into_data::<S, _>(), rest))
+        Ok((op, rest))
     }
 
     /// Decodes and migrates a query. The query is `None` if the present version has no such query.
-    pub fn take_query<'a, S: Service>(
+    pub fn take_query<'a>(
         &self,
         bytes: &'a [u8],
         origin: Origin,
-    ) -> Taken<'a, Option<S::Query>> {
-        let (query, rest) = self.take(bytes, origin)?;
+    ) -> Taken<'a, Option<ErasedQuery>> {
+        let (query, rest) = self.table().take(bytes, origin)?;
         let mut query = Some(query);
         for step in &self.steps {
             query = catch("migrate_query", || query.and_then(step.query))?;
         }
-        Ok((query.map(ErasedQuery::into_data::<S, _>), rest))
+        Ok((query, rest))
     }
 
     /// Encodes an answer for clients of the earlier version. Returns `None` if it has no such answer.
-    pub fn encode_answer<S: Service>(&self, answer: &S::Answer) -> Option<Vec<u8>> {
-        let mut answer = ErasedAnswer::from_data::<S>(answer);
+    pub fn encode_answer(&self, answer: &ErasedAnswer) -> Option<Vec<u8>> {
+        let mut answer = answer.clone();
         for step in self.steps.iter().rev() {
             answer = (step.answer)(answer)?;
         }
-        let mut bytes = Vec::new();
-        answer.0.append(&mut bytes).ok().map(|()| bytes)
+        answer.encode().ok()
     }
 
     /// Returns the migrations of the value and of an operation, for each version after the earlier one.
     pub fn migrations(&self) -> impl Iterator<Item = MigrationFunctions> {
         self.steps.iter().map(|step| (step.value, step.op))
-    }
-
-    fn take<'a, P: Part>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, Erased<P>> {
-        let (object, rest) = (self.table().readers[P::INDEX].take)(bytes, origin)?;
-        Ok((Erased::wrap(object), rest))
     }
 }
 

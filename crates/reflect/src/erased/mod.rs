@@ -1,22 +1,22 @@
 //! One type that stands for any service, so that generic code is compiled only once.
 //!
-//! The runtime and the HTTP API take minutes to compile for each [`Service`]. The programs
-//! therefore use them only with [`ErasedService`], whose data are trait objects and whose methods call those
-//! of a [`ServiceTable`]. The crate of a service compiles only this table. The library's `Server<S>` and
-//! `Client<S>` stay typed, and use erased data only to migrate those of an earlier version.
+//! A replica, a client and the HTTP API take minutes to compile. They therefore know only [`ErasedService`],
+//! whose data are trait objects and whose methods call those of a [`ServiceTable`]. The crate of a service
+//! compiles only this table, and thin shells such as `Server<S>` and `Client<S>`.
 //!
-//! # The current table
+//! # Scopes
 //!
-//! `Default`, `Deserialize` and functions such as [`Service::name`] have no argument that could bring the
-//! table along. So a thread uses the table of the innermost [`ServiceTable::scope`], or else the one that
-//! [`ServiceTable::install`] has set for the process. Only programs call `install`.
+//! Erased data know their table. But `Default`, `Deserialize`, [`Service::fence`] and a few other functions
+//! get no data. They use the table of the innermost [`ServiceTable::scope`] of their thread. A host enters
+//! the scope of its service in each call, so one process can run several services.
 //!
 //! # Transparency
 //!
-//! Messages, files, fingerprints and digests are those of the service itself, because the functions of
-//! `encoding` recognise erased data and call their typed versions in the table. These are also the frequent
-//! calls. Data inside other types, and JSON, take the slower way through `erased-serde`, which gives the same
-//! output. It cannot replace the table, because fingerprints and digests depend on the names of Rust types.
+//! Messages, fingerprints and digests are those of the service itself, because the functions of `encoding`
+//! recognise erased data and call their typed versions in the table. These are also the frequent calls. JSON,
+//! and self-describing data inside other types, take the slower way through `erased-serde`, which gives the
+//! same output. Compact data inside other types are a string of bytes, because `erased-serde` would need many
+//! times the stack by which that encoding limits their nesting.
 
 mod migration;
 mod samples;
@@ -31,7 +31,7 @@ use chinwag_proto::{
     AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Samples, Service, Tables, Timestamp,
     encoding::{self, DataError, Encode, Erasure, Origin},
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error, ser};
 use std::{any::Any, fmt, marker::PhantomData, sync::Arc};
 
 /// The value of any service.
@@ -95,21 +95,35 @@ impl<P: Part> Erased<P> {
         &mut any.downcast_mut::<Typed<S, P::Of<S>>>().expect(OTHER_SERVICE).0
     }
 
-    /// Returns the data as a `T` of the service `S`. That is the erased type itself if `S` is erased.
-    pub fn into_data<S: Service, T: Datum>(self) -> T {
-        let mut erased = Some(self);
-        if let Some(data) = (&mut erased as &mut dyn Any).downcast_mut::<Option<T>>() {
-            return data.take().expect("it was just filled");
-        }
-        let any: Arc<dyn Any + Send + Sync> = erased.expect("it was just filled").0;
-        let typed = any.downcast::<Typed<S, T>>().expect(OTHER_SERVICE);
-        Arc::unwrap_or_clone(typed).0
+    /// Returns the typed data. Panics if they belong to another service.
+    pub fn into_typed<S: Service>(self) -> P::Of<S> {
+        let any: Arc<dyn Any + Send + Sync> = self.0;
+        Arc::unwrap_or_clone(any.downcast::<Typed<S, P::Of<S>>>().expect(OTHER_SERVICE)).0
     }
 
-    /// Does the opposite of [`Erased::into_data`].
-    fn from_data<S: Service>(data: &P::Of<S>) -> Self {
-        let known = (data as &dyn Any).downcast_ref::<Self>();
-        known.cloned().unwrap_or_else(|| Self::new::<S>(data.clone()))
+    /// Returns the service to which the data belong.
+    pub fn service(&self) -> &'static ServiceTable {
+        self.0.service()
+    }
+
+    /// Encodes the data at the end of a buffer. See [`encoding::append`].
+    pub fn append(&self, out: &mut Vec<u8>) -> Result<(), DataError> {
+        self.0.append(out)
+    }
+
+    /// Encodes the data. See [`encoding::encode`].
+    pub fn encode(&self) -> Result<Vec<u8>, DataError> {
+        encoding::encode::<ErasedService, _>(self)
+    }
+
+    /// Encodes the data, and checks that the bytes decode to equal data.
+    pub fn encode_checked(&self) -> Result<Vec<u8>, DataError> {
+        self.service().scope(|| encoding::encode_checked::<ErasedService, _>(self))
+    }
+
+    /// Returns the size of the encoded data, in bytes.
+    pub fn size(&self) -> Result<usize, DataError> {
+        self.0.size()
     }
 
     fn wrap(object: Arc<dyn Object>) -> Self {
@@ -135,30 +149,35 @@ impl<P> fmt::Debug for Erased<P> {
     }
 }
 
-impl<P> Serialize for Erased<P> {
+impl<P: Part> Serialize for Erased<P> {
     fn serialize<W: Serializer>(&self, serializer: W) -> Result<W::Ok, W::Error> {
-        erased_serde::serialize(self.0.as_serialize(), serializer)
+        if serializer.is_human_readable() {
+            return erased_serde::serialize(self.0.as_serialize(), serializer);
+        }
+        serializer.serialize_bytes(&self.encode().map_err(ser::Error::custom)?)
     }
 }
 
 impl<'de, P: Part> Deserialize<'de> for Erased<P> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let service = ServiceTable::current();
+        if !deserializer.is_human_readable() {
+            return service.decode(Deserialize::deserialize(deserializer)?).map_err(Error::custom);
+        }
         let mut erased = <dyn erased_serde::Deserializer>::erase(deserializer);
-        (ServiceTable::current().readers[P::INDEX].deserialize)(&mut erased)
-            .map(Self::wrap)
-            .map_err(Error::custom)
+        (service.readers[P::INDEX].deserialize)(&mut erased).map(Self::wrap).map_err(Error::custom)
     }
 }
 
 impl Default for ErasedService {
     fn default() -> Self {
-        (ServiceTable::current().default)()
+        ServiceTable::current().default_value()
     }
 }
 
 #[deny(clippy::missing_trait_methods, reason = "a default would hide the method of the service")]
 impl Service for ErasedService {
-    const VERSION: u32 = panic!("generic code must call `S::version()` instead of `S::VERSION`");
+    const VERSION: u32 = panic!("an erased service has its version in its table");
     const ERASURE: Option<Erasure> = Some(Erasure { object, take });
     type Op = ErasedOp;
     type Query = ErasedQuery;
@@ -168,32 +187,24 @@ impl Service for ErasedService {
         ServiceTable::current().name()
     }
 
-    fn version() -> u32 {
-        ServiceTable::current().version
-    }
-
     fn encoding() -> Encoding {
         ServiceTable::current().encoding
     }
 
-    fn is_store() -> bool {
-        (ServiceTable::current().is_store)()
-    }
-
     fn validate(op: &ErasedOp) -> Result<(), String> {
-        (ServiceTable::current().validate)(op)
+        (op.service().validate)(op)
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, ErasedOp>) {
-        (ServiceTable::current().apply)(self, update);
+        (self.service().apply)(self, update);
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, ErasedOp>) {
-        (ServiceTable::current().merge_duplicate)(self, update);
+        (self.service().merge_duplicate)(self, update);
     }
 
     fn settled(&mut self, everywhere: &Timestamp) {
-        (ServiceTable::current().settled)(self, everywhere);
+        (self.service().settled)(self, everywhere);
     }
 
     fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
@@ -201,71 +212,71 @@ impl Service for ErasedService {
     }
 
     fn tables(&mut self, tables: &mut Tables<'_>) {
-        (ServiceTable::current().tables)(self, tables);
+        (self.service().tables)(self, tables);
     }
 
     fn frees_space(op: &ErasedOp) -> bool {
-        (ServiceTable::current().frees_space)(op)
+        (op.service().frees_space)(op)
     }
 
     fn order(op: &ErasedOp) -> Order {
-        (ServiceTable::current().order)(op)
+        (op.service().order)(op)
     }
 
     fn decide(&self, so_far: &[ErasedOp], op: &ErasedOp) -> ErasedOp {
-        (ServiceTable::current().decide)(self, so_far, op)
+        (self.service().decide)(self, so_far, op)
     }
 
     fn refusal(decided: &ErasedOp) -> Option<String> {
-        (ServiceTable::current().refusal)(decided)
+        (decided.service().refusal)(decided)
     }
 
     fn is_decision(op: &ErasedOp) -> bool {
-        (ServiceTable::current().is_decision)(op)
+        (op.service().is_decision)(op)
     }
 
     fn fence() -> Option<ErasedOp> {
-        (ServiceTable::current().fence)()
+        ServiceTable::current().fence()
     }
 
     fn declined(op: &ErasedOp) -> Option<ErasedOp> {
-        (ServiceTable::current().declined)(op)
+        (op.service().declined)(op)
     }
 
     fn tick(&self, elapsed_ms: u64) -> Option<ErasedOp> {
-        (ServiceTable::current().tick)(self, elapsed_ms)
+        (self.service().tick)(self, elapsed_ms)
     }
 
     fn is_tick_urgent(&self) -> bool {
-        (ServiceTable::current().is_tick_urgent)(self)
+        (self.service().is_tick_urgent)(self)
     }
 
     fn answer(&self, query: &ErasedQuery) -> ErasedAnswer {
-        (ServiceTable::current().answer)(self, query)
+        (self.service().answer)(self, query)
     }
 
     fn shortened(answer: &ErasedAnswer) -> Option<ErasedAnswer> {
-        (ServiceTable::current().shortened)(answer)
+        (answer.service().shortened)(answer)
     }
 
     fn concerns(op: &ErasedOp, query: &ErasedQuery) -> Option<bool> {
-        (ServiceTable::current().concerns)(op, query)
+        (op.service().concerns)(op, query)
     }
 
     fn narrow(op: &ErasedOp, query: &ErasedQuery) -> Option<ErasedOp> {
-        (ServiceTable::current().narrow)(op, query)
+        (op.service().narrow)(op, query)
     }
 
     fn keys_of_update(op: &ErasedOp) -> Vec<Keys<'_>> {
-        (ServiceTable::current().keys_of_update)(op)
+        (op.service().keys_of_update)(op)
     }
 
     fn keys_of_condition(op: &ErasedOp) -> Vec<Keys<'_>> {
-        (ServiceTable::current().keys_of_condition)(op)
+        (op.service().keys_of_condition)(op)
     }
 
     fn keys_of_query(query: &ErasedQuery) -> Vec<Keys<'_>> {
-        (ServiceTable::current().keys_of_query)(query)
+        (query.service().keys_of_query)(query)
     }
 
     fn migrations() -> Migrations<Self> {
@@ -273,18 +284,20 @@ impl Service for ErasedService {
     }
 
     fn samples() -> Samples<Self> {
-        (ServiceTable::current().samples)()
+        ServiceTable::current().samples()
     }
 }
 
 impl ErasedService {
-    pub(super) fn digest(&self, value_ts: &Timestamp) -> Result<Option<ValueDigest>, DataError> {
-        (ServiceTable::current().digest)(self, value_ts)
+    /// Returns the digest of the value. See [`ValueDigest::of`].
+    pub fn digest(&self, value_ts: &Timestamp) -> Result<Option<ValueDigest>, DataError> {
+        (self.service().digest)(self, value_ts)
     }
 }
 
 /// The methods that all data of a service have.
 pub(super) trait Object: Encode + Any + Send + Sync {
+    fn service(&self) -> &'static ServiceTable;
     fn as_debug(&self) -> &dyn fmt::Debug;
     fn as_serialize(&self) -> &dyn erased_serde::Serialize;
     fn equals(&self, other: &dyn Object) -> bool;
@@ -301,6 +314,10 @@ impl<S: Service, T: Datum> Typed<S, T> {
 }
 
 impl<S: Service, T: Datum> Object for Typed<S, T> {
+    fn service(&self) -> &'static ServiceTable {
+        ServiceTable::of::<S>()
+    }
+
     fn as_debug(&self) -> &dyn fmt::Debug {
         &self.0
     }
@@ -357,9 +374,8 @@ fn take<'a>(
         into: &mut dyn Any,
     ) -> Option<Result<&'a [u8], DataError>> {
         let into = into.downcast_mut::<Option<Erased<P>>>()?;
-        let taken = (ServiceTable::current().readers[P::INDEX].take)(bytes, origin);
-        Some(taken.map(|(object, rest)| {
-            *into = Some(Erased::wrap(object));
+        Some(ServiceTable::current().take(bytes, origin).map(|(data, rest)| {
+            *into = Some(data);
             rest
         }))
     }

@@ -2,7 +2,8 @@
 //! so it should call no large generic functions.
 
 use super::{
-    Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Taken, Typed, erase_samples,
+    Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Part, Taken, Typed,
+    erase_samples,
 };
 use crate::{ValueDigest, tracer};
 use chinwag_proto::{
@@ -13,10 +14,9 @@ use serde::de::Error;
 use std::{
     any::{Any, TypeId},
     cell::Cell,
-    sync::{Arc, OnceLock},
+    fmt,
+    sync::Arc,
 };
-
-static INSTALLED: OnceLock<&ServiceTable> = OnceLock::new();
 
 thread_local! {
     static SCOPED: Cell<Option<&'static ServiceTable>> = const { Cell::new(None) };
@@ -32,12 +32,12 @@ pub struct ServiceTable {
     pub describe: fn() -> String,
     /// Returns the JSON Schemas of the service's types.
     pub json_schemas: fn() -> tracer::JsonSchemas,
-    pub(super) encoding: Encoding,
+    /// The format of the service's data.
+    pub encoding: Encoding,
     /// By [`Part::INDEX`](super::Part::INDEX).
     pub(super) readers: [Reader; 4],
     name: fn() -> &'static str,
-    pub(super) is_store: fn() -> bool,
-    pub(super) default: fn() -> ErasedService,
+    default: fn() -> ErasedService,
     pub(super) validate: fn(&ErasedOp) -> Result<(), String>,
     pub(super) apply: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
     pub(super) merge_duplicate: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
@@ -49,7 +49,7 @@ pub struct ServiceTable {
     pub(super) decide: fn(&ErasedService, &[ErasedOp], &ErasedOp) -> ErasedOp,
     pub(super) refusal: fn(&ErasedOp) -> Option<String>,
     pub(super) is_decision: fn(&ErasedOp) -> bool,
-    pub(super) fence: fn() -> Option<ErasedOp>,
+    fence: fn() -> Option<ErasedOp>,
     pub(super) declined: fn(&ErasedOp) -> Option<ErasedOp>,
     pub(super) tick: fn(&ErasedService, u64) -> Option<ErasedOp>,
     pub(super) is_tick_urgent: fn(&ErasedService) -> bool,
@@ -61,18 +61,18 @@ pub struct ServiceTable {
     pub(super) keys_of_condition: fn(&ErasedOp) -> Vec<Keys<'_>>,
     pub(super) keys_of_query: fn(&ErasedQuery) -> Vec<Keys<'_>>,
     pub(super) migration: fn() -> Option<&'static (dyn Any + Send + Sync)>,
-    pub(super) samples: fn() -> Samples<ErasedService>,
+    samples: fn() -> Samples<ErasedService>,
 }
 
 impl ServiceTable {
     /// Returns the table of a service.
     pub const fn of<S: Service>() -> &'static Self {
-        &const {
-            Self {
-                digest: |value, value_ts| ValueDigest::of(value.get::<S>(), value_ts),
-                ..Self::of_earlier_version::<S>()
-            }
-        }
+        &const { Self::new::<S>() }
+    }
+
+    /// Returns whether this is the table of `S`.
+    pub fn is<S: Service>(&self) -> bool {
+        self.type_id == TypeId::of::<S>()
     }
 
     /// Returns the name of the service.
@@ -80,14 +80,31 @@ impl ServiceTable {
         (self.name)()
     }
 
-    /// Makes [`ErasedService`] stand for this service in all threads, until the process ends.
-    ///
-    /// # Panics
-    ///
-    /// Another service is installed already.
-    pub fn install(&'static self) {
-        let installed = INSTALLED.get_or_init(|| self);
-        assert!(installed.type_id == self.type_id, "a process installs only one service");
+    /// Returns the value before any update.
+    pub fn default_value(&self) -> ErasedService {
+        (self.default)()
+    }
+
+    /// Returns [`Service::fence`].
+    pub fn fence(&self) -> Option<ErasedOp> {
+        (self.fence)()
+    }
+
+    /// Returns [`Service::samples`].
+    pub fn samples(&self) -> Samples<ErasedService> {
+        (self.samples)()
+    }
+
+    /// Decodes the data at the beginning of `bytes`, and returns them with the remaining bytes. See
+    /// [`encoding::take`].
+    pub fn take<'a, P: Part>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, Erased<P>> {
+        let (object, rest) = (self.readers[P::INDEX].take)(bytes, origin)?;
+        Ok((Erased::wrap(object), rest))
+    }
+
+    /// Decodes data that a replica has written. See [`encoding::decode`].
+    pub fn decode<P: Part>(&'static self, bytes: &[u8]) -> Result<Erased<P>, DataError> {
+        self.scope(|| encoding::decode::<ErasedService, _>(bytes))
     }
 
     /// Makes [`ErasedService`] stand for this service in this thread, while `run` runs.
@@ -118,12 +135,10 @@ impl ServiceTable {
     /// Returns the table that [`ErasedService`] stands for in this thread.
     #[inline]
     pub fn current() -> &'static Self {
-        let table = SCOPED.get().or_else(|| INSTALLED.get().copied());
-        table.expect("erased data are used only after `ServiceTable::install`, or in a scope")
+        SCOPED.get().expect("this use of erased data needs `ServiceTable::scope`")
     }
 
-    /// Leaves out the digest, because a migration does not need it.
-    pub(super) const fn of_earlier_version<S: Service>() -> Self {
+    const fn new<S: Service>() -> Self {
         Self {
             type_id: TypeId::of::<S>(),
             version: S::VERSION,
@@ -137,7 +152,6 @@ impl ServiceTable {
                 Reader::of::<S, S::Answer>(),
             ],
             name: S::name,
-            is_store: S::is_store,
             default: || Erased::new::<S>(S::default()),
             validate: |op| S::validate(op.get::<S>()),
             apply: |value, update| value.get_mut::<S>().apply(typed::<S>(update)),
@@ -145,7 +159,7 @@ impl ServiceTable {
                 value.get_mut::<S>().merge_duplicate(typed::<S>(update))
             },
             settled: |value, everywhere| value.get_mut::<S>().settled(everywhere),
-            digest: |_, _| Ok(None),
+            digest: |value, value_ts| ValueDigest::of(value.get::<S>(), value_ts),
             tables: |value, tables| value.get_mut::<S>().tables(tables),
             frees_space: |op| S::frees_space(op.get::<S>()),
             order: |op| S::order(op.get::<S>()),
@@ -169,6 +183,21 @@ impl ServiceTable {
             migration: || S::migrations().last,
             samples: || erase_samples(S::samples()),
         }
+    }
+}
+
+/// A service can have several copies of its table, one in each crate that uses it.
+impl PartialEq for ServiceTable {
+    fn eq(&self, other: &Self) -> bool {
+        self.type_id == other.type_id
+    }
+}
+
+impl Eq for ServiceTable {}
+
+impl fmt::Debug for ServiceTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.name(), self.version)
     }
 }
 

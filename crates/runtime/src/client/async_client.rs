@@ -3,12 +3,14 @@
 use super::{AsyncConnection, ClientBuilder, ConnectError};
 use chinwag_node::{
     config::Config,
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
     session::{Acknowledged, ClientError, Operation, Route},
     wire::{Codec, Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use chinwag_proto::{Order, RequestId, Service};
 use std::{
     fmt,
+    marker::PhantomData,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -46,9 +48,10 @@ use std::{
 /// Dropping the future of a request acts like a timeout. A query or an unsent update has no effect. An update
 /// that was sent may or may not take effect, and the session repeats it during its next calls.
 pub struct AsyncClient<S: Service> {
-    connection: Arc<AsyncConnection<S>>,
+    connection: Arc<AsyncConnection>,
     /// The number of reports of failed posts that this clone has got, or that are older than it.
     known_failures: AtomicU64,
+    service: PhantomData<fn() -> S>,
 }
 
 impl<S: Service> Clone for AsyncClient<S> {
@@ -56,6 +59,7 @@ impl<S: Service> Clone for AsyncClient<S> {
         Self {
             connection: Arc::clone(&self.connection),
             known_failures: self.connection.failure_count().into(),
+            service: PhantomData,
         }
     }
 }
@@ -69,7 +73,7 @@ impl<S: Service> fmt::Debug for AsyncClient<S> {
 impl<S: Service> AsyncClient<S> {
     /// Returns the connection, which has the requests of the HTTP API, such as `update_with_key`.
     #[doc(hidden)]
-    pub fn connection(&self) -> &AsyncConnection<S> {
+    pub fn connection(&self) -> &AsyncConnection {
         &self.connection
     }
 
@@ -81,7 +85,7 @@ impl<S: Service> AsyncClient<S> {
 
     /// Returns a builder for a client with a token or another timeout.
     pub fn builder(config: &Config) -> ClientBuilder<Self> {
-        ClientBuilder::new(config)
+        ClientBuilder::new(ServiceTable::of::<S>(), config)
     }
 
     /// Changes the value, and waits until a replica has stored the update.
@@ -89,12 +93,14 @@ impl<S: Service> AsyncClient<S> {
     /// After [`ClientError::OutcomeUnknown`], the update can still take effect. After any other error, it has
     /// no effect.
     pub async fn update(&self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
-        self.noting_failure(self.connection.update(op).await)
+        self.noting_failure(self.connection.update(ErasedOp::new::<S>(op)).await)
+            .map(Acknowledged::typed::<S>)
     }
 
     /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
     pub async fn query(&self, query: S::Query) -> Result<S::Answer, ClientError> {
-        self.noting_failure(self.connection.query(query).await)
+        self.noting_failure(self.connection.query(ErasedQuery::new::<S>(query)).await)
+            .map(ErasedAnswer::into_typed::<S>)
     }
 
     /// Changes the value without waiting for the acknowledgement, as
@@ -103,7 +109,7 @@ impl<S: Service> AsyncClient<S> {
     /// After the last clone is dropped, the end of the runtime waits for the posted updates as `flush` does.
     /// Failures are logged.
     pub async fn post(&self, op: S::Op) -> Result<RequestId, ClientError> {
-        self.noting_failure(self.connection.post(op).await)
+        self.noting_failure(self.connection.post(ErasedOp::new::<S>(op)).await)
     }
 
     /// Waits until a replica has stored every update that any clone has posted before, and every update that
@@ -169,7 +175,7 @@ impl<S: Service> AsyncClient<S> {
     /// [`AsyncClient::next_notification`] contacts the replicas and returns the notifications. The session
     /// sees each of them, so its later requests depend on the reported updates.
     pub fn subscribe(&self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
-        self.connection.subscribe(query, since)
+        self.connection.subscribe(&ErasedQuery::new::<S>(query.clone()), since)
     }
 
     /// Waits for the next notification of [`AsyncClient::subscribe`]. Returns `None` without a subscription.
@@ -178,7 +184,7 @@ impl<S: Service> AsyncClient<S> {
     /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
     /// large. The subscription keeps its position, so the next call continues without a loss.
     pub async fn next_notification(&self) -> Result<Option<Notification<S>>, ClientError> {
-        self.connection.next_notification().await
+        Ok(self.connection.next_notification().await?.as_ref().map(Notification::typed))
     }
 
     /// Selects the replicas for all further requests of all clones.
@@ -207,7 +213,7 @@ impl<S: Service> AsyncClient<S> {
 impl<S: Service> ClientBuilder<AsyncClient<S>> {
     /// Looks up the names of the replicas. The first request connects to them.
     pub async fn connect(self) -> Result<AsyncClient<S>, ConnectError> {
-        let connection = Arc::new(AsyncConnection::connect(self).await?);
-        Ok(AsyncClient { connection, known_failures: AtomicU64::new(0) })
+        let connection = Arc::new(AsyncConnection::connect(self.erased()).await?);
+        Ok(AsyncClient { connection, known_failures: AtomicU64::new(0), service: PhantomData })
     }
 }

@@ -5,11 +5,12 @@
 //! steps loses nothing.
 
 use super::{
-    AsyncClient, ClientBuilder, ConnectError, POSTED_MAX, QuicConnection,
+    ClientBuilder, ConnectError, POSTED_MAX, QuicConnection,
     connection::{OperationResult, acknowledgement, answer},
 };
 use crate::net::{LOOKUP_POLL, Process};
 use chinwag_node::{
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery},
     session::{
         Acknowledged, CausalContext, ClientError, IdempotencyKey, Operation, OperationId, Output,
         Route, Session,
@@ -17,7 +18,7 @@ use chinwag_node::{
     transport::Clock,
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
 };
-use chinwag_proto::{ClientId, Order, RequestId, Service, Timestamp};
+use chinwag_proto::{ClientId, Order, RequestId, Timestamp};
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -34,8 +35,8 @@ use tokio::{
 
 /// The session behind an [`AsyncClient`], which documents its requests. The HTTP server uses the further
 /// methods.
-pub struct AsyncConnection<S: Service> {
-    connection: Mutex<QuicConnection<S>>,
+pub struct AsyncConnection {
+    connection: Mutex<QuicConnection>,
     /// Wakes all futures after a message, and after a step that may have ended their operations or changed
     /// the next deadline.
     changed: Arc<Changes>,
@@ -56,10 +57,9 @@ impl Wake for Changes {
     }
 }
 
-impl<S: Service> AsyncConnection<S> {
-    pub(crate) async fn connect(
-        builder: ClientBuilder<AsyncClient<S>>,
-    ) -> Result<Self, ConnectError> {
+impl AsyncConnection {
+    /// Looks up the names of the replicas. The first request connects to them.
+    pub async fn connect(builder: ClientBuilder<Self>) -> Result<Self, ConnectError> {
         let mut addresses = builder.look_up();
         while addresses.must_wait() {
             sleep(LOOKUP_POLL).await;
@@ -108,7 +108,7 @@ impl<S: Service> AsyncConnection<S> {
 
     /// Gives access to the tokens and settings of the session. Operations go through
     /// [`AsyncConnection::execute`].
-    pub fn with_session<R>(&self, access: impl FnOnce(&mut Session<S>) -> R) -> R {
+    pub fn with_session<R>(&self, access: impl FnOnce(&mut Session) -> R) -> R {
         access(&mut self.lock().session)
     }
 
@@ -122,7 +122,11 @@ impl<S: Service> AsyncConnection<S> {
         self.changed.0.notify_waiters();
     }
 
-    pub(crate) fn subscribe(&self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+    pub(crate) fn subscribe(
+        &self,
+        query: &ErasedQuery,
+        since: Since,
+    ) -> Result<(), SubscribeError> {
         self.lock().subscribe(query, since)?;
         self.changed.0.notify_waiters();
         Ok(())
@@ -130,7 +134,7 @@ impl<S: Service> AsyncConnection<S> {
 
     // ---- requests ----
 
-    pub(crate) async fn update(&self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
+    pub(crate) async fn update(&self, op: ErasedOp) -> Result<Acknowledged<ErasedOp>, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         self.execute(Operation::Update(op)).await.map(acknowledgement)
     }
@@ -144,19 +148,19 @@ impl<S: Service> AsyncConnection<S> {
     pub async fn update_with_key(
         &self,
         key: &IdempotencyKey,
-        op: S::Op,
-    ) -> Result<Acknowledged<S::Op>, ClientError> {
+        op: ErasedOp,
+    ) -> Result<Acknowledged<ErasedOp>, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         let operation = Operation::Keyed { key: key.clone(), client: key.client_id(), op };
         self.execute(operation).await.map(acknowledgement)
     }
 
-    pub(crate) async fn query(&self, query: S::Query) -> Result<S::Answer, ClientError> {
+    pub(crate) async fn query(&self, query: ErasedQuery) -> Result<ErasedAnswer, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         self.execute(Operation::Query(query)).await.map(answer)
     }
 
-    pub(crate) async fn post(&self, op: S::Op) -> Result<RequestId, ClientError> {
+    pub(crate) async fn post(&self, op: ErasedOp) -> Result<RequestId, ClientError> {
         self.wait_for_posted(POSTED_MAX - 1).await.map_err(ClientError::for_later_request)?;
         self.execute(Operation::Flush).await.map_err(ClientError::for_later_request)?;
         let catch_up = self.lock().prepare_post(&op)?;
@@ -192,7 +196,7 @@ impl<S: Service> AsyncConnection<S> {
         self.execute(Operation::Synchronize).await.map(drop)
     }
 
-    pub(crate) async fn next_notification(&self) -> Result<Option<Notification<S>>, ClientError> {
+    pub(crate) async fn next_notification(&self) -> Result<Option<Notification>, ClientError> {
         loop {
             self.execute(Operation::AwaitNotification).await?;
             let session = &mut self.lock().session;
@@ -236,7 +240,7 @@ impl<S: Service> AsyncConnection<S> {
     }
 
     /// Runs an operation of the session. Dropping the future cancels it.
-    pub async fn execute(&self, mut operation: Operation<S>) -> Result<Output<S>, ClientError> {
+    pub async fn execute(&self, mut operation: Operation) -> Result<Output, ClientError> {
         let mut _keyed = None;
         if let Operation::Keyed { client, .. } = &mut operation {
             *client = self.lock_in_own_process()?.transport.begin_session(*client);
@@ -247,16 +251,16 @@ impl<S: Service> AsyncConnection<S> {
         Call { owner: self, id: id?, has_ended: false }.result().await
     }
 
-    fn lock_in_own_process(&self) -> Result<MutexGuard<'_, QuicConnection<S>>, ClientError> {
+    fn lock_in_own_process(&self) -> Result<MutexGuard<'_, QuicConnection>, ClientError> {
         if self.process.is_current() { Ok(self.lock()) } else { Err(ClientError::Forked) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, QuicConnection<S>> {
+    fn lock(&self) -> MutexGuard<'_, QuicConnection> {
         self.connection.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<S: Service> Drop for AsyncConnection<S> {
+impl Drop for AsyncConnection {
     fn drop(&mut self) {
         let connection = self.connection.get_mut().unwrap_or_else(PoisonError::into_inner);
         if self.process.is_current()
@@ -270,14 +274,14 @@ impl<S: Service> Drop for AsyncConnection<S> {
 }
 
 /// An operation in progress. Dropping this value cancels it.
-struct Call<'a, S: Service> {
-    owner: &'a AsyncConnection<S>,
+struct Call<'a> {
+    owner: &'a AsyncConnection,
     id: OperationId,
     has_ended: bool,
 }
 
-impl<S: Service> Call<'_, S> {
-    async fn result(mut self) -> OperationResult<S> {
+impl Call<'_> {
+    async fn result(mut self) -> OperationResult {
         let changed = &self.owner.changed.0;
         loop {
             let (wait, change) = {
@@ -302,7 +306,7 @@ impl<S: Service> Call<'_, S> {
     }
 }
 
-impl<S: Service> Drop for Call<'_, S> {
+impl Drop for Call<'_> {
     fn drop(&mut self) {
         if self.has_ended {
             return;
@@ -314,9 +318,9 @@ impl<S: Service> Drop for Call<'_, S> {
 }
 
 /// A connection whose transport has the identifier of a key. Dropping this value restores its own one.
-struct KeyedTransport<'a, S: Service>(&'a AsyncConnection<S>);
+struct KeyedTransport<'a>(&'a AsyncConnection);
 
-impl<S: Service> Drop for KeyedTransport<'_, S> {
+impl Drop for KeyedTransport<'_> {
     fn drop(&mut self) {
         self.0.lock().transport.begin_session(self.0.seed);
     }

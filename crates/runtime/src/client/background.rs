@@ -10,10 +10,11 @@ use crate::{
 };
 use chinwag_node::{
     config::Config,
+    protocol::ErasedOp,
     session::{CausalContext, ClientError, Operation, Route, Session},
     transport::Clock,
 };
-use chinwag_proto::{Refusal, RequestId, Serial, Service};
+use chinwag_proto::{Refusal, RequestId, Serial};
 use std::{
     collections::VecDeque,
     io::{self, Write},
@@ -27,8 +28,8 @@ use tracing::{Level, enabled, error};
 pub const POSTED_MAX: usize = 1_024;
 
 /// The client's end of the thread. Dropping it waits for the queue, and reports lost updates.
-pub(super) struct BackgroundSender<S: Service> {
-    shared: Arc<Shared<S>>,
+pub(super) struct BackgroundSender {
+    shared: Arc<Shared>,
     /// The identifier of the next update. The thread uses exactly one number for each.
     next: RequestId,
     /// How long the client waits for each acknowledgement.
@@ -37,23 +38,23 @@ pub(super) struct BackgroundSender<S: Service> {
 }
 
 /// Waits for the results of the updates that were posted before its creation, but not for later ones.
-pub(super) struct Barrier<S: Service> {
-    shared: Arc<Shared<S>>,
+pub(super) struct Barrier {
+    shared: Arc<Shared>,
     /// The barrier opens when this many updates have a result.
     target: u64,
     timeout: Duration,
 }
 
-struct Shared<S: Service> {
-    state: Mutex<State<S>>,
+struct Shared {
+    state: Mutex<State>,
     changed: Condvar,
     #[cfg(feature = "tokio")]
     progressed: tokio::sync::Notify,
 }
 
-struct State<S: Service> {
+struct State {
     /// The updates without a result. The first one is in progress.
-    queue: VecDeque<Posted<S>>,
+    queue: VecDeque<Posted>,
     /// The number of updates with a result.
     finished: u64,
     /// The last refusal of the update in progress.
@@ -69,16 +70,16 @@ struct State<S: Service> {
 }
 
 #[derive(Clone)]
-struct Posted<S: Service> {
+struct Posted {
     id: RequestId,
-    op: S::Op,
+    op: ErasedOp,
     time_ms: u64,
     context: CausalContext,
 }
 
-impl<S: Service> BackgroundSender<S> {
+impl BackgroundSender {
     /// Starts the thread for the updates of this session.
-    pub fn start(config: &Config, session: &Session<S>) -> io::Result<Self> {
+    pub fn start(config: &Config, session: &Session) -> io::Result<Self> {
         let mut setup = session.setup();
         let is_ipv6 = setup.replicas.iter().flatten().any(|address| address.is_ipv6());
         let (mut lookups, found) = settings::lookups(config);
@@ -129,7 +130,7 @@ impl<S: Service> BackgroundSender<S> {
 
     /// Queues an update that depends on everything that the session has seen. Returns the operation if the
     /// queue is full, or if the session has a token that is not verified.
-    pub fn post(&mut self, session: &mut Session<S>, op: S::Op) -> Result<RequestId, S::Op> {
+    pub fn post(&mut self, session: &mut Session, op: ErasedOp) -> Result<RequestId, ErasedOp> {
         let mut state = self.shared.lock();
         if state.queue.len() >= POSTED_MAX {
             return Err(op);
@@ -154,13 +155,13 @@ impl<S: Service> BackgroundSender<S> {
     }
 
     /// Returns the barrier that opens when at most `open_max` of the updates so far have no result.
-    pub fn barrier(&self, open_max: usize) -> Barrier<S> {
+    pub fn barrier(&self, open_max: usize) -> Barrier {
         let target = self.next.serial.number.saturating_sub(open_max as u64);
         Barrier { shared: Arc::clone(&self.shared), target, timeout: self.timeout }
     }
 }
 
-impl<S: Service> Drop for BackgroundSender<S> {
+impl Drop for BackgroundSender {
     fn drop(&mut self) {
         // After a fork, the parent sends the updates, and the lock can be held forever.
         if !self.process.is_current() {
@@ -182,13 +183,13 @@ impl<S: Service> Drop for BackgroundSender<S> {
     }
 }
 
-impl<S: Service> Barrier<S> {
+impl Barrier {
     /// Waits until the barrier opens, or until one update takes too long.
     pub fn wait(&self) {
         let mut state = self.shared.lock();
         while state.finished < self.target {
             let finished = state.finished;
-            let is_unchanged = |state: &mut State<S>| state.finished == finished;
+            let is_unchanged = |state: &mut State| state.finished == finished;
             let waited = self.shared.changed.wait_timeout_while(state, self.timeout, is_unchanged);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
             if state.finished == finished {
@@ -212,7 +213,7 @@ impl<S: Service> Barrier<S> {
     /// Makes the session see the acknowledged updates.
     ///
     /// Errors: the barrier is not open, or an update has failed since the last call.
-    pub fn finish(self, session: &mut Session<S>) -> Result<(), ClientError> {
+    pub fn finish(self, session: &mut Session) -> Result<(), ClientError> {
         let mut state = self.shared.lock();
         if let Some(acknowledged) = state.acknowledged.take() {
             session.adopt(&acknowledged);
@@ -225,12 +226,12 @@ impl<S: Service> Barrier<S> {
     }
 }
 
-impl<S: Service> Shared<S> {
-    fn lock(&self) -> MutexGuard<'_, State<S>> {
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn run(&self, mut connection: QuicConnection<S>) {
+    fn run(&self, mut connection: QuicConnection) {
         while let Some(posted) = self.next() {
             let id = posted.id;
             let Some(result) = self.send(&mut connection, posted) else { return };
@@ -251,8 +252,8 @@ impl<S: Service> Shared<S> {
     }
 
     /// Waits for an update. Returns `None` when the client has ended.
-    fn next(&self) -> Option<Posted<S>> {
-        let is_idle = |state: &mut State<S>| state.queue.is_empty() && !state.is_closed;
+    fn next(&self) -> Option<Posted> {
+        let is_idle = |state: &mut State| state.queue.is_empty() && !state.is_closed;
         let state = self.changed.wait_while(self.lock(), is_idle).ok()?;
         if state.is_closed { None } else { state.queue.front().cloned() }
     }
@@ -260,8 +261,8 @@ impl<S: Service> Shared<S> {
     /// Repeats an update until it is stored or finally refused. Returns `None` when the client has ended.
     fn send(
         &self,
-        connection: &mut QuicConnection<S>,
-        posted: Posted<S>,
+        connection: &mut QuicConnection,
+        posted: Posted,
     ) -> Option<Result<(), ClientError>> {
         connection.session.adopt(&posted.context);
         connection.set_route(self.lock().route);
@@ -283,7 +284,7 @@ impl<S: Service> Shared<S> {
     }
 }
 
-impl<S: Service> State<S> {
+impl State {
     fn take_failure(&mut self) -> Option<ClientError> {
         let (id, cause) = self.failed.take()?;
         let further = std::mem::take(&mut self.further_failures);

@@ -10,6 +10,7 @@ use crate::{
 };
 use chinwag_node::{
     config::Config,
+    protocol::ServiceTable,
     session::{ClientSetup, REQUEST_TIMEOUT, Session},
     transport::Clock,
     wire::{SessionError, SessionToken},
@@ -55,6 +56,7 @@ pub enum ConnectError {
 /// ```
 #[must_use = "a builder does nothing before `connect`"]
 pub struct ClientBuilder<C> {
+    service: &'static ServiceTable,
     config: Config,
     /// `None` stands for the default, which grows with the distance.
     timeout: Option<Duration>,
@@ -76,8 +78,9 @@ pub(super) struct Addresses {
 }
 
 impl<C> ClientBuilder<C> {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(crate) fn new(service: &'static ServiceTable, config: &Config) -> Self {
         Self {
+            service,
             config: config.clone(),
             timeout: None,
             token: None,
@@ -136,6 +139,22 @@ impl<C> ClientBuilder<C> {
         Self { in_process, ..self }
     }
 
+    /// Returns the same options for the connection inside a typed client.
+    pub(super) fn erased<E>(self) -> ClientBuilder<E> {
+        let Self { service, config, timeout, token, client_id, seen, keys, in_process, .. } = self;
+        ClientBuilder {
+            service,
+            config,
+            timeout,
+            token,
+            client_id,
+            seen,
+            keys,
+            in_process,
+            client: PhantomData,
+        }
+    }
+
     /// Begins to look up the names of the replicas.
     pub(super) fn look_up(&self) -> Addresses {
         let (lookups, found) = settings::lookups(&self.config);
@@ -144,12 +163,12 @@ impl<C> ClientBuilder<C> {
 
     /// Creates the session. Also returns its identifier as the transport knows it: see
     /// [`ClientTransport::begin_session`]. With a `waker`, the session never waits for its transport.
-    pub(super) fn open<S: Service>(
+    pub(super) fn open(
         self,
         addresses: Addresses,
         waker: Option<Waker>,
-    ) -> Result<(QuicConnection<S>, ClientId), ConnectError> {
-        let Self { config, timeout, token, client_id, seen, keys, in_process, .. } = self;
+    ) -> Result<(QuicConnection, ClientId), ConnectError> {
+        let Self { service, config, timeout, token, client_id, seen, keys, in_process, .. } = self;
         let remote = addresses.known().find(|address| !address.ip().is_loopback());
         if let (Some(address), None) = (remote, &config.key_file) {
             return Err(ConnectError::Unencrypted(*address));
@@ -174,7 +193,7 @@ impl<C> ClientBuilder<C> {
         let setup = ClientSetup {
             client: transport.begin_session(seed),
             incarnation: 0,
-            codec: config.codec(),
+            codec: config.codec(service),
             replicas: vec![None; config.addresses().len()],
             retry_after: config.retry_after(),
             give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),
@@ -201,12 +220,27 @@ impl<C> ClientBuilder<C> {
 impl<S: Service> ClientBuilder<Client<S>> {
     /// Looks up the names of the replicas. The first request connects to them.
     pub fn connect(self) -> Result<Client<S>, ConnectError> {
+        self.erased::<QuicConnection>().connect().map(Client::of)
+    }
+}
+
+impl QuicConnection {
+    /// Returns a builder for a client of any service.
+    pub fn builder(service: &'static ServiceTable, config: &Config) -> ClientBuilder<Self> {
+        ClientBuilder::new(service, config)
+    }
+}
+
+impl ClientBuilder<QuicConnection> {
+    /// Looks up the names of the replicas, for a client of any service.
+    #[doc(hidden)]
+    pub fn connect(self) -> Result<QuicConnection, ConnectError> {
         let mut addresses = self.look_up();
         while addresses.must_wait() {
             thread::sleep(LOOKUP_POLL);
         }
         let (connection, _) = self.open(addresses, None)?;
-        Ok(Client { connection })
+        Ok(connection)
     }
 }
 

@@ -5,6 +5,7 @@ use super::background::{BackgroundSender, Barrier, POSTED_MAX};
 use crate::net::{Found, Lookups, Process};
 use chinwag_node::{
     config::Config,
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable},
     session::{
         Acknowledged, ClientError, ClientSetup, Completion, KnownReplica, Operation, OperationId,
         Output, Route, Session, Transmit,
@@ -21,33 +22,38 @@ const DRAINED_MAX: usize = 64;
 /// A caller waits at least this long, because a client with a timeout of zero would not read its socket.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 
-pub(super) type OperationResult<S> = Result<Output<S>, ClientError>;
+pub(super) type OperationResult = Result<Output, ClientError>;
 
 /// A blocking client over any transport and clock, for tools and tests. [`Client`](super::Client) documents
 /// its requests.
-pub struct Connection<S: Service, T, C> {
-    pub(super) session: Session<S>,
+pub struct Connection<T, C> {
+    pub(super) session: Session,
     pub(super) transport: T,
     pub(super) clock: C,
     lookups: Lookups,
     process: Process,
     /// The results that their callers have not taken yet.
-    results: BTreeMap<OperationId, OperationResult<S>>,
+    results: BTreeMap<OperationId, OperationResult>,
     /// The configuration from which the first `post` starts the background sender.
     config: Option<Box<Config>>,
-    background: Option<BackgroundSender<S>>,
+    background: Option<BackgroundSender>,
     /// The number of calls of [`Connection::value_reports`].
     pub(super) report_rounds: u32,
 }
 
-impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
+impl<T: Transport, C: Clock> Connection<T, C> {
+    /// Returns the service whose requests the client sends.
+    pub fn service(&self) -> &'static ServiceTable {
+        self.session.setup().codec.service
+    }
+
     /// Creates a client whose session has seen no updates.
     pub fn new(setup: ClientSetup, transport: T, clock: C) -> Self {
         let seen = setup.codec.membership.zero();
         Self::of(Session::new(setup, seen), transport, clock)
     }
 
-    pub(super) fn of(session: Session<S>, transport: T, clock: C) -> Self {
+    pub(super) fn of(session: Session, transport: T, clock: C) -> Self {
         Self {
             session,
             transport,
@@ -123,26 +129,26 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     }
 
     /// Replaces the subscription of this client.
-    pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+    pub fn subscribe(&mut self, query: &ErasedQuery, since: Since) -> Result<(), SubscribeError> {
         self.session.subscribe(query, since)
     }
 
     // ---- blocking requests ----
 
     /// Sends an update, and waits until a replica has stored it.
-    pub fn update(&mut self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
+    pub fn update(&mut self, op: ErasedOp) -> Result<Acknowledged<ErasedOp>, ClientError> {
         self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
         self.call(Operation::Update(op)).map(acknowledgement)
     }
 
     /// Sends a query, and waits for the answer.
-    pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
+    pub fn query(&mut self, query: ErasedQuery) -> Result<ErasedAnswer, ClientError> {
         self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
         self.call(Operation::Query(query)).map(answer)
     }
 
     /// Queues an update for the background sender, if the update and the transport allow it.
-    pub fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
+    pub fn post(&mut self, op: ErasedOp) -> Result<RequestId, ClientError> {
         self.wait_for_posted(POSTED_MAX - 1).map_err(ClientError::for_later_request)?;
         self.call(Operation::Flush).map_err(ClientError::for_later_request)?;
         if let Some(catch_up) = self.prepare_post(&op)? {
@@ -180,7 +186,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     pub fn next_notification(
         &mut self,
         at_most: Duration,
-    ) -> Result<Option<Notification<S>>, ClientError> {
+    ) -> Result<Option<Notification>, ClientError> {
         let end = self.clock.now().saturating_add(at_most.max(WAIT_MIN));
         let id = self.submit(Operation::AwaitNotification)?;
         self.wait_until(id, end).unwrap_or_else(|| self.cancel(id))?;
@@ -188,7 +194,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     }
 
     /// Returns the notifications as an iterator that waits for each.
-    pub fn notifications(&mut self) -> impl Iterator<Item = Result<Notification<S>, ClientError>> {
+    pub fn notifications(&mut self) -> impl Iterator<Item = Result<Notification, ClientError>> {
         std::iter::from_fn(|| self.next_notification(Duration::MAX).transpose())
     }
 
@@ -209,17 +215,13 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         self.statuses_of(result)
     }
 
-    fn call(&mut self, operation: Operation<S>) -> OperationResult<S> {
+    fn call(&mut self, operation: Operation) -> OperationResult {
         let id = self.submit(operation)?;
         self.wait_until(id, Duration::MAX).expect("the clock never reaches this time")
     }
 
     /// Drives the session until the operation ends. Returns `None` at `end`, while the operation continues.
-    pub(super) fn wait_until(
-        &mut self,
-        id: OperationId,
-        end: Duration,
-    ) -> Option<OperationResult<S>> {
+    pub(super) fn wait_until(&mut self, id: OperationId, end: Duration) -> Option<OperationResult> {
         loop {
             if let Some(result) = self.take_result(id) {
                 return Some(result);
@@ -243,7 +245,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
 
     // ---- steps that never wait, for both clients ----
 
-    pub(super) fn submit(&mut self, operation: Operation<S>) -> Result<OperationId, ClientError> {
+    pub(super) fn submit(&mut self, operation: Operation) -> Result<OperationId, ClientError> {
         self.submit_made_at(self.clock.time_ms(), operation)
     }
 
@@ -251,7 +253,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     pub(super) fn submit_made_at(
         &mut self,
         time_ms: u64,
-        operation: Operation<S>,
+        operation: Operation,
     ) -> Result<OperationId, ClientError> {
         self.check_process()?;
         // A status that has waited in the inbox can be from a cluster that was deleted since.
@@ -269,13 +271,13 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     }
 
     /// Ends an operation, and returns its result.
-    pub(super) fn cancel(&mut self, id: OperationId) -> OperationResult<S> {
+    pub(super) fn cancel(&mut self, id: OperationId) -> OperationResult {
         self.session.cancel(self.clock.now(), id);
         self.take_output();
         self.take_result(id).expect("a cancelled operation has ended")
     }
 
-    pub(super) fn take_result(&mut self, id: OperationId) -> Option<OperationResult<S>> {
+    pub(super) fn take_result(&mut self, id: OperationId) -> Option<OperationResult> {
         self.results.remove(&id)
     }
 
@@ -351,7 +353,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     }
 
     /// Returns the result of [`Operation::Status`]. After an error, no replica has answered.
-    pub(super) fn statuses_of(&self, result: OperationResult<S>) -> Vec<Option<Status>> {
+    pub(super) fn statuses_of(&self, result: OperationResult) -> Vec<Option<Status>> {
         match result {
             Ok(Output::Statuses(statuses)) => statuses,
             _ => vec![None; self.session.number_count().into()],
@@ -360,26 +362,23 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
 
     /// Returns the barrier that opens when at most `open_max` of the updates posted so far have no result.
     /// `None` if the client has never posted.
-    pub(super) fn posted_barrier(
-        &self,
-        open_max: usize,
-    ) -> Result<Option<Barrier<S>>, ClientError> {
+    pub(super) fn posted_barrier(&self, open_max: usize) -> Result<Option<Barrier>, ClientError> {
         let Some(background) = &self.background else { return Ok(None) };
         self.check_process()?;
         Ok(Some(background.barrier(open_max)))
     }
 
     /// Checks an update for `post`, and returns the catch-up that must come before it.
-    pub(super) fn prepare_post(&self, op: &S::Op) -> Result<Option<Operation<S>>, ClientError> {
+    pub(super) fn prepare_post(&self, op: &ErasedOp) -> Result<Option<Operation>, ClientError> {
         let needs_catch_up = self.session.check_update(op)?
             && self.background.as_ref().is_none_or(BackgroundSender::is_idle);
-        Ok(needs_catch_up.then(|| Operation::CatchUp(Some(S::order(op)))))
+        Ok(needs_catch_up.then(|| Operation::CatchUp(Some(ErasedService::order(op)))))
     }
 
     /// Queues an update for the background sender. Returns the operation if its caller must wait for the
     /// reply instead.
-    pub(super) fn try_post(&mut self, op: S::Op) -> Result<RequestId, S::Op> {
-        if S::order(&op) != Order::Causal {
+    pub(super) fn try_post(&mut self, op: ErasedOp) -> Result<RequestId, ErasedOp> {
+        if ErasedService::order(&op) != Order::Causal {
             return Err(op);
         }
         if let (None, Some(config)) = (&self.background, &self.config) {
@@ -390,7 +389,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     }
 
     #[cfg(feature = "tokio")]
-    pub(super) fn take_background(&mut self) -> Option<BackgroundSender<S>> {
+    pub(super) fn take_background(&mut self) -> Option<BackgroundSender> {
         self.background.take()
     }
 
@@ -399,14 +398,14 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     }
 }
 
-pub(super) fn acknowledgement<S: Service>(output: Output<S>) -> Acknowledged<S::Op> {
+pub(super) fn acknowledgement(output: Output) -> Acknowledged<ErasedOp> {
     let Output::Acknowledged(acknowledged) = output else {
         unreachable!("an update ends with its acknowledgement")
     };
     acknowledged
 }
 
-pub(super) fn answer<S: Service>(output: Output<S>) -> S::Answer {
+pub(super) fn answer(output: Output) -> ErasedAnswer {
     let Output::Answer { answer, .. } = output else {
         unreachable!("a query ends with its answer")
     };
@@ -432,19 +431,19 @@ mod tests {
         let setup = ClientSetup {
             client: ClientId(1),
             incarnation: 0,
-            codec: Codec::new(ClusterId(7), Membership::of(1)),
+            codec: Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<Counter>()),
             replicas: vec![Some(address)],
             retry_after: Duration::from_millis(200),
             give_up_after: Duration::from_secs(1),
             sending: RequestPolicy::default(),
         };
-        let mut client = Connection::<Counter, _, _>::new(setup, transport, SystemClock::default());
+        let mut client = Connection::new(setup, transport, SystemClock::default());
         client.process = Process::OTHER;
 
         let errors = [
-            client.update(1).err(),
-            client.post(1).err(),
-            client.query(()).err(),
+            client.update(ErasedOp::new::<Counter>(1)).err(),
+            client.post(ErasedOp::new::<Counter>(1)).err(),
+            client.query(ErasedQuery::new::<Counter>(())).err(),
             client.synchronize().err(),
             client.next_notification(Duration::ZERO).err(),
         ];

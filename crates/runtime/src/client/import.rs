@@ -215,7 +215,7 @@ impl<P: From<ImportProblem>> Import<P> {
     pub fn on_input(&mut self, input: io::Result<&[u8]>) -> usize {
         // A line of an export has the values of one answer, and a key that is shorter than a page.
         let bytes_max = ESCAPE_BYTES * (self.codec.answer_bytes_max() + PAGE_BYTES);
-        let why = match input.map(|bytes| bytes.split_inclusive(|byte| *byte == b'\n').next()) {
+        let reason = match input.map(|bytes| bytes.split_inclusive(|byte| *byte == b'\n').next()) {
             Ok(None) => {
                 self.is_input_over = true;
                 return 0;
@@ -233,7 +233,7 @@ impl<P: From<ImportProblem>> Import<P> {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return 0,
             Err(error) => format!("cannot read: {error}"),
         };
-        self.stop(ImportProblem::BadLine(why).into());
+        self.stop(ImportProblem::BadLine(reason).into());
         0
     }
 
@@ -385,12 +385,13 @@ fn amounts(sum: i128) -> Result<impl Iterator<Item = i64>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag_node::wire::ClusterId;
+    use chinwag_node::{protocol::ServiceTable, wire::ClusterId};
     use chinwag_proto::Membership;
     use serde_json::json;
 
     fn codec() -> Codec {
-        Codec::new(ClusterId(7), Membership::of(1)).with_value_bytes_max(16 << 10)
+        Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<Store>())
+            .with_value_bytes_max(16 << 10)
     }
 
     /// Returns the updates with their lines, and the number of keys or the bad line.
@@ -492,8 +493,11 @@ mod tests {
         let line =
             serde_json::from_str(r#"{"key":"k","values":[{"text":""}],"ttl_ms":-5}"#).unwrap();
 
-        let why = changes(line, Codec::new(ClusterId(1), Membership::of(1))).err().unwrap();
+        let reason =
+            changes(line, Codec::new(ClusterId(1), Membership::of(1), ServiceTable::of::<Store>()))
+                .err()
+                .unwrap();
 
-        assert!(why.starts_with("the time to live is -5 ms"), "{why}");
+        assert!(reason.starts_with("the time to live is -5 ms"), "{reason}");
     }
 }

@@ -1,6 +1,7 @@
 //! The clients of a cluster: [`Client`] for threads, and `AsyncClient` for tokio.
 //!
 //! They move bytes and time for a [`Session`](chinwag_node::session::Session), which makes all decisions.
+//! Both are thin shells with the types of a service, around a connection that is compiled once.
 
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -21,7 +22,6 @@ mod lease_state;
 mod session_file;
 mod tools;
 
-#[cfg(feature = "tokio")]
 pub use async_client::AsyncClient;
 #[cfg(feature = "tokio")]
 pub use async_connection::AsyncConnection;
@@ -29,6 +29,8 @@ pub use async_connection::AsyncConnection;
 pub use async_lease::AsyncLease;
 pub use background::POSTED_MAX;
 pub use builder::{ClientBuilder, ConnectError, random_client_id};
+#[cfg(feature = "tokio")]
+use chinwag_node::protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable};
 pub use connection::Connection;
 pub use export::ExportError;
 pub use import::{ImportError, ImportProblem};
@@ -42,10 +44,10 @@ use chinwag_node::{
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use chinwag_proto::{Order, RequestId, Service};
-use std::{fmt, time::Duration};
+use std::{fmt, marker::PhantomData, time::Duration};
 
 /// The connection of a [`Client`].
-pub type QuicConnection<S> = Connection<S, ClientTransport, SystemClock>;
+pub type QuicConnection = Connection<ClientTransport, SystemClock>;
 
 /// A blocking client of a cluster: one session.
 ///
@@ -63,7 +65,8 @@ pub type QuicConnection<S> = Connection<S, ClientTransport, SystemClock>;
 /// # }
 /// ```
 pub struct Client<S: Service> {
-    connection: QuicConnection<S>,
+    connection: QuicConnection,
+    service: PhantomData<fn() -> S>,
 }
 
 impl<S: Service> fmt::Debug for Client<S> {
@@ -73,9 +76,15 @@ impl<S: Service> fmt::Debug for Client<S> {
 }
 
 impl<S: Service> Client<S> {
+    /// Gives a connection the types of its service. Requests panic if `S` is another service.
+    #[doc(hidden)]
+    pub fn of(connection: QuicConnection) -> Self {
+        Self { connection, service: PhantomData }
+    }
+
     /// Returns the connection, which has the requests of an operator's tools, such as `status` and `backup`.
     #[doc(hidden)]
-    pub fn connection(&mut self) -> &mut QuicConnection<S> {
+    pub fn connection(&mut self) -> &mut QuicConnection {
         &mut self.connection
     }
 
@@ -87,7 +96,7 @@ impl<S: Service> Client<S> {
 
     /// Returns a builder for a client with a token or another timeout.
     pub fn builder(config: &Config) -> ClientBuilder<Self> {
-        ClientBuilder::new(config)
+        ClientBuilder::new(ServiceTable::of::<S>(), config)
     }
 
     /// Changes the value, and waits until a replica has stored the update.
@@ -95,12 +104,12 @@ impl<S: Service> Client<S> {
     /// After [`ClientError::OutcomeUnknown`], the update can still take effect. After any other error, it has
     /// no effect.
     pub fn update(&mut self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
-        self.connection.update(op)
+        self.connection.update(ErasedOp::new::<S>(op)).map(Acknowledged::typed::<S>)
     }
 
     /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
     pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
-        self.connection.query(query)
+        self.connection.query(ErasedQuery::new::<S>(query)).map(ErasedAnswer::into_typed::<S>)
     }
 
     /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all.
@@ -115,7 +124,7 @@ impl<S: Service> Client<S> {
     /// An ordered update waits for its reply, because the service can decline it. So does every update of a
     /// client without the resources for a thread, or with a token that no replica has verified yet.
     pub fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
-        self.connection.post(op)
+        self.connection.post(ErasedOp::new::<S>(op))
     }
 
     /// Waits until a replica has stored every update of [`Client::post`], and every update that the session
@@ -175,7 +184,7 @@ impl<S: Service> Client<S> {
     /// [`Client::next_notification`] contacts the replicas and returns the notifications. The session sees
     /// each of them, so its later requests depend on the reported updates.
     pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
-        self.connection.subscribe(query, since)
+        self.connection.subscribe(&ErasedQuery::new::<S>(query.clone()), since)
     }
 
     /// Waits for the next notification of [`Client::subscribe`]. Returns `None` after `at_most`, and without
@@ -187,12 +196,12 @@ impl<S: Service> Client<S> {
         &mut self,
         at_most: Duration,
     ) -> Result<Option<Notification<S>>, ClientError> {
-        self.connection.next_notification(at_most)
+        Ok(self.connection.next_notification(at_most)?.as_ref().map(Notification::typed))
     }
 
     /// Returns the notifications of [`Client::subscribe`] as an iterator that waits for each.
     pub fn notifications(&mut self) -> impl Iterator<Item = Result<Notification<S>, ClientError>> {
-        self.connection.notifications()
+        self.connection.notifications().map(|next| Ok(next?.typed()))
     }
 
     /// Selects the replicas for all further requests.

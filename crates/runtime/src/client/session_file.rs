@@ -78,7 +78,7 @@ impl SessionFile {
 }
 
 fn read(text: &str, codec: Codec) -> Result<SessionToken, SessionFileError> {
-    let bad = |why: String| SessionFileError::NotASession(why.trim().into());
+    let bad = |reason: String| SessionFileError::NotASession(reason.trim().into());
     let content: Content = config::from_toml(text).map_err(bad)?;
     let token: SessionToken = content.token.parse()?;
     token.claims(codec)?;

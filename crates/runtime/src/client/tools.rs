@@ -7,10 +7,10 @@ use chinwag_node::{
     transport::{Clock, Transport},
     wire::{IncomingSnapshot, Packet, ValueReport},
 };
-use chinwag_proto::{ReplicaId, Sender, Service, Timestamp};
+use chinwag_proto::{ReplicaId, Sender, Timestamp};
 use std::{collections::BTreeMap, io::Write, time::Duration};
 
-impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
+impl<T: Transport, C: Clock> Connection<T, C> {
     /// Takes a backup of a replica, which keeps serving. The backup has everything that any client saw there
     /// before this call.
     ///
@@ -26,8 +26,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         let ClientSetup { client, codec, .. } = self.session.setup();
         let address = self.session.address_of(of).ok_or(BackupError::Silent(of))?;
         let ask = |transport: &mut T, request| {
-            let bytes =
-                codec.encode(Sender::FrontEnd(client), &Packet::<S>::BackupRequest(request));
+            let bytes = codec.encode(Sender::FrontEnd(client), &Packet::BackupRequest(request));
             // After an error, the request counts as lost.
             let _ = transport.send(address.into(), bytes.expect("the request is short"));
             let _ = transport.flush();
@@ -60,7 +59,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
                 break Err(BackupError::BrokenOff(of));
             }
             progress(transfer.progress(), chunk.total);
-            if let Some(result) = to.push::<S>(&chunk.bytes).transpose() {
+            if let Some(result) = to.push(&chunk.bytes).transpose() {
                 break result;
             }
             until = self.clock.now() + timeout;
@@ -83,7 +82,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         let round = self.report_rounds.wrapping_add((client.0 >> 32) as u32);
         let mut reports = BTreeMap::new();
         let addressed = requests.iter().filter_map(|(replica, at)| {
-            let request = Packet::<S>::ValueRequest { round, at: at.clone() };
+            let request = Packet::ValueRequest { round, at: at.clone() };
             let request = codec.encode(Sender::FrontEnd(client), &request).ok()?;
             Some((*replica, (self.session.address_of(*replica)?, request)))
         });

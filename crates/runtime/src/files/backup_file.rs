@@ -1,10 +1,12 @@
 //! Backups in the file system. `chinwag_node::storage` has their format, and the steps of a restore.
 
 use crate::files::{DirectoryDisk, directory::random_number, inspect, is_empty};
-use chinwag_node::storage::{
-    Backup, BackupError, BackupHeader, Identity, Progress, TABLES, journal_name, no_progress,
+use chinwag_node::{
+    protocol::ServiceTable,
+    storage::{
+        Backup, BackupError, BackupHeader, Identity, Progress, TABLES, journal_name, no_progress,
+    },
 };
-use chinwag_proto::Service;
 use std::{
     fs,
     io::{self, Write},
@@ -27,7 +29,8 @@ pub fn read_backup(path: &Path, progress: &Progress) -> Result<Backup, BackupErr
 }
 
 /// Uses a data directory that is not in use, or a copy of one, as a backup. Verifies all of its files.
-pub fn backup_of_directory<S: Service>(
+pub fn backup_of_directory(
+    service: &'static ServiceTable,
     path: &Path,
     progress: &Progress,
 ) -> Result<Backup, BackupError> {
@@ -36,7 +39,7 @@ pub fn backup_of_directory<S: Service>(
         return Err(damage.into());
     }
     found.verify_files(progress)?;
-    let replica = found.replica::<S>(&no_progress())?;
+    let replica = found.replica(service, &no_progress())?;
     let last = found.batches.last().map_or(TABLES.into(), |batch| journal_name(batch.file));
     let changed = fs::metadata(path.join(last)).and_then(|file| file.modified());
     let made = changed.unwrap_or_else(|_| SystemTime::now());
@@ -49,7 +52,8 @@ pub fn backup_of_directory<S: Service>(
 ///
 /// All replicas of the cluster must be restored from the same backup. Then they agree on the
 /// number after which updates are counted: the greatest `start` of all. [`restore_start`] gives one.
-pub fn restore<S: Service>(
+pub fn restore(
+    service: &'static ServiceTable,
     backup: &Backup,
     identity: &Identity,
     directory: &Path,
@@ -58,7 +62,7 @@ pub fn restore<S: Service>(
     backup.check_service(&identity.service)?;
     is_empty(directory)?;
     let disk = DirectoryDisk::open(directory, true)?;
-    backup.restore_on::<S, _>(disk, identity, random_number(directory)?, start).map(drop)
+    backup.restore_on(service, disk, identity, random_number(directory)?, start).map(drop)
 }
 
 /// The number after which a cluster that is restored now counts its updates: microseconds since 1970.

@@ -2,6 +2,7 @@
 
 use crate::files::{Locked, directory::read_if_there, lsm::ReadOnlyTree};
 use chinwag_node::{
+    protocol::{Change, Replica, ServiceTable},
     storage::{
         FoundBatch, Identity, Progress, Saved, StorageError, StoredReplica, TABLES,
         catch_read_failure,
@@ -16,7 +17,7 @@ use chinwag_node::{
     },
     wire::StateError,
 };
-use chinwag_proto::{Change, Replica, ReplicaManager, Rows, Service};
+use chinwag_proto::{ReplicaManager, Rows};
 use std::{
     fmt,
     fs::{File, TryLockError},
@@ -99,9 +100,18 @@ impl Inspection {
 
     /// Returns the replica that a start would recover. `progress` gets the size of the rows that its tables
     /// read later.
-    pub fn replica<S: Service>(&self, progress: &Progress) -> Result<Replica<S>, StorageError> {
+    pub fn replica(
+        &self,
+        service: &'static ServiceTable,
+        progress: &Progress,
+    ) -> Result<Replica, StorageError> {
         let Identity { replica, membership, ref types, .. } = self.identity;
-        recover_from(types, &ReplicaManager::new(replica, membership), &self.saved(progress))
+        recover_from(
+            service,
+            types,
+            &ReplicaManager::new(replica, membership),
+            &self.saved(progress),
+        )
     }
 
     /// Returns the content for a backup, which keeps the lock.
@@ -125,10 +135,14 @@ impl Inspection {
     }
 
     /// The changes of one batch.
-    pub fn changes<S: Service>(&self, batch: &FoundBatch) -> Result<Vec<Change<S>>, StateError> {
+    pub fn changes(
+        &self,
+        service: &'static ServiceTable,
+        batch: &FoundBatch,
+    ) -> Result<Vec<Change>, StateError> {
         let Identity { membership, types, .. } = &self.identity;
-        conversion::<S>(types)?;
-        read_batch(*membership, types.types().version, &batch.bytes)
+        conversion(service, types)?;
+        read_batch(service, *membership, types.types().version, &batch.bytes)
     }
 }
 

@@ -142,9 +142,9 @@ impl LsmEngine {
             compactor.is_stuck.store(true, Relaxed);
             // No error may look like one after which a checkpoint has changed nothing.
             result.map_err(|error| match error {
-                StorageError::State(why) => {
-                    io_error("compact it", &compactor.directory)(io::Error::other(why.to_string()))
-                }
+                StorageError::State(reason) => io_error("compact it", &compactor.directory)(
+                    io::Error::other(reason.to_string()),
+                ),
                 other => other,
             })
         });

@@ -13,7 +13,10 @@ use axum::{
         request::Parts,
     },
 };
-use chinwag_node::config::{Origin, from_secret_toml, secret_file_name};
+use chinwag_node::{
+    config::{Origin, from_secret_toml, secret_file_name},
+    protocol::{ErasedOp, ErasedService},
+};
 use chinwag_proto::{Keys, Service};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -94,10 +97,10 @@ pub struct Rights {
 impl Tokens {
     /// Reads and checks the file.
     pub fn read(path: &Path) -> io::Result<Self> {
-        let problem = |why: String| {
+        let problem = |reason: String| {
             io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("{}: {why}", secret_file_name(path)),
+                format!("{}: {reason}", secret_file_name(path)),
             )
         };
         let text = fs::read_to_string(path).map_err(|error| problem(error.to_string()))?;
@@ -123,7 +126,7 @@ impl Tokens {
     }
 
     fn find(&self, headers: &HeaderMap) -> Result<Arc<Token>, Problem> {
-        let refused = |why| Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", why));
+        let refused = |reason| Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", reason));
         let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let parts = value.and_then(|value| value.split_once(' '));
         let Some((_, given)) = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
@@ -163,8 +166,8 @@ impl Rights {
     pub fn renewed(&self, tokens: Option<&Tokens>) -> Result<Self, Problem> {
         let (Some(earlier), Some(tokens)) = (&self.token, tokens) else { return Ok(self.clone()) };
         let Some(token) = tokens.0.get(&earlier.token) else {
-            let why = "the token was revoked during the request";
-            return Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", why));
+            let reason = "the token was revoked during the request";
+            return Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", reason));
         };
         Ok(Self { token: Some(Arc::clone(token)), client: self.client.clone() })
     }
@@ -192,15 +195,15 @@ impl Rights {
 
     /// Checks that the client may send this update. A condition needs the right to read, because the outcome
     /// reveals whether it holds.
-    pub fn check_update<S: Service>(&self, op: &S::Op) -> Result<(), Problem> {
+    pub fn check_update(&self, op: &ErasedOp) -> Result<(), Problem> {
         let Some(token) = &self.token else { return Ok(()) };
-        let changed = S::keys_of_update(op);
+        let changed = ErasedService::keys_of_update(op);
         // An update without keys still fills the log, and its condition occupies the vote.
         if changed.is_empty() && token.write.is_empty() {
             return check(&token.write, "", "write");
         }
         changed.iter().try_for_each(|keys| check(&token.write, keys.prefix(), "write"))?;
-        self.check_read(&S::keys_of_condition(op))
+        self.check_read(&ErasedService::keys_of_condition(op))
     }
 }
 
@@ -218,14 +221,14 @@ fn check(allowed: &[String], wanted: &str, verb: &str) -> Result<(), Problem> {
         return Ok(());
     }
     let what = if wanted.is_empty() { "everything".into() } else { format!("{wanted:?}") };
-    let why = format!("this token has no right to {verb} {what}");
-    Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", why))
+    let reason = format!("this token has no right to {verb} {what}");
+    Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", reason))
 }
 
 /// Without tokens, refuses requests from other machines. They can arrive at a router that a program has
 /// mounted in its own server.
 fn check_address(from: Option<IpAddr>) -> Result<(), Problem> {
-    let why = match from {
+    let reason = match from {
         Some(from) if from.to_canonical().is_loopback() => return Ok(()),
         Some(_) => "without tokens, only this machine can use the API. Set `api_tokens`",
         None => {
@@ -233,7 +236,7 @@ fn check_address(from: Option<IpAddr>) -> Result<(), Problem> {
              with `into_make_service_with_connect_info::<SocketAddr>()`"
         }
     };
-    Err(Problem::new(StatusCode::FORBIDDEN, "other_site", why))
+    Err(Problem::new(StatusCode::FORBIDDEN, "other_site", reason))
 }
 
 /// Without tokens, refuses requests that a page of another site makes with a browser on this machine.
@@ -246,7 +249,7 @@ fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
             headers.get(name).and_then(|value| value.to_str().ok()?.parse().ok());
         uri.and_then(|uri| uri.authority().cloned())
     };
-    let refused = |why: &str| Err(Problem::new(StatusCode::FORBIDDEN, "other_site", why));
+    let refused = |reason: &str| Err(Problem::new(StatusCode::FORBIDDEN, "other_site", reason));
     let Some(host) = authority(HOST) else {
         return refused("the request has no valid header `Host`");
     };
@@ -296,7 +299,8 @@ mod tests {
         let token = "name = 'a'\ntoken = '0123456789abcdef'\nread = ['']\nwrite = ['carts/']";
         let rights =
             Rights { token: Some(from_secret_toml(token).unwrap()), client: (None, [0; 4].into()) };
-        let may_send = |op| rights.check_update::<chinwag_services::Store>(&op).is_ok();
+        let may_send =
+            |op| rights.check_update(&ErasedOp::new::<chinwag_services::Store>(op)).is_ok();
         assert!(rights.check_read(&[Keys::ALL]).is_ok());
         assert!(may_send(chinwag_services::StoreOp::Delete("carts/7".into())));
         assert!(!may_send(chinwag_services::StoreOp::Delete("cart".into())));

@@ -22,8 +22,7 @@ use axum::{
     response::Response,
     routing::any,
 };
-use chinwag_node::{config::Config, host::Subscriptions};
-use chinwag_proto::Service;
+use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceTable};
 use hyper::server::conn::http1;
 use hyper_util::service::TowerToHyperService;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -70,10 +69,11 @@ impl Api {
     /// and changes go over the network.
     /// Errors of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) mean that the operator must correct
     /// the configuration.
-    pub fn new<S: Service>(
+    pub fn new(
+        service: &'static ServiceTable,
         config: Config,
         settings: &Settings,
-        replica: Option<(InProcess, Subscriptions<S>)>,
+        replica: Option<(InProcess, Subscriptions)>,
     ) -> io::Result<Self> {
         let (in_process, subscriptions) = replica.unzip();
         // Beside a replica, the API must refuse the same key rings as the replica does.
@@ -83,8 +83,13 @@ impl Api {
         reload_in_background(&credentials)?;
         let metrics = settings.pages.as_ref().map(|pages| pages.metrics.api.clone());
         let metrics = metrics.unwrap_or_default();
-        let sessions =
-            Arc::new(Sessions::new(config, Arc::clone(&credentials), in_process, metrics.clone()));
+        let sessions = Arc::new(Sessions::new(
+            service,
+            config,
+            Arc::clone(&credentials),
+            in_process,
+            metrics.clone(),
+        ));
         let memory = Arc::clone(sessions.memory());
         let body_bytes_max = sessions.body_bytes_max();
         let readiness = readiness::route(Arc::clone(&sessions), settings.pages.clone());
@@ -117,11 +122,11 @@ impl Api {
     /// Serves the API and its page at this address. Errors are as those of [`Api::new`].
     pub fn listen(&self, at: SocketAddr) -> io::Result<Listening> {
         if !at.ip().is_loopback() && self.credentials.tokens().is_none() {
-            let why = format!(
+            let reason = format!(
                 "{at}: without tokens, anyone who reaches this address could change the data. Name a \
                  file with tokens by `api_tokens`, or use a loopback address"
             );
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         let has_tls = self.credentials.tls().is_some();
         if !at.ip().is_loopback() && !has_tls {

@@ -132,19 +132,19 @@ fn read_tls(settings: &Settings) -> io::Result<Option<TlsAcceptor>> {
     }
 }
 
-fn invalid(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, why.into())
+fn invalid(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, reason.into())
 }
 
 #[expect(deprecated, reason = "the other provider needs more tools than a compiler for C")]
 fn tls(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
     let unreadable = |path: &Path, error: pem::Error| {
-        let why = match error {
+        let reason = match error {
             pem::Error::Io(_) | pem::Error::NoItemsFound => error.to_string(),
             // The other errors quote a line, which can be the complete key.
             _ => "the file is not in the PEM format".into(),
         };
-        invalid(format!("{}: {why}", secret_file_name(path)))
+        invalid(format!("{}: {reason}", secret_file_name(path)))
     };
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
     let chain: Vec<_> = chain.map_err(|error| unreadable(certificate, error))?;

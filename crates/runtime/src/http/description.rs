@@ -10,11 +10,11 @@ use crate::{
     },
 };
 use chinwag_node::wire::Schema;
-use chinwag_proto::Service;
 use chinwag_reflect::{
     erased::ServiceTable,
-    tracer::{JsonSchemas, body_schemas, json_schemas},
+    tracer::{JsonSchemas, body_schemas},
 };
+use chinwag_services::Store;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -30,18 +30,14 @@ struct Operation {}
 struct Answer {}
 
 /// Returns the description of the API for a service.
-pub fn of<S: Service>() -> String {
+pub fn of(service: &ServiceTable) -> String {
     let mut api: Value = DESCRIPTION.parse().expect("the description is JSON");
     for (path, part) in [("/v1/update", "operation"), ("/v1/query", "query")] {
-        let lines = Schema::of::<S>().lines_of(part).join("\n");
+        let lines = Schema::of_table(service).lines_of(part).join("\n");
         api["paths"][path]["post"]["description"] =
-            format!("The service {} has:\n```\n{lines}\n```", S::name()).into();
+            format!("The service {} has:\n```\n{lines}\n```", service.name()).into();
     }
-    let JsonSchemas { operation, query, answer, components } = if const { S::ERASURE.is_some() } {
-        (ServiceTable::current().json_schemas)()
-    } else {
-        json_schemas::<S>()
-    };
+    let JsonSchemas { operation, query, answer, components } = (service.json_schemas)();
     let mut schemas = components;
     schemas.extend(body_schemas::<Answered<Answer>>());
     schemas.extend(body_schemas::<Empty>());
@@ -52,7 +48,7 @@ pub fn of<S: Service>() -> String {
     for (name, schema) in [("Operation", operation), ("Query", query), ("Answer", answer)] {
         schemas.insert(name.into(), schema);
     }
-    if S::is_store() {
+    if service.is::<Store>() {
         add_store_schemas(&mut schemas);
         add_examples(&mut api);
     } else {

@@ -20,29 +20,29 @@ pub fn key(
 ) -> Result<Option<IdempotencyKey>, Problem> {
     let time_ms = time_ms(headers)?;
     let Some(value) = headers.get(KEY) else {
-        let why = "Chinwag-Time: only an update with `Idempotency-Key` can have its own time";
-        return if time_ms.is_none() { Ok(None) } else { Err(Problem::invalid(why)) };
+        let reason = "Chinwag-Time: only an update with `Idempotency-Key` can have its own time";
+        return if time_ms.is_none() { Ok(None) } else { Err(Problem::invalid(reason)) };
     };
     let key = parse_idempotency_key(value.to_str().unwrap_or_default(), owner, op, source);
-    let key = key.map_err(|why| Problem::invalid(format!("Idempotency-Key: {why}")))?;
+    let key = key.map_err(|reason| Problem::invalid(format!("Idempotency-Key: {reason}")))?;
     Ok(Some(IdempotencyKey { time_ms, ..key }))
 }
 
 fn time_ms(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     let Some(value) = headers.get(TIME) else { return Ok(None) };
     let time_ms = value.to_str().ok().and_then(|text| text.parse().ok());
-    let why =
+    let reason =
         || format!("Chinwag-Time: {value:?} is not a whole number of milliseconds since 1970");
-    time_ms.map(Some).ok_or_else(|| Problem::invalid(why()))
+    time_ms.map(Some).ok_or_else(|| Problem::invalid(reason()))
 }
 
 /// Returns the error for a key without a session token.
 pub fn session_required(token: &SessionToken) -> Problem {
-    let why = format!(
+    let reason = format!(
         "a request with `Idempotency-Key` needs a session token. Send it again with the header \
          `Chinwag-Session: {token}`, and keep this header for every repetition"
     );
-    Problem::new(StatusCode::PRECONDITION_REQUIRED, "session_required", why)
+    Problem::new(StatusCode::PRECONDITION_REQUIRED, "session_required", reason)
 }
 
 #[cfg(test)]

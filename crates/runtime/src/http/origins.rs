@@ -32,9 +32,9 @@ pub fn preflight(origins: &[Origin], request: &Request) -> Option<Response> {
         return None;
     }
     if allowed(origins, headers).is_none() {
-        let why =
+        let reason =
             "pages of this origin may not use the API. Add it to `api_origins`, or --api-origin";
-        return Some(Problem::new(StatusCode::FORBIDDEN, "other_site", why).into_response());
+        return Some(Problem::new(StatusCode::FORBIDDEN, "other_site", reason).into_response());
     }
     let permissions = [
         (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, PUT, DELETE"),

@@ -146,8 +146,8 @@ impl Request {
         let ours = [to.to_string(), format!("localhost:{}", to.port())];
         let is_ours = self.header("host").is_some_and(|host| ours.iter().any(|ours| ours == host));
         let is_near = from.ip().is_loopback() && to.ip().is_loopback();
-        let why = "only for this machine, as its loopback address or localhost, with the port";
-        (!is_ours || !is_near).then(|| Response::text(403, why))
+        let reason = "only for this machine, as its loopback address or localhost, with the port";
+        (!is_ours || !is_near).then(|| Response::text(403, reason))
     }
 }
 
@@ -160,9 +160,9 @@ fn start<F: Future<Output = Response> + Send + 'static>(
         with_headers(match timeout(TRANSFER_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await {
             Ok(Ok(body)) => respond(Request { head, body }).await,
             Ok(Err(_)) => {
-                let why =
+                let reason =
                     format!("the body is incomplete, or has more than {BODY_BYTES_MAX} bytes");
-                Response::text(413, &why)
+                Response::text(413, &reason)
             }
             Err(_) => Response::text(408, "the body did not arrive in time"),
         })

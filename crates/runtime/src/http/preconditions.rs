@@ -72,9 +72,9 @@ pub fn are_in(headers: &HeaderMap) -> bool {
 
 /// Returns the error for a condition that does not hold.
 pub fn failed() -> Problem {
-    let why =
+    let reason =
         "the key does not meet `If-Match` or `If-None-Match`. Read it again for its present `ETag`";
-    Problem::new(StatusCode::PRECONDITION_FAILED, "precondition_failed", why)
+    Problem::new(StatusCode::PRECONDITION_FAILED, "precondition_failed", reason)
 }
 
 /// Returns the value of the header `ETag`.

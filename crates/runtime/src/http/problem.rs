@@ -5,8 +5,8 @@ use axum::{
     http::{StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse, Response},
 };
-use chinwag_node::{session::ClientError, wire::SessionError};
-use chinwag_proto::{Refusal, Service};
+use chinwag_node::{protocol::ServiceTable, session::ClientError, wire::SessionError};
+use chinwag_proto::Refusal;
 use chinwag_reflect::json;
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, time::Duration};
@@ -51,16 +51,16 @@ impl Problem {
     /// Returns the error for a client whose updates must pause for this time.
     pub fn penalty(wait: Duration, may_take_effect: bool) -> Self {
         let seconds = wait.as_secs() + 1;
-        let why =
+        let reason =
             format!("updates of this client made the service panic. Try again in {seconds} s");
-        Self { may_take_effect, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why) }
+        Self { may_take_effect, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", reason) }
     }
 
     /// Returns the error for a client that has no room for a body or a response.
     pub fn no_memory() -> Self {
-        let why = "this client has used up its share of the server's memory. Read the open responses, or \
+        let reason = "this client has used up its share of the server's memory. Read the open responses, or \
                    send fewer large requests at a time";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", reason)
     }
 
     /// Adds the line from which an import can continue, and whether its earlier updates have taken effect.
@@ -144,7 +144,9 @@ impl From<ClientError> for Problem {
 impl From<ImportProblem> for Problem {
     fn from(problem: ImportProblem) -> Self {
         match problem {
-            ImportProblem::BadLine(why) => Self::new(StatusCode::BAD_REQUEST, "invalid_line", why),
+            ImportProblem::BadLine(reason) => {
+                Self::new(StatusCode::BAD_REQUEST, "invalid_line", reason)
+            }
             ImportProblem::Request(error) => error.into(),
         }
     }
@@ -152,17 +154,17 @@ impl From<ImportProblem> for Problem {
 
 impl From<SessionError> for Problem {
     fn from(error: SessionError) -> Self {
-        let why = error.to_string();
+        let reason = error.to_string();
         match error {
             SessionError::Foreign => SessionError::NotIssued.into(),
-            SessionError::NotIssued | SessionError::Lost => Self::session_lost(why),
+            SessionError::NotIssued | SessionError::Lost => Self::session_lost(reason),
             SessionError::Unverified => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
             }
             SessionError::NotAToken
             | SessionError::NotAPosition
             | SessionError::Malformed(_)
-            | SessionError::TooMany => Self::invalid(why),
+            | SessionError::TooMany => Self::invalid(reason),
         }
     }
 }
@@ -174,7 +176,8 @@ impl IntoResponse for Problem {
     }
 }
 
-pub fn no_store<S: Service>() -> Problem {
-    let why = format!("the service {} has no keys: use /v1/update and /v1/query", S::name());
-    Problem::new(StatusCode::NOT_FOUND, "no_store", why)
+pub fn no_store(service: &ServiceTable) -> Problem {
+    let reason =
+        format!("the service {} has no keys: use /v1/update and /v1/query", service.name());
+    Problem::new(StatusCode::NOT_FOUND, "no_store", reason)
 }

@@ -8,7 +8,6 @@ use crate::{
 };
 use axum::{Router, routing::get};
 use chinwag_node::session::Operation;
-use chinwag_proto::Service;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -25,7 +24,7 @@ const RESULT_KEPT_FOR: Duration = Duration::from_secs(1);
 pub const PATH: &str = "/readyz";
 
 /// Returns the route. With the pages of a replica it reports that replica, and otherwise the cluster.
-pub fn route<S: Service>(sessions: Arc<Sessions<S>>, pages: Option<Pages>) -> Router {
+pub fn route(sessions: Arc<Sessions>, pages: Option<Pages>) -> Router {
     let probe = Arc::new(Mutex::new(Probe { sessions, connection: None, last: None }));
     let respond = move || async move {
         with_headers(match pages {
@@ -50,14 +49,14 @@ fn of_replica(pages: &Pages) -> Response {
 }
 
 /// Finds out whether a gateway reaches a replica.
-struct Probe<S: Service> {
-    sessions: Arc<Sessions<S>>,
+struct Probe {
+    sessions: Arc<Sessions>,
     /// Outside the pool, so that a busy gateway stays ready.
-    connection: Option<AsyncConnection<S>>,
+    connection: Option<AsyncConnection>,
     last: Option<(Instant, bool)>,
 }
 
-impl<S: Service> Probe<S> {
+impl Probe {
     async fn is_ready(&mut self) -> bool {
         if let Some((_, is_ready)) = self.last.filter(|(at, _)| at.elapsed() < RESULT_KEPT_FOR) {
             return is_ready;

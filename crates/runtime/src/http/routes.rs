@@ -22,10 +22,11 @@ use axum::{
 use chinwag_node::{
     host::Subscriptions,
     pool::{ApiRequest, Preparation, reveals_data},
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, validate},
     session::{ClientError, Output},
     wire::SessionError,
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, Service, validate};
+use chinwag_proto::{Order, Refusal, ReplicaId, Service};
 use chinwag_reflect::json;
 use futures_util::StreamExt;
 use serde_json::Value;
@@ -50,33 +51,28 @@ const NEAREST: &str = "Chinwag-Nearest";
 pub type Result<T = Response> = std::result::Result<T, Problem>;
 
 /// Returns the router with all paths of the API.
-pub fn routes<S: Service>(
-    sessions: Arc<Sessions<S>>,
-    subscriptions: Option<Subscriptions<S>>,
-) -> Router {
+pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> Router {
     let unknown = |_: Rights| async {
         Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
     };
     let method = |_: Rights| async {
-        let why = "this path has no such method: see /v1/openapi.json";
-        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", why)
+        let reason = "this path has no such method: see /v1/openapi.json";
+        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", reason)
     };
     let cluster = Arc::<str>::from(sessions.cluster());
-    let described = Arc::new(LazyLock::new(|| Bytes::from(description::of::<S>())));
+    let service = sessions.service();
+    let described = Arc::new(LazyLock::new(move || Bytes::from(description::of(service))));
     Router::new()
-        .route("/v1/update", post(update::<S>))
-        .route("/v1/query", post(query::<S>))
-        .route("/v1/kv", get(store::entries::<S>).delete(store::delete_prefix::<S>))
-        .route(
-            "/v1/kv/{*key}",
-            get(store::read::<S>).put(store::write::<S>).delete(store::delete::<S>),
-        )
-        .route("/v1/elements/{*key}", get(store::elements::<S>))
-        .route("/v1/export", get(transfer::export::<S>))
-        .route("/v1/import", post(transfer::import::<S>))
-        .route("/v1/watch", get(watch::<S>).layer(Extension(subscriptions.map(Local::new))))
-        .route("/v1/session", get(renew_token::<S>))
-        .route("/v1/replicas", get(replicas::<S>))
+        .route("/v1/update", post(update))
+        .route("/v1/query", post(query))
+        .route("/v1/kv", get(store::entries).delete(store::delete_prefix))
+        .route("/v1/kv/{*key}", get(store::read).put(store::write).delete(store::delete))
+        .route("/v1/elements/{*key}", get(store::elements))
+        .route("/v1/export", get(transfer::export))
+        .route("/v1/import", post(transfer::import))
+        .route("/v1/watch", get(watch).layer(Extension(subscriptions.map(Local::new))))
+        .route("/v1/session", get(renew_token))
+        .route("/v1/replicas", get(replicas))
         .route(
             "/v1/openapi.json",
             get(|_: Rights| async move { document("application/json", (**described).clone()) }),
@@ -93,39 +89,39 @@ fn document(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
     ([(CONTENT_TYPE, kind)], text)
 }
 
-async fn update<S: Service>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
+async fn update(State(api): Api, rights: Rights, request: Request) -> Result {
     let (head, body) = request.into_parts();
     let text = content(body, api.body_bytes_max()).await?;
-    let op = json::parse(&text).map_err(Problem::invalid)?;
+    let op = json::parse_data(api.service(), &text).map_err(Problem::invalid)?;
     change(&api, &rights, &head.headers, op, Some(&text)).await
 }
 
-async fn query<S: Service>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
+async fn query(State(api): Api, rights: Rights, request: Request) -> Result {
     let (head, body) = request.into_parts();
-    let query =
-        json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
+    let query = json::parse_data(api.service(), &content(body, api.body_bytes_max()).await?)
+        .map_err(Problem::invalid)?;
     let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
-    Ok(seen.respond(written(json::write_data::<S>(&Answered { answer }))?))
+    Ok(seen.respond(written(json::write_data(api.service(), &Answered { answer }))?))
 }
 
 /// Sends an update to the cluster. `source` is the JSON of the operation, if the client sent JSON.
 ///
 /// After a success, the response has the [`RequestId`](chinwag_proto::RequestId) as an extension.
-pub async fn change<S: Service>(
-    api: &Arc<Sessions<S>>,
+pub async fn change(
+    api: &Arc<Sessions>,
     rights: &Rights,
     headers: &HeaderMap,
-    op: S::Op,
+    op: ErasedOp,
     source: Option<&[u8]>,
 ) -> Result {
     // This comes first, because the other methods of the service may panic on an invalid operation.
-    validate::<S>(&op).map_err(ClientError::Invalid)?;
-    rights.check_update::<S>(&op)?;
+    validate(&op).map_err(ClientError::Invalid)?;
+    rights.check_update(&op)?;
     let key = idempotency::key(headers, rights.owner(), &op, source)?;
-    let is_ordered = S::order(&op) != Order::Causal;
+    let is_ordered = ErasedService::order(&op) != Order::Causal;
     let sent = is_ordered.then(|| op.clone());
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
-    let request = ApiRequest::<S>::Update { op, key, tokens: seen.source() };
+    let request = ApiRequest::Update { op, key, tokens: seen.source() };
     api.prepare(&session, preparation(&request, headers)?).await?;
     let Some(operation) = request.into_operation() else {
         let token = session.dated_token();
@@ -150,7 +146,7 @@ pub async fn change<S: Service>(
     let position = is_ordered.then(|| done.ts.ordered().to_string());
     let decision = done.outcome.filter(|decided| Some(decided) != sent.as_ref());
     let outcome = decision.map(|op| {
-        json::write_data::<S>(&op).and_then(|text| serde_json::from_slice::<Value>(&text))
+        json::write_data(api.service(), &op).and_then(|text| serde_json::from_slice::<Value>(&text))
     });
     // The update has taken effect, so an outcome without a form in JSON must not cause an error.
     let recorded = Recorded { id: done.id, position, outcome: outcome.and_then(|json| json.ok()) };
@@ -159,16 +155,16 @@ pub async fn change<S: Service>(
 }
 
 /// Sends a query to the cluster.
-pub async fn ask<S: Service>(
-    api: &Arc<Sessions<S>>,
+pub async fn ask(
+    api: &Arc<Sessions>,
     rights: &Rights,
     headers: &HeaderMap,
-    query: S::Query,
-) -> Result<(S::Answer, Seen)> {
-    rights.check_read(&S::keys_of_query(&query))?;
+    query: ErasedQuery,
+) -> Result<(ErasedAnswer, Seen)> {
+    rights.check_read(&ErasedService::keys_of_query(&query))?;
     let is_fresh = is_true(headers, FRESH)?;
     let (session, seen) = begin(api, rights, headers, is_fresh).await?;
-    let request = ApiRequest::<S>::Query { query, is_fresh, tokens: seen.source() };
+    let request = ApiRequest::Query { query, is_fresh, tokens: seen.source() };
     api.prepare(&session, preparation(&request, headers)?).await?;
     let operation = request.into_operation().expect("only an update can lack a token");
     let Output::Answer { answer, .. } = session.execute(operation).await? else {
@@ -178,10 +174,7 @@ pub async fn ask<S: Service>(
     Ok((answer, seen.after(&session)))
 }
 
-fn preparation<S: Service>(
-    request: &ApiRequest<S>,
-    headers: &HeaderMap,
-) -> Result<Option<Preparation>> {
+fn preparation(request: &ApiRequest, headers: &HeaderMap) -> Result<Option<Preparation>> {
     let is_nearest = is_true(headers, NEAREST)?;
     Ok(request.preparation().map(|all| if is_nearest { all.nearest() } else { all }))
 }
@@ -192,19 +185,19 @@ fn is_true(headers: &HeaderMap, name: &str) -> Result<bool> {
         Some(b"true") => Ok(true),
         None | Some(b"false") => Ok(false),
         Some(_) => {
-            let why = format!("the header {name} must be `true` or `false`");
-            Err(Problem::invalid(why))
+            let reason = format!("the header {name} must be `true` or `false`");
+            Err(Problem::invalid(reason))
         }
     }
 }
 
 /// Borrows a session that has seen the same updates as the client.
-pub async fn begin<S: Service>(
-    api: &Arc<Sessions<S>>,
+pub async fn begin(
+    api: &Arc<Sessions>,
     rights: &Rights,
     headers: &HeaderMap,
     needs_majority: bool,
-) -> Result<(Session<S>, Seen)> {
+) -> Result<(Session, Seen)> {
     if !needs_majority {
         let session = api.begin(rights).await?;
         let seen = Seen::of(headers, &session, api.cluster())?;
@@ -218,7 +211,7 @@ pub async fn begin<S: Service>(
 }
 
 /// Returns a token with the same updates and the present period, for updates with an idempotency key.
-async fn renew_token<S: Service>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
+async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let mut session = api.begin(&rights).await?;
     session.learn_period().await?;
     let seen = Seen::of(&headers, &session, api.cluster())?;
@@ -226,7 +219,7 @@ async fn renew_token<S: Service>(State(api): Api<S>, rights: Rights, headers: He
 }
 
 /// Tells which replicas have applied everything that the session has seen.
-async fn replicas<S: Service>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
+async fn replicas(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let session = api.begin(&rights).await?;
     let seen = Seen::of(&headers, &session, api.cluster())?;
     let statuses = session.statuses(STATUS_TIMEOUT).await;
@@ -247,8 +240,8 @@ async fn replicas<S: Service>(State(api): Api<S>, rights: Rights, headers: Heade
 
 pub fn written(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
     json.map_err(|error| {
-        let why = format!("the value cannot be written as JSON: {error}");
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "no_json", why)
+        let reason = format!("the value cannot be written as JSON: {error}");
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "no_json", reason)
     })
 }
 
@@ -256,12 +249,12 @@ pub async fn content(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
     match timeout(BODY_TIMEOUT, collect(body, bytes_max)).await {
         Ok(Some(bytes)) => Ok(bytes),
         Ok(None) => {
-            let why = format!("the body is incomplete, or has more than {bytes_max} bytes");
-            Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why))
+            let reason = format!("the body is incomplete, or has more than {bytes_max} bytes");
+            Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", reason))
         }
         Err(_) => {
-            let why = format!("the body did not arrive within {BODY_TIMEOUT:?}");
-            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", why))
+            let reason = format!("the body did not arrive within {BODY_TIMEOUT:?}");
+            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", reason))
         }
     }
 }

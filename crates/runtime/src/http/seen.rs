@@ -18,7 +18,6 @@ use chinwag_node::{
     pool::TokenSource,
     wire::{SessionError, SessionToken},
 };
-use chinwag_proto::Service;
 use std::{
     hash::{BuildHasher, RandomState},
     sync::Arc,
@@ -39,11 +38,7 @@ pub struct Seen {
 
 impl Seen {
     /// Makes the session see everything that the client has seen.
-    pub fn of<S: Service>(
-        headers: &HeaderMap,
-        session: &Session<S>,
-        cluster: &str,
-    ) -> Result<Self, Problem> {
+    pub fn of(headers: &HeaderMap, session: &Session, cluster: &str) -> Result<Self, Problem> {
         let all = |name| headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
         let mut is_nothing = true;
         let mut join = |token: &str| {
@@ -86,7 +81,7 @@ impl Seen {
     }
 
     /// Adds the token of the session, which covers the updates that the client sees with this response.
-    pub fn after<S: Service>(self, session: &Session<S>) -> Self {
+    pub fn after(self, session: &Session) -> Self {
         self.with_token(session.dated_token())
     }
 

@@ -4,7 +4,7 @@
 //! `chinwag_node::pool` makes the decisions, and this module does the waiting.
 
 use crate::{
-    client::{AsyncClient, AsyncConnection, ConnectError},
+    client::{AsyncConnection, ClientBuilder, ConnectError},
     http::{
         access::Rights,
         budget::{Budget, Client, Lease},
@@ -19,10 +19,11 @@ use chinwag_node::{
     config::Config,
     host::Penalties,
     pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
+    protocol::ServiceTable,
     session::{ClientError, KnownGroup, Operation, Output},
     wire::{Codec, VALUE_BYTES_DEFAULT},
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, Service};
+use chinwag_proto::{Order, Refusal, ReplicaId};
 use std::{
     future::poll_fn,
     ops::Deref,
@@ -34,7 +35,7 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-pub type Api<S> = State<Arc<Sessions<S>>>;
+pub type Api = State<Arc<Sessions>>;
 
 /// Maximum number of requests in progress at the cluster. Further ones wait for their turn.
 pub const SESSIONS_MAX: usize = 512;
@@ -46,14 +47,15 @@ const MEMORY_VALUES: usize = 128;
 const PENALTY_FACTOR: u32 = 10;
 
 /// The sessions of one server.
-pub struct Sessions<S: Service> {
+pub struct Sessions {
+    service: &'static ServiceTable,
     config: Config,
     credentials: Arc<Credentials>,
     /// The replica of `config`, if it runs in this process.
     in_process: Option<InProcess>,
     memory: Arc<Budget>,
     metrics: ApiMetrics,
-    pool: Mutex<Pool<Own<S>>>,
+    pool: Mutex<Pool<Own>>,
     /// The newest group that a session of a gateway has learnt.
     group: Mutex<Option<KnownGroup>>,
     turns: Arc<Budget>,
@@ -66,26 +68,27 @@ pub struct Sessions<S: Service> {
 }
 
 /// Boxed, because a client has several kilobytes and moves with every request.
-type Own<S> = Box<AsyncConnection<S>>;
+type Own = Box<AsyncConnection>;
 
-impl<S: Service> Reusable for Own<S> {
+impl Reusable for Own {
     fn restart(&mut self) {
         AsyncConnection::restart(self);
     }
 }
 
 /// A session in use, which has seen nothing at first.
-pub struct Session<S: Service> {
-    own: Option<Own<S>>,
-    home: Arc<Sessions<S>>,
+pub struct Session {
+    own: Option<Own>,
+    home: Arc<Sessions>,
     /// Whether a replica may refuse the updates from this session, so that no other client must get it.
     is_penalised: bool,
     _turn: Lease,
     _slow_turn: Option<Lease>,
 }
 
-impl<S: Service> Sessions<S> {
+impl Sessions {
     pub fn new(
+        service: &'static ServiceTable,
         config: Config,
         credentials: Arc<Credentials>,
         in_process: Option<InProcess>,
@@ -99,6 +102,7 @@ impl<S: Service> Sessions<S> {
             pool: Mutex::new(Pool::new(config.membership().zero())),
             group: Mutex::default(),
             slow_turns: Budget::new(SESSIONS_MAX / 2),
+            service,
             config,
             credentials,
             in_process,
@@ -126,6 +130,11 @@ impl<S: Service> Sessions<S> {
         &self.metrics
     }
 
+    /// The service of the cluster.
+    pub fn service(&self) -> &'static ServiceTable {
+        self.service
+    }
+
     /// The name of the cluster.
     pub fn cluster(&self) -> &str {
         &self.config.cluster
@@ -133,7 +142,7 @@ impl<S: Service> Sessions<S> {
 
     /// The codec of the cluster, which has the limits of updates and answers.
     pub fn codec(&self) -> Codec {
-        self.config.codec()
+        self.config.codec(self.service)
     }
 
     /// Maximum size of the body of a request, in bytes. It leaves room for the syntax of JSON.
@@ -142,7 +151,7 @@ impl<S: Service> Sessions<S> {
     }
 
     /// Notes that the cluster has answered a request of this session.
-    pub fn note_served(&self, session: &Session<S>) {
+    pub fn note_served(&self, session: &Session) {
         self.pool().note_served(&session.seen());
     }
 
@@ -177,7 +186,7 @@ impl<S: Service> Sessions<S> {
         }
     }
 
-    fn pool(&self) -> MutexGuard<'_, Pool<Own<S>>> {
+    fn pool(&self) -> MutexGuard<'_, Pool<Own>> {
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -186,13 +195,13 @@ impl<S: Service> Sessions<S> {
     }
 
     /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.
-    pub fn has_served(&self, session: &Session<S>) -> bool {
+    pub fn has_served(&self, session: &Session) -> bool {
         self.pool().has_served(&session.seen())
     }
 
     /// Borrows a session for a request that may wait for other replicas. Such requests get only a part of the
     /// sessions, so that the same client's other requests continue during a partition.
-    pub async fn begin_slow(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
+    pub async fn begin_slow(self: &Arc<Self>, rights: &Rights) -> Result<Session, Problem> {
         let slow_turn = take_turn(&self.slow_turns, rights).await?;
         let mut session = self.begin(rights).await?;
         session._slow_turn = Some(slow_turn);
@@ -200,14 +209,14 @@ impl<S: Service> Sessions<S> {
     }
 
     /// Borrows a session.
-    pub async fn begin(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
+    pub async fn begin(self: &Arc<Self>, rights: &Rights) -> Result<Session, Problem> {
         let turn = take_turn(&self.turns, rights).await?;
         let idle = self.pool().lend();
         let own = match idle {
             Some(own) => own,
             None => Box::pin(self.connect_for_pool()).await.map_err(|error| {
-                let why = format!("the server has no connection to its cluster: {error}");
-                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+                let reason = format!("the server has no connection to its cluster: {error}");
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
             })?,
         };
         self.exchange_group(&own);
@@ -223,7 +232,7 @@ impl<S: Service> Sessions<S> {
     /// Does the work that a request needs before it is sent.
     pub async fn prepare(
         &self,
-        session: &Session<S>,
+        session: &Session,
         preparation: Option<Preparation>,
     ) -> Result<(), ClientError> {
         match preparation {
@@ -239,7 +248,7 @@ impl<S: Service> Sessions<S> {
     /// Makes a new session depend on the updates that the reachable replicas hold now.
     pub async fn catch_up(
         &self,
-        session: &Session<S>,
+        session: &Session,
         order: Option<Order>,
     ) -> Result<(), ClientError> {
         let arrived = self.started.elapsed();
@@ -259,8 +268,8 @@ impl<S: Service> Sessions<S> {
     }
 
     /// Opens a session outside the pool.
-    pub async fn connect(&self) -> Result<AsyncConnection<S>, ConnectError> {
-        let builder = AsyncClient::builder(&self.config).keys(self.credentials.keys());
+    pub async fn connect(&self) -> Result<AsyncConnection, ConnectError> {
+        let builder = ClientBuilder::new(self.service, &self.config).keys(self.credentials.keys());
         let client = AsyncConnection::connect(builder.in_process(self.in_process.clone())).await?;
         self.exchange_group(&client);
         Ok(client)
@@ -268,7 +277,7 @@ impl<S: Service> Sessions<S> {
 
     /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a
     /// replica, each session learns the group from that replica.
-    fn exchange_group(&self, client: &AsyncConnection<S>) {
+    fn exchange_group(&self, client: &AsyncConnection) {
         if self.in_process.is_some() {
             return;
         }
@@ -283,7 +292,7 @@ impl<S: Service> Sessions<S> {
         });
     }
 
-    async fn connect_for_pool(&self) -> Result<Own<S>, ConnectError> {
+    async fn connect_for_pool(&self) -> Result<Own, ConnectError> {
         let client = self.connect().await?;
         if let Some(replica) = &self.config.replica {
             // Otherwise, the subscribers here and the client's next request would wait for gossip.
@@ -298,12 +307,12 @@ impl<S: Service> Sessions<S> {
 
 async fn take_turn(turns: &Arc<Budget>, rights: &Rights) -> Result<Lease, Problem> {
     timeout(ANSWER_TIMEOUT, turns.take(rights.client(), 1)).await.map_err(|_| {
-        let why = "this client has too many requests in progress here. Try again later";
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why)
+        let reason = "this client has too many requests in progress here. Try again later";
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", reason)
     })
 }
 
-impl<S: Service> Session<S> {
+impl Session {
     /// Asks the nearest replica for the present period. The session has seen nothing afterwards.
     pub async fn learn_period(&mut self) -> Result<(), ClientError> {
         self.execute(Operation::CatchUpNearest(None)).await?;
@@ -320,8 +329,8 @@ impl<S: Service> Session<S> {
     pub async fn send_update(
         mut self,
         client: Client,
-        operation: Operation<S>,
-    ) -> Result<(Self, Result<Output<S>, ClientError>), Problem> {
+        operation: Operation,
+    ) -> Result<(Self, Result<Output, ClientError>), Problem> {
         let task = tokio::spawn(async move {
             let home = Arc::clone(&self.home);
             let mut sent = Instant::now();
@@ -348,15 +357,15 @@ impl<S: Service> Session<S> {
     }
 }
 
-impl<S: Service> Deref for Session<S> {
-    type Target = AsyncConnection<S>;
+impl Deref for Session {
+    type Target = AsyncConnection;
 
     fn deref(&self) -> &Self::Target {
         self.own.as_ref().expect("it is there until the session is dropped")
     }
 }
 
-impl<S: Service> Drop for Session<S> {
+impl Drop for Session {
     fn drop(&mut self) {
         if let Some(own) = self.own.take()
             && !self.is_penalised

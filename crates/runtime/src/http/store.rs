@@ -17,8 +17,12 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use chinwag_proto::{Datum, RequestId, Service, encoding};
-use chinwag_reflect::json;
+use chinwag_node::protocol::ServiceTable;
+use chinwag_proto::RequestId;
+use chinwag_reflect::{
+    erased::{Erased, Part},
+    json,
+};
 use chinwag_services::{
     Blob, Cursor, ElementPage, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue,
     Version,
@@ -31,16 +35,14 @@ const BYTES: &str = "application/octet-stream";
 /// A browser that shows a raw value in spite of its type runs no script in it, and loads nothing for it.
 const RAW_POLICY: &str = "sandbox; default-src 'none'";
 
-/// Converts data of the store to the types of the service, if the service is the store.
-pub fn of_store<S: Service, T: Datum>(data: &impl Datum) -> Result<T> {
-    let convert = || encoding::decode::<S, T>(&encoding::encode::<Store, _>(data).ok()?).ok();
-    S::is_store().then(convert).flatten().ok_or_else(no_store::<S>)
+/// Erases an operation or a query of the store, if the service is the store.
+pub fn of_store<P: Part>(service: &ServiceTable, data: P::Of<Store>) -> Result<Erased<P>> {
+    if service.is::<Store>() { Ok(Erased::new::<Store>(data)) } else { Err(no_store(service)) }
 }
 
-/// Converts data of the service to the types of the store, if the service is the store.
-pub fn to_store<S: Service, T: Datum>(data: &impl Datum) -> Result<T> {
-    let convert = || encoding::decode::<Store, T>(&encoding::encode::<S, _>(data).ok()?).ok();
-    S::is_store().then(convert).flatten().ok_or_else(no_store::<S>)
+/// Returns data with the types of the store, if their service is the store.
+pub fn to_store<P: Part>(data: &Erased<P>) -> Option<&P::Of<Store>> {
+    data.service().is::<Store>().then(|| data.get::<Store>())
 }
 
 /// The parameters of a request, or the reason why they are invalid.
@@ -69,8 +71,8 @@ pub struct Lifetime {
     ttl_ms: Option<u64>,
 }
 
-pub async fn write<S: Service>(
-    State(api): Api<S>,
+pub async fn write(
+    State(api): Api,
     rights: Rights,
     Key(key): Key,
     lifetime: Parameters<Lifetime>,
@@ -83,7 +85,7 @@ pub async fn write<S: Service>(
         (Blob::Text(value), None) => StoreOp::Put { key, value },
         (value, ttl_ms) => StoreOp::Write { key, value, ttl_ms },
     };
-    let op = of_store::<S, _>(&preconditions.guard(op))?;
+    let op = of_store(api.service(), preconditions.guard(op))?;
     let mut response = change(&api, &rights, &head.headers, op, None).await?;
     if let Some(&id) = response.extensions().get::<RequestId>() {
         response.headers_mut().insert(ETAG, preconditions::tag(Version::of_write(id)));
@@ -103,13 +105,8 @@ fn blob(headers: &HeaderMap, body: Vec<u8>) -> Result<Blob> {
     })
 }
 
-pub async fn delete<S: Service>(
-    State(api): Api<S>,
-    rights: Rights,
-    Key(key): Key,
-    headers: HeaderMap,
-) -> Result {
-    let op = of_store::<S, _>(&Preconditions::of(&headers)?.guard(StoreOp::Delete(key)))?;
+pub async fn delete(State(api): Api, rights: Rights, Key(key): Key, headers: HeaderMap) -> Result {
+    let op = of_store(api.service(), Preconditions::of(&headers)?.guard(StoreOp::Delete(key)))?;
     change(&api, &rights, &headers, op, None).await
 }
 
@@ -121,8 +118,8 @@ pub struct Deletion {
     prefix: String,
 }
 
-pub async fn delete_prefix<S: Service>(
-    State(api): Api<S>,
+pub async fn delete_prefix(
+    State(api): Api,
     rights: Rights,
     deletion: Parameters<Deletion>,
     headers: HeaderMap,
@@ -135,7 +132,7 @@ pub async fn delete_prefix<S: Service>(
              /v1/update",
         ));
     }
-    let op = of_store::<S, _>(&StoreOp::DeletePrefix(prefix))?;
+    let op = of_store(api.service(), StoreOp::DeletePrefix(prefix))?;
     change(&api, &rights, &headers, op, None).await
 }
 
@@ -147,8 +144,8 @@ pub struct Form {
     raw: bool,
 }
 
-pub async fn read<S: Service>(
-    State(api): Api<S>,
+pub async fn read(
+    State(api): Api,
     rights: Rights,
     Key(key): Key,
     form: Parameters<Form>,
@@ -156,14 +153,16 @@ pub async fn read<S: Service>(
 ) -> Result {
     let Form { raw } = valid(form)?;
     let preconditions = Preconditions::of(&headers)?;
-    let query = of_store::<S, _>(&StoreQuery::Read(vec![key.clone()]))?;
+    let query = of_store(api.service(), StoreQuery::Read(vec![key.clone()]))?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
-    let StoreAnswer::Items(mut items) = to_store::<S, _>(&answer)? else {
+    let StoreAnswer::Items(mut items) = answer.into_typed::<Store>() else {
         unreachable!("the store answers a read with items")
     };
     let Some(Item { version, values, .. }) = items.pop() else {
-        let why = format!("key {key:?} has no value");
-        return Ok(seen.mark(Problem::new(StatusCode::NOT_FOUND, "no_value", why).into_response()));
+        let reason = format!("key {key:?} has no value");
+        return Ok(
+            seen.mark(Problem::new(StatusCode::NOT_FOUND, "no_value", reason).into_response())
+        );
     };
     let mut response = match preconditions.instead_of_read(version) {
         Some(response) => seen.mark(response),
@@ -189,10 +188,10 @@ fn raw_value(key: &str, values: Vec<StoreValue>) -> Result<Response> {
         | StoreValue::TooLarge(_) => None,
     });
     let Some((kind, body)) = raw else {
-        let why = format!(
+        let reason = format!(
             "key {key:?} has no text or bytes that fit into an answer: read it without `raw`"
         );
-        return Err(Problem::new(StatusCode::NOT_ACCEPTABLE, "no_raw_value", why));
+        return Err(Problem::new(StatusCode::NOT_ACCEPTABLE, "no_raw_value", reason));
     };
     Ok(([(CONTENT_TYPE, kind), (CONTENT_SECURITY_POLICY, RAW_POLICY)], body).into_response())
 }
@@ -207,17 +206,17 @@ pub struct Selection {
     limit: Option<u32>,
 }
 
-pub async fn entries<S: Service>(
-    State(api): Api<S>,
+pub async fn entries(
+    State(api): Api,
     rights: Rights,
     selection: Parameters<Selection>,
     headers: HeaderMap,
 ) -> Result {
     let Selection { prefix, after, limit } = valid(selection)?;
     let query = StoreQuery::Entries(Page { prefix, after, limit });
-    let query = of_store::<S, _>(&query)?;
+    let query = of_store(api.service(), query)?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
-    Ok(seen.respond(written(json::write_data::<S>(&answer))?))
+    Ok(seen.respond(written(json::write_data(api.service(), &answer))?))
 }
 
 /// Selects a page of the elements of a key.
@@ -228,15 +227,15 @@ pub struct ElementSelection {
     limit: Option<u32>,
 }
 
-pub async fn elements<S: Service>(
-    State(api): Api<S>,
+pub async fn elements(
+    State(api): Api,
     rights: Rights,
     Key(key): Key,
     selection: Parameters<ElementSelection>,
     headers: HeaderMap,
 ) -> Result {
     let ElementSelection { after, limit } = valid(selection)?;
-    let query = of_store::<S, _>(&StoreQuery::Elements(ElementPage { key, after, limit }))?;
+    let query = of_store(api.service(), StoreQuery::Elements(ElementPage { key, after, limit }))?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
-    Ok(seen.respond(written(json::write_data::<S>(&answer))?))
+    Ok(seen.respond(written(json::write_data(api.service(), &answer))?))
 }

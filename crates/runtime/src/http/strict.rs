@@ -183,8 +183,8 @@ fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     let encodings = all(CONTENT_ENCODING).filter(|encoding| encoding != "identity");
     let types = all(CONTENT_TYPE).filter(|kind| kind.split(';').any(is_foreign));
     let Some(found) = encodings.chain(types).next() else { return Ok(()) };
-    let why = format!("the body is marked as {found:?}: send it uncompressed, as text in UTF-8");
-    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_encoding", why))
+    let reason = format!("the body is marked as {found:?}: send it uncompressed, as text in UTF-8");
+    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_encoding", reason))
 }
 
 fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {

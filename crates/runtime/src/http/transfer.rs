@@ -17,7 +17,7 @@ use crate::{
         routes::{BODY_TIMEOUT, Result, ask, begin, written},
         seen::Seen,
         sessions::{Api, Sessions},
-        store::{Parameters, of_store, to_store, valid},
+        store::{Parameters, of_store, valid},
     },
 };
 use axum::{
@@ -28,9 +28,9 @@ use axum::{
 };
 use bytes::Buf;
 use chinwag_node::{pool::ANSWER_TIMEOUT, session::Operation, wire::SessionToken};
-use chinwag_proto::{Order, Service};
+use chinwag_proto::Order;
 use chinwag_reflect::json;
-use chinwag_services::{StoreOp, StoreQuery};
+use chinwag_services::{Store, StoreOp, StoreQuery};
 use futures_util::{
     StreamExt,
     stream::{iter, unfold},
@@ -55,8 +55,8 @@ pub struct Selection {
 }
 
 /// Sends the keys as JSON lines. It reads the next page only when the connection has room.
-pub async fn export<S: Service>(
-    State(api): Api<S>,
+pub async fn export(
+    State(api): Api,
     rights: Rights,
     selection: Parameters<Selection>,
     version: Version,
@@ -95,14 +95,14 @@ pub struct Start {
 }
 
 /// Stores the lines of the body while they arrive.
-pub async fn import<S: Service>(
-    State(api): Api<S>,
+pub async fn import(
+    State(api): Api,
     rights: Rights,
     start: Parameters<Start>,
     request: Request,
 ) -> Result {
-    if !S::is_store() {
-        return Err(no_store::<S>());
+    if !api.service().is::<Store>() {
+        return Err(no_store(api.service()));
     }
     let first_line = valid(start)?.from_line.map_or(1, NonZeroU64::get);
     let (head, body) = request.into_parts();
@@ -143,22 +143,22 @@ pub async fn import<S: Service>(
 }
 
 /// The state of an export between two pages.
-struct Download<S: Service> {
-    api: Arc<Sessions<S>>,
+struct Download {
+    api: Arc<Sessions>,
     rights: Rights,
     /// The headers of the request, and later the token of the last page.
     headers: HeaderMap,
     export: Export,
 }
 
-impl<S: Service> Download<S> {
+impl Download {
     /// Returns the lines for the next query. They keep a lease on their memory until they are sent.
     async fn page(&mut self, query: StoreQuery) -> Result<(Bytes, Seen)> {
         let memory = self.api.memory();
         let mut reserved: Option<Lease> = None;
         loop {
             let rights = present(&self.api, &self.rights)?;
-            let query = of_store::<S, _>(&query)?;
+            let query = of_store(self.api.service(), query.clone())?;
             let answered = ask(&self.api, &rights, &self.headers, query).await;
             let (answer, seen) = answered.map_err(|problem| match self.export.key() {
                 Some(key) => problem.at(&format!("key {key:?}")),
@@ -166,7 +166,7 @@ impl<S: Service> Download<S> {
             })?;
             self.headers = seen.next_headers();
             let mut export = self.export.clone();
-            let lines = export.on_answer(to_store::<S, _>(&answer)?).into_boxed_slice();
+            let lines = export.on_answer(answer.into_typed::<Store>()).into_boxed_slice();
             let bytes = lines.len();
             let lease = reserved.take().filter(|lease| lease.amount() >= bytes);
             if let Some(lease) = lease.or_else(|| memory.try_take(rights.client(), bytes)) {
@@ -174,7 +174,7 @@ impl<S: Service> Download<S> {
                 return Ok((lease.attach(lines.into()), seen));
             }
             // Wait without the page, and read it again afterwards.
-            drop((answer, lines));
+            drop(lines);
             let lease = timeout(ANSWER_TIMEOUT, memory.take(rights.client(), bytes)).await;
             reserved = Some(lease.map_err(|_| Problem::no_memory())?);
         }
@@ -198,9 +198,9 @@ impl Upload {
 
     /// Passes the next bytes to the import, and leases the memory for its line. It does not wait for memory,
     /// because two imports with half a line each would wait for each other.
-    async fn read<S: Service>(
+    async fn read(
         &mut self,
-        api: &Sessions<S>,
+        api: &Sessions,
         rights: &Rights,
         import: &mut Import<Problem>,
     ) -> Result<()> {
@@ -229,8 +229,8 @@ impl Upload {
     async fn fill(&mut self) -> Result<()> {
         while self.unread.is_empty() {
             let Ok(part) = timeout(BODY_TIMEOUT, self.parts.next()).await else {
-                let why = format!("no part of the body has arrived for {BODY_TIMEOUT:?}");
-                return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", why));
+                let reason = format!("no part of the body has arrived for {BODY_TIMEOUT:?}");
+                return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", reason));
             };
             let Some(part) = part else { break };
             self.unread = part.map_err(|_| Problem::invalid("the body is incomplete"))?;
@@ -240,14 +240,14 @@ impl Upload {
 }
 
 /// Sends an update of an import, and returns the token for the next one.
-async fn send<S: Service>(
-    api: &Arc<Sessions<S>>,
+async fn send(
+    api: &Arc<Sessions>,
     rights: &Rights,
     seen: &Seen,
     op: StoreOp,
 ) -> Result<SessionToken> {
-    let op = of_store::<S, _>(&op)?;
-    present(api, rights)?.check_update::<S>(&op)?;
+    let op = of_store(api.service(), op)?;
+    present(api, rights)?.check_update(&op)?;
     let (session, _) = begin(api, rights, &seen.next_headers(), false).await?;
     let (session, result) =
         session.send_update(rights.client().clone(), Operation::Update(op)).await?;
@@ -256,6 +256,6 @@ async fn send<S: Service>(
     Ok(session.dated_token())
 }
 
-fn present<S: Service>(api: &Sessions<S>, rights: &Rights) -> Result<Rights> {
+fn present(api: &Sessions, rights: &Rights) -> Result<Rights> {
     rights.renewed(api.credentials().tokens().as_deref())
 }

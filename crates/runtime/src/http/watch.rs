@@ -23,6 +23,7 @@ use axum::{
 };
 use chinwag_node::{
     host::{Subscription, Subscriptions},
+    protocol::{ErasedQuery, ErasedService, ServiceTable},
     session::ClientError,
     wire::{Notification, NotificationKind, SeenUpdate, Since, SubscribeError},
 };
@@ -57,11 +58,13 @@ const LAST_EVENT_ID: &str = "last-event-id";
 type Parameters = Vec<(String, String)>;
 
 /// Returns the query that the parameters other than `since` name.
-fn watched<S: Service>(parameters: Parameters) -> Result<S::Query, Problem> {
+fn watched(service: &'static ServiceTable, parameters: Parameters) -> Result<ErasedQuery, Problem> {
     let (names, mut values): (Vec<_>, Vec<_>) = parameters.into_iter().unzip();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     let query = match names[..] {
-        ["query"] => return json::parse(values[0].as_bytes()).map_err(Problem::invalid),
+        ["query"] => {
+            return json::parse_data(service, values[0].as_bytes()).map_err(Problem::invalid);
+        }
         ["key"] => StoreQuery::Get(values.remove(0)),
         ["key", ..] if names.iter().all(|name| *name == "key") => {
             StoreQuery::check_keys(&values).map_err(Problem::invalid)?;
@@ -71,14 +74,14 @@ fn watched<S: Service>(parameters: Parameters) -> Result<S::Query, Problem> {
         ["changes"] => StoreQuery::Changes(values.remove(0)),
         _ => return Err(Problem::invalid("name one of `query`, `key`, `prefix` and `changes`")),
     };
-    of_store::<S, _>(&query)
+    of_store(service, query)
 }
 
 /// Sends an event for the current answer, and then for every later change.
-pub async fn watch<S: Service>(
-    State(api): Api<S>,
+pub async fn watch(
+    State(api): Api,
     rights: Rights,
-    Extension(local): Extension<Option<Arc<Local<S>>>>,
+    Extension(local): Extension<Option<Arc<Local>>>,
     parameters: Result<Query<Parameters>, QueryRejection>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -98,8 +101,8 @@ pub async fn watch<S: Service>(
             Since::Session(session.token())
         }
     };
-    let query = watched::<S>(parameters)?;
-    rights.check_read(&S::keys_of_query(&query))?;
+    let query = watched(api.service(), parameters)?;
+    rights.check_read(&ErasedService::keys_of_query(&query))?;
     // A gateway cannot check the start itself.
     if local.is_none() {
         check_start(&*api.begin_slow(&rights).await?, &query, &since).await?;
@@ -111,16 +114,17 @@ pub async fn watch<S: Service>(
         ),
         None => {
             let client = api.connect().await.map_err(|error| {
-                let why = format!("the gateway has no connection to its cluster: {error}");
-                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+                let reason = format!("the gateway has no connection to its cluster: {error}");
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
             })?;
             client.subscribe(&query, since.clone()).map_err(refused)?;
             Source::Cluster(Box::new(client))
         }
     };
-    let prefixes = S::keys_of_query(&query).iter().map(|keys| keys.prefix().into()).collect();
+    let prefixes =
+        ErasedService::keys_of_query(&query).iter().map(|keys| keys.prefix().into()).collect();
     let revoked = api.credentials().revoked(rights.clone(), prefixes);
-    let page = to_store::<S, _>(&query).ok().filter(is_page);
+    let page = to_store(&query).cloned().filter(is_page);
     let _open = api.metrics().open_watch();
     let watcher = Watcher { source, query, page, since, rights, api, is_isolated: false, _open };
     let events = unfold(Some(Box::new(watcher)), |watcher| async {
@@ -135,20 +139,21 @@ pub async fn watch<S: Service>(
 }
 
 /// The subscriptions of the replica in this process.
-pub struct Local<S: Service> {
-    subscriptions: Subscriptions<S>,
+pub struct Local {
+    subscriptions: Subscriptions,
     /// The last notification with its event. Subscribers of the same query get it one after the other.
-    last: Mutex<Option<(Arc<Notification<S>>, Bytes)>>,
+    last: Mutex<Option<(Arc<Notification>, Bytes)>>,
 }
 
-impl<S: Service> Local<S> {
-    pub fn new(subscriptions: Subscriptions<S>) -> Arc<Self> {
+impl Local {
+    pub fn new(subscriptions: Subscriptions) -> Arc<Self> {
         Arc::new(Self { subscriptions, last: Mutex::default() })
     }
 
     fn event(
         &self,
-        notification: Arc<Notification<S>>,
+        service: &'static ServiceTable,
+        notification: Arc<Notification>,
         page: Option<&StoreQuery>,
     ) -> Option<Bytes> {
         let last = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
@@ -157,7 +162,7 @@ impl<S: Service> Local<S> {
         {
             return Some(event.clone());
         }
-        let event = event(&notification, page)?;
+        let event = event(service, &notification, page)?;
         *last() = Some((notification, event.clone()));
         Some(event)
     }
@@ -168,7 +173,11 @@ fn is_page(query: &StoreQuery) -> bool {
 }
 
 /// Writes a notification as an event. `page` is its query, if that selects a page of the store.
-fn event<S: Service>(notification: &Notification<S>, page: Option<&StoreQuery>) -> Option<Bytes> {
+fn event(
+    service: &'static ServiceTable,
+    notification: &Notification,
+    page: Option<&StoreQuery>,
+) -> Option<Bytes> {
     let named =
         |name| Some(format!("event: {name}\ndata: {}\n\n", serde_json::json!(Empty {})).into());
     match notification.kind {
@@ -179,8 +188,8 @@ fn event<S: Service>(notification: &Notification<S>, page: Option<&StoreQuery>) 
         | NotificationKind::TooOld
         | NotificationKind::Progress => {}
     }
-    let next_page = || page?.next_page(&to_store::<S, _>(notification.answer.as_ref()?).ok()?);
-    let update = |seen: &SeenUpdate<S>| bodies::Update { id: seen.id, op: Arc::clone(&seen.op) };
+    let next_page = || page?.next_page(to_store(notification.answer.as_ref()?)?);
+    let update = |seen: &SeenUpdate| bodies::Update { id: seen.id, op: Arc::clone(&seen.op) };
     let data = bodies::Notification {
         kind: notification.kind,
         updates: notification.updates.iter().map(update).collect(),
@@ -189,21 +198,21 @@ fn event<S: Service>(notification: &Notification<S>, page: Option<&StoreQuery>) 
         more: next_page().is_some(),
     };
     let head = format!("id: {}\ndata: ", data.position);
-    Some([head.as_bytes(), &json::write_data::<S>(&data).ok()?, b"\n\n"].concat().into())
+    Some([head.as_bytes(), &json::write_data(service, &data).ok()?, b"\n\n"].concat().into())
 }
 
 /// The origin of the notifications for one connection.
-enum Source<S: Service> {
+enum Source {
     /// The replica in this process.
-    Replica(Subscription<S>, Arc<Local<S>>),
+    Replica(Subscription, Arc<Local>),
     /// Any replica. The client is not borrowed, because subscribers would use up the sessions for requests.
-    Cluster(Box<AsyncConnection<S>>),
+    Cluster(Box<AsyncConnection>),
 }
 
 /// Checks by a query that the cluster has issued the start of a subscription and has all its updates.
-async fn check_start<S: Service>(
-    client: &AsyncConnection<S>,
-    query: &S::Query,
+async fn check_start(
+    client: &AsyncConnection,
+    query: &ErasedQuery,
     since: &Since,
 ) -> Result<(), Problem> {
     match since {
@@ -241,7 +250,7 @@ enum End {
 impl End {
     fn text(&self) -> String {
         match self {
-            Self::Interrupted(why) => format!(": {}\n\n", why.replace(['\r', '\n'], " ")),
+            Self::Interrupted(reason) => format!(": {}\n\n", reason.replace(['\r', '\n'], " ")),
             Self::Failed => {
                 let problem = Problem::from(ClientError::Refused(Refusal::ServiceFailed));
                 format!("event: failed\ndata: {}\n\n", serde_json::json!(problem))
@@ -251,8 +260,8 @@ impl End {
 }
 
 impl From<String> for End {
-    fn from(why: String) -> Self {
-        Self::Interrupted(why)
+    fn from(reason: String) -> Self {
+        Self::Interrupted(reason)
     }
 }
 
@@ -268,21 +277,21 @@ impl From<ClientError> for End {
 }
 
 /// The subscription of one connection.
-struct Watcher<S: Service> {
-    source: Source<S>,
-    query: S::Query,
+struct Watcher {
+    source: Source,
+    query: ErasedQuery,
     /// The query again, if it selects a page of the store.
     page: Option<StoreQuery>,
     /// The position of the last event that was sent.
     since: Since,
     rights: Rights,
-    api: Arc<Sessions<S>>,
+    api: Arc<Sessions>,
     /// Whether the client was last told that the replica is isolated.
     is_isolated: bool,
     _open: OpenWatch,
 }
 
-impl<S: Service> Watcher<S> {
+impl Watcher {
     /// Returns the next event, or a comment after a quiet time. An error is the reason to end the response.
     async fn next(&mut self) -> Result<Bytes, End> {
         let mut reserved: Option<Lease> = None;
@@ -333,18 +342,22 @@ impl<S: Service> Watcher<S> {
         }
         let after = Since::Position(next.position.clone());
         let event = match &self.source {
-            Source::Replica(_, local) => local.event(next, self.page.as_ref()),
-            Source::Cluster(_) => event(&next, self.page.as_ref()),
+            Source::Replica(_, local) => local.event(self.api.service(), next, self.page.as_ref()),
+            Source::Cluster(_) => event(self.api.service(), &next, self.page.as_ref()),
         };
         Ok((event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?, after))
     }
 
     /// Removes the updates of keys that the client may not read. A service without `concerns` reports all
     /// updates of a step.
-    fn readable(&self, notification: Arc<Notification<S>>) -> Arc<Notification<S>> {
+    fn readable(&self, notification: Arc<Notification>) -> Arc<Notification> {
         let Some(tokens) = self.api.credentials().tokens() else { return notification };
-        let may_read = |update: &SeenUpdate<S>| {
-            let keys = [S::keys_of_update(&update.op), S::keys_of_condition(&update.op)].concat();
+        let may_read = |update: &SeenUpdate| {
+            let keys = [
+                ErasedService::keys_of_update(&update.op),
+                ErasedService::keys_of_condition(&update.op),
+            ]
+            .concat();
             keys.iter().all(|keys| tokens.may_still_read(&self.rights, keys.prefix()))
         };
         if notification.updates.iter().all(may_read) {

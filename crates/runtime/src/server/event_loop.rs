@@ -8,10 +8,11 @@ use crate::{
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::{Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
+    protocol::ServiceTable,
     storage::{Background, Storage, StorageError},
     transport::{Clock, Transport},
 };
-use chinwag_proto::{ReplicaId, Service};
+use chinwag_proto::ReplicaId;
 use std::{
     io::{self, ErrorKind},
     net::SocketAddr,
@@ -56,23 +57,25 @@ pub enum ServerError {
 /// The host of the replica that a configuration describes.
 ///
 /// Every peer's address must be set, or resolved while serving: see `net::resolve`.
-pub fn open<S: Service, D: Storage, O: Observer<S>>(
+pub fn open(
+    service: &'static ServiceTable,
     config: &Config,
-    storage: D,
-    observer: O,
+    storage: impl Storage + Send + 'static,
+    observer: impl Observer,
     clock: &impl Clock,
-) -> Result<Host<S, D, O>, HostError> {
-    open_with(config, None, storage, observer, clock)
+) -> Result<Host, HostError> {
+    open_with(service, config, None, storage, observer, clock)
 }
 
 /// Does [`open`], also for a reader that wants to join.
-pub(super) fn open_with<S: Service, D: Storage, O: Observer<S>>(
+pub(super) fn open_with(
+    service: &'static ServiceTable,
     config: &Config,
     applicant: Option<Applicant>,
-    storage: D,
-    observer: O,
+    storage: impl Storage + Send + 'static,
+    observer: impl Observer,
     clock: &impl Clock,
-) -> Result<Host<S, D, O>, HostError> {
+) -> Result<Host, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let mut random = [0; 26];
     getrandom::fill(&mut random).map_err(|error| StorageError::Io {
@@ -81,7 +84,7 @@ pub(super) fn open_with<S: Service, D: Storage, O: Observer<S>>(
         error: io::Error::other(error),
     })?;
     let [low, high, secret @ ..] = random;
-    let config = HostConfig::new(config, u16::from_le_bytes([low, high]), secret);
+    let config = HostConfig::of(config, service, u16::from_le_bytes([low, high]), secret);
     Host::open(
         HostConfig { background: Background::Threads, applicant, ..config },
         storage,
@@ -94,8 +97,8 @@ pub(super) fn open_with<S: Service, D: Storage, O: Observer<S>>(
 ///
 /// All inputs that arrived during a disk write are handled together, and share the next write.
 /// `addresses` are those of the founding members. The addresses of later ones are in the group records.
-pub fn serve<S: Service, D: Storage, O: Observer<S>>(
-    host: &mut Host<S, D, O>,
+pub fn serve(
+    host: &mut Host,
     transport: &mut impl Transport,
     clock: &impl Clock,
     addresses: &Receiver<(ReplicaId, SocketAddr)>,
@@ -180,16 +183,16 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
 /// exist yet, another process still uses it, or the key ring cannot be read.
 pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<ReplicaTransport> {
     let name = replica.listen.as_ref().unwrap_or_else(|| &config.replicas[usize::from(replica.id)]);
-    let problem = |kind, why: String| io::Error::new(kind, format!("replica.listen: {why}"));
+    let problem = |kind, reason: String| io::Error::new(kind, format!("replica.listen: {reason}"));
     let address = lookup(name).ok_or_else(|| {
         problem(ErrorKind::NotFound, format!("{name:?} has no address at present"))
     })?;
     if !address.ip().is_loopback() && config.key_file.is_none() {
-        let why = format!(
+        let reason = format!(
             "{address}: without keys, the replica would trust every sender. Make a key ring with \
              `chinwag keygen FILE` and name it by `key_file = \"FILE\"`, or listen on loopback"
         );
-        return Err(problem(ErrorKind::InvalidInput, why));
+        return Err(problem(ErrorKind::InvalidInput, reason));
     }
     let options = replica_options(config, ReplicaId(replica.id))
         .map_err(|error| io::Error::new(error.kind(), format!("key_file: {error}")))?;

@@ -8,8 +8,9 @@ use crate::{
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::Subscriptions,
+    protocol::ServiceTable,
 };
-use chinwag_proto::{ReplicaId, Service};
+use chinwag_proto::ReplicaId;
 use std::{
     io,
     sync::{Arc, atomic::AtomicBool},
@@ -18,6 +19,7 @@ use tracing::info;
 
 /// The HTTP API and the monitoring pages. Their ports close when this value is dropped.
 pub(super) struct HttpServers {
+    service: &'static ServiceTable,
     pages: Pages,
     replica: InProcess,
     /// Made on demand, so that the port of the API and its routers share their sessions and limits.
@@ -27,7 +29,12 @@ pub(super) struct HttpServers {
 
 impl HttpServers {
     /// Serves the monitoring pages, if the replica has an address for them.
-    pub fn start(replica: &ReplicaConfig, pages: Pages, in_process: InProcess) -> io::Result<Self> {
+    pub fn start(
+        service: &'static ServiceTable,
+        replica: &ReplicaConfig,
+        pages: Pages,
+        in_process: InProcess,
+    ) -> io::Result<Self> {
         let mut listening = Vec::new();
         if let Some(at) = replica.http_address() {
             let server = pages::serve_monitoring(pages.clone(), at)
@@ -36,14 +43,14 @@ impl HttpServers {
             info!("{id:?}: http://{}/metrics, /healthz and /readyz", server.address());
             listening.push(server);
         }
-        Ok(Self { pages, replica: in_process, api: None, listening })
+        Ok(Self { service, pages, replica: in_process, api: None, listening })
     }
 
     /// Serves the API, if the replica has an address for it.
-    pub fn start_api<S: Service>(
+    pub fn start_api(
         &mut self,
         config: &Config,
-        subscriptions: &Subscriptions<S>,
+        subscriptions: &Subscriptions,
         reload: &Arc<AtomicBool>,
     ) -> io::Result<()> {
         if let Some(at) = config.replica.as_ref().and_then(ReplicaConfig::api_address) {
@@ -54,10 +61,10 @@ impl HttpServers {
     }
 
     /// Returns the API, which the first call makes.
-    pub fn api<S: Service>(
+    pub fn api(
         &mut self,
         config: &Config,
-        subscriptions: &Subscriptions<S>,
+        subscriptions: &Subscriptions,
         reload: &Arc<AtomicBool>,
     ) -> io::Result<&Api> {
         if let Some(ref api) = self.api {
@@ -73,7 +80,7 @@ impl HttpServers {
             pages: Some(self.pages.clone()),
         };
         let replica = (self.replica.clone(), subscriptions.clone());
-        let api = Api::new(config.clone(), &settings, Some(replica))
+        let api = Api::new(self.service, config.clone(), &settings, Some(replica))
             .map_err(|error| of_setting("replica.api", &error))?;
         Ok(self.api.insert(api))
     }

@@ -1,7 +1,7 @@
 //! Lets a new replica join a running cluster: it serves as a reader until it is a member, and its data
 //! directory then becomes that of the member. The host in `chinwag-node` asks the members.
 
-use super::{Server, ServerError, ServerOptions, invalid, reader_directory};
+use super::{ErasedServer, ServerError, ServerOptions, invalid, reader_directory};
 use crate::{
     files::{self, replace_file},
     net::lookup,
@@ -10,15 +10,17 @@ use crate::{
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::{Applicant, HostError, conversion::promote_in, replica_manager},
+    protocol::{Replica, ServiceTable},
 };
-use chinwag_proto::{MemberName, Replica, ReplicaId, Service};
+use chinwag_proto::{MemberName, ReplicaId};
 use std::io::{self, ErrorKind};
 use tracing::info;
 
 /// Returns the configuration of the member that this one describes, after it has joined if necessary.
 ///
 /// Errors of the kind [`ErrorKind::Interrupted`] mean that the process was asked to stop first.
-pub(super) fn join<S: Service>(
+pub(super) fn join(
+    service: &'static ServiceTable,
     mut config: Config,
     start: &mut ServerOptions,
 ) -> Result<Config, ServerError> {
@@ -31,7 +33,7 @@ pub(super) fn join<S: Service>(
         None if start.init => ReplicaId(replica.id),
         None | Some(ReplicaId::READER) => {
             let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
-            serve_as_reader::<S>(&mut config, start)?.ok_or_else(stopped)?.id
+            serve_as_reader(service, &mut config, start)?.ok_or_else(stopped)?.id
         }
         Some(id) => {
             if let Some(settings) = settings::stored_config(&replica.data_dir)? {
@@ -50,11 +52,7 @@ pub(super) fn join<S: Service>(
 
 /// Returns whether a replica that has stopped with this error can join instead: it has tried to be a founding
 /// member, but its peers have known another data directory, and its own holds nothing.
-pub(super) fn can_join_instead<S: Service>(
-    config: &Config,
-    replica: &Replica<S>,
-    error: &HostError,
-) -> bool {
+pub(super) fn can_join_instead(config: &Config, replica: &Replica, error: &HostError) -> bool {
     let is_refused = matches!(
         error,
         HostError::OtherDirectory { accepted: false, .. }
@@ -67,15 +65,19 @@ pub(super) fn can_join_instead<S: Service>(
 }
 
 /// Turns the directory of such a replica into that of a reader.
-pub(super) fn give_up_founding<S: Service>(config: &Config) -> Result<(), HostError> {
+pub(super) fn give_up_founding(
+    service: &'static ServiceTable,
+    config: &Config,
+) -> Result<(), HostError> {
     let replica = config.replica.as_ref().expect("only a replica joins");
     let [found, next] =
-        [ReplicaId(replica.id), ReplicaId::READER].map(|id| config.identity::<S>(id));
-    reader_directory::clear::<S>(&replica.data_dir, &found, &next)
+        [ReplicaId(replica.id), ReplicaId::READER].map(|id| config.identity(service, id));
+    reader_directory::clear(service, &replica.data_dir, &found, &next)
 }
 
 /// Returns the name of the new member, or `None` if the process was asked to stop first.
-fn serve_as_reader<S: Service>(
+fn serve_as_reader(
+    service: &'static ServiceTable,
     config: &mut Config,
     start: &ServerOptions,
 ) -> Result<Option<MemberName>, ServerError> {
@@ -101,7 +103,7 @@ fn serve_as_reader<S: Service>(
         ..replica.clone()
     };
     let as_reader = Config { replica: Some(reader.clone()), ..config.clone() };
-    let name = match Server::<S>::start_as_configured(as_reader, start.clone())?.run() {
+    let name = match ErasedServer::start_as_configured(service, as_reader, start.clone())?.run() {
         Err(ServerError::Host(HostError::Joined(name))) => name,
         ended => return ended.map(|()| None),
     };
@@ -109,13 +111,14 @@ fn serve_as_reader<S: Service>(
     replace_file(&path, config.description().as_bytes())
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
     let storage =
-        files::open_storage(&replica.data_dir, &config.identity::<S>(ReplicaId::READER), false);
+        files::open_storage(&replica.data_dir, &config.identity(service, ReplicaId::READER), false);
     let node = replica_manager(config, &reader);
-    promote_in::<S, _>(
+    promote_in(
+        service,
         storage.map_err(HostError::Storage)?,
         &node,
         name,
-        &config.identity::<S>(name.id),
+        &config.identity(service, name.id),
     )?;
     info!("new replica: has joined as {name}");
     Ok(Some(name))
@@ -130,8 +133,8 @@ pub(super) fn applicant(replica: &ReplicaConfig, directory: u32) -> io::Result<O
     let Some(address) = replica.advertised() else { return Ok(None) };
     // The members would refuse a mistyped name too, but only after the copy.
     if lookup(address).is_none() {
-        let why = format!("replica.advertise: {address:?} has no address at present");
-        return Err(io::Error::new(ErrorKind::NotFound, why));
+        let reason = format!("replica.advertise: {address:?} has no address at present");
+        return Err(io::Error::new(ErrorKind::NotFound, reason));
     }
     Ok(Some(Applicant { address: address.into(), directory, replacing: replica.replacing.clone() }))
 }

@@ -5,29 +5,30 @@ use crate::files;
 use chinwag_node::{
     config::Config,
     host::{HostError, conversion::migrate_in, replica_manager},
+    protocol::ServiceTable,
     storage::Identity,
 };
-use chinwag_proto::{ReplicaId, Service};
+use chinwag_proto::ReplicaId;
 use chinwag_reflect::erased::Earlier;
 use tracing::info;
 
 /// Migrates the data directory of this replica to this version of the service. Returns the version that its
 /// data had, if it was an earlier one. Does nothing without a data directory.
-pub fn migrate<S: Service>(config: &Config) -> Result<Option<u32>, HostError> {
+pub fn migrate(service: &'static ServiceTable, config: &Config) -> Result<Option<u32>, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let id = ReplicaId(replica.id);
     let Some(found) = files::identity_in(&replica.data_dir)? else { return Ok(None) };
-    let next = config.identity::<S>(id);
+    let next = config.identity(service, id);
     let version = found.types.types().version;
     let is_own = Identity { types: found.types.clone(), ..next.clone() } == found;
-    if !is_own || Earlier::find::<S>(version).is_none() {
+    if !is_own || Earlier::find(service, version).is_none() {
         return Ok(None);
     }
     info!(
         "{id:?}: migrating its data from {} {version}; this reads all rows that change",
-        S::name()
+        service.name()
     );
     let storage = files::open_storage(&replica.data_dir, &found, false)?;
-    migrate_in::<S, _>(storage, &replica_manager(config, replica), &next)?;
+    migrate_in(service, storage, &replica_manager(config, replica), &next)?;
     Ok(Some(version))
 }

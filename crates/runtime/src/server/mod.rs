@@ -9,24 +9,26 @@ mod http;
 pub mod joining;
 pub mod migration;
 mod reader_directory;
+mod typed;
 
+use chinwag_node::protocol::ServiceTable;
 pub use event_loop::{RECEIVE_FAILURES_MAX, ServerError, listen, open, serve};
+pub use typed::{Server, Subscription, Subscriptions};
 
 #[cfg(feature = "http")]
 use self::http::HttpServers;
 use crate::{
-    files::{self, DirectoryStorage},
+    files::{self},
     net::{self, ReplicaTransport, SystemClock},
     telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
 };
 use chinwag_node::{
     config::Config,
-    host::{HostError, Subscriptions},
+    host::{self, Host, HostError},
 };
-use chinwag_proto::{ReplicaId, Service};
+use chinwag_proto::ReplicaId;
 use std::{
-    fmt, io,
-    path::Path,
+    io,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -34,30 +36,13 @@ use std::{
 };
 use tracing::info;
 
-type Host<S> = chinwag_node::host::Host<
-    S,
-    TimedStorage<DirectoryStorage, SystemClock>,
-    Telemetry<SystemClock>,
->;
-
-/// A replica that serves inside this process.
-///
-/// With the feature `http`, it also serves the HTTP API at the address of the setting `replica.api`, and its
-/// metrics and health pages at `replica.http_listen`. Both stop with the replica.
-///
-/// ```no_run
-/// use chinwag::{Server, services::Counter};
-///
-/// fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     Ok(Server::<Counter>::open("rm0.toml")?.run()?)
-/// }
-/// ```
-pub struct Server<S: Service> {
+/// A [`Server`] of any service.
+pub struct ErasedServer {
     config: Config,
-    host: Host<S>,
+    host: Host,
     transport: ReplicaTransport,
     clock: SystemClock,
-    subscriptions: Subscriptions<S>,
+    subscriptions: host::Subscriptions,
     stop: Arc<AtomicBool>,
     reload: Arc<AtomicBool>,
     #[cfg(feature = "http")]
@@ -80,70 +65,44 @@ pub struct ServerOptions {
     pub on_status: Option<fn(&str)>,
 }
 
-impl<S: Service> fmt::Debug for Server<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Server").field("config", &self.config).finish_non_exhaustive()
-    }
-}
-
-impl<S: Service> Server<S> {
-    /// Opens the replica that a configuration file describes. Its data directory must exist.
-    pub fn open(config: impl AsRef<Path>) -> Result<Self, ServerError> {
-        Self::read(config.as_ref(), ServerOptions::default())
-    }
-
-    /// Creates the replica that a configuration file describes. Its data directory must not exist yet.
-    pub fn create(config: impl AsRef<Path>) -> Result<Self, ServerError> {
-        Self::read(config.as_ref(), ServerOptions { init: true, ..ServerOptions::default() })
-    }
-
-    fn read(path: &Path, start: ServerOptions) -> Result<Self, ServerError> {
-        let config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
-        Self::start(config, start).map_err(|error| match error {
-            ServerError::Io(error) => {
-                io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
-            }
-            error => error,
-        })
-    }
-
-    /// Opens the replica that this configuration describes.
-    ///
-    /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
-    /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
-    ///
-    /// With the setting `replica.join`, this returns only when the replica is a member, which takes as long
-    /// as the copy of the data. An error of the kind [`Interrupted`](io::ErrorKind::Interrupted) means that
-    /// [`ServerOptions::stop`] was set before.
-    pub fn start(mut config: Config, mut start: ServerOptions) -> Result<Self, ServerError> {
-        if config.service != S::name() {
-            let why = format!("service: {:?}, and this is {:?}", config.service, S::name());
-            return Err(invalid(why));
+impl ErasedServer {
+    /// See [`Server::start`].
+    pub fn start(
+        service: &'static ServiceTable,
+        mut config: Config,
+        mut start: ServerOptions,
+    ) -> Result<Self, ServerError> {
+        if config.service != service.name() {
+            let reason = format!("service: {:?}, and this is {:?}", config.service, service.name());
+            return Err(invalid(reason));
         }
         if config.replica.as_ref().is_some_and(|replica| replica.join.is_some()) {
-            config = joining::join::<S>(config, &mut start)?;
+            config = joining::join(service, config, &mut start)?;
         }
-        Self::start_as_configured(config, start)
+        Self::start_as_configured(service, config, start)
     }
 
     fn start_as_configured(
+        service: &'static ServiceTable,
         mut config: Config,
         mut start: ServerOptions,
     ) -> Result<Self, ServerError> {
         let mut temporary = None;
         if config.replica.as_ref().is_some_and(|replica| replica.follow.is_some()) {
             temporary = reader_directory::provide(&mut config)?;
-            start.init = !reader_directory::adapt::<S>(&config)?;
+            start.init = !reader_directory::adapt(service, &config)?;
             reader_directory::learn_members(&mut config, &start.stop)?;
         }
         let Some(replica) = &config.replica else {
-            let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
-            return Err(invalid(why.into()));
+            let reason = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and \
+                          --data-dir";
+            return Err(invalid(reason.into()));
         };
         for (key, address) in [("http_listen", &replica.http_listen), ("api", &replica.api)] {
             if address.is_some() && !cfg!(feature = "http") {
-                let why = format!("replica.{key}: needs the feature `http` of the crate `chinwag`");
-                return Err(invalid(why));
+                let reason =
+                    format!("replica.{key}: needs the feature `http` of the crate `chinwag`");
+                return Err(invalid(reason));
             }
         }
         let id = ReplicaId(replica.id);
@@ -156,10 +115,15 @@ impl<S: Service> Server<S> {
         }
         let clock = SystemClock::default();
         let mut transport = listen(&config, replica)?;
-        if let Some(version) = migration::migrate::<S>(&config)? {
-            info!("{id:?}: migrated its data from {} {version} to {}", S::name(), S::version());
+        if let Some(version) = migration::migrate(service, &config)? {
+            info!(
+                "{id:?}: migrated its data from {} {version} to {}",
+                service.name(),
+                service.version
+            );
         }
-        let storage = files::open_storage(&replica.data_dir, &config.identity::<S>(id), start.init);
+        let storage =
+            files::open_storage(&replica.data_dir, &config.identity(service, id), start.init);
         let storage = storage.map_err(HostError::Storage)?;
         let applicant = joining::applicant(replica, storage.number())?;
         let metrics = Metrics::default();
@@ -171,11 +135,10 @@ impl<S: Service> Server<S> {
         let pages = Pages { metrics, health, clock };
         // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]
-        let mut http = HttpServers::start(replica, pages, transport.in_process())?;
+        let mut http = HttpServers::start(service, replica, pages, transport.in_process())?;
         #[cfg(not(feature = "http"))]
         drop(pages);
-        let host =
-            event_loop::open_with::<S, _, _>(&config, applicant, storage, telemetry, &clock)?;
+        let host = event_loop::open_with(service, &config, applicant, storage, telemetry, &clock)?;
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
         http.start_api(&config, &subscriptions, &start.reload)?;
@@ -193,39 +156,20 @@ impl<S: Service> Server<S> {
         })
     }
 
-    /// Returns the HTTP API as a router for the paths below `/v1`, for a program with its own axum server.
-    ///
-    /// The router checks the tokens of the setting `replica.api_tokens`. Without tokens, it serves only
-    /// clients on this machine, and so needs [`Router::into_make_service_with_connect_info`] with a
-    /// `SocketAddr`. Your server is responsible for TLS, and for limits on connections and their heads.
-    ///
-    /// Fails if the tokens or the key ring cannot be read.
-    ///
-    /// ```no_run
-    /// use chinwag::{Server, services::Store};
-    ///
-    /// let mut server = Server::<Store>::open("rm0.toml")?;
-    /// let app = axum::Router::new()
-    ///     .nest("/store", server.api_router()?)
-    ///     .merge(server.monitoring_router());
-    /// std::thread::spawn(|| server.run());
-    /// # Ok::<(), chinwag::ServerError>(())
-    /// ```
-    ///
-    /// [`Router::into_make_service_with_connect_info`]: axum::Router::into_make_service_with_connect_info
+    /// See [`Server::api_router`].
     #[cfg(feature = "http")]
     pub fn api_router(&mut self) -> Result<axum::Router, ServerError> {
         Ok(self.http.api(&self.config, &self.subscriptions, &self.reload)?.router())
     }
 
-    /// Returns a router for `/metrics`, `/healthz` and `/readyz`, for a program with its own axum server.
+    /// See [`Server::monitoring_router`].
     #[cfg(feature = "http")]
     pub fn monitoring_router(&self) -> axum::Router {
         self.http.monitoring_router()
     }
 
-    /// Returns a handle to subscribe to changes inside this process.
-    pub fn subscriptions(&self) -> Subscriptions<S> {
+    /// See [`Server::subscriptions`].
+    pub fn subscriptions(&self) -> host::Subscriptions {
         self.subscriptions.clone()
     }
 
@@ -234,18 +178,17 @@ impl<S: Service> Server<S> {
         self.transport.in_process()
     }
 
-    /// Returns a flag that stops the replica when it is set.
+    /// See [`Server::stop_flag`].
     pub fn stop_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.stop)
     }
 
-    /// Returns a flag that makes the replica read its key ring, its tokens and its certificate again. The
-    /// replica clears the flag.
+    /// See [`Server::reload_flag`].
     pub fn reload_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.reload)
     }
 
-    /// Serves until the replica is asked to stop, or has left its cluster.
+    /// See [`Server::run`].
     pub fn run(self) -> Result<(), ServerError> {
         // The other fields live until this function returns, and so do the HTTP servers.
         let Self { config, mut host, mut transport, clock, stop, reload, .. } = self;
@@ -256,15 +199,16 @@ impl<S: Service> Server<S> {
         let at = transport.address();
         let has_ended = Arc::<AtomicBool>::default();
         let peers = net::resolve(config.replicas.clone(), at.is_ipv6(), Arc::clone(&has_ended));
-        let held = host.state().replica.replica_ts();
-        info!("{id:?}: serving {} {} at {at}, with timestamp {held:?}", S::name(), S::version());
+        let replica_ts = host.state().replica.replica_ts();
+        info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
         let served = serve(&mut host, &mut transport, &clock, &peers, &stop);
         has_ended.store(true, Ordering::Relaxed);
         if let Err(ServerError::Host(error)) = &served
             && joining::can_join_instead(&config, &host.state().replica, error)
         {
+            let service = host.service();
             drop(host);
-            joining::give_up_founding::<S>(&config)?;
+            joining::give_up_founding(service, &config)?;
             return Err(HostError::MustJoin.into());
         }
         // A new member starts again with the same flag.
@@ -275,16 +219,16 @@ impl<S: Service> Server<S> {
             Err(ServerError::Host(left @ HostError::Left)) => info!("{id:?}: {left}"),
             served => served?,
         }
-        for (why, count) in transport.drops() {
-            info!(count, "{id:?}: dropped: {}", why.reason());
+        for (reason, count) in transport.drops() {
+            info!(count, "{id:?}: dropped: {}", reason.reason());
         }
-        let held = host.state().replica.replica_ts();
+        let replica_ts = host.state().replica.replica_ts();
         let dropped = host.status().dropped;
-        info!(dropped, "{id:?}: stopped, with timestamp {held:?}");
+        info!(dropped, "{id:?}: stopped, with timestamp {replica_ts:?}");
         Ok(())
     }
 }
 
-fn invalid(why: String) -> ServerError {
-    ServerError::Io(io::Error::new(io::ErrorKind::InvalidInput, why))
+fn invalid(reason: String) -> ServerError {
+    ServerError::Io(io::Error::new(io::ErrorKind::InvalidInput, reason))
 }

@@ -4,9 +4,10 @@ use crate::{files, settings};
 use chinwag_node::{
     config::Config,
     host::HostError,
+    protocol::{ServiceTable, empty_replica},
     storage::{Checkpoint, Identity, Storage},
 };
-use chinwag_proto::{Replica, ReplicaId, Service};
+use chinwag_proto::ReplicaId;
 use std::{io, path::Path, slice, sync::atomic::AtomicBool, time::Duration};
 use tempfile::TempDir;
 use tracing::info;
@@ -20,8 +21,9 @@ pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
         config.replica.as_mut().filter(|replica| replica.data_dir.as_os_str().is_empty());
     let Some(replica) = lacks_one else { return Ok(None) };
     let directory = TempDir::with_prefix("chinwag-reader-").map_err(|error| {
-        let why = format!("cannot create a temporary directory: {error}. Name one by --data-dir");
-        io::Error::new(error.kind(), why)
+        let reason =
+            format!("cannot create a temporary directory: {error}. Name one by --data-dir");
+        io::Error::new(error.kind(), reason)
     })?;
     replica.data_dir = directory.path().into();
     Ok(Some(directory))
@@ -55,29 +57,30 @@ pub(super) fn learn_members(config: &mut Config, stop: &AtomicBool) -> io::Resul
 
 /// Empties the directory of a reader from before a restore with other founding members. Returns whether the
 /// directory holds any replica.
-pub(super) fn adapt<S: Service>(config: &Config) -> Result<bool, HostError> {
+pub(super) fn adapt(service: &'static ServiceTable, config: &Config) -> Result<bool, HostError> {
     let directory = &config.replica.as_ref().expect("a reader has these settings").data_dir;
     let Some(found) = files::identity_in(directory)? else { return Ok(false) };
-    let expected = config.identity::<S>(ReplicaId::READER);
+    let expected = config.identity(service, ReplicaId::READER);
     let is_own = found.replica == expected.replica
         && found.cluster == expected.cluster
         && found.service == expected.service;
     if is_own && found.membership != expected.membership {
         info!("reader: drops its data, because the cluster has other founding members now");
-        clear::<S>(directory, &found, &expected)?;
+        clear(service, directory, &found, &expected)?;
     }
     Ok(true)
 }
 
 /// Gives a directory an empty state, and its next identity.
-pub(super) fn clear<S: Service>(
+pub(super) fn clear(
+    service: &'static ServiceTable,
     directory: &Path,
     found: &Identity,
     next: &Identity,
 ) -> Result<(), HostError> {
     let mut storage = files::open_storage(directory, found, false)?;
     storage.load()?;
-    let mut empty = Replica::<S>::empty(next.membership.replicas.into());
+    let mut empty = empty_replica(service, next.membership.replicas.into());
     storage.change_identity(next, Checkpoint::of(&mut empty)?)?;
     Ok(())
 }

@@ -49,8 +49,8 @@ pub fn fetch_config(address: &str, key_file: Option<&Path>, wait: Duration) -> i
     if group.name_of(replica).is_none() {
         let members: Vec<_> = group.members().map(|(_, member)| member.address.as_str()).collect();
         let role = if replica == ReplicaId::READER { "is a reader" } else { "was removed" };
-        let why = format!("it {role}. Name one of the members: {}", members.join(", "));
-        return Err(io::Error::new(ErrorKind::InvalidInput, why));
+        let reason = format!("it {role}. Name one of the members: {}", members.join(", "));
+        return Err(io::Error::new(ErrorKind::InvalidInput, reason));
     }
     group.entries[replica.index()].address = address.into();
     Ok(Config { key_file: key_file.map(Path::to_path_buf), group: Some(group), ..config })
@@ -101,7 +101,7 @@ pub fn stored_config(data_dir: &Path) -> io::Result<Option<Config>> {
 
 /// Asks the replica at `address` how it sees its cluster. The errors are those of [`fetch_config`].
 pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::Result<Description> {
-    let invalid = |why: String| io::Error::new(ErrorKind::InvalidInput, why);
+    let invalid = |reason: String| io::Error::new(ErrorKind::InvalidInput, reason);
     if let Some(problem) = address_problem(address) {
         return Err(invalid(problem));
     }
@@ -109,9 +109,9 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
         || io::Error::new(ErrorKind::HostUnreachable, "the name has no address at present");
     let socket = lookup(address).ok_or_else(no_address)?;
     if key_file.is_none() && !socket.ip().is_loopback() {
-        let why = "it is not on loopback, so anyone on the way could answer. Name the key ring of the \
+        let reason = "it is not on loopback, so anyone on the way could answer. Name the key ring of the \
                    cluster by --keys";
-        return Err(invalid(why.into()));
+        return Err(invalid(reason.into()));
     }
     let options = options_with_keys(key_file)?;
     let mut transport =
@@ -125,8 +125,9 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
             return Ok(description);
         }
     }
-    let why = "it does not answer. Check that the replica runs, and that it has the same key ring";
-    Err(io::Error::new(ErrorKind::TimedOut, why))
+    let reason =
+        "it does not answer. Check that the replica runs, and that it has the same key ring";
+    Err(io::Error::new(ErrorKind::TimedOut, reason))
 }
 
 fn unreadable(error: ConfigError) -> io::Error {

@@ -31,7 +31,7 @@ pub fn replica_options(config: &Config, id: ReplicaId) -> io::Result<ReplicaOpti
         id,
         keys: key_file(config, Role::Replica)?,
         congestion_control: config.congestion_control.unwrap_or_default(),
-        request_bytes_max: config.codec().request_bytes_max(),
+        request_bytes_max: config.request_bytes_max(),
     })
 }
 

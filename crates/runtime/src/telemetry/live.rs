@@ -2,8 +2,8 @@
 //!
 //! A replica makes snapshots only after a recent request. Otherwise it only counts its gossip.
 
-use chinwag_node::host::lags;
-use chinwag_proto::{ManagerState, Membership, ReplicaId, RequestId, Service};
+use chinwag_node::{host::lags, protocol::ManagerState};
+use chinwag_proto::{Membership, ReplicaId, RequestId};
 use chinwag_reflect::view::state_view;
 use serde_json::{Value, json};
 use std::{
@@ -77,10 +77,10 @@ pub(crate) struct GossipCounts {
 
 /// Describes a running replica: its [`state_view`], the age of its blocked queries, and its gossip with each
 /// peer. `held` has the time at which each query was blocked.
-pub(crate) fn live_view<S: Service>(
+pub(crate) fn live_view(
     me: ReplicaId,
     membership: Membership,
-    state: &ManagerState<S>,
+    state: &ManagerState,
     gossip: &BTreeMap<ReplicaId, GossipCounts>,
     held: &BTreeMap<RequestId, Duration>,
     now: Duration,

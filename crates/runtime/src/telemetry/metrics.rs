@@ -6,9 +6,10 @@ use crate::{
 };
 use chinwag_node::{
     host::lags,
+    protocol::ManagerState,
     wire::{LostPeer, PeerLink, Readiness},
 };
-use chinwag_proto::{ManagerState, Membership, ReplicaId, Service};
+use chinwag_proto::{Membership, ReplicaId};
 use prometheus_client::{
     encoding::text,
     metrics::{
@@ -241,7 +242,7 @@ impl Metrics {
     /// Counts what this transport drops, and what the system drops at its socket.
     pub fn watch_transport(&self, transport: &mut ReplicaTransport) {
         let mut dropped = self.dropped.clone();
-        transport.on_drop(move |why| dropped.add(why.reason(), 1));
+        transport.on_drop(move |reason| dropped.add(reason.reason(), 1));
         self.watch_socket(transport.address());
     }
 
@@ -300,11 +301,11 @@ impl Metrics {
     }
 
     /// Updates the metrics that follow from the state.
-    pub(crate) fn sample<S: Service>(
+    pub(crate) fn sample(
         &self,
         me: ReplicaId,
         membership: Membership,
-        state: &ManagerState<S>,
+        state: &ManagerState,
         readiness: Readiness,
     ) {
         let gauges = &self.gauges;

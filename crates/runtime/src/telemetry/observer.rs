@@ -6,14 +6,12 @@ use crate::telemetry::{
 };
 use chinwag_node::{
     host::{DropReason, Observer, lagging_replicas, lags, recorded_by},
+    protocol::{Change, Event, ManagerState, Message},
     storage::Saved,
     transport::Clock,
     wire::{Conflict, Divergence, LinkError, LostPeer, PeerLink, Readiness},
 };
-use chinwag_proto::{
-    Change, Destination, Event, ManagerState, Membership, Message, ReplicaId, RequestId, Sender,
-    Service,
-};
+use chinwag_proto::{Destination, Membership, ReplicaId, RequestId, Sender};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -121,7 +119,7 @@ impl<C: Clock> Telemetry<C> {
         }
     }
 
-    fn changed<S: Service>(&mut self, state: &ManagerState<S>, readiness: Readiness) {
+    fn changed(&mut self, state: &ManagerState, readiness: Readiness) {
         let me = self.me;
         match readiness {
             Readiness::LogFull => {
@@ -145,7 +143,7 @@ impl<C: Clock> Telemetry<C> {
         }
     }
 
-    fn sample<S: Service>(&mut self, now: Duration, state: &ManagerState<S>, readiness: Readiness) {
+    fn sample(&mut self, now: Duration, state: &ManagerState, readiness: Readiness) {
         self.sample_at = now + SAMPLE_INTERVAL;
         self.held.retain(|id, _| state.waiting.contains_key(id));
         let oldest =
@@ -162,7 +160,7 @@ impl<C: Clock> Telemetry<C> {
     }
 }
 
-impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
+impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     fn recovered(&mut self, saved: &Saved) {
         let me = self.me;
         let torn = saved.torn_bytes;
@@ -232,7 +230,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         });
     }
 
-    fn received(&mut self, from: Sender, message: &Message<S>) {
+    fn received(&mut self, from: Sender, message: &Message) {
         if let (Sender::Replica(peer), Message::Gossip { .. }) = (from, message) {
             let exchange = self.gossip.entry(peer).or_default();
             exchange.received += 1;
@@ -252,17 +250,18 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         debug!(kind, bytes, "left");
     }
 
-    fn dropped(&mut self, why: DropReason) {
+    fn dropped(&mut self, reason: DropReason) {
         let me = self.me;
-        let reason = why.reason();
-        self.metrics.dropped.add(reason, 1);
+        let text = reason.reason();
+        self.metrics.dropped.add(text, 1);
         // These are only counted. `conflict` warns with the peer and the remedy, and the socket loop logs
         // the errors of the system.
-        if let DropReason::Conflict(_) | DropReason::Unconfirmed | DropReason::NotReceived = why {
+        if let DropReason::Conflict(_) | DropReason::Unconfirmed | DropReason::NotReceived = reason
+        {
             return;
         }
-        if let Some(count) = self.warnings.count(reason, self.clock.now()) {
-            warn!(count, reason, "{me:?}: dropped {count}: {reason}");
+        if let Some(count) = self.warnings.count(text, self.clock.now()) {
+            warn!(count, reason = text, "{me:?}: dropped {count}: {text}");
         }
     }
 
@@ -272,7 +271,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         }
     }
 
-    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+    fn journalled(&mut self, changes: &[Change], bytes: usize) {
         let records = changes.iter().map(|change| match change {
             Change::Log { records, .. } => records.len(),
             Change::Discard { .. }
@@ -304,7 +303,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         });
     }
 
-    fn sent(&mut self, to: Destination, message: &Message<S>, _datagrams: usize) {
+    fn sent(&mut self, to: Destination, message: &Message, _datagrams: usize) {
         if let (Destination::Replica(peer), Message::Gossip { .. }) = (to, message) {
             self.gossip.entry(peer).or_default().sent += 1;
         }
@@ -317,7 +316,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         }
     }
 
-    fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
+    fn committed(&mut self, state: &ManagerState, readiness: Readiness) {
         let now = self.clock.now();
         self.health.committed(now, readiness);
         let changed = self.readiness != Some(readiness);
@@ -329,7 +328,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         }
     }
 
-    fn event(&mut self, event: &Event<S>) {
+    fn event(&mut self, event: &Event) {
         let me = self.me;
         match event {
             Event::StateLost { known, remembered } => {

@@ -11,10 +11,9 @@ mod tests;
 
 pub use conditions::{Condition, NoVersion, Version};
 pub use elements::{Cursor, ElementPage, Elements, NoCursor};
-pub use requests::binary;
 pub use requests::{
     BATCH_LEN_MAX, Blob, Item, PAGE_BYTES, Page, StoreAnswer, StoreOp, StoreQuery, StoreValue,
-    TTL_MS_MAX,
+    TTL_MS_MAX, binary,
 };
 
 use super::data::{Data, Deadlines, Lifetimes, Place, Register, Tick, Timed};
@@ -142,7 +141,8 @@ impl Service for Store {
                      conditions and changes in the outer batch"
                 ));
             }
-            check_change(change).map_err(|why| format!("change {number} of the batch: {why}"))?;
+            check_change(change)
+                .map_err(|reason| format!("change {number} of the batch: {reason}"))?;
         }
         Ok(())
     }
@@ -264,10 +264,6 @@ impl Service for Store {
             | StoreQuery::Scan(Page { prefix, .. })
             | StoreQuery::Changes(prefix) => vec![Keys::Prefix(prefix)],
         }
-    }
-
-    fn is_store() -> bool {
-        true
     }
 
     fn shortened(answer: &StoreAnswer) -> Option<StoreAnswer> {

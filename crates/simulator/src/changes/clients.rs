@@ -6,10 +6,11 @@ use super::{
     tally::{Mark, has},
     world::{CLIENTS, Scheduled, address_of},
 };
-use chinwag_node::wire::Packet;
-use chinwag_proto::{
-    ClientId, Message, Period, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
+use chinwag_node::{
+    protocol::{ErasedOp, ErasedQuery, Message, Update},
+    wire::Packet,
 };
+use chinwag_proto::{ClientId, Period, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp};
 use std::{collections::BTreeSet, net::SocketAddr};
 
 /// The longest pause between two requests of a client, in milliseconds.
@@ -27,7 +28,7 @@ pub(super) struct Client {
     sources: BTreeSet<usize>,
     /// Whether a reader has answered the session.
     has_read_at_reader: bool,
-    request: Option<Message<Tally>>,
+    request: Option<Message>,
     /// The process that gets the next request.
     target: usize,
     due: u64,
@@ -122,7 +123,10 @@ impl World {
         let id = client.id;
         let prev = client.seen.clone();
         let mark = match self.random.below(20) {
-            0..8 => return client.request = Some(Message::Query { id, prev, query: () }),
+            0..8 => {
+                return client.request =
+                    Some(Message::Query { id, prev, query: ErasedQuery::new::<Tally>(()) });
+            }
             8..17 => Mark::Causal,
             // A client that waits for the vote makes no causal updates, so only some clients do so.
             _ if index % 2 == 1 => Mark::Causal,
@@ -135,13 +139,13 @@ impl World {
             period: client.period,
             acknowledged: id.serial,
             prev,
-            op,
+            op: ErasedOp::new::<Tally>(op),
             time_ms: 0,
         }));
     }
 
     pub(super) fn on_reply_to_client(&mut self, index: usize, from: SocketAddr, bytes: &[u8]) {
-        let Ok((sender, packet)) = self.codec.decode::<Tally>(bytes) else {
+        let Ok((sender, packet)) = self.codec.decode(bytes) else {
             return self.fail("every reply can be decoded".into());
         };
         let client = &mut self.clients[index];
@@ -162,7 +166,7 @@ impl World {
         let is_reader = sender == Sender::Replica(ReplicaId::READER);
         let ts = match (reply, request) {
             (Message::UpdateReply { ts, .. }, Message::Update(update)) => {
-                let mark = update.op;
+                let mark = *update.op.get::<Tally>();
                 client.known.extend(mark.tag());
                 self.oracle.on_acknowledged(mark, &sources);
                 self.log(|| {
@@ -172,6 +176,7 @@ impl World {
                 ts
             }
             (Message::QueryReply { ts, answer, .. }, _) => {
+                let answer = answer.into_typed::<Tally>();
                 if let Some(tag) = client.known.iter().find(|tag| !has(&answer, **tag)) {
                     let what = format!("client {index} misses update {tag} at p{sources:?}");
                     return self

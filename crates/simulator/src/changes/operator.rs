@@ -1,7 +1,7 @@
 //! The actions of operators and the faults of a run with changes, and the operator's work after the faults.
 
 use super::{
-    ProcessState, Tally, World,
+    ProcessState, World,
     world::{COMMANDS, Scheduled, address_of},
 };
 use chinwag_node::{
@@ -154,23 +154,24 @@ impl World {
             return;
         }
         let (to, action) = if is_leave {
-            (target, GroupAction::Leave { id: name.id, held: Timestamp::zero(1) })
+            (target, GroupAction::Leave { id: name.id, replica_ts: Timestamp::zero(1) })
         } else {
             (member, GroupAction::RemoveLost { id: name.id })
         };
         let request = GroupRequest::Submit(GroupCommand { changes: group.changes, action });
-        let packet = Packet::<Tally>::GroupRequest(request);
+        let packet = Packet::GroupRequest(request);
         let bytes = self.codec.encode(Sender::Replica(ReplicaId::READER), &packet);
         let from = address_of(COMMANDS + index as u16);
         self.send(from, self.processes[to].address, bytes.expect("a command is short"));
     }
 
     pub(super) fn on_reply_to_command(&mut self, index: usize, bytes: &[u8]) {
-        let Ok((_, Packet::GroupReply(reply))) = self.codec.decode::<Tally>(bytes) else {
+        let Ok((_, Packet::GroupReply(reply))) = self.codec.decode(bytes) else {
             return self.fail("a command gets only its reply".into());
         };
         let command = &mut self.commands[index];
-        let is_refused = matches!(reply, GroupReply::Refused(why) if why != ChangeRefusal::Changed);
+        let is_refused =
+            matches!(reply, GroupReply::Refused(reason) if reason != ChangeRefusal::Changed);
         if is_refused && self.now >= command.patient_until && !command.is_finished {
             command.is_finished = true;
             let name = command.name;

@@ -23,7 +23,7 @@ pub(super) struct Oracle {
     /// The epoch of each process with the data directory of a member.
     epochs: BTreeMap<usize, u64>,
     /// The records that each such process has stored.
-    held: BTreeMap<usize, Timestamp>,
+    replica_ts: BTreeMap<usize, Timestamp>,
     records: BTreeMap<RecordKey, RequestId>,
     /// The ordered updates, in their order.
     ordered: Vec<u32>,
@@ -49,7 +49,7 @@ impl Oracle {
             left: BTreeSet::new(),
             groups: [(0, founding)].into(),
             epochs: BTreeMap::new(),
-            held: BTreeMap::new(),
+            replica_ts: BTreeMap::new(),
             records: BTreeMap::new(),
             ordered: Vec::new(),
             updates: Vec::new(),
@@ -138,7 +138,7 @@ impl World {
         let Some(replica) = process.replica() else { return };
         let is_member = process.name.is_some();
         let keeps_records = is_member && replica.leave().is_none();
-        let Tally { repeated, ordered, .. } = replica.value();
+        let Tally { repeated, ordered, .. } = replica.value().get::<Tally>();
         let mut broken = repeated.first().map(|tag| format!("no update is applied twice: {tag}"));
         let known = &mut self.oracle.ordered;
         known.extend(ordered.iter().skip(known.len()));
@@ -153,12 +153,13 @@ impl World {
         }
         let is_new =
             is_member && self.oracle.epochs.insert(index, replica.epoch()) != Some(replica.epoch());
-        let held = replica.replica_ts();
-        let before = is_member.then(|| self.oracle.held.insert(index, held.clone())).flatten();
-        if before.as_ref().is_some_and(|before| !held.covers(before)) {
+        let replica_ts = replica.replica_ts();
+        let before =
+            is_member.then(|| self.oracle.replica_ts.insert(index, replica_ts.clone())).flatten();
+        if before.as_ref().is_some_and(|before| !replica_ts.covers(before)) {
             broken = Some("a member never loses a record".into());
         }
-        let has_copied = changes.is_empty() && before.is_some_and(|before| before != *held);
+        let has_copied = changes.is_empty() && before.is_some_and(|before| before != *replica_ts);
         let mut trims = 0;
         let mut groups = Vec::new();
         for change in changes.into_iter().flatten() {
@@ -172,7 +173,7 @@ impl World {
                 if *self.oracle.records.entry(key).or_insert(record.update.id) != record.update.id {
                     broken = Some(format!("each number and position has one record: {key:?}"));
                 }
-                if let Some(tag) = record.update.op.tag()
+                if let Some(tag) = record.update.op.get::<Tally>().tag()
                     && keeps_records
                 {
                     let fate = &mut self.oracle.updates[tag as usize];
@@ -252,7 +253,7 @@ impl World {
         if let Some(what) = self.unfinished() {
             self.fail(what);
         }
-        let value = self.processes[self.members()[0]].replica()?.value();
+        let value = self.processes[self.members()[0]].replica()?.value().get::<Tally>();
         let missing = self.oracle.missing(value, self.settings.ack_replicas);
         let fates = (0..).zip(&self.oracle.updates);
         let lost = fates

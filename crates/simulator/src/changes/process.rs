@@ -3,7 +3,7 @@
 
 use super::Tally;
 use crate::{
-    disk::{SimDisk, SimStorage, Written},
+    disk::{SharedCell, SimDisk, SimStorage, Written},
     random::Random,
 };
 use chinwag_node::{
@@ -12,10 +12,11 @@ use chinwag_node::{
         Applicant, BATCH_INPUTS_MAX, Host, HostConfig, HostError, Input, Output,
         conversion::promote_in,
     },
+    protocol::{Replica, ServiceTable},
     storage::{FileStorage, StorageError},
 };
-use chinwag_proto::{Group, Member, MemberName, Replica, ReplicaId, ReplicaManager, Rules};
-use std::{collections::VecDeque, marker::PhantomData, net::SocketAddr, rc::Rc, time::Duration};
+use chinwag_proto::{Group, Member, MemberName, ReplicaId, ReplicaManager, Rules};
+use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
 /// The journal grows by this many bytes at a time.
 const EXTENT: usize = 2_048;
@@ -37,7 +38,7 @@ pub enum ProcessState {
 /// A process of a run.
 pub struct Process {
     /// The host, while it runs.
-    pub host: Option<Host<Tally, SimStorage<Tally>>>,
+    pub host: Option<Host>,
     /// Whether the process will run.
     pub state: ProcessState,
     /// The last error with which the host has ended.
@@ -52,7 +53,7 @@ pub struct Process {
     pub(super) node: Option<ReplicaManager>,
     /// The disk, while the host does not run.
     pub(super) disk: SimDisk,
-    pub(super) written: Written<Tally>,
+    pub(super) written: Written,
     pub(super) inbox: VecDeque<(SocketAddr, Vec<u8>)>,
     /// The time of the next step.
     pub(super) due: Option<u64>,
@@ -79,7 +80,7 @@ impl Process {
             applicant: None,
             node: None,
             disk: SimDisk::default(),
-            written: Rc::default(),
+            written: SharedCell::default(),
             inbox: VecDeque::new(),
             due: None,
             isolated_until: 0,
@@ -91,7 +92,7 @@ impl Process {
     }
 
     /// Returns the replica, while the host runs.
-    pub fn replica(&self) -> Option<&Replica<Tally>> {
+    pub fn replica(&self) -> Option<&Replica> {
         self.host.as_ref().map(|host| &host.state().replica)
     }
 
@@ -119,7 +120,9 @@ impl Process {
         if let Some(name) = self.promoted.take() {
             let mut disk = SimDisk { left: None, ..self.disk.clone() };
             disk.disk.fails_at = None;
-            let is_member = FileStorage::on(disk, &shared.identity::<Tally>(name.id), None).is_ok();
+            let is_member =
+                FileStorage::on(disk, &shared.identity(ServiceTable::of::<Tally>(), name.id), None)
+                    .is_ok();
             self.name = is_member.then_some(name);
         }
         let id = self.name.map_or(ReplicaId::READER, |name| name.id);
@@ -127,7 +130,12 @@ impl Process {
         let replica = shared.replica.clone().map(|replica| ReplicaConfig { id: id.0, ..replica });
         let config = Config { replica, ..shared.clone() };
         let secret = [(); 24].map(|()| random.below(256) as u8);
-        let mut config = HostConfig::new(&config, random.below(1 << 16) as u16, secret);
+        let mut config = HostConfig::of(
+            &config,
+            ServiceTable::of::<Tally>(),
+            random.below(1 << 16) as u16,
+            secret,
+        );
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
         config.node = config.node.with_rules(rules);
         if fragment > 0 {
@@ -141,23 +149,23 @@ impl Process {
             config.first_group = Some(group);
             config.applicant = self.applicant.clone();
         }
-        let identity = shared.identity::<Tally>(id);
+        let identity = shared.identity(ServiceTable::of::<Tally>(), id);
         let file = match FileStorage::on(self.disk.clone(), &identity, None) {
             Err(StorageError::Uninitialised { .. }) => {
                 FileStorage::on(self.disk.clone(), &identity, Some(self.directory.into()))
             }
             opened => opened,
         };
-        self.written = Rc::default();
+        self.written = SharedCell::default();
         let storage = SimStorage {
+            service: ServiceTable::of::<Tally>(),
             file: file?.with_extent(EXTENT),
             mutation: None,
             me: (id, shared.membership()),
-            written: Rc::clone(&self.written),
+            written: self.written.clone(),
             late: None,
             random,
             polls_left: 0,
-            service: PhantomData,
         };
         self.node = Some(config.node.clone());
         self.started_at = now;
@@ -169,10 +177,11 @@ impl Process {
     /// Turns the data directory of a reader into that of a member.
     pub(super) fn promote(&mut self, shared: &Config, name: MemberName) -> Result<(), HostError> {
         self.promoted = Some(name);
-        let [reader, member] = [ReplicaId::READER, name.id].map(|id| shared.identity::<Tally>(id));
+        let [reader, member] =
+            [ReplicaId::READER, name.id].map(|id| shared.identity(ServiceTable::of::<Tally>(), id));
         let storage = FileStorage::on(self.disk.clone(), &reader, None)?.with_extent(EXTENT);
         let node = self.node.as_ref().expect("the reader has run");
-        self.disk = promote_in::<Tally, _>(storage, node, name, &member)?;
+        self.disk = promote_in(ServiceTable::of::<Tally>(), storage, node, name, &member)?;
         Ok(())
     }
 
@@ -196,7 +205,7 @@ impl Process {
     /// Ends the host. Its files keep all written bytes.
     pub(super) fn stop(&mut self) {
         if let Some(host) = self.host.take() {
-            self.disk = host.into_storage().file.disk().clone();
+            self.disk = host.into_storage::<SimStorage>().file.disk().clone();
         }
         self.inbox.clear();
         self.due = None;
@@ -205,14 +214,14 @@ impl Process {
     /// Returns the disk, whether the host runs or not.
     pub(super) fn disk(&mut self) -> &mut SimDisk {
         match &mut self.host {
-            Some(host) => host.storage_mut().file.disk(),
+            Some(host) => host.storage_mut::<SimStorage>().file.disk(),
             None => &mut self.disk,
         }
     }
 }
 
 /// Passes the addresses of all members to the host after each change of its group, as the server does.
-fn update_addresses(host: &mut Host<Tally, SimStorage<Tally>>, known: &mut Vec<Member>) {
+fn update_addresses(host: &mut Host, known: &mut Vec<Member>) {
     if *known == host.group().entries {
         return;
     }

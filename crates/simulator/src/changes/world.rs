@@ -7,7 +7,7 @@ use super::{
     oracle::Oracle,
 };
 use crate::{
-    disk::SimDisk,
+    disk::{SharedCell, SimDisk},
     network::{Endpoint, Network},
     outcome::Counts,
     plan::Settings,
@@ -16,10 +16,11 @@ use crate::{
 use chinwag_node::{
     config::{Config, MissingDependencies, ReplicaConfig},
     host::{HostError, PROBE_TIMEOUT},
+    protocol::{Message, ServiceTable},
     wire::{Codec, Packet},
 };
-use chinwag_proto::{Group, MemberName, Message, ReplicaId, Rules};
-use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU64, path::PathBuf, rc::Rc};
+use chinwag_proto::{Group, MemberName, ReplicaId, Rules};
+use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU64, path::PathBuf};
 
 /// More events in one run mean a loop in which the time hardly advances.
 const EVENTS_MAX: u64 = 3_000_000;
@@ -86,7 +87,7 @@ impl World {
             settings,
             now: 0,
             network: Network::new(seed, settings),
-            codec: config.codec().of_service::<Tally>(),
+            codec: config.codec(ServiceTable::of::<Tally>()).with_types(),
             random: Random::of(&[seed, 0x3011]),
             clients: Vec::new(),
             sent_updates: Vec::new(),
@@ -227,8 +228,7 @@ impl World {
 
     pub(super) fn send(&mut self, from: SocketAddr, to: SocketAddr, bytes: Vec<u8>) {
         if self.expects_silence
-            && let Ok((_, Packet::Message(Message::Gossip(gossip)))) =
-                self.codec.decode::<Tally>(&bytes)
+            && let Ok((_, Packet::Message(Message::Gossip(gossip)))) = self.codec.decode(&bytes)
         {
             self.fail(format!("gossip ends: {from} sends {gossip:?} to {to}"));
         }
@@ -242,7 +242,7 @@ impl World {
             return;
         }
         let link = (from.port() - 1, to.port() - 1);
-        for (at, bytes) in self.network.send::<Tally>(self.now, link, &self.codec, bytes) {
+        for (at, bytes) in self.network.send(self.now, link, &self.codec, bytes) {
             self.last_arrival = self.last_arrival.max(at);
             self.at(at, Scheduled::Message { from, to, bytes });
         }
@@ -307,7 +307,7 @@ impl World {
             return self.after(200, Scheduled::Start(index));
         }
         let group = group.or_else(|| Some(self.oracle.group().clone()));
-        process.disk.left = Some(Rc::default());
+        process.disk.left = Some(SharedCell::default());
         let fragment = self.settings.fragment as usize;
         let opened = process.open(&self.config, self.rules, fragment, group, self.now);
         let name = process.name;
@@ -399,7 +399,7 @@ impl World {
         let is_cut = self.has_power_losses() && self.random.chance(300);
         let process = &mut self.processes[index];
         let disk = &mut process.disk;
-        disk.left = Some(Rc::default());
+        disk.left = Some(SharedCell::default());
         disk.disk.space = None;
         if is_cut {
             disk.disk.fails_at = Some(disk.disk.steps() + self.random.between(1, 40));

@@ -7,9 +7,10 @@ use crate::{
     mutations::Mutation,
     node::ClusterConfig,
     plan::Plan,
+    typed::typed,
 };
 use chinwag_models::{
-    application::{Application, Op, Tags},
+    application::{Application, Tags},
     consistency::sessions,
     histories,
     model::ServiceKind,
@@ -17,10 +18,12 @@ use chinwag_models::{
     properties::{Kind, PROPERTIES, Scope},
     view::{Constants, View},
 };
-use chinwag_node::storage::Durability;
+use chinwag_node::{
+    protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable},
+    storage::Durability,
+};
 use chinwag_proto::{
-    Effects, ManagerState, Message, Order, Replica, ReplicaId, ReplicaManager, Rules, Service,
-    Timestamp, rules::STANDARD,
+    Effects, Order, Replica, ReplicaId, ReplicaManager, Rules, Service, Timestamp, rules::STANDARD,
 };
 use std::collections::BTreeSet;
 
@@ -49,7 +52,7 @@ pub struct FullChecker {
 }
 
 impl Checker for FullChecker {
-    type Service = Application;
+    const SERVICE: &'static ServiceTable = ServiceTable::of::<Application>();
     type Workload = FullClient;
 
     fn new(plan: &Plan, config: &ClusterConfig) -> Self {
@@ -104,15 +107,15 @@ impl Checker for FullChecker {
         }
     }
 
-    fn workload(&self, client: u16, driver: Driver<Application>) -> FullClient {
+    fn workload(&self, client: u16, driver: Driver) -> FullClient {
         FullClient::new(&self.plan, &self.config, client, driver)
     }
 
-    fn any_op(&self) -> Option<Op> {
-        Some(operation(self.plan.serves).get(0))
+    fn any_op(&self) -> Option<ErasedOp> {
+        Some(ErasedOp::new::<Application>(operation(self.plan.serves).get(0)))
     }
 
-    fn on_step(&mut self, step: HostStep<'_, Application>) {
+    fn on_step(&mut self, step: HostStep<'_>) {
         let me = step.me.index();
         let messages = step.messages;
         let idle =
@@ -129,16 +132,18 @@ impl Checker for FullChecker {
             return;
         }
         let mut next = self.locals[me].clone();
-        next.state = step.state.clone();
+        let typed = typed::<Application>();
+        next.state = typed.manager(step.state);
+        let written: Vec<_> = step.written.iter().flatten().map(|own| typed.change(own)).collect();
         let rules = self.rules();
-        for change in step.written.iter().flatten() {
+        for change in &written {
             next.disk.commit(rules, change);
         }
         if step.stopped {
             // The storage can fail before it gets the last changes. The host is then ahead of its disk.
             next.state.replica = next.disk.clone();
         }
-        next.observe(&self.locals[me], step.written.iter().flatten());
+        next.observe(&self.locals[me], written.iter());
         if step.stopped {
             self.snapshots[me].push(Snapshot(next));
             return;
@@ -153,7 +158,7 @@ impl Checker for FullChecker {
         let durable = self.told[me].clone();
         next.violations |= self.check_step(&self.locals[me], &step, &durable);
         for (_, message) in &messages.sent {
-            next.violations |= next.check_outcome(message);
+            next.violations |= next.check_outcome(&typed.message(message));
         }
         let snapshots = &mut self.snapshots[me];
         let before = &self.locals[me];
@@ -172,7 +177,8 @@ impl Checker for FullChecker {
         self.locals[me] = next;
     }
 
-    fn check_recovery(&mut self, me: ReplicaId, state: &ManagerState<Application>) -> Recovery {
+    fn check_recovery(&mut self, me: ReplicaId, state: &ManagerState) -> Recovery {
+        let state = &typed::<Application>().manager(state);
         let snapshots = &mut self.snapshots[me.index()];
         let is_it = |Snapshot(s): &Snapshot| s.disk == state.replica;
         let Some(at) = snapshots.iter().rposition(is_it) else {
@@ -320,7 +326,7 @@ impl FullChecker {
     fn check_step(
         &self,
         before: &ReplicaNodeState,
-        step: &HostStep<'_, Application>,
+        step: &HostStep<'_>,
         durable: &Timestamp,
     ) -> u64 {
         let mut found = 0;
@@ -346,7 +352,7 @@ impl FullChecker {
                 _ => {}
             }
         }
-        let unanswered = |(_, message): &(_, Message<Application>)| !serves(before, step, message);
+        let unanswered = |(_, message): &(_, Message)| !serves(before, step, message);
         if alone && step.messages.received.iter().any(unanswered) {
             found |= violation::AVAILABLE;
         }
@@ -355,12 +361,8 @@ impl FullChecker {
 }
 
 /// Returns whether the replica has answered the message, if it could do so without its peers.
-fn serves(
-    before: &ReplicaNodeState,
-    step: &HostStep<'_, Application>,
-    message: &Message<Application>,
-) -> bool {
-    let sent = |what: &dyn Fn(&Message<Application>) -> bool| {
+fn serves(before: &ReplicaNodeState, step: &HostStep<'_>, message: &Message) -> bool {
+    let sent = |what: &dyn Fn(&Message) -> bool| {
         step.messages.sent.iter().any(|(_, message)| what(message))
     };
     match message {
@@ -368,7 +370,7 @@ fn serves(
             let finished = step.state.replica.known(update.id).finished;
             // An ordered update needs the votes of a majority.
             finished
-                || Application::order(&update.op) != Order::Causal
+                || ErasedService::order(&update.op) != Order::Causal
                 || sent(&|m| match m {
                     Message::UpdateReply { id, .. } | Message::Refused { id, .. } => {
                         *id == update.id

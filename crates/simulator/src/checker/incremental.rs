@@ -3,15 +3,18 @@
 use crate::{
     checker::{Checker, HostStep, Phase, Recovery},
     driver::Driver,
-    ledger::{Entry, Ledger, SHOWN, Tags, entry, fingerprint},
+    ledger::{First, Ledger, SHOWN, Tags, entry, fingerprint},
     node::ClusterConfig,
     plan::{Action, Plan},
     random::Random,
 };
 use chinwag_history::{ConsistencyModel, Outcome, Recorder, Verdict, check};
 use chinwag_models::properties::acknowledged_identifiers;
-use chinwag_node::storage::Durability;
-use chinwag_proto::{ManagerState, Message, Order, ReplicaId, Sender, Service, Timestamp};
+use chinwag_node::{
+    protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable},
+    storage::Durability,
+};
+use chinwag_proto::{Order, ReplicaId, Sender, Service, Timestamp};
 use std::{collections::VecDeque, rc::Rc};
 
 mod client;
@@ -45,7 +48,7 @@ pub struct IncrementalChecker {
 }
 
 impl Checker for IncrementalChecker {
-    type Service = Ledger;
+    const SERVICE: &'static ServiceTable = ServiceTable::of::<First>();
     type Workload = IncrementalClient;
 
     fn new(plan: &Plan, config: &ClusterConfig) -> Self {
@@ -71,11 +74,11 @@ impl Checker for IncrementalChecker {
         }
     }
 
-    fn any_op(&self) -> Option<Entry> {
-        Some(entry(self.plan.serves, 0))
+    fn any_op(&self) -> Option<ErasedOp> {
+        Some(entry(self.plan.serves, 0).erased())
     }
 
-    fn workload(&self, client: u16, driver: Driver<Ledger>) -> IncrementalClient {
+    fn workload(&self, client: u16, driver: Driver) -> IncrementalClient {
         let Plan { operations, serves, .. } = &self.plan;
         let updates =
             operations.iter().filter(|e| matches!(e.action, Action::Update | Action::Independent));
@@ -96,7 +99,7 @@ impl Checker for IncrementalChecker {
         }
     }
 
-    fn on_step(&mut self, step: HostStep<'_, Ledger>) {
+    fn on_step(&mut self, step: HostStep<'_>) {
         if step.stopped {
             return;
         }
@@ -120,7 +123,7 @@ impl Checker for IncrementalChecker {
         self.checks += 1;
     }
 
-    fn check_recovery(&mut self, me: ReplicaId, state: &ManagerState<Ledger>) -> Recovery {
+    fn check_recovery(&mut self, me: ReplicaId, state: &ManagerState) -> Recovery {
         let known = &mut self.known[me.index()];
         let is_complete = state.replica.replica_ts().covers(&known.told);
         known.ran = Tags::default();
@@ -187,17 +190,18 @@ impl IncrementalChecker {
     }
 
     /// Reads the state of a replica, and checks the updates that it has applied since the last call.
-    fn take(&mut self, me: ReplicaId, state: &ManagerState<Ledger>) {
+    fn take(&mut self, me: ReplicaId, state: &ManagerState) {
         let replica = &state.replica;
+        let ledger = Ledger::of(replica.value());
         let causes = Rc::clone(&self.causes);
         let known = &mut self.known[me.index()];
         let mut once = true;
         let mut causal = true;
-        for tag in &replica.value().ran[known.checked_updates..] {
+        for tag in &ledger.ran[known.checked_updates..] {
             causal &= causes.borrow().get(tag).is_some_and(|past| past.within(&known.ran));
             once &= known.ran.add(*tag);
         }
-        known.checked_updates = replica.value().ran.len();
+        known.checked_updates = ledger.ran.len();
         known.replica_ts = replica.replica_ts().clone();
         known.value_ts = replica.value_ts().clone();
         known.discarded = replica.discarded().clone();
@@ -205,10 +209,10 @@ impl IncrementalChecker {
         known.left = replica.log_len() + replica.pending_count();
         if known.left == 0 {
             known.left = acknowledged_identifiers(replica);
-            known.shown = format!("{:x}", fingerprint(&replica.value().value.value.show()));
+            known.shown = format!("{:x}", fingerprint(&ledger.value.value.show()));
         }
         let within = known.replica_ts.covers(&known.value_ts);
-        if let Some(property) = replica.value().value.value.violated() {
+        if let Some(property) = ledger.value.value.violated() {
             self.must(false, property);
         }
         self.must(once, "an update is applied at most once");
@@ -216,7 +220,7 @@ impl IncrementalChecker {
         self.must(within, "the value contains only received updates");
     }
 
-    fn check_sends(&mut self, step: &HostStep<'_, Ledger>) {
+    fn check_sends(&mut self, step: &HostStep<'_>) {
         let durable = self.known[step.me.index()].told.clone();
         let fsync = self.config.durability == Durability::Fsync;
         let holds = step.messages.sent.iter().all(|(_, message)| match message {
@@ -233,7 +237,7 @@ impl IncrementalChecker {
                     let finished = step.state.replica.known(update.id).finished;
                     // An ordered update needs the votes of a majority.
                     finished
-                        || Ledger::order(&update.op) != Order::Causal
+                        || ErasedService::order(&update.op) != Order::Causal
                         || step.messages.sent.iter().any(|(_, m)| match m {
                             Message::UpdateReply { id, .. } | Message::Refused { id, .. } => {
                                 *id == update.id

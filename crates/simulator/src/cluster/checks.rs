@@ -1,7 +1,7 @@
 //! The points in a run at which the checker checks it.
 
 use super::*;
-use chinwag_reflect::ValueDigest;
+use crate::disk::SimStorage;
 
 impl<C: Checker> Cluster<C> {
     /// Shows the steps of a host to the checker. Returns how many messages could not be read.
@@ -17,7 +17,7 @@ impl<C: Checker> Cluster<C> {
         }
         let written = node.written.take();
         let Some(host) = node.host.as_mut() else { return unreadable };
-        let disk = host.storage_mut().file.disk();
+        let disk = host.storage_mut::<SimStorage>().file.disk();
         let synced = !disk.dirty;
         let truly_synced = !disk.truly_dirty;
         let me = id;
@@ -49,9 +49,8 @@ impl<C: Checker> Cluster<C> {
     pub fn compare_values(&mut self) {
         let replicas =
             self.nodes.iter().filter_map(|node| Some(&node.host.as_ref()?.state().replica));
-        let digests: Result<Vec<_>, _> = replicas
-            .map(|replica| ValueDigest::of(replica.value(), &replica.applied_ts()))
-            .collect();
+        let digests: Result<Vec<_>, _> =
+            replicas.map(|replica| replica.value().digest(&replica.applied_ts())).collect();
         self.counts.add(Feature::DataComparison);
         if !digests.is_ok_and(|digests| digests.windows(2).all(|pair| pair[0] == pair[1])) {
             self.fail("all replicas end with equal data");
@@ -67,12 +66,11 @@ impl<C: Checker> Cluster<C> {
     pub fn unfinished(&mut self) -> Option<String> {
         // A replica with an empty disk correctly waits for a peer behind a severed link. All is checked again
         // when the links are whole.
-        let joins =
-            |node: &Node<_>| node.host.as_ref().is_some_and(|host| host.status().recovering);
+        let joins = |node: &Node| node.host.as_ref().is_some_and(|host| host.status().recovering);
         if self.network.is_severed() && self.nodes.iter().any(joins) {
             return None;
         }
-        let is_up = |node: &Node<_>| node.host.is_some() && node.suspect.is_none();
+        let is_up = |node: &Node| node.host.is_some() && node.suspect.is_none();
         if !self.nodes.iter().all(is_up) {
             return Some("every replica restarts".into());
         }

@@ -182,7 +182,7 @@ impl<C: Checker> Cluster<C> {
         if self.story.is_none() {
             return;
         }
-        if let Ok((_, Packet::Message(message))) = self.codec.decode::<C::Service>(bytes) {
+        if let Ok((_, Packet::Message(message))) = self.codec.decode(bytes) {
             self.log(|| format!("client {client} {does} {message:?}"));
         }
     }
@@ -203,7 +203,7 @@ impl<C: Checker> Cluster<C> {
             return;
         }
         self.log_message(index, "receives", bytes);
-        match self.codec.decode::<C::Service>(bytes) {
+        match self.codec.decode(bytes) {
             Err(_) => self.counts.unreadable += 1,
             Ok((Sender::FrontEnd(from), Packet::Message(Message::Tell { body, .. }))) => {
                 self.workloads[index].hear(now, from, &body, bytes);

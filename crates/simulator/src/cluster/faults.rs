@@ -1,8 +1,9 @@
 //! Begins and ends the faults of a run.
 
 use super::*;
-use crate::mutations::ClientMutation;
-use chinwag_proto::{Phase, RequestId, Serial, Update};
+use crate::{disk::SimStorage, mutations::ClientMutation};
+use chinwag_node::protocol::Update;
+use chinwag_proto::{Phase, RequestId, Serial};
 
 impl<C: Checker> Cluster<C> {
     pub(super) fn fault(&mut self, fault: Fault) {
@@ -137,7 +138,7 @@ impl<C: Checker> Cluster<C> {
     pub(crate) fn stop(&mut self, id: ReplicaId, until: u64) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.take() else { return };
-        let mut disk = host.into_storage().file.disk().clone();
+        let mut disk = host.into_storage::<SimStorage>().file.disk().clone();
         disk.disk.space = None;
         disk.disk.fails_at = None;
         disk.disk.sync_fails = false;
@@ -150,24 +151,17 @@ impl<C: Checker> Cluster<C> {
     fn claim_false_dependencies(&mut self, id: ReplicaId, more: u64) {
         let membership = self.config.membership;
         let Some(host) = self.nodes[id.index()].host.as_ref() else { return };
-        let front_end = ClientId(u64::MAX - self.counts.events);
+        let client = ClientId(u64::MAX - self.counts.events);
         let serial = Serial::default();
         let Some(op) = self.checker.any_op() else { return };
         // Otherwise, blocked updates could create that many records first, and the false claim would become
         // true.
         let ahead = INBOX_MAX as u64 + more;
         let prev = membership.zero().with(id, host.state().replica.count_of(id) + ahead);
-        let request = RequestId { client: front_end, serial };
-        let update = Update::<C::Service> {
-            id: request,
-            period: 0,
-            acknowledged: serial,
-            prev,
-            op,
-            time_ms: 0,
-        };
+        let request = RequestId { client, serial };
+        let update = Update { id: request, period: 0, acknowledged: serial, prev, op, time_ms: 0 };
         let packet = Packet::Message(Message::Update(update));
-        let Ok(bytes) = self.codec.encode(Sender::FrontEnd(front_end), &packet) else { return };
+        let Ok(bytes) = self.codec.encode(Sender::FrontEnd(client), &packet) else { return };
         let to = node_address(id);
         let from = ([10, 2, 0, 1], 6_000).into();
         self.at(self.now, Scheduled::Message { to, from, bytes });
@@ -191,12 +185,11 @@ impl<C: Checker> Cluster<C> {
 
     fn checkpoint(&mut self, id: ReplicaId) {
         let node = &mut self.nodes[id.index()];
-        let _program = version::enter(node.version);
         let Some(host) = node.host.as_mut() else { return };
         let done = host.checkpoint();
         // A checkpoint is always written and synced.
         if done.is_ok() {
-            let disk = host.storage_mut().file.disk();
+            let disk = host.storage_mut::<SimStorage>().file.disk();
             let mutations = matches!(self.config.mutation, Some(Mutation::Storage(_)));
             disk.dirty = disk.dirty && mutations;
             disk.truly_dirty = disk.truly_dirty && (mutations || disk.lies);
@@ -223,7 +216,7 @@ impl<C: Checker> Cluster<C> {
         let Some(disk) = disk else { return };
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.take() else { return };
-        let mut file = host.into_storage().file;
+        let mut file = host.into_storage::<SimStorage>().file;
         let own = file.disk().lose_power(1, || true);
         let has_faked_sync = own.has_faked_sync;
         let opened = node.open(&self.config, disk, first, self.now, node_address);

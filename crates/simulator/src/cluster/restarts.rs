@@ -1,8 +1,8 @@
 //! Hosts that stop, lose power, restart, or refuse to serve because they have lost state.
 
 use super::*;
+use crate::disk::{SharedCell, SimStorage};
 use chinwag_node::storage::FaultyDisk;
-use std::rc::Rc;
 
 impl<C: Checker> Cluster<C> {
     /// Handles a host that has stopped with an error.
@@ -51,7 +51,7 @@ impl<C: Checker> Cluster<C> {
     /// Cuts the power of a replica, and schedules its restart.
     pub(super) fn lose_power(&mut self, id: ReplicaId) {
         let Some(host) = self.nodes[id.index()].host.take() else { return };
-        let left = self.after_power_loss(host.into_storage().file.disk());
+        let left = self.after_power_loss(host.into_storage::<SimStorage>().file.disk());
         let node = &mut self.nodes[id.index()];
         node.disk = Some(left);
         let down = node.down_ms.max(1) * 1_000;
@@ -99,10 +99,10 @@ impl<C: Checker> Cluster<C> {
     pub(super) fn start(&mut self, id: ReplicaId, mut disk: SimDisk, first: Option<u64>) {
         let now = self.now;
         self.network.disconnect_all(now, id.0);
-        let left = Rc::default();
+        let left = SharedCell::default();
         let fails = self.nodes[id.index()].start_fails.take();
         disk.disk.fails_at = fails.map(|step| disk.disk.steps() + step);
-        disk.left = disk.disk.fails_at.is_some().then(|| Rc::clone(&left));
+        disk.left = disk.disk.fails_at.is_some().then(|| left.clone());
         self.log(|| format!("rm{} starts", id.0));
         let config = self.config;
         let has_faked_sync = disk.has_faked_sync;
@@ -167,8 +167,8 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    pub(super) fn suspect(&mut self, id: ReplicaId, why: Suspect) {
-        self.nodes[id.index()].suspect = Some(why);
+    pub(super) fn suspect(&mut self, id: ReplicaId, reason: Suspect) {
+        self.nodes[id.index()].suspect = Some(reason);
         self.nodes[id.index()].idle_until = 0;
         for node in &mut self.nodes {
             node.slow = (0, 0);
@@ -178,9 +178,8 @@ impl<C: Checker> Cluster<C> {
 
     /// Returns whether a running peer holds more of the replica's own records than the replica itself.
     pub(super) fn peer_knows_lost_updates(&self, id: ReplicaId) -> bool {
-        let count = |node: &Node<C::Service>| {
-            node.host.as_ref().map_or(0, |host| host.state().replica.count_of(id))
-        };
+        let count =
+            |node: &Node| node.host.as_ref().map_or(0, |host| host.state().replica.count_of(id));
         let own = count(&self.nodes[id.index()]);
         let mut peers =
             self.nodes.iter().filter(|node| node.id != id && node.idle_until <= self.now);

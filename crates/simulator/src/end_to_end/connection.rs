@@ -1,7 +1,7 @@
 //! A deployed session with a simulated socket.
 
 use super::Replicas;
-use crate::{cluster::clients::ClientProcess, ledger::Ledger, mutations::Mutation};
+use crate::{cluster::clients::ClientProcess, mutations::Mutation};
 use chinwag_node::{
     pool::{ANSWER_TIMEOUT, Reusable},
     session::{ClientError, ClientSetup, Operation, OperationId, Output, Session},
@@ -10,12 +10,12 @@ use chinwag_proto::ClientId;
 use std::{net::SocketAddr, time::Duration};
 
 /// The result of an operation of a session.
-pub(super) type Completed = Result<Output<Ledger>, ClientError>;
+pub(super) type Completed = Result<Output, ClientError>;
 
 /// A session that runs one operation at a time. As in a program, it reads its socket and its clock only
 /// during an operation.
 pub(super) struct Connection {
-    pub session: Session<Ledger>,
+    pub session: Session,
     id: ClientId,
     address: SocketAddr,
     running: Option<OperationId>,
@@ -42,7 +42,7 @@ impl Connection {
     }
 
     /// Begins an operation, whose result comes from [`Connection::poll`].
-    pub fn submit(&mut self, cluster: &mut Replicas, operation: Operation<Ledger>) {
+    pub fn submit(&mut self, cluster: &mut Replicas, operation: Operation) {
         self.now = Duration::from_micros(cluster.now);
         if matches!(operation, Operation::CatchUp(_) | Operation::Synchronize)
             || self.session.expects_messages()

@@ -6,7 +6,7 @@ use super::{
     connection::{Completed, Connection},
 };
 use crate::{
-    ledger::{Entry, Ledger},
+    ledger::{Entry, First},
     outcome::Feature,
 };
 use chinwag_node::{
@@ -14,6 +14,7 @@ use chinwag_node::{
         ApiRequest, Pool, Preparation, SharedCatchUp, TokenSource, parse_idempotency_key,
         reveals_data,
     },
+    protocol::ErasedQuery,
     session::{Operation, Output},
     wire::{SessionError, SessionToken},
 };
@@ -68,7 +69,7 @@ struct Exchange {
     user: Option<u16>,
     connection: Connection,
     /// `None` when the request has become an operation of the session.
-    request: Option<ApiRequest<Ledger>>,
+    request: Option<ApiRequest>,
     stage: Stage,
 }
 
@@ -117,9 +118,11 @@ impl Gateway {
             Body::Update { entry, key } => {
                 let parse = |text: String| parse_idempotency_key(&text, "", &entry, None);
                 let key = key.map(parse).transpose().expect("users send valid keys");
-                ApiRequest::Update { op: entry, key, tokens }
+                ApiRequest::Update { op: entry.erased(), key, tokens }
             }
-            Body::Query { query, is_fresh } => ApiRequest::Query { query, is_fresh, tokens },
+            Body::Query { query, is_fresh } => {
+                ApiRequest::Query { query: ErasedQuery::new::<First>(query), is_fresh, tokens }
+            }
         };
         let stage = match request.preparation() {
             None => Stage::Prepared,

@@ -9,17 +9,17 @@ use crate::{
     cluster::node_address,
     disk::SimDisk,
     fault::{Fault, Kind},
-    ledger::{Ledger, Tags},
+    ledger::{Second, Tags},
     outcome::Feature,
     plan::Plan,
     random::Random,
-    version,
 };
 use chinwag_node::{
+    protocol::{Message, ServiceTable, Update},
     storage::{Backup, BackupWriter},
     wire::{Conflict, IncomingSnapshot, Packet},
 };
-use chinwag_proto::{ClientId, Message, ReplicaId, RequestId, Sender, Serial, Update};
+use chinwag_proto::{ClientId, ReplicaId, RequestId, Sender, Serial};
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 /// How long the operator waits for a backup, in microseconds.
@@ -86,7 +86,7 @@ impl Operator {
 
     /// Upgrades the remaining replicas, if an upgrade has begun.
     pub fn finish_upgrade(&mut self, cluster: &mut Replicas) {
-        if newest_version(cluster) > 1 {
+        if newest_version(cluster).version > 1 {
             for id in cluster.config.membership.members() {
                 upgrade(cluster, id, self.random.between(1, 1_000));
             }
@@ -170,13 +170,18 @@ impl Operator {
 
     fn begin_backup(&mut self, cluster: &mut Replicas, source: ReplicaId) {
         let (client, address) = cluster.open_socket(0);
-        let identity = cluster.config.identity_of::<Ledger>(source);
+        let identity = cluster.config.identity_of(cluster.config.service, source);
         self.download = Some(Download {
             source,
             client,
             address,
             transfer: IncomingSnapshot::new(client.0, 0),
-            writer: BackupWriter::new(identity, Vec::new(), Path::new("backup")),
+            writer: BackupWriter::new(
+                ServiceTable::of::<Second>(),
+                identity,
+                Vec::new(),
+                Path::new("backup"),
+            ),
             deadline: cluster.now + BACKUP_TIMEOUT,
             is_for_restore: self.must_restore,
         });
@@ -184,7 +189,6 @@ impl Operator {
 
     fn continue_backup(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
         let Some(download) = &mut self.download else { return };
-        let _program = version::enter(newest_version(cluster));
         let is_complete = download.poll(cluster);
         if !is_complete && cluster.now < download.deadline {
             return;
@@ -200,7 +204,8 @@ impl Operator {
         }
         let backup =
             Backup::parse(Path::new("backup"), &writer.into_inner()).expect("a backup can be read");
-        let updates = updates_of(&backup.replica::<Ledger>().expect("a backup can be read"));
+        let updates =
+            updates_of(&backup.replica(newest_version(cluster)).expect("a backup can be read"));
         cluster.log(|| format!("the backup of rm{} has {updates:?}", source.0));
         cluster.counts.add(Feature::Backup);
         self.backup = Some((backup, updates));
@@ -214,15 +219,13 @@ impl Operator {
         let Some((backup, updates)) = &self.backup else { return false };
         cluster.log(|| "the cluster is restored".into());
         let newest = newest_version(cluster);
-        let _program = version::enter(newest);
         for id in cluster.config.membership.members() {
             let after_ms = self.random.between(1, within_ms.max(1));
-            let identity = cluster.config.identity_of::<Ledger>(id);
+            let identity = cluster.config.identity_of(newest, id);
             let directory = self.random.below(u64::MAX);
             let start = EPOCH + cluster.now + u64::from(id.0);
-            let disk =
-                backup.restore_on::<Ledger, _>(SimDisk::default(), &identity, directory, start);
-            cluster.nodes[id.index()].version = newest;
+            let disk = backup.restore_on(newest, SimDisk::default(), &identity, directory, start);
+            cluster.nodes[id.index()].service = newest;
             cluster.nodes[id.index()].backup = None;
             cluster.exchange_disk(id, disk.expect("a backup can be restored"), after_ms);
         }
@@ -241,12 +244,12 @@ impl Download {
     /// Handles the chunks that have arrived, and asks for more. Returns whether the backup is complete.
     fn poll(&mut self, cluster: &mut Replicas) -> bool {
         let now = Duration::from_micros(cluster.now);
-        let codec = cluster.codec.of_service::<Ledger>();
+        let codec = cluster.codec.with_types();
         while let Some(bytes) = cluster.receive(self.address) {
-            if let Ok((_, Packet::BackupChunk(chunk))) = codec.decode::<Ledger>(&bytes)
+            if let Ok((_, Packet::BackupChunk(chunk))) = codec.decode(&bytes)
                 && self.transfer.take(now, &chunk)
             {
-                match self.writer.push::<Ledger>(&chunk.bytes) {
+                match self.writer.push(&chunk.bytes) {
                     Ok(Some(_)) => return true,
                     Ok(None) if !chunk.bytes.is_empty() => {}
                     // The replica has restarted.
@@ -258,8 +261,8 @@ impl Download {
             }
         }
         if let Some(request) = self.transfer.ask(now) {
-            let bytes = codec
-                .encode(Sender::FrontEnd(self.client), &Packet::<Ledger>::BackupRequest(request));
+            let bytes =
+                codec.encode(Sender::FrontEnd(self.client), &Packet::BackupRequest(request));
             cluster.send(
                 self.address,
                 node_address(self.source),
@@ -270,17 +273,18 @@ impl Download {
     }
 }
 
-fn newest_version(cluster: &Replicas) -> u32 {
-    cluster.nodes.iter().map(|node| node.version).max().unwrap_or(1)
+fn newest_version(cluster: &Replicas) -> &'static ServiceTable {
+    let all = cluster.nodes.iter().map(|node| node.service);
+    all.max_by_key(|service| service.version).expect("a cluster has replicas")
 }
 
 /// Restarts a replica with the next version of the service. Returns whether it had the first one.
 fn upgrade(cluster: &mut Replicas, id: ReplicaId, down_ms: u64) -> bool {
-    if cluster.nodes[id.index()].version > 1 {
+    if cluster.nodes[id.index()].service.version > 1 {
         return false;
     }
     cluster.stop(id, cluster.now + down_ms * 1_000);
-    cluster.nodes[id.index()].version = 2;
+    cluster.nodes[id.index()].service = ServiceTable::of::<Second>();
     true
 }
 
@@ -299,20 +303,19 @@ fn send_blocked_update(cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaI
     if membership.replicas < 2 {
         return false;
     }
-    let (front_end, address) = cluster.open_socket(0);
+    let (client, address) = cluster.open_socket(0);
     let other = ReplicaId((id.0 + 1) % membership.replicas);
     let serial = Serial::default();
-    let update = Update::<Ledger> {
-        id: RequestId { client: front_end, serial },
+    let update = Update {
+        id: RequestId { client, serial },
         period: 0,
         acknowledged: serial,
         prev: membership.zero().with(other, 2 * EPOCH),
-        op: oracle.new_blocked_update(),
+        op: oracle.new_blocked_update().erased(),
         time_ms: 0,
     };
-    let codec = cluster.codec.of_service::<Ledger>();
-    let bytes =
-        codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(update)));
+    let codec = cluster.codec.with_types();
+    let bytes = codec.encode(Sender::FrontEnd(client), &Packet::Message(Message::Update(update)));
     cluster.send(address, node_address(id), bytes.expect("the update is short"));
     cluster.external_clients.remove(&address);
     true

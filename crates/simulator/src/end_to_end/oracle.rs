@@ -4,13 +4,15 @@
 //! directory loses those that no peer holds (`docs/recovery.md`).
 
 use crate::{
-    ledger::{Entry, FENCE, Ledger, Reading, Tags, entry},
+    ledger::{Entry, FENCE, First, Ledger, Reading, Tags, entry},
     plan::Plan,
 };
 use chinwag_models::model::ServiceKind;
-use chinwag_node::wire::{Notification, NotificationKind};
-use chinwag_proto::{Order, Replica, Service};
-use chinwag_reflect::ValueDigest;
+use chinwag_node::{
+    protocol::Replica,
+    wire::{Notification, NotificationKind},
+};
+use chinwag_proto::{Order, Service};
 
 pub(super) const OWN_RESULT: &str = "a client gets the result of its own request";
 
@@ -74,7 +76,7 @@ impl Oracle {
 
     pub fn on_acknowledged(&mut self, entry: &Entry) {
         self.durable.add(entry.tag);
-        if Ledger::order(entry) != Order::Causal {
+        if First::order(entry) != Order::Causal {
             self.acknowledged_ordered.add(entry.tag);
         }
     }
@@ -138,7 +140,7 @@ impl Oracle {
         &mut self,
         query: u32,
         before: Option<&Tags>,
-        notification: &Notification<Ledger>,
+        notification: &Notification<First>,
     ) {
         let mut seen = before.cloned().unwrap_or_default();
         let Some(answer) = &notification.answer else { return };
@@ -172,22 +174,21 @@ impl Oracle {
     }
 
     /// Returns the property that would be violated if the run ended with these replicas.
-    pub fn check_final_data(&self, replicas: &[&Replica<Ledger>]) -> Option<&'static str> {
-        let digest = |replica: &Replica<Ledger>| {
-            ValueDigest::of(replica.value(), &replica.applied_ts()).ok()
-        };
+    pub fn check_final_data(&self, replicas: &[&Replica]) -> Option<&'static str> {
+        let digest = |replica: &Replica| replica.value().digest(&replica.applied_ts()).ok();
         let first = replicas[0];
-        let applied = first.value().applied();
+        let applied = Ledger::of(first.value()).applied();
         let held = updates_of(first);
         let waiting = held.without(&applied);
         // An update stays blocked if it depends on one that an old copy has lost.
         let present = if self.is_causal() { &applied } else { &held };
-        let all = |holds: &dyn Fn(&Replica<Ledger>) -> bool| {
-            replicas.iter().all(|replica| holds(replica))
-        };
+        let all = |holds: &dyn Fn(&Replica) -> bool| replicas.iter().all(|replica| holds(replica));
         let properties = [
             (
-                all(&|r| r.value().ran.len() == r.value().applied().iter().count()),
+                all(&|r| {
+                    Ledger::of(r.value()).ran.len()
+                        == Ledger::of(r.value()).applied().iter().count()
+                }),
                 "an update is applied at most once",
             ),
             (all(&|r| r.value_ts() == first.value_ts()), "idle replicas are equal"),
@@ -218,9 +219,11 @@ impl Oracle {
 }
 
 /// Returns the updates that a replica has applied or logged.
-pub(super) fn updates_of(replica: &Replica<Ledger>) -> Tags {
-    let mut updates = replica.value().applied();
-    for tag in replica.log().map(|record| record.update.op.tag).filter(|tag| *tag != FENCE) {
+pub(super) fn updates_of(replica: &Replica) -> Tags {
+    let mut updates = Ledger::of(replica.value()).applied();
+    for tag in
+        replica.log().map(|record| Entry::of(&record.update.op).tag).filter(|tag| *tag != FENCE)
+    {
         updates.add(tag);
     }
     updates

@@ -1,8 +1,13 @@
 //! A subscriber over the network, which resumes from its position in other processes.
 
 use super::{Replicas, connection::Connection, oracle::Oracle};
-use crate::{ledger::Tags, outcome::Feature, plan::GATEWAYS_MAX};
+use crate::{
+    ledger::{First, Tags},
+    outcome::Feature,
+    plan::GATEWAYS_MAX,
+};
 use chinwag_node::{
+    protocol::ErasedQuery,
     session::{ClientError, Operation},
     wire::{NotificationKind, Position, Since},
 };
@@ -47,6 +52,7 @@ impl Subscriber {
             cluster.log(|| format!("subscriber {} gets {result:?}", self.number));
             match result {
                 Ok(Some(notification)) => {
+                    let notification = notification.typed::<First>();
                     oracle.check_notification(
                         self.number.into(),
                         self.seen.as_ref(),
@@ -99,7 +105,7 @@ fn subscribe(cluster: &mut Replicas, number: u16, since: Since) -> Connection {
     let mut connection = Connection::open(cluster, GATEWAYS_MAX + number);
     connection
         .session
-        .subscribe(&number.into(), since)
+        .subscribe(&ErasedQuery::new::<First>(number.into()), since)
         .expect("the cluster has issued the position");
     connection
 }

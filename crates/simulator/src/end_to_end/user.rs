@@ -6,7 +6,7 @@ use super::{
     oracle::{OWN_RESULT, Oracle},
 };
 use crate::{
-    ledger::Tags,
+    ledger::{First, Tags},
     outcome::Feature,
     plan::{Action, Plan},
     random::Random,
@@ -234,7 +234,7 @@ impl User {
         cluster: &mut Replicas,
         oracle: &mut Oracle,
         call: &Call,
-        output: Option<Output<crate::ledger::Ledger>>,
+        output: Option<Output>,
         token: &SessionToken,
     ) {
         let mut known = Tags::default();
@@ -247,6 +247,7 @@ impl User {
                 }
             }
             (Body::Query { query, is_fresh }, Some(Output::Answer { answer, .. })) => {
+                let answer = answer.into_typed::<First>();
                 oracle.check_answer(*query, &answer, &call.required);
                 known = answer.applied;
                 if *is_fresh {

@@ -7,8 +7,11 @@ use super::{
     world::Scheduled,
 };
 use crate::network::Endpoint;
-use chinwag_node::wire::Packet;
-use chinwag_proto::{ClientId, Message, RequestId, Sender, Serial, Timestamp, Update};
+use chinwag_node::{
+    protocol::{ErasedOp, ErasedQuery, Message, Update},
+    wire::Packet,
+};
+use chinwag_proto::{ClientId, RequestId, Sender, Serial, Timestamp};
 use chinwag_services::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version};
 
 /// The longest pause between two random requests of a client, in milliseconds.
@@ -24,7 +27,7 @@ pub(super) struct Client {
     /// The identifier of its present or last request.
     id: RequestId,
     seen: Timestamp,
-    request: Option<Message<Store>>,
+    request: Option<Message>,
     /// The true time at which the request was first sent.
     sent_at: u64,
     /// Whether its last update took effect.
@@ -101,7 +104,7 @@ impl World {
     }
 
     pub(super) fn on_reply(&mut self, index: usize, bytes: &[u8]) {
-        let Ok((_, packet)) = self.codec.decode::<Store>(bytes) else {
+        let Ok((_, packet)) = self.codec.decode(bytes) else {
             return self.fail("every reply can be decoded".into());
         };
         let client = &mut self.clients[index];
@@ -110,17 +113,21 @@ impl World {
                 Packet::Message(Message::UpdateReply { id, ts, decided }),
                 Some(Message::Update(update)),
             ) if id == client.id => {
-                let is_granted = !matches!(decided, Some(StoreOp::Unexpected(_)));
+                let is_granted = !matches!(
+                    decided.as_ref().map(ErasedOp::get::<Store>),
+                    Some(StoreOp::Unexpected(_))
+                );
                 client.seen.merge(&ts);
                 client.was_granted = is_granted;
-                if !is_granted && is_of_lock(&update.op) {
+                if !is_granted && is_of_lock(update.op.get::<Store>()) {
                     client.holder = None;
                 }
                 let sent_at = client.sent_at;
                 self.log(|| format!("fe{index}: {:?} at {ts:?}: {is_granted}", update.op));
                 self.count("updates answered");
                 if is_granted {
-                    let kind = self.oracle.on_granted(&update.op, ts, sent_at..self.now);
+                    let kind =
+                        self.oracle.on_granted(update.op.get::<Store>(), ts, sent_at..self.now);
                     self.count(kind);
                 } else {
                     self.count("batches declined");
@@ -129,7 +136,7 @@ impl World {
             (Packet::Message(Message::QueryReply { id, ts, answer }), Some(_))
                 if id == client.id =>
             {
-                let StoreAnswer::Items(items) = answer else {
+                let StoreAnswer::Items(items) = answer.into_typed::<Store>() else {
                     return self.fail("a reply fits its request".into());
                 };
                 client.seen.merge(&ts);
@@ -176,7 +183,11 @@ impl World {
                 client.id.serial.number += 1;
                 let query = StoreQuery::Read(vec![SETTING.into()]);
                 let prev = client.seen.clone();
-                client.request = Some(Message::Query { id: client.id, prev, query });
+                client.request = Some(Message::Query {
+                    id: client.id,
+                    prev,
+                    query: ErasedQuery::new::<Store>(query),
+                });
                 return;
             }
         };
@@ -192,7 +203,7 @@ impl World {
             period: 0,
             acknowledged: client.id.serial,
             prev: client.seen.clone(),
-            op,
+            op: ErasedOp::new::<Store>(op),
             time_ms: 0,
         }));
     }

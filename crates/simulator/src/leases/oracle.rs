@@ -1,7 +1,8 @@
 //! The checks of a run with leases. They use the replies to clients, the answers of replicas and the true
 //! time, and read no tick.
 
-use chinwag_proto::{Replica, Service, Timestamp};
+use chinwag_node::protocol::Replica;
+use chinwag_proto::{Service, Timestamp};
 use chinwag_services::{Blob, Condition, Store, StoreOp, StoreQuery, Version};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -99,17 +100,12 @@ impl Oracle {
     }
 
     /// Returns the property that the value of a replica violates.
-    pub fn judge_replica(
-        &mut self,
-        index: usize,
-        replica: &Replica<Store>,
-        now: u64,
-    ) -> Option<String> {
+    pub fn judge_replica(&mut self, index: usize, replica: &Replica, now: u64) -> Option<String> {
         let seen = (replica.value_ts().clone(), self.timed_writes.len());
         if self.judged.insert(index, seen.clone()) == Some(seen) {
             return None;
         }
-        let store = replica.value();
+        let store = replica.value().get::<Store>();
         let [left, right] = PAIR.map(|key| texts(store, key));
         if left != right {
             return Some(format!(

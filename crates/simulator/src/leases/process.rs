@@ -4,6 +4,7 @@ use crate::{disk::SimDisk, network::Endpoint, random::Random};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::{BATCH_INPUTS_MAX, Host, HostConfig, HostError, Input, Output},
+    protocol::ServiceTable,
     storage::{FileStorage, StorageError},
 };
 use chinwag_proto::{ReplicaId, Rules};
@@ -20,7 +21,7 @@ const CHECKPOINT_BYTES: usize = 4_096;
 #[derive(Default)]
 pub(super) struct Process {
     /// The host, while it runs.
-    pub host: Option<Host<Store, FileStorage<SimDisk>>>,
+    pub host: Option<Host>,
     pub inbox: VecDeque<(Endpoint, Vec<u8>)>,
     /// The time of the next step.
     pub due: Option<u64>,
@@ -44,10 +45,11 @@ impl Process {
         let replica = shared.replica.clone().map(|replica| ReplicaConfig { id: id.0, ..replica });
         let secret = [(); 24].map(|()| random.below(256) as u8);
         let own = Config { replica, ..shared.clone() };
-        let mut config = HostConfig::new(&own, random.below(1 << 16) as u16, secret);
+        let mut config =
+            HostConfig::of(&own, ServiceTable::of::<Store>(), random.below(1 << 16) as u16, secret);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
         config.node = config.node.with_rules(rules);
-        let identity = shared.identity::<Store>(id);
+        let identity = shared.identity(ServiceTable::of::<Store>(), id);
         let file = match FileStorage::on(self.disk.clone(), &identity, None) {
             Err(StorageError::Uninitialised { .. }) => {
                 FileStorage::on(self.disk.clone(), &identity, Some(u64::from(id.0) + 1))
@@ -82,7 +84,10 @@ impl Process {
     /// Ends the host. Chance decides which unsynced data remain.
     pub fn lose_power(&mut self, random: &mut Random) {
         if let Some(host) = self.host.take() {
-            self.disk = host.into_storage().disk().lose_power(64, || random.chance(500));
+            self.disk = host
+                .into_storage::<FileStorage<SimDisk>>()
+                .disk()
+                .lose_power(64, || random.chance(500));
         }
         self.inbox.clear();
         self.due = None;

@@ -14,9 +14,10 @@ use crate::{
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
+    protocol::{Replica, ServiceTable},
     wire::Codec,
 };
-use chinwag_proto::{ClientId, Phase, Replica, ReplicaId, Rules};
+use chinwag_proto::{ClientId, Phase, ReplicaId, Rules};
 use chinwag_services::Store;
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -82,7 +83,7 @@ impl World {
             settings,
             now: 0,
             network: Network::new(seed, settings),
-            codec: config.codec().of_service::<Store>(),
+            codec: config.codec(ServiceTable::of::<Store>()).with_types(),
             random: Random::of(&[seed, 0x71c5]),
             clients: (0..settings.clients).map(|id| Client::new(ClientId(id))).collect(),
             oracle: Oracle::default(),
@@ -122,7 +123,7 @@ impl World {
 
     /// Returns the texts of a key at each running replica.
     pub fn texts(&self, key: &str) -> Vec<Vec<String>> {
-        self.replicas().map(|replica| texts(replica.value(), key)).collect()
+        self.replicas().map(|replica| texts(replica.value().get::<Store>(), key)).collect()
     }
 
     /// Returns the number of ordered updates so far, including ticks.
@@ -238,12 +239,12 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: Endpoint, to: Endpoint, bytes: Vec<u8>) {
-        for (at, bytes) in self.network.send::<Store>(self.now, (from, to), &self.codec, bytes) {
+        for (at, bytes) in self.network.send(self.now, (from, to), &self.codec, bytes) {
             self.at(at, Scheduled::Message { from, to, bytes });
         }
     }
 
-    fn replicas(&self) -> impl Iterator<Item = &Replica<Store>> {
+    fn replicas(&self) -> impl Iterator<Item = &Replica> {
         self.processes.iter().filter_map(|one| Some(&one.host.as_ref()?.state().replica))
     }
 
@@ -259,7 +260,10 @@ impl World {
         if all.iter().any(|one| one.value() != all[0].value()) {
             return Some("replicas with equal timestamps have equal values".into());
         }
-        let key = self.oracle.timed_keys().find(|key| !texts(all[0].value(), key).is_empty())?;
+        let key = self
+            .oracle
+            .timed_keys()
+            .find(|key| !texts(all[0].value().get::<Store>(), key).is_empty())?;
         Some(format!("every deadline eventually passes: {key} remains"))
     }
 

@@ -1,21 +1,22 @@
 //! Deployed blocking clients in the simulated cluster: time passes there while they wait.
 
+use super::typed::TypedConnection;
 use chinwag_models::model::ServiceKind;
 use chinwag_node::{
     config::{MissingDependencies, RequestPolicy},
+    host::Host,
+    protocol::{ErasedOp, Message},
     session::{ClientSetup, Route},
     transport::{Address, Clock, Link, Transport},
     wire::{DurabilityLevel, Packet},
 };
-use chinwag_proto::{Message, ReplicaId, Sender, Service, Update};
-use chinwag_runtime::client::Connection;
+use chinwag_proto::{ReplicaId, Sender, Service};
 use chinwag_simulator::{
     Plan,
     checker::Unchecked,
     cluster::{Cluster, clients::ClientProcess, node_address},
-    disk::SimDisk,
+    disk::{SimDisk, SimStorage},
     network::Network,
-    node::SimHost,
     plan::Settings,
 };
 use std::{
@@ -38,7 +39,7 @@ struct World<S: Service> {
 /// The socket of a client.
 pub struct Socket<S: Service>(Shared<S>, SocketAddr);
 
-pub type TestClient<S> = Connection<S, Socket<S>, Shared<S>>;
+pub type TestClient<S> = TypedConnection<S, Socket<S>, Shared<S>>;
 
 impl<S: Service> Clone for Shared<S> {
     fn clone(&self) -> Self {
@@ -96,7 +97,7 @@ impl<S: Service> Shared<S> {
 
     /// Returns a copy of the disk of a replica.
     pub fn disk(&self, replica: u16) -> SimDisk {
-        self.host(replica).storage_mut().file.disk().clone()
+        self.host(replica).storage_mut::<SimStorage>().file.disk().clone()
     }
 
     /// Restarts a replica on this disk, or on an empty one.
@@ -172,7 +173,7 @@ impl<S: Service> Shared<S> {
         sending: RequestPolicy,
     ) -> TestClient<S> {
         let (setup, socket) = self.socket(first);
-        Connection::new(ClientSetup { give_up_after, sending, ..setup }, socket, self.clone())
+        TypedConnection::new(ClientSetup { give_up_after, sending, ..setup }, socket, self.clone())
     }
 
     /// The settings and the socket of a new client whose number selects the replica `first`.
@@ -185,12 +186,13 @@ impl<S: Service> Shared<S> {
     }
 
     /// Sends an update to a replica once, without the checks of a client. Each client has its own address.
-    pub fn send_update(&self, replica: u16, update: Update<S>) {
+    pub fn send_update(&self, replica: u16, update: chinwag_proto::Update<S>) {
         let cluster = &mut self.0.borrow_mut().cluster;
         let client = update.id.client;
         let from = ClientProcess::new(client.0 as u16).address;
         cluster.external_clients.entry(from).or_default();
-        let packet = Packet::Message(Message::Update(update));
+        let packet =
+            Packet::Message(Message::Update(update.with_op(ErasedOp::new::<S>(update.op.clone()))));
         let bytes = cluster.config.codec().encode(Sender::FrontEnd(client), &packet).unwrap();
         cluster.send(from, node_address(ReplicaId(replica)), bytes);
     }
@@ -223,11 +225,16 @@ impl<S: Service> Shared<S> {
         assert_eq!(cluster.end, None);
     }
 
-    pub fn host(&self, replica: u16) -> RefMut<'_, SimHost<S>> {
+    pub fn host(&self, replica: u16) -> RefMut<'_, Host> {
         RefMut::map(self.0.borrow_mut(), |world| {
             let node = &mut world.cluster.nodes[usize::from(replica)];
             node.host.as_mut().expect("the replica runs")
         })
+    }
+
+    /// Returns a copy of the value of a replica.
+    pub fn value(&self, replica: u16) -> S {
+        self.host(replica).state().replica.value().get::<S>().clone()
     }
 
     /// Returns the number of updates, queries and status requests to each replica since the last call.
@@ -248,7 +255,7 @@ impl<S: Service> Transport for Socket<S> {
     fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
         let World { cluster, sent } = &mut *self.0.0.borrow_mut();
         let codec = cluster.config.codec();
-        let kind = match codec.decode::<S>(&bytes).expect("a client sends valid messages").1 {
+        let kind = match codec.decode(&bytes).expect("a client sends valid messages").1 {
             Packet::Message(Message::Update(_)) => Some(0),
             Packet::Message(Message::Query { .. }) => Some(1),
             Packet::StatusRequest { .. } => Some(2),

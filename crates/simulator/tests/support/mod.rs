@@ -1,6 +1,7 @@
 //! Helpers of several tests.
 
 pub mod blocking;
+pub mod typed;
 
 use chinwag_simulator::{
     End, Plan,

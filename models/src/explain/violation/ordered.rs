@@ -32,9 +32,9 @@ pub fn views(view: &View<'_>) -> Vec<String> {
 pub fn votes(view: &View<'_>) -> Vec<String> {
     let lines = view.replicas.iter().filter_map(|(id, m)| {
         let update = &vote_without_dependencies(m)?.update;
-        let held = m.state.replica.replica_ts();
+        let replica_ts = m.state.replica.replica_ts();
         Some(format!(
-            "{id:?} voted for {:?}, which depends on {:?}, but holds only {held:?}.",
+            "{id:?} voted for {:?}, which depends on {:?}, but holds only {replica_ts:?}.",
             update.op, update.prev
         ))
     });

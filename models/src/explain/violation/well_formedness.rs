@@ -111,19 +111,20 @@ pub fn ahead_of_the_log(view: &View<'_>) -> Vec<String> {
 pub fn log_gaps(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in &view.replicas {
-        let held = m.state.replica.replica_ts();
+        let replica_ts = m.state.replica.replica_ts();
         let gone = m.state.replica.discarded();
-        let counted = held
+        let counted = replica_ts
             .entries()
             .flat_map(|(origin, count)| (1..=count).map(move |seq| RecordKey { origin, seq }));
         let here = |key: &RecordKey| m.received.contains_key(key);
         for key in counted.filter(|key| !here(key)) {
-            found.push(format!("{id:?} claims to have {held:?}, but never received {key:?}."));
+            found
+                .push(format!("{id:?} claims to have {replica_ts:?}, but never received {key:?}."));
         }
-        for key in m.received.keys().filter(|key| key.seq > held.get(key.origin)) {
-            found.push(format!("{id:?} has {key:?}, but claims to have only {held:?}."));
+        for key in m.received.keys().filter(|key| key.seq > replica_ts.get(key.origin)) {
+            found.push(format!("{id:?} has {key:?}, but claims to have only {replica_ts:?}."));
         }
-        for key in m.received.keys().filter(|key| key.seq <= held.get(key.origin)) {
+        for key in m.received.keys().filter(|key| key.seq <= replica_ts.get(key.origin)) {
             let logged = m.state.replica.record(*key).is_some();
             let is_gone = key.seq <= gone.get(key.origin);
             let is_blocked = m.state.replica.pending().any(|r| r.key() == *key);

@@ -138,8 +138,10 @@ pub fn available() -> Vec<Kind> {
     for (language, users) in [(PYTHON, &python[..]), (JAVASCRIPT, &[Kind::JavaScript])] {
         match language.check_installed() {
             Ok(()) => kinds.extend(users),
-            Err(why) if env::var_os("CHINWAG_FAULTS_ALL_CLIENTS").is_some() => panic!("{why}"),
-            Err(why) => announce(&format!("NOT TRIED: the clients {users:?}; {why}")),
+            Err(reason) if env::var_os("CHINWAG_FAULTS_ALL_CLIENTS").is_some() => {
+                panic!("{reason}")
+            }
+            Err(reason) => announce(&format!("NOT TRIED: the clients {users:?}; {reason}")),
         }
     }
     kinds

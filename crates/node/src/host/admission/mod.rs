@@ -11,16 +11,20 @@
 mod penalties;
 mod waiting;
 
+use crate::protocol::ErasedService;
 pub use penalties::Penalties;
 
 use super::{
     Context, DropReason, Envelope, HostConfig, HostError, Observer, lifecycle::Lifecycle,
     state_machine::StateMachine,
 };
-use crate::{config::MissingDependencies, storage::Storage, transport::Address};
+use crate::{
+    config::MissingDependencies,
+    protocol::{Message, Replica, Update},
+    transport::Address,
+};
 use chinwag_proto::{
-    Message, Order, Refusal, Replica, ReplicaId, RequestId, Sender, Service, ServicePanic, Update,
-    UpdateClass,
+    Order, Refusal, ReplicaId, RequestId, Sender, Service, ServicePanic, UpdateClass,
 };
 use penalties::ReloadPenalties;
 use std::time::Duration;
@@ -54,9 +58,9 @@ pub(super) struct Admission {
 }
 
 /// A message from a client or a verified peer.
-pub(super) struct Candidate<'a, S: Service> {
+pub(super) struct Candidate<'a> {
     pub envelope: Envelope<'a>,
-    pub message: &'a Message<S>,
+    pub message: &'a Message,
     /// Whether a client names the random identity of a cluster that this replica does not have.
     pub is_foreign: bool,
     /// Whether a copy is about to replace the state, so that any change would be lost.
@@ -107,10 +111,10 @@ impl Admission {
     }
 
     /// Decides about a message, and reserves memory and disk space for an accepted one.
-    pub fn check<S: Service>(
+    pub fn check(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        candidate: &Candidate<'_, S>,
+        cx: &mut Context,
+        candidate: &Candidate<'_>,
         lifecycle: &Lifecycle,
     ) -> Result<Decision, HostError> {
         let Candidate { envelope, message, is_foreign, is_installing } = *candidate;
@@ -176,12 +180,12 @@ impl Admission {
     /// Returns the first reason to refuse an update.
     ///
     /// A refusal promises that the update has no effect, so only a new one may be refused for a limit.
-    fn check_update<S: Service>(
+    fn check_update(
         &self,
         envelope: Envelope<'_>,
-        update: &Update<S>,
+        update: &Update,
         class: UpdateClass,
-        machine: &StateMachine<S>,
+        machine: &StateMachine,
     ) -> Option<Denial> {
         let replica = machine.replica();
         let is_duplicate = class == UpdateClass::Duplicate;
@@ -190,7 +194,9 @@ impl Admission {
             return Some(Refusal::Restored.into());
         }
         // The host needs the order before the handler validates the operation.
-        let Ok(order) = ServicePanic::catch("order", &update.op, || S::order(&update.op)) else {
+        let Ok(order) =
+            ServicePanic::catch("order", &update.op, || ErasedService::order(&update.op))
+        else {
             return Some(Refusal::Invalid.into());
         };
         if !is_duplicate && self.penalties.refuses(envelope.now, envelope.from) {
@@ -205,7 +211,7 @@ impl Admission {
         }
         // Our clients do not send this. The leader could not decline it, so one absent replica would stop all
         // updates.
-        if order == Order::Immediate && S::declined(&update.op).is_none() {
+        if order == Order::Immediate && ErasedService::declined(&update.op).is_none() {
             return Some(Refusal::Invalid.into());
         }
         if reuses_key(update.id, replica) {
@@ -224,12 +230,7 @@ impl Admission {
     }
 
     /// Returns whether an update may wait for its dependencies.
-    fn may_block<S: Service>(
-        &self,
-        update: &Update<S>,
-        order: Order,
-        machine: &StateMachine<S>,
-    ) -> bool {
+    fn may_block(&self, update: &Update, order: Order, machine: &StateMachine) -> bool {
         let replica = machine.replica();
         if self.missing_dependencies == MissingDependencies::Reject
             && !replica.replica_ts().covers(&update.prev)
@@ -251,11 +252,7 @@ impl Admission {
     /// Returns whether the records behind a failed one have filled the log, so that this message must not add
     /// any. They cannot leave the log, and no peer knows that it must pause. To its peers, the replica then
     /// lags as an absent one does.
-    fn is_full_after_failure<S: Service>(
-        &self,
-        message: &Message<S>,
-        replica: &Replica<S>,
-    ) -> bool {
+    fn is_full_after_failure(&self, message: &Message, replica: &Replica) -> bool {
         let adds_records = match message {
             Message::Gossip(gossip) => !gossip.log.is_empty(),
             other => matches!(other, Message::Sequencing(_)),
@@ -282,11 +279,7 @@ impl Admission {
 
     /// Compares the length of the log with its limit, of which the shares of silent members stay free. The
     /// result decides about updates until the next call.
-    pub fn measure_log<S: Service>(
-        &mut self,
-        machine: &StateMachine<S>,
-        is_silent: impl Fn(ReplicaId) -> bool,
-    ) {
+    pub fn measure_log(&mut self, machine: &StateMachine, is_silent: impl Fn(ReplicaId) -> bool) {
         let membership = machine.node().membership;
         let mut members = 0;
         let mut heard = 0;
@@ -321,11 +314,7 @@ impl Admission {
 ///
 /// Gossip is not checked here, because such a claim by a peer means that this replica has lost data and must
 /// stop.
-fn is_impossible<S: Service>(
-    sender: Sender,
-    message: &Message<S>,
-    machine: &StateMachine<S>,
-) -> bool {
+fn is_impossible(sender: Sender, message: &Message, machine: &StateMachine) -> bool {
     let (Sender::Replica(_), Message::Pull { replica_ts }) = (sender, message) else {
         return false;
     };
@@ -334,7 +323,7 @@ fn is_impossible<S: Service>(
 }
 
 /// Returns whether the replica knows the idempotency key of an update only with other operations.
-fn reuses_key<S: Service>(update: RequestId, replica: &Replica<S>) -> bool {
+fn reuses_key(update: RequestId, replica: &Replica) -> bool {
     let Some(same_key) = update.same_key() else { return false };
     let executed = replica.executed_in(same_key.clone());
     let waiting = replica.waiting_of(update.client).filter(|id| same_key.contains(id));
@@ -348,7 +337,6 @@ mod tests {
     use super::*;
     use crate::host::fixtures::{MEMBERS, MS, Parts, SECOND, address, config, from_client, update};
     use chinwag_proto::{ClientId, ReplicaManager};
-    use chinwag_services::Counter;
 
     struct Fixture {
         admission: Admission,
@@ -364,7 +352,7 @@ mod tests {
         }
 
         /// Returns the denial of an update after one second, or `None` if it is accepted.
-        fn denial(&mut self, update: Update<Counter>) -> Option<Denial> {
+        fn denial(&mut self, update: Update) -> Option<Denial> {
             let envelope = from_client(SECOND, update.id.client);
             let candidate = Candidate {
                 envelope,
@@ -385,7 +373,7 @@ mod tests {
     fn limits_refuse_new_updates_but_no_duplicates() {
         type ReachLimit = fn(&mut Fixture);
         let limits: [(Refusal, ReachLimit); 3] = [
-            (Refusal::DiskFull, |host| host.parts.journal.storage_mut().is_full = true),
+            (Refusal::DiskFull, |host| host.parts.storage().is_full = true),
             (Refusal::LogFull, |host| {
                 host.admission.set_log_records_max(1);
                 host.admission.measure_log(&host.parts.machine, |_| false);

@@ -1,8 +1,11 @@
 //! Gives each address a share of the memory for queries and ordered updates that wait. The protocol holds
 //! these requests, and limits only their total number.
 
-use crate::transport::{Address, Shares};
-use chinwag_proto::{ManagerState, Message, Order, RequestId, Service, WAITING_QUERIES_MAX};
+use crate::{
+    protocol::{ErasedService, ManagerState, Message},
+    transport::{Address, Shares},
+};
+use chinwag_proto::{Order, RequestId, Service, WAITING_QUERIES_MAX};
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 /// Maximum total size of the waiting requests, in bytes.
@@ -34,12 +37,12 @@ impl Default for WaitingRequests {
 
 impl WaitingRequests {
     /// Counts a message of this size if it has to wait. Returns false if it exceeds the share of its address.
-    pub fn try_reserve<S: Service>(
+    pub fn try_reserve(
         &mut self,
         now: Duration,
-        state: &ManagerState<S>,
+        state: &ManagerState,
         from: Address,
-        message: &Message<S>,
+        message: &Message,
         bytes: usize,
     ) -> bool {
         let Some(id) = must_wait(state, message) else { return true };
@@ -61,7 +64,7 @@ impl WaitingRequests {
         true
     }
 
-    fn sweep<S: Service>(&mut self, now: Duration, state: &ManagerState<S>) {
+    fn sweep(&mut self, now: Duration, state: &ManagerState) {
         if now < self.sweep_from {
             return;
         }
@@ -75,12 +78,12 @@ impl WaitingRequests {
     }
 }
 
-fn must_wait<S: Service>(state: &ManagerState<S>, message: &Message<S>) -> Option<RequestId> {
+fn must_wait(state: &ManagerState, message: &Message) -> Option<RequestId> {
     if let Message::Query { id, prev, .. } = message {
         return (!state.replica.value_ts().covers(prev)).then_some(*id);
     }
     let Message::Update(update) = message else { return None };
-    if S::order(&update.op) == Order::Causal {
+    if ErasedService::order(&update.op) == Order::Causal {
         return None;
     }
     // A refusal promises that the update has no effect, so a known update is never refused.

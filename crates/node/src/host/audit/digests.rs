@@ -2,12 +2,11 @@
 
 use crate::{
     host::{HostError, state_machine::StateMachine},
+    protocol::{Capture, ProcessedRecord},
     storage::{Background, background::Task, checkpoint::has_tables},
     wire::{DATA_PROBLEM_BYTES_MAX, NoDigest, Schema, ValueReport},
 };
-use chinwag_proto::{
-    Capture, ProcessedRecord, Reach, Rules, Service, ServicePanic, Timestamp, encoding,
-};
+use chinwag_proto::{Reach, Rules, ServicePanic, Timestamp, encoding};
 use chinwag_reflect::ValueDigest;
 use std::time::Duration;
 
@@ -28,11 +27,11 @@ type Digest = Result<ValueDigest, NoDigest>;
 
 /// One captured value or running digest, and the last result.
 #[derive(Debug)]
-pub(super) struct ValueDigests<S: Service> {
+pub(super) struct ValueDigests {
     background: Background,
     /// [`StateMachine::replacements`] for the replica from which the capture and the digests come.
     replacements: u64,
-    captured: Option<Captured<S>>,
+    captured: Option<Captured>,
     /// The timestamp is `None` if the replica has been replaced since the digest began.
     running: Option<(Option<Timestamp>, Task<Digest>)>,
     last: Option<(Timestamp, Digest)>,
@@ -43,19 +42,19 @@ pub(super) struct ValueDigests<S: Service> {
 }
 
 #[derive(Debug)]
-struct Captured<S: Service> {
-    capture: Capture<S>,
+struct Captured {
+    capture: Capture,
     made_at: Duration,
     asked_at: Duration,
 }
 
-impl<S: Service> Captured<S> {
+impl Captured {
     fn expires_at(&self) -> Duration {
         (self.asked_at + CAPTURE_IDLE_TIMEOUT).min(self.made_at + CAPTURE_AGE_MAX)
     }
 }
 
-impl<S: Service> ValueDigests<S> {
+impl ValueDigests {
     pub fn new(background: Background) -> Self {
         Self {
             background,
@@ -68,7 +67,7 @@ impl<S: Service> ValueDigests<S> {
         }
     }
 
-    pub fn on_processed(&mut self, step: &[ProcessedRecord<S>]) {
+    pub fn on_processed(&mut self, step: &[ProcessedRecord]) {
         if let Some(captured) = &mut self.captured {
             captured.capture.note(step);
         }
@@ -92,7 +91,7 @@ impl<S: Service> ValueDigests<S> {
     }
 
     /// Follows the time and the replica. Each commit must call this once, before [`ValueDigests::answer`].
-    pub fn advance(&mut self, now: Duration, machine: &StateMachine<S>) -> Result<(), HostError> {
+    pub fn advance(&mut self, now: Duration, machine: &StateMachine) -> Result<(), HostError> {
         self.collect()?;
         if self.replacements != machine.replacements() {
             self.replacements = machine.replacements();
@@ -114,7 +113,7 @@ impl<S: Service> ValueDigests<S> {
         &mut self,
         now: Duration,
         at: Option<&Timestamp>,
-        machine: &mut StateMachine<S>,
+        machine: &mut StateMachine,
         awaits_data: bool,
     ) -> Result<ValueReport, HostError> {
         if let Some(captured) = &mut self.captured {
@@ -126,11 +125,11 @@ impl<S: Service> ValueDigests<S> {
             Some(at) => self.digest(now, at, machine)?,
         };
         let value_ts = machine.replica().value_ts().clone();
-        Ok(ValueReport { types: Schema::of::<S>().types(), value_ts, digest })
+        Ok(ValueReport { types: Schema::of_table(machine.service()).types(), value_ts, digest })
     }
 
     /// An earlier capture serves as well as a new one, because it can reach every later timestamp.
-    fn capture(&mut self, now: Duration, machine: &mut StateMachine<S>) -> NoDigest {
+    fn capture(&mut self, now: Duration, machine: &mut StateMachine) -> NoDigest {
         if self.captured.is_some() {
             return NoDigest::Captured;
         }
@@ -144,7 +143,7 @@ impl<S: Service> ValueDigests<S> {
             // Cloning a value that is too deep would overflow the stack, which ends the process. The check
             // would read all rows of a table.
             if !has_tables {
-                encoding::size::<S, _>(replica.value())?;
+                replica.value().size()?;
             }
             Ok::<_, encoding::DataError>(Capture::of(replica))
         });
@@ -162,10 +161,10 @@ impl<S: Service> ValueDigests<S> {
         &mut self,
         now: Duration,
         at: &Timestamp,
-        machine: &StateMachine<S>,
+        machine: &StateMachine,
     ) -> Result<Digest, HostError> {
         let rules = *machine.node().rules();
-        let reach = |captured: &Captured<S>| captured.capture.reach(&rules, machine.replica(), at);
+        let reach = |captured: &Captured| captured.capture.reach(&rules, machine.replica(), at);
         if let Some(captured) = self.captured.take_if(|captured| reach(captured) == Reach::Reached)
         {
             self.began_at.get_or_insert(now);
@@ -192,11 +191,11 @@ impl<S: Service> ValueDigests<S> {
 
 const PANICKED: &str = "the service panicked; see the log of the replica";
 
-fn digest_at<S: Service>(capture: Capture<S>, rules: &Rules, target: &Timestamp) -> Digest {
+fn digest_at(capture: Capture, rules: &Rules, target: &Timestamp) -> Digest {
     // The service can panic here although it has not in the replica, because some updates are left out.
     let (value, applied) = ServicePanic::catch("apply", target, || capture.value_at(rules, target))
         .map_err(|_| failed(&PANICKED))?;
-    ValueDigest::of(&value, &applied).map_err(|error| failed(&error))?.ok_or(NoDigest::OptedOut)
+    value.digest(&applied).map_err(|error| failed(&error))?.ok_or(NoDigest::OptedOut)
 }
 
 fn failed(error: &impl ToString) -> NoDigest {

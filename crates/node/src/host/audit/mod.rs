@@ -15,13 +15,11 @@ use super::{
     state_machine::StateMachine,
 };
 use crate::{
-    storage::Storage,
+    protocol::ProcessedRecord,
     transport::Address,
     wire::{AuditMessage, Divergence, Packet},
 };
-use chinwag_proto::{
-    MEMBERS_MAX, Membership, ProcessedRecord, ReplicaId, Rules, Service, Timestamp,
-};
+use chinwag_proto::{MEMBERS_MAX, Membership, ReplicaId, Rules, Timestamp};
 use chinwag_reflect::{DigestComparison, ValueDigest};
 use digests::ValueDigests;
 use std::{collections::BTreeSet, mem, time::Duration};
@@ -41,11 +39,11 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The audits of one replica, and its answers to the comparisons of clients.
 #[derive(Debug)]
-pub(super) struct Audits<S: Service> {
+pub(super) struct Audits {
     me: ReplicaId,
     /// Clients have their own capture, so that they cannot keep the members from their audits.
-    for_clients: ValueDigests<S>,
-    for_members: ValueDigests<S>,
+    for_clients: ValueDigests,
+    for_members: ValueDigests,
     /// The inputs since the last commit.
     client_requests: Vec<(Address, u32, Option<Timestamp>)>,
     messages: Vec<(ReplicaId, AuditMessage)>,
@@ -64,7 +62,7 @@ pub(super) struct Audits<S: Service> {
     outvoted_by: Vec<ReplicaId>,
 }
 
-impl<S: Service> Audits<S> {
+impl Audits {
     pub fn new(config: &HostConfig, now: Duration) -> Self {
         let interval = if config.node.is_reader() { None } else { config.audit_interval };
         let mut audits = Self {
@@ -94,7 +92,7 @@ impl<S: Service> Audits<S> {
         self.messages.push((from, message));
     }
 
-    pub fn on_processed(&mut self, step: &[ProcessedRecord<S>]) {
+    pub fn on_processed(&mut self, step: &[ProcessedRecord]) {
         self.for_clients.on_processed(step);
         self.for_members.on_processed(step);
     }
@@ -139,7 +137,7 @@ impl<S: Service> Audits<S> {
     /// Handles the inputs since the last commit, and queues the replies and the requests that are due.
     pub fn advance(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        cx: &mut Context,
         lifecycle: &Lifecycle,
         peers: &Peers,
     ) -> Result<(), HostError> {
@@ -174,7 +172,7 @@ impl<S: Service> Audits<S> {
     }
 
     /// Sends the next requests of the running audit, or else its outcome.
-    fn ask(&mut self, now: Duration, outbox: &mut Outbox<S>) {
+    fn ask(&mut self, now: Duration, outbox: &mut Outbox) {
         let requests = self.running.as_mut().map(|audit| audit.requests(now)).unwrap_or_default();
         if !requests.is_empty() {
             self.due_at = Some(now + REQUEST_INTERVAL);
@@ -193,7 +191,7 @@ impl<S: Service> Audits<S> {
         }
     }
 
-    fn send(&mut self, to: ReplicaId, message: AuditMessage, outbox: &mut Outbox<S>) {
+    fn send(&mut self, to: ReplicaId, message: AuditMessage, outbox: &mut Outbox) {
         if to == self.me {
             self.messages.push((to, message));
         } else {
@@ -201,11 +199,7 @@ impl<S: Service> Audits<S> {
         }
     }
 
-    fn handle_messages(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        awaits_data: bool,
-    ) -> Result<(), HostError> {
+    fn handle_messages(&mut self, cx: &mut Context, awaits_data: bool) -> Result<(), HostError> {
         let now = cx.now;
         while !self.messages.is_empty() {
             match self.messages.remove(0) {
@@ -237,8 +231,8 @@ impl<S: Service> Audits<S> {
         &mut self,
         now: Duration,
         mut digests: Vec<(ReplicaId, ValueDigest)>,
-        machine: &StateMachine<S>,
-        observer: &mut impl Observer<S>,
+        machine: &StateMachine,
+        observer: &mut dyn Observer,
     ) {
         // The outcome can be about the value before a repair.
         let Some(own) = self.for_members.last().filter(|own| digests.contains(&(self.me, *own)))

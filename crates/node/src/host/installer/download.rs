@@ -1,14 +1,15 @@
 //! How a replica receives the snapshot of a member. `host/snapshots.rs` sends it.
 
 use crate::{
-    host::{HostError, journal::Journal},
+    host::{Context, HostError},
+    protocol::Replica,
     storage::{
-        Disk, ReadAt, Storage, StorageError, StreamReader, disk::io_error, file_storage::COPY,
+        Disk, ReadAt, StorageError, StreamReader, disk::io_error, file_storage::COPY,
         migration::recover_rows,
     },
     wire::{Chunk, ChunkRequest, IncomingSnapshot, StateError},
 };
-use chinwag_proto::{Replica, ReplicaId, Service};
+use chinwag_proto::ReplicaId;
 use std::{mem, sync::Arc, time::Duration};
 
 /// How long to wait after an invalid snapshot before the next member is asked.
@@ -79,14 +80,15 @@ impl Download {
     }
 
     /// Handles a chunk. Decodes the root when the snapshot is complete. Errors: the disk has failed.
-    pub fn on_chunk<S: Service>(
+    pub fn on_chunk(
         &mut self,
-        now: Duration,
         from: ReplicaId,
         members: &[ReplicaId],
         chunk: &Chunk,
-        journal: &mut Journal<S, impl Storage>,
-    ) -> Result<Option<Result<Replica<S>, StateError>>, HostError> {
+        cx: &mut Context,
+    ) -> Result<Option<Result<Replica, StateError>>, HostError> {
+        let service = cx.machine.service();
+        let Context { now, ref mut journal, .. } = *cx;
         let is_asked = !members.is_empty() && from == self.source(members);
         if !is_asked || !self.chunks.take(now, chunk) {
             return Ok(None);
@@ -98,7 +100,7 @@ impl Download {
         let copy = self.store(chunk, journal.storage_mut().scratch()).and_then(|file| {
             let Some(file) = file else { return Ok(None) };
             let (types, rows) = mem::take(&mut self.reader).into_rows(file, 0, COPY.into());
-            recover_rows(&types, rows).map(Some)
+            recover_rows(service, &types, rows).map(Some)
         });
         journal.set_disk_full(matches!(copy, Err(StorageError::NoSpace { .. })));
         if copy.is_err() {
@@ -153,21 +155,21 @@ impl Download {
 mod tests {
     use super::*;
     use crate::{
-        host::fixtures::{Parts, config},
+        host::fixtures::{COUNTER, Parts, add, config},
+        protocol::{Input, Message, ServiceTable, Update, empty_replica},
         storage::{Saved, StreamWriter, snapshot},
     };
-    use chinwag_proto::{
-        ClientId, Input, Membership, Message, ReplicaManager, RequestId, Sender, Serial, Update,
-    };
-    use chinwag_services::{Counter, OrSet};
+    use chinwag_proto::{ClientId, Membership, ReplicaManager, RequestId, Sender, Serial};
+    use chinwag_services::OrSet;
 
     const MEMBERS: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(2)];
     const GROUP: Membership = Membership::of(3);
 
     /// A replica with this number of updates, whose log needs several chunks.
-    fn replica(updates: u64) -> Replica<Counter> {
+    fn replica(updates: u64) -> Replica {
         let node = ReplicaManager::new(MEMBERS[0], GROUP);
-        let mut state = node.start(Replica::empty(GROUP.replicas.into()), &mut Default::default());
+        let mut state =
+            node.start(empty_replica(COUNTER, GROUP.replicas.into()), &mut Default::default());
         for number in 1..=updates {
             let client = ClientId(number);
             let serial = Serial { incarnation: 0, number };
@@ -177,25 +179,26 @@ mod tests {
                 period: 0,
                 acknowledged: serial,
                 prev: GROUP.zero(),
-                op: 1,
+                op: add(1),
                 time_ms: 0,
             };
             let input = Input::Message(Sender::FrontEnd(client), Message::Update(update));
-            node.handle(&mut state, input, &mut Default::default());
+            COUNTER.scope(|| node.handle(&mut state, input, &mut Default::default()));
         }
         state.replica
     }
 
-    fn stream<S: Service>(mut replica: Replica<S>) -> Vec<u8> {
+    fn stream(mut replica: Replica) -> Vec<u8> {
         StreamWriter::new(&mut replica, &Saved::default().rows).unwrap().read(usize::MAX).unwrap()
     }
 
     /// Lets the first member answer with this stream and the second one with that, until a copy is complete.
     /// Both answer every request.
-    fn copy(streams: [&[u8]; 2]) -> Result<Replica<Counter>, StateError> {
+    fn copy(streams: [&[u8]; 2]) -> Result<Replica, StateError> {
         let mut download = Download::new(Duration::ZERO, 7);
-        let mut journal = Parts::new(&config()).journal;
+        let mut parts = Parts::new(&config());
         for now in (0..100).map(|step| PAUSE_AFTER_FAILURE * step) {
+            parts.now = now;
             let Some(request) = download.ask(now, &MEMBERS) else {
                 continue;
             };
@@ -203,9 +206,7 @@ mod tests {
                 let rest = stream.iter().skip(request.offset.try_into().unwrap());
                 let bytes = rest.take(request.length as usize).copied().collect();
                 let chunk = Chunk { bytes, ..Chunk::gone(request) };
-                if let Some(copy) =
-                    download.on_chunk(now, from, &MEMBERS, &chunk, &mut journal).unwrap()
-                {
+                if let Some(copy) = download.on_chunk(from, &MEMBERS, &chunk, &mut parts).unwrap() {
                     return copy;
                 }
             }
@@ -222,7 +223,7 @@ mod tests {
 
     #[test]
     fn copy_with_other_types_is_refused() {
-        let other = stream(Replica::<OrSet>::empty(3));
+        let other = stream(empty_replica(ServiceTable::of::<OrSet>(), 3));
 
         assert!(matches!(copy([&other, &other]), Err(StateError::ChangedTypes { .. })));
     }
@@ -251,7 +252,7 @@ mod tests {
         {
             let mut altered = snapshot.clone();
             altered[place] = byte;
-            let Ok(replica) = snapshot::decode::<Counter>(&altered) else { continue };
+            let Ok(replica) = snapshot::decode(COUNTER, &altered) else { continue };
             let foreign = replica.log().any(|record| record.origin.0 >= GROUP.replicas);
             assert!(!(foreign && replica.is_sound()), "byte {place} as {byte}");
             read += 1;

@@ -8,16 +8,15 @@
 mod download;
 
 use super::{
-    Context, HostError, Observer, journal::CheckpointEnd, outbox::Outbox,
-    state_machine::StateMachine,
+    Context, HostError, journal::CheckpointEnd, outbox::Outbox, state_machine::StateMachine,
 };
 use crate::{
-    storage::{Storage, recovery::catch_interruption},
+    protocol::Replica,
+    storage::recovery::catch_interruption,
     wire::{Chunk, Packet, RepairProgress, StateError},
 };
 use chinwag_proto::{
-    Digests, GOSSIP_LOG_MAX, GroupReport, Interruption, Replica, ReplicaId, Service, Timer,
-    Timestamp,
+    Digests, GOSSIP_LOG_MAX, GroupReport, Interruption, ReplicaId, Timer, Timestamp,
 };
 use download::Download;
 use std::{mem, time::Duration};
@@ -29,8 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The snapshot that a replica needs or receives. There is at most one.
 #[derive(Debug)]
-pub(super) struct SnapshotInstaller<S: Service> {
-    incoming: Option<Box<Incoming<S>>>,
+pub(super) struct SnapshotInstaller {
+    incoming: Option<Box<Incoming>>,
     /// Since when the member has got no further trimmed records, and the ones that it has.
     stalled: Option<(Duration, Timestamp)>,
     /// The source of the last snapshot that has failed, and the time until which other sources come first.
@@ -67,23 +66,23 @@ pub(super) enum SnapshotProgress {
 }
 
 #[derive(Debug)]
-struct Incoming<S: Service> {
+struct Incoming {
     reason: Reason,
     source: ReplicaId,
     download: Download,
-    stage: Stage<S>,
+    stage: Stage,
 }
 
 #[derive(Debug)]
-enum Stage<S: Service> {
+enum Stage {
     Receiving,
     /// The snapshot for a member is complete, and waits until the journal has all changes of the old state.
-    Received(Replica<S>),
+    Received(Replica),
     /// The checkpoint of the snapshot is being written.
-    Installing(Replica<S>),
+    Installing(Replica),
 }
 
-impl<S: Service> SnapshotInstaller<S> {
+impl SnapshotInstaller {
     pub fn new(process_id: u16) -> Self {
         Self {
             incoming: None,
@@ -157,7 +156,7 @@ impl<S: Service> SnapshotInstaller<S> {
         peer: ReplicaId,
         peer_ts: &Timestamp,
         report: &GroupReport,
-        machine: &StateMachine<S>,
+        machine: &StateMachine,
     ) {
         let node = machine.node();
         let replica = machine.replica();
@@ -183,7 +182,7 @@ impl<S: Service> SnapshotInstaller<S> {
     }
 
     /// Returns the request for the next chunk, if it is due.
-    pub fn next_request(&mut self, now: Duration) -> Option<Packet<S>> {
+    pub fn next_request(&mut self, now: Duration) -> Option<Packet> {
         let incoming = self.incoming.as_mut().filter(|incoming| incoming.is_receiving())?;
         incoming.download.ask(now, &[incoming.source]).map(Packet::SnapshotRequest)
     }
@@ -196,7 +195,7 @@ impl<S: Service> SnapshotInstaller<S> {
     }
 
     /// Queues the request of a member for the next chunk, if it is due, or gives a failed snapshot up.
-    pub fn ask_peer(&mut self, now: Duration, outbox: &mut Outbox<S>) {
+    pub fn ask_peer(&mut self, now: Duration, outbox: &mut Outbox) {
         let Some(source) = self.incoming.as_ref().map(|incoming| incoming.source) else { return };
         let request = self.next_request(now);
         if self.has_failed() {
@@ -214,10 +213,10 @@ impl<S: Service> SnapshotInstaller<S> {
     /// reader begins the checkpoint.
     pub fn on_chunk(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        cx: &mut Context,
         from: ReplicaId,
         chunk: &Chunk,
-        send_to_source: impl FnOnce(Packet<S>, &mut Outbox<S>),
+        send_to_source: impl FnOnce(Packet, &mut Outbox),
     ) -> Result<SnapshotProgress, HostError> {
         let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.is_receiving())
         else {
@@ -225,9 +224,7 @@ impl<S: Service> SnapshotInstaller<S> {
         };
         let end = Packet::SnapshotRequest(incoming.download.end());
         let sources = [incoming.source];
-        let Some(result) =
-            incoming.download.on_chunk(cx.now, from, &sources, chunk, &mut cx.journal)?
-        else {
+        let Some(result) = incoming.download.on_chunk(from, &sources, chunk, cx)? else {
             return Ok(SnapshotProgress::Pending);
         };
         send_to_source(end, &mut cx.outbox);
@@ -249,10 +246,7 @@ impl<S: Service> SnapshotInstaller<S> {
 
     /// Begins the checkpoint of a member's complete snapshot, or continues with a durable snapshot. At a
     /// member, the journal must have no queued changes.
-    pub fn install(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-    ) -> Result<SnapshotProgress, HostError> {
+    pub fn install(&mut self, cx: &mut Context) -> Result<SnapshotProgress, HostError> {
         let Some(incoming) = &mut self.incoming else { return Ok(SnapshotProgress::Pending) };
         let me = cx.machine.node().id;
         let Incoming { reason, source, .. } = **incoming;
@@ -316,7 +310,7 @@ impl<S: Service> SnapshotInstaller<S> {
     }
 }
 
-impl<S: Service> Incoming<S> {
+impl Incoming {
     fn is_receiving(&self) -> bool {
         matches!(self.stage, Stage::Receiving)
     }
@@ -328,8 +322,8 @@ impl<S: Service> Incoming<S> {
     /// Begins the checkpoint of the complete snapshot.
     fn begin_checkpoint(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        mut replica: Replica<S>,
+        cx: &mut Context,
+        mut replica: Replica,
     ) -> Result<SnapshotProgress, HostError> {
         cx.journal.finish_checkpoint(cx.machine.replica_mut(), true, &mut cx.observer)?;
         if let Some(end) = cx.journal.begin_checkpoint_of_copy(&mut replica)? {
@@ -340,11 +334,7 @@ impl<S: Service> Incoming<S> {
     }
 
     /// Begins again, because the snapshot has not become durable.
-    fn on_failed_checkpoint(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        end: CheckpointEnd,
-    ) -> SnapshotProgress {
+    fn on_failed_checkpoint(&mut self, cx: &mut Context, end: CheckpointEnd) -> SnapshotProgress {
         self.download.fail(cx.now);
         cx.journal.set_disk_full(matches!(end, CheckpointEnd::NoSpace(_)));
         match end {

@@ -13,13 +13,13 @@ mod handshake;
 mod restore;
 mod secret;
 
-use super::{
-    Context, HostConfig, HostError, Observer, outbox::Outbox, state_machine::StateMachine,
+use super::{Context, HostConfig, HostError, outbox::Outbox, state_machine::StateMachine};
+use crate::{
+    protocol::{Message, Replica},
+    wire::RestoreOffer,
 };
-use crate::{storage::Storage, wire::RestoreOffer};
 use chinwag_proto::{
-    ClusterSecret, Handshake, Membership, Message, Replica, ReplicaId, ReplicaManager, Rules,
-    Sender, Service,
+    ClusterSecret, Handshake, Membership, ReplicaId, ReplicaManager, Rules, Sender,
 };
 pub(super) use restore::offer_of;
 
@@ -54,11 +54,7 @@ enum Phase {
 
 impl Lifecycle {
     /// Chooses the first phase for a recovered replica.
-    pub fn start<S: Service>(
-        config: &HostConfig,
-        now: Duration,
-        machine: &StateMachine<S>,
-    ) -> Self {
+    pub fn start(config: &HostConfig, now: Duration, machine: &StateMachine) -> Self {
         let ReplicaManager { id: me, membership, .. } = config.node;
         let is_reader = config.node.is_reader();
         // No member depends on the state of a reader, so it has no questions.
@@ -111,22 +107,22 @@ impl Lifecycle {
     }
 
     /// Returns whether the replica has updates, but not yet the secret with which to sign their timestamps.
-    pub fn cannot_sign<S: Service>(&self, replica: &Replica<S>) -> bool {
+    pub fn cannot_sign(&self, replica: &Replica) -> bool {
         self.awaits_secret() && replica.replica_ts().weight() > 0
     }
 
     /// Returns whether the replica can answer queries and polls.
-    pub fn may_answer<S: Service>(&self, replica: &Replica<S>) -> bool {
+    pub fn may_answer(&self, replica: &Replica) -> bool {
         !self.awaits_data() && !self.cannot_sign(replica)
     }
 
     /// Returns whether the start has advanced far enough for a handler to get this message.
-    pub fn may_handle<S: Service>(
+    pub fn may_handle(
         &self,
         now: Duration,
         sender: Sender,
-        message: &Message<S>,
-        machine: &StateMachine<S>,
+        message: &Message,
+        machine: &StateMachine,
     ) -> bool {
         let lacks_secret = matches!(sender, Sender::Replica(_)) && self.awaits_secret();
         let accepts_updates = self.accepts_updates(now);
@@ -137,7 +133,7 @@ impl Lifecycle {
     }
 
     /// Returns whether the start has advanced far enough for this message to leave.
-    pub fn may_send<S: Service>(&self, now: Duration, message: &Message<S>) -> bool {
+    pub fn may_send(&self, now: Duration, message: &Message) -> bool {
         Handshake::may_send(self.accepts_updates(now), message)
     }
 
@@ -152,7 +148,7 @@ impl Lifecycle {
 
     /// Queues the requests of a restored replica for offers. In the other phases, returns the peers that must
     /// get a heartbeat now.
-    pub fn ask<S: Service>(&mut self, now: Duration, outbox: &mut Outbox<S>) -> Vec<ReplicaId> {
+    pub fn ask(&mut self, now: Duration, outbox: &mut Outbox) -> Vec<ReplicaId> {
         if let Phase::Restoring(restoring) = &mut self.phase {
             restoring.ask(now, outbox);
             return Vec::new();
@@ -218,10 +214,7 @@ impl Lifecycle {
     }
 
     /// Stores the secret of the cluster as soon as it is known. Returns whether it has just become durable.
-    pub fn store_secret<S: Service>(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-    ) -> Result<bool, HostError> {
+    pub fn store_secret(&mut self, cx: &mut Context) -> Result<bool, HostError> {
         let Some(candidates) = &mut self.secret else { return Ok(false) };
         let Some(secret) = candidates.due(cx.now, self.handshake.unanswered()) else {
             return Ok(false);
@@ -244,9 +237,9 @@ impl Lifecycle {
     // ---- restoring ----
 
     /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
-    pub fn on_restore_offer<S: Service>(
+    pub fn on_restore_offer(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        cx: &mut Context,
         peer: ReplicaId,
         offer: RestoreOffer,
     ) -> Result<(), HostError> {
@@ -255,10 +248,7 @@ impl Lifecycle {
     }
 
     /// Ends a restore if all replicas have agreed. If the disk is full, a later call tries again.
-    pub fn conclude_restore<S: Service>(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-    ) -> Result<(), HostError> {
+    pub fn conclude_restore(&mut self, cx: &mut Context) -> Result<(), HostError> {
         if let Phase::Restoring(restoring) = &self.phase
             && restoring.conclude(cx)?
         {

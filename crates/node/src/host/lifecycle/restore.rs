@@ -10,10 +10,10 @@
 
 use crate::{
     host::{Context, DropReason, HostError, Observer, outbox::Outbox},
-    storage::Storage,
+    protocol::Replica,
     wire::{Packet, RestoreOffer},
 };
-use chinwag_proto::{Replica, ReplicaId, Restore, Service};
+use chinwag_proto::{ReplicaId, Restore};
 use std::time::Duration;
 
 /// How often a replica asks a peer that has not agreed for its offer.
@@ -36,7 +36,7 @@ impl Restoring {
     }
 
     /// Asks the undecided peers for their offers, if that is due.
-    pub fn ask<S: Service>(&mut self, now: Duration, outbox: &mut Outbox<S>) {
+    pub fn ask(&mut self, now: Duration, outbox: &mut Outbox) {
         if now < self.ask_at {
             return;
         }
@@ -47,9 +47,9 @@ impl Restoring {
     }
 
     /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
-    pub fn on_offer<S: Service>(
+    pub fn on_offer(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        cx: &mut Context,
         peer: ReplicaId,
         offer: RestoreOffer,
         peers: &[ReplicaId],
@@ -72,17 +72,14 @@ impl Restoring {
     }
 
     /// Stores the agreement if all peers have agreed. Returns whether the restore has ended.
-    pub fn conclude<S: Service>(
-        &self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-    ) -> Result<bool, HostError> {
+    pub fn conclude(&self, cx: &mut Context) -> Result<bool, HostError> {
         let agreed = RestoreOffer { agreed: true, ..offer_of(cx.machine.replica()) };
         Ok(self.undecided.is_empty() && store(cx, agreed)?)
     }
 }
 
 /// Returns the offer that a replica has stored.
-pub fn offer_of<S: Service>(replica: &Replica<S>) -> RestoreOffer {
+pub fn offer_of(replica: &Replica) -> RestoreOffer {
     match replica.restore() {
         Some(&Restore { backup, start, agreed, .. }) => RestoreOffer { backup, start, agreed },
         // The replica was never restored: its cluster is in service, or was just made.
@@ -91,10 +88,7 @@ pub fn offer_of<S: Service>(replica: &Replica<S>) -> RestoreOffer {
 }
 
 /// Makes a start durable before anyone is told of it. Returns false if there is no space for it yet.
-fn store<S: Service>(
-    cx: &mut Context<S, impl Storage, impl Observer<S>>,
-    offer: RestoreOffer,
-) -> Result<bool, HostError> {
+fn store(cx: &mut Context, offer: RestoreOffer) -> Result<bool, HostError> {
     let mut replica = cx.machine.replica().clone();
     replica.agree(offer.start, offer.agreed);
     let is_stored = cx.machine.install(replica, &mut cx.journal, &mut cx.observer)?.is_some();

@@ -7,11 +7,11 @@
 use super::Arrival;
 use crate::{
     host::{HostError, state_machine::StateMachine},
+    protocol::{Message, Replica},
     wire::{Conflict, InstanceId, Packet, PeerReport},
 };
 use chinwag_proto::{
-    Finding, Loss, Message, PeerEvidence, Promises, RecordKey, Replica, ReplicaId, Service,
-    Timestamp, claims,
+    Finding, Loss, PeerEvidence, Promises, RecordKey, ReplicaId, Timestamp, claims,
 };
 
 /// The evidence about the history of one peer, since the start of this replica.
@@ -26,11 +26,11 @@ pub(super) struct History {
 impl History {
     /// Returns the conflict with the sender of a packet, if there is one. `peer_digests` are those that
     /// accompany gossip. Errors: this replica has lost state and must stop.
-    pub fn check<S: Service>(
+    pub fn check(
         &mut self,
-        arrival: &Arrival<'_, S>,
+        arrival: &Arrival<'_>,
         peer_digests: &[u64],
-        machine: &StateMachine<S>,
+        machine: &StateMachine,
     ) -> Result<Option<Conflict>, HostError> {
         let Arrival { peer, instance, packet, .. } = *arrival;
         let mut expected = None;
@@ -74,11 +74,11 @@ impl History {
     }
 
     /// Returns the report with which the peer, which has the records in `peer_ts`, checks its own state.
-    pub fn report<S: Service>(
+    pub fn report(
         &self,
         peer: ReplicaId,
         peer_ts: &Timestamp,
-        machine: &StateMachine<S>,
+        machine: &StateMachine,
     ) -> PeerReport {
         PeerReport {
             replica_ts: machine.state().expected_at(peer),
@@ -89,11 +89,11 @@ impl History {
     }
 }
 
-fn is_foreign<S: Service>(replica: &Replica<S>, report: &PeerReport) -> bool {
+fn is_foreign(replica: &Replica, report: &PeerReport) -> bool {
     replica.history.secret.zip(report.secret).is_some_and(|(own, other)| own != other)
 }
 
-fn error_of<S: Service>(loss: Loss, peer: ReplicaId, replica: &Replica<S>) -> HostError {
+fn error_of(loss: Loss, peer: ReplicaId, replica: &Replica) -> HostError {
     match loss {
         Loss::Record(RecordKey { origin, seq: known }) => {
             HostError::StateLost { origin, known, remembered: replica.replica_ts().get(origin) }

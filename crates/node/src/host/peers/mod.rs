@@ -21,7 +21,7 @@ use super::{
     outbox::Outbox, state_machine::StateMachine,
 };
 use crate::{
-    storage::Storage,
+    protocol::{Gossip, ManagerState, Message, Sequencing},
     transport::{Link, canonical},
     wire::{
         Conflict, Flow, HeaderExtensions, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet,
@@ -29,8 +29,8 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    Destination, Gossip, GossipWindow, Group, MEMBERS_MAX, ManagerState, Message, Relation,
-    ReplicaId, ReplicaManager, Sequencing, Service, Timestamp, View,
+    Destination, GossipWindow, Group, MEMBERS_MAX, Relation, ReplicaId, ReplicaManager, Timestamp,
+    View,
 };
 use history::History;
 use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
@@ -120,15 +120,15 @@ pub(super) struct EarlyGossip {
 }
 
 /// A packet that names a peer as its sender.
-pub(super) struct Arrival<'a, S: Service> {
+pub(super) struct Arrival<'a> {
     envelope: Envelope<'a>,
     peer: ReplicaId,
     instance: InstanceId,
-    packet: &'a Packet<S>,
+    packet: &'a Packet,
 }
 
-impl<'a, S: Service> Arrival<'a, S> {
-    pub fn new(envelope: Envelope<'a>, peer: ReplicaId, packet: &'a Packet<S>) -> Self {
+impl<'a> Arrival<'a> {
+    pub fn new(envelope: Envelope<'a>, peer: ReplicaId, packet: &'a Packet) -> Self {
         Self { envelope, peer, instance: InstanceId::of(envelope.bytes), packet }
     }
 
@@ -265,10 +265,10 @@ impl Peers {
     /// Returns a reason to drop the packet of a replica that is no member, and tells a removed one so.
     /// `group` is the newest one that this replica knows. Errors: this replica is empty, and its cluster
     /// exists already.
-    pub fn verify_membership<S: Service>(
+    pub fn verify_membership(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        arrival: &Arrival<'_, S>,
+        cx: &mut Context,
+        arrival: &Arrival<'_>,
         lifecycle: &Lifecycle,
         group: &Group,
     ) -> Result<Option<DropReason>, HostError> {
@@ -289,7 +289,7 @@ impl Peers {
                 if !matches!(packet, Packet::Rejected { .. }) {
                     let rejected = Packet::Rejected {
                         to: instance,
-                        why: Rejection::OtherDirectory,
+                        reason: Rejection::OtherDirectory,
                         other: None,
                         timeline: codec.timeline,
                     };
@@ -344,10 +344,10 @@ impl Peers {
 
     /// Checks the data directory and the process that sent a packet. Errors: a peer rejects this replica, and
     /// it must stop.
-    pub fn verify_identity<S: Service>(
+    pub fn verify_identity(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        arrival: &Arrival<'_, S>,
+        cx: &mut Context,
+        arrival: &Arrival<'_>,
         lifecycle: &mut Lifecycle,
     ) -> Result<Verdict, HostError> {
         let state = cx.machine.state();
@@ -370,7 +370,7 @@ impl Peers {
                 }
                 Verdict::Dropped(dropped)
             }
-            Packet::Rejected { why: rejection, other, .. }
+            Packet::Rejected { reason: rejection, other, .. }
                 if self.all[index].identity.may_be(arrival.instance) =>
             {
                 Verdict::Dropped(self.on_rejected(
@@ -394,10 +394,10 @@ impl Peers {
 
     /// Returns a reason to drop a packet if the peer has another history than this replica. Errors: this
     /// replica has lost state and must stop.
-    pub fn verify_history<S: Service>(
+    pub fn verify_history(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        arrival: &Arrival<'_, S>,
+        cx: &mut Context,
+        arrival: &Arrival<'_>,
     ) -> Result<Option<DropReason>, HostError> {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
@@ -418,9 +418,9 @@ impl Peers {
     }
 
     /// Records that a packet has passed both checks, and handles the state of the flow in it.
-    pub fn on_verified<S: Service>(
+    pub fn on_verified(
         &mut self,
-        arrival: &Arrival<'_, S>,
+        arrival: &Arrival<'_>,
         flow: Option<Flow>,
         lifecycle: &Lifecycle,
     ) {
@@ -439,13 +439,13 @@ impl Peers {
     }
 
     /// Handles the notice that a peer does not accept this replica. `other` is the process that it accepts.
-    fn on_rejected<S: Service>(
+    fn on_rejected(
         &mut self,
-        arrival: &Arrival<'_, S>,
+        arrival: &Arrival<'_>,
         rejection: Rejection,
         other: Option<SocketAddr>,
         lifecycle: &mut Lifecycle,
-        observer: &mut impl Observer<S>,
+        observer: &mut dyn Observer,
     ) -> Result<DropReason, HostError> {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
@@ -471,12 +471,12 @@ impl Peers {
 
     /// Records that a peer has accepted another process in the place of this one. Also returns whether this
     /// one must stop: it has not served yet, or its further updates would reach no peer.
-    fn on_displaced<S: Service>(
+    fn on_displaced(
         &mut self,
-        arrival: &Arrival<'_, S>,
+        arrival: &Arrival<'_>,
         conflict: Conflict,
         lifecycle: &Lifecycle,
-        observer: &mut impl Observer<S>,
+        observer: &mut dyn Observer,
     ) -> (DropReason, bool) {
         let (now, from) = arrival.time_and_address();
         let dropped = self.all[arrival.peer.index()].record_conflict(now, from, conflict, observer);
@@ -487,12 +487,12 @@ impl Peers {
     // ---- heartbeats ----
 
     /// Queues a heartbeat for each peer whose turn it is, and for the peers in `also`.
-    pub fn send_heartbeats<S: Service>(
+    pub fn send_heartbeats(
         &mut self,
         now: Duration,
         also: &[ReplicaId],
         replica_ts: &Timestamp,
-        outbox: &mut Outbox<S>,
+        outbox: &mut Outbox,
     ) {
         for peer in self.active_mut() {
             if peer.liveness.probe(now) || also.contains(&peer.id) {
@@ -502,12 +502,7 @@ impl Peers {
     }
 
     /// Answers the heartbeat of a peer that has the records in `peer_ts`.
-    pub fn on_heartbeat<S: Service>(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        peer: ReplicaId,
-        peer_ts: &Timestamp,
-    ) {
+    pub fn on_heartbeat(&mut self, cx: &mut Context, peer: ReplicaId, peer_ts: &Timestamp) {
         self.all[peer.index()].send_report(peer_ts, &cx.machine, &mut cx.outbox);
         self.all[peer.index()].liveness.on_heartbeat(cx.now);
     }
@@ -517,7 +512,7 @@ impl Peers {
     }
 
     /// Sends each peer the reply to a heartbeat, without being asked.
-    pub fn report_to_all<S: Service>(&self, machine: &StateMachine<S>, outbox: &mut Outbox<S>) {
+    pub fn report_to_all(&self, machine: &StateMachine, outbox: &mut Outbox) {
         for peer in self.active() {
             peer.send_report(&machine.node().membership.zero(), machine, outbox);
         }
@@ -533,7 +528,7 @@ impl Peers {
     }
 
     /// Reports the peers without contact: when a contact is lost or found, and regularly while one is lost.
-    pub fn report_lost<S: Service>(&mut self, now: Duration, observer: &mut impl Observer<S>) {
+    pub fn report_lost(&mut self, now: Duration, observer: &mut dyn Observer) {
         let mut is_due = self.report_lost_at.is_some_and(|at| now >= at);
         for peer in self.active_mut() {
             if peer.liveness.is_lost(now) {
@@ -620,12 +615,7 @@ impl Peers {
     }
 
     /// Sends the part of this gossip that the peer needs now.
-    pub fn release_gossip<S: Service>(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        to: ReplicaId,
-        mut gossip: Gossip<S>,
-    ) {
+    pub fn release_gossip(&mut self, cx: &mut Context, to: ReplicaId, mut gossip: Gossip) {
         let now = cx.now;
         let flow = self.flow(to, cx.machine.replica().replica_ts());
         let peer = &mut self.all[to.index()];
@@ -650,7 +640,7 @@ impl Peers {
     }
 
     /// Returns whether to send a message of the vote to this peer, and if so, notes it.
-    pub fn admit_vote<S: Service>(&mut self, peer: ReplicaId, message: &Sequencing<S>) -> bool {
+    pub fn admit_vote(&mut self, peer: ReplicaId, message: &Sequencing) -> bool {
         let peer = &mut self.all[peer.index()];
         let is_behind = peer.link.sending_bytes > PROPOSAL_BACKLOG_BYTES_MAX;
         if is_behind && matches!(message, Sequencing::Propose(_)) {
@@ -667,7 +657,7 @@ impl Peers {
         Flow {
             number: 0,
             seen: self.all[to.index()].replication.seen(),
-            held: replica_ts.clone(),
+            replica_ts: replica_ts.clone(),
             wanted: self.sources.wanted_from(to),
         }
     }
@@ -721,12 +711,12 @@ impl Peers {
     }
 
     /// Replaces the pulls of the protocol among these messages by the pulls that are due.
-    pub fn pull_missing<S: Service>(
+    pub fn pull_missing(
         &mut self,
         now: Duration,
         replica_ts: &Timestamp,
         view: View,
-        messages: &mut Vec<(Destination, Message<S>)>,
+        messages: &mut Vec<(Destination, Message)>,
     ) {
         let mut requested = Vec::new();
         messages.retain(|(to, message)| match (to, message) {
@@ -756,10 +746,10 @@ impl Peers {
     }
 
     /// Adds a pull for every peer to these messages.
-    pub fn pull_from_all<S: Service>(
+    pub fn pull_from_all(
         &self,
         replica_ts: &Timestamp,
-        messages: &mut Vec<(Destination, Message<S>)>,
+        messages: &mut Vec<(Destination, Message)>,
     ) {
         for peer in self.active() {
             messages.push((
@@ -856,12 +846,12 @@ impl Peer {
         })
     }
 
-    fn verify_identity<S: Service>(
+    fn verify_identity(
         &mut self,
-        arrival: &Arrival<'_, S>,
-        state: &ManagerState<S>,
-        outbox: &mut Outbox<S>,
-        observer: &mut impl Observer<S>,
+        arrival: &Arrival<'_>,
+        state: &ManagerState,
+        outbox: &mut Outbox,
+        observer: &mut dyn Observer,
     ) -> Verdict {
         let Arrival { instance, packet, .. } = *arrival;
         let (now, from) = arrival.time_and_address();
@@ -908,12 +898,7 @@ impl Peer {
     }
 
     /// Asks the process that was heard earlier whether it still runs, wherever it may be.
-    fn challenge<S: Service>(
-        &self,
-        duplicate: SocketAddr,
-        replica_ts: &Timestamp,
-        outbox: &mut Outbox<S>,
-    ) {
+    fn challenge(&self, duplicate: SocketAddr, replica_ts: &Timestamp, outbox: &mut Outbox) {
         let heard = self.identity.address();
         let configured = self.address.filter(|at| Some(*at) != heard);
         for to in [heard, configured].into_iter().flatten().filter(|at| *at != duplicate) {
@@ -922,16 +907,16 @@ impl Peer {
         }
     }
 
-    fn reject<S: Service>(
+    fn reject(
         &self,
         to: InstanceId,
         address: SocketAddr,
         rejection: Rejection,
-        outbox: &mut Outbox<S>,
+        outbox: &mut Outbox,
     ) {
         let rejected = Packet::Rejected {
             to,
-            why: rejection,
+            reason: rejection,
             other: self.identity.address(),
             timeline: outbox.codec().timeline,
         };
@@ -939,12 +924,7 @@ impl Peer {
     }
 
     /// Tells the peer, which has the records in `peer_ts`, which state it must have.
-    fn send_report<S: Service>(
-        &self,
-        peer_ts: &Timestamp,
-        machine: &StateMachine<S>,
-        outbox: &mut Outbox<S>,
-    ) {
+    fn send_report(&self, peer_ts: &Timestamp, machine: &StateMachine, outbox: &mut Outbox) {
         let mut report = self.history.report(self.id, peer_ts, machine);
         if self.is_newer {
             // The row in the timestamp table belongs to an earlier member.
@@ -953,12 +933,12 @@ impl Peer {
         outbox.queue_packet(self.id, Packet::HeartbeatReply(report));
     }
 
-    fn record_conflict<S: Service>(
+    fn record_conflict(
         &mut self,
         now: Duration,
         at: SocketAddr,
         conflict: Conflict,
-        observer: &mut impl Observer<S>,
+        observer: &mut dyn Observer,
     ) -> DropReason {
         self.conflicts.insert(conflict, now);
         observer.conflict(self.id, at, conflict);
@@ -971,7 +951,6 @@ mod tests {
     use super::*;
     use crate::host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, address, config};
     use chinwag_proto::Sender;
-    use chinwag_services::Counter;
 
     /// The challenge is repeated, because after one lost message a copy would take the place of its
     /// original.
@@ -1002,7 +981,7 @@ mod tests {
     #[test]
     fn lost_contact_is_reported_every_second() {
         struct Reports(Vec<u32>);
-        impl Observer<Counter> for Reports {
+        impl Observer for Reports {
             fn peers_lost(&mut self, peers: &[crate::wire::LostPeer]) {
                 self.0.extend(peers.iter().map(|lost| lost.seconds));
             }

@@ -11,10 +11,11 @@
 
 use super::liveness::HEARTBEAT_INTERVAL;
 use crate::{
+    protocol::{Gossip, Sequencing},
     transport::Link,
     wire::{Flow, Origins, fields::record_bytes},
 };
-use chinwag_proto::{Gossip, GossipWindow, ReplicaId, Sequencing, Service, Timestamp};
+use chinwag_proto::{GossipWindow, ReplicaId, Timestamp};
 use std::{collections::VecDeque, time::Duration};
 
 /// How long a peer may leave gossip unanswered before it counts as silent, besides four intervals of gossip
@@ -186,7 +187,7 @@ impl Replication {
     }
 
     /// Removes all from gossip that the peer does not need now.
-    pub fn select<S: Service>(&mut self, now: Duration, gossip: &mut Gossip<S>, link: &Link) {
+    pub fn select(&mut self, now: Duration, gossip: &mut Gossip, link: &Link) {
         let mut room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
         gossip.log.retain(|record| {
             let key = record.key();
@@ -205,7 +206,7 @@ impl Replication {
     }
 
     /// Counts the records of a fragment as sent, and returns its number.
-    pub fn begin_fragment<S: Service>(&mut self, fragment: &Gossip<S>) -> u64 {
+    pub fn begin_fragment(&mut self, fragment: &Gossip) -> u64 {
         for record in &fragment.log {
             let key = record.key();
             self.sent.set(key.origin, key.seq.max(self.sent.get(key.origin)));
@@ -231,7 +232,7 @@ impl Replication {
     }
 
     /// Notes a message of the vote for the peer. The updates of a chosen proposal need no gossip.
-    pub fn on_vote<S: Service>(&mut self, message: &Sequencing<S>) {
+    pub fn on_vote(&mut self, message: &Sequencing) {
         if let Sequencing::Propose(proposal) = message {
             let first = proposal.records.first().map_or(0, |record| record.key().seq);
             self.proposed = Some((first, proposal.last()));
@@ -263,7 +264,7 @@ impl Replication {
 
     /// Handles the report in a message of the peer. Returns whether the peer has seen further gossip.
     pub fn on_flow(&mut self, now: Duration, flow: Flow) -> bool {
-        let Flow { number, seen, held: peer_ts, wanted } = flow;
+        let Flow { number, seen, replica_ts: peer_ts, wanted } = flow;
         if number != 0 {
             self.seen = number;
         }
@@ -370,7 +371,7 @@ mod tests {
 
     fn report(seen: u64, count: u64) -> Flow {
         let peer_ts = MEMBERS.zero().with(ME, count);
-        Flow { number: 0, seen, held: peer_ts, wanted: [ME].into_iter().collect() }
+        Flow { number: 0, seen, replica_ts: peer_ts, wanted: [ME].into_iter().collect() }
     }
 
     #[test]

@@ -153,7 +153,7 @@ mod tests {
     use crate::{
         host::{
             HostConfig,
-            fixtures::{MS, SECOND},
+            fixtures::{COUNTER, MS, SECOND},
             peers::Peers,
         },
         wire::{ClusterId, Codec},
@@ -166,7 +166,10 @@ mod tests {
         let members = Membership::of(3);
         let [me, hub, origin] = [0, 1, 2].map(ReplicaId);
         let node = ReplicaManager::new(me, members);
-        let config = HostConfig::without_handshake(node, Codec::new(ClusterId(7), members));
+        let config = HostConfig {
+            grace: Duration::ZERO,
+            ..HostConfig::new(node, Codec::new(ClusterId(7), members, COUNTER))
+        };
         let Peers { mut all, mut sources, .. } = Peers::new(&config, &[], Duration::ZERO);
         let records = |count| members.zero().with(origin, count);
         all[hub.index()].reported = records(10);

@@ -11,13 +11,11 @@ use crate::{
         journal::Journal,
         outbox::Outbox,
     },
-    storage::Storage,
+    protocol::{Gossip, ReaderReply},
     transport::{Address, Link, canonical},
     wire::{LinkError, LostPeer, Pace, Packet, ReaderAnswer, ReaderPoll},
 };
-use chinwag_proto::{
-    Gossip, Group, MemberName, ReaderProgress, ReaderReply, ReplicaId, Service, Timestamp,
-};
+use chinwag_proto::{Group, MemberName, ReaderProgress, ReplicaId, Timestamp};
 use std::{net::SocketAddr, time::Duration};
 use tracing::info;
 
@@ -97,10 +95,10 @@ impl Following {
     }
 
     /// Continues with the members of another group. A copy ends only if its source is gone.
-    pub fn set_group<S: Service>(
+    pub fn set_group(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &mut SnapshotInstaller<S>,
+        cx: &mut Context,
+        installer: &mut SnapshotInstaller,
         group: &Group,
     ) {
         let [first_choice, source] =
@@ -121,11 +119,11 @@ impl Following {
 
     // ---- links ----
 
-    pub fn send_to_source<S: Service>(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+    pub fn send_to_source(&self, packet: &Packet, outbox: &mut Outbox) {
         self.members[self.source].send(packet, outbox);
     }
 
-    pub fn send_to_all<S: Service>(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+    pub fn send_to_all(&self, packet: &Packet, outbox: &mut Outbox) {
         for member in &self.members {
             member.send(packet, outbox);
         }
@@ -160,11 +158,7 @@ impl Following {
     }
 
     /// Reports the first choice as lost while no member answers a poll.
-    pub fn report_lost<S: Service>(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &SnapshotInstaller<S>,
-    ) {
+    pub fn report_lost(&mut self, cx: &mut Context, installer: &SnapshotInstaller) {
         let Member { id, address, error, link, .. } = self.members[self.first_choice];
         let waited = cx.now.saturating_sub(self.answered_at);
         let is_lost = waited >= LOST_AFTER + link.round_trip * 2 && !installer.is_installing();
@@ -196,11 +190,7 @@ impl Following {
     }
 
     /// Queues the polls, probes and requests for chunks that are due.
-    pub fn ask<S: Service>(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &mut SnapshotInstaller<S>,
-    ) {
+    pub fn ask(&mut self, cx: &mut Context, installer: &mut SnapshotInstaller) {
         let now = cx.now;
         if let Some(request) = installer.next_request(now) {
             self.send_to_source(&request, &mut cx.outbox);
@@ -223,7 +213,7 @@ impl Following {
         let is_awaited = self.spool.is_none() && !cx.machine.state().waiting.is_empty();
         let pace = if !self.has_data && !installer.is_active() {
             Pace::Probe
-        } else if is_awaited || !progress.held.covers(&self.target) {
+        } else if is_awaited || !progress.replica_ts.covers(&self.target) {
             Pace::Urgent
         } else {
             Pace::Round
@@ -237,11 +227,7 @@ impl Following {
     }
 
     /// Returns when to call [`Following::ask`] and [`Following::take_spooled`].
-    pub fn deadline<S: Service>(
-        &self,
-        cx: &Context<S, impl Storage, impl Observer<S>>,
-        installer: &SnapshotInstaller<S>,
-    ) -> Duration {
+    pub fn deadline(&self, cx: &Context, installer: &SnapshotInstaller) -> Duration {
         // The host looks for the end of a running checkpoint by itself.
         let has_room = !cx.journal.is_behind();
         let deadlines = [
@@ -254,14 +240,14 @@ impl Following {
     }
 
     /// Handles the answer of a member. Returns the gossip for the protocol, unless it must wait for a copy.
-    pub fn on_answer<S: Service>(
+    pub fn on_answer(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &mut SnapshotInstaller<S>,
+        cx: &mut Context,
+        installer: &mut SnapshotInstaller,
         from: ReplicaId,
         envelope: Envelope<'_>,
-        answer: ReaderAnswer<S>,
-    ) -> Option<Gossip<S>> {
+        answer: ReaderAnswer,
+    ) -> Option<Gossip> {
         let now = cx.now;
         let place = self.members.iter().position(|member| member.id == from)?;
         let is_same_cluster = answer.secret == cx.machine.secret();
@@ -272,24 +258,24 @@ impl Following {
         }
         self.members[place].error = None;
         let is_answered = |(poll, _): &mut (ReaderPoll, _)| {
-            poll.progress.held == answer.asked
+            poll.progress.replica_ts == answer.asked
                 && (poll.pace == Pace::Probe) == answer.reply.is_none()
         };
         if place != self.source || self.asked.take_if(is_answered).is_none() {
             if answer.reply.is_none() {
-                self.members[place].probed = Some((answer.member.held, answer.asked));
+                self.members[place].probed = Some((answer.member.replica_ts, answer.asked));
             }
             return None;
         }
         self.answered_at = now;
         self.has_answer = true;
-        self.target = answer.member.held.clone();
+        self.target = answer.member.replica_ts.clone();
         match (&answer.reply, &mut self.spool) {
             (Some(ReaderReply::Records(gossip)), Some(spool)) => {
                 spool.reached.discarded = answer.member.discarded.clone();
                 spool.reached.epoch = answer.member.epoch;
                 for record in &gossip.log {
-                    spool.reached.held.set(record.origin, record.key().seq);
+                    spool.reached.replica_ts.set(record.origin, record.key().seq);
                 }
                 if spool
                     .push(envelope.from, envelope.bytes, cx.journal.storage_mut().scratch())
@@ -313,12 +299,12 @@ impl Following {
     }
 
     /// Returns the gossip in an answer if it continues the history of this reader.
-    pub fn judge<S: Service>(
+    pub fn judge(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &mut SnapshotInstaller<S>,
-        answer: ReaderAnswer<S>,
-    ) -> Option<Gossip<S>> {
+        cx: &mut Context,
+        installer: &mut SnapshotInstaller,
+        answer: ReaderAnswer,
+    ) -> Option<Gossip> {
         let now = cx.now;
         let ReaderAnswer { secret, timeline, member, digests, reply, .. } = answer;
         let reason = match reply? {
@@ -350,7 +336,7 @@ impl Following {
         None
     }
 
-    fn may_poll<S: Service>(&self, installer: &SnapshotInstaller<S>) -> bool {
+    fn may_poll(&self, installer: &SnapshotInstaller) -> bool {
         !installer.is_active() || self.spool.is_some()
     }
 
@@ -364,23 +350,18 @@ impl Following {
 
     /// Changes to a member whose records of the last probe have still not arrived, because the source is cut
     /// off from it. Otherwise returns to the first choice if that is up to date. Then probes again.
-    fn probe<S: Service>(
-        &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &SnapshotInstaller<S>,
-        own: &ReaderProgress,
-    ) {
+    fn probe(&mut self, cx: &mut Context, installer: &SnapshotInstaller, own: &ReaderProgress) {
         self.probe_at = cx.now + PROBE_MEMBERS_INTERVAL;
         let probed: Vec<_> = self.members.iter_mut().map(|member| member.probed.take()).collect();
         let is_ahead = |probed: &Option<(Timestamp, _)>| {
-            probed.as_ref().is_some_and(|(member_ts, _)| !own.held.covers(member_ts))
+            probed.as_ref().is_some_and(|(member_ts, _)| !own.replica_ts.covers(member_ts))
         };
         let is_back = probed[self.first_choice]
             .as_ref()
             .is_some_and(|(member_ts, reader_ts)| member_ts.covers(reader_ts));
         let better = probed.iter().position(is_ahead).or(is_back.then_some(self.first_choice));
         let is_settled =
-            !installer.is_active() && self.spool.is_none() && own.held.covers(&self.target);
+            !installer.is_active() && self.spool.is_none() && own.replica_ts.covers(&self.target);
         if is_settled && let Some(better) = better {
             self.source = better;
             self.asked = None;
@@ -393,10 +374,10 @@ impl Following {
         }
     }
 
-    fn turn_to_next<S: Service>(
+    fn turn_to_next(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &mut SnapshotInstaller<S>,
+        cx: &mut Context,
+        installer: &mut SnapshotInstaller,
         from: Duration,
     ) {
         self.changes_since_too_old = self.changes_since_too_old.map(|changes| changes + 1);
@@ -404,10 +385,10 @@ impl Following {
     }
 
     /// Polls this member from the given time on. A copy that is complete is still installed.
-    fn turn_to<S: Service>(
+    fn turn_to(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &mut SnapshotInstaller<S>,
+        cx: &mut Context,
+        installer: &mut SnapshotInstaller,
         source: usize,
         from: Duration,
     ) {
@@ -421,10 +402,10 @@ impl Following {
     // ---- copies ----
 
     /// The source makes the copy after it had this progress, so the copy has at least these records.
-    fn begin_copy<S: Service>(
+    fn begin_copy(
         &mut self,
         now: Duration,
-        installer: &mut SnapshotInstaller<S>,
+        installer: &mut SnapshotInstaller,
         progress: ReaderProgress,
         reason: &str,
     ) {
@@ -442,10 +423,10 @@ impl Following {
     }
 
     /// Returns the next answer that has waited for the copy, with its sender.
-    pub fn take_spooled<S: Service>(
+    pub fn take_spooled(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
-        installer: &SnapshotInstaller<S>,
+        cx: &mut Context,
+        installer: &SnapshotInstaller,
     ) -> Option<(Address, Vec<u8>)> {
         if installer.is_active() || cx.journal.is_behind() {
             return None;
@@ -458,7 +439,7 @@ impl Following {
         next
     }
 
-    fn end_spool<S: Service>(&mut self, journal: &mut Journal<S, impl Storage>) {
+    fn end_spool(&mut self, journal: &mut Journal) {
         if let Some(spool) = self.spool.take() {
             spool.remove(journal.storage_mut().scratch());
         }
@@ -474,7 +455,7 @@ impl Member {
         MemberName { id: self.id, generation: self.generation }
     }
 
-    fn send<S: Service>(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+    fn send(&self, packet: &Packet, outbox: &mut Outbox) {
         if let Some(address) = self.address {
             outbox.queue_addressed(address.into(), packet);
         }

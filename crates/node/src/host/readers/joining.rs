@@ -6,15 +6,11 @@
 
 use super::Following;
 use crate::{
-    host::{
-        Context, HostError, Observer, installer::SnapshotInstaller, state_machine::StateMachine,
-    },
-    storage::Storage,
+    host::{Context, HostError, installer::SnapshotInstaller, state_machine::StateMachine},
+    protocol::Gossip,
     wire::{GroupReply, GroupRequest, NameProbe, Packet},
 };
-use chinwag_proto::{
-    ChangeRefusal, Gossip, Group, GroupAction, GroupCommand, MemberName, ReplicaId, Service,
-};
+use chinwag_proto::{ChangeRefusal, Group, GroupAction, GroupCommand, MemberName, ReplicaId};
 use std::{collections::BTreeSet, time::Duration};
 use tracing::{info, warn};
 
@@ -90,18 +86,18 @@ impl Joining {
     }
 
     /// Notes that the protocol has handled the reply of a member.
-    pub fn on_reply<S: Service>(&mut self, reply: &Gossip<S>, machine: &StateMachine<S>) {
+    pub fn on_reply(&mut self, reply: &Gossip, machine: &StateMachine) {
         let replica = machine.replica();
         self.joined =
             self.joined.or(machine.node().joins_as(replica, reply, self.applicant.directory));
     }
 
     /// Queues the requests that are due. Errors: the join cannot succeed.
-    pub fn ask<S: Service>(
+    pub fn ask(
         &mut self,
-        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        cx: &mut Context,
         following: &Following,
-        installer: &SnapshotInstaller<S>,
+        installer: &SnapshotInstaller,
     ) -> Result<(), HostError> {
         let now = cx.now;
         if now < self.ask_at {

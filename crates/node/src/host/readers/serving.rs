@@ -4,11 +4,11 @@
 //! them have the same records and share one encoded answer.
 
 use crate::{
-    host::{Context, DropReason, HostConfig, Observer, state_machine::StateMachine},
-    storage::Storage,
+    host::{Context, DropReason, HostConfig, state_machine::StateMachine},
+    protocol::{Change, RecentRecords},
     wire::{Pace, Packet, ReaderAnswer, ReaderPoll},
 };
-use chinwag_proto::{Change, ReaderProgress, RecentRecords, Service};
+use chinwag_proto::ReaderProgress;
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,
@@ -37,11 +37,11 @@ const SENT_BYTES_MAX: usize = 1 << 20;
 
 /// The readers of a member.
 #[derive(Debug)]
-pub(in crate::host) struct Readers<S: Service> {
+pub(in crate::host) struct Readers {
     gossip_interval: Duration,
     recent_bytes_max: usize,
     /// The latest records and the time of the last poll, while there are readers.
-    recent: Option<(RecentRecords<S>, Duration)>,
+    recent: Option<(RecentRecords, Duration)>,
     /// The latest poll of each reader, with its arrival.
     held: BTreeMap<SocketAddr, (ReaderPoll, Duration)>,
     /// The readers in `held` that get their answers next.
@@ -52,7 +52,7 @@ pub(in crate::host) struct Readers<S: Service> {
     wake_at: Option<Duration>,
 }
 
-impl<S: Service> Readers<S> {
+impl Readers {
     pub fn new(config: &HostConfig) -> Self {
         Self {
             gossip_interval: config.gossip_interval,
@@ -67,7 +67,7 @@ impl<S: Service> Readers<S> {
     }
 
     /// Keeps the records among the changes of a step, while there are readers.
-    pub fn on_changes(&mut self, changes: &[Change<S>]) {
+    pub fn on_changes(&mut self, changes: &[Change]) {
         if let Some((recent, _)) = &mut self.recent {
             recent.note(changes, self.recent_bytes_max);
         }
@@ -89,7 +89,7 @@ impl<S: Service> Readers<S> {
     }
 
     /// Queues the answers that are due.
-    pub fn answer(&mut self, cx: &mut Context<S, impl Storage, impl Observer<S>>) {
+    pub fn answer(&mut self, cx: &mut Context) {
         let now = cx.now;
         if self.held.is_empty() {
             self.recent.take_if(|(_, polled_at)| now >= *polled_at + RECENT_KEPT_FOR);
@@ -123,7 +123,7 @@ impl<S: Service> Readers<S> {
         if self.due.is_empty() { self.wake_at } else { Some(now) }
     }
 
-    fn scan(&mut self, now: Duration, machine: &StateMachine<S>) {
+    fn scan(&mut self, now: Duration, machine: &StateMachine) {
         if now < self.scan_from {
             self.wake_at = Some(self.scan_from);
             return;
@@ -153,13 +153,9 @@ impl<S: Service> Readers<S> {
     }
 }
 
-fn answer_to<S: Service>(
-    poll: &ReaderPoll,
-    recent: &RecentRecords<S>,
-    machine: &StateMachine<S>,
-) -> ReaderAnswer<S> {
+fn answer_to(poll: &ReaderPoll, recent: &RecentRecords, machine: &StateMachine) -> ReaderAnswer {
     let replica = machine.replica();
-    let asked = poll.progress.held.clone();
+    let asked = poll.progress.replica_ts.clone();
     let reply = || machine.node().reply_to_reader(machine.state(), recent, &poll.progress);
     ReaderAnswer {
         reply: (poll.pace != Pace::Probe).then(reply),

@@ -1,10 +1,13 @@
 //! Finds the changes that a subscriber must get, and writes the notification.
 
 use super::local::SubscriberQueue;
-use crate::wire::{
-    Codec, Cursor, Notification, NotificationKind, Position, ResumePoint, SeenUpdate, digest,
+use crate::{
+    protocol::{ErasedAnswer, ErasedQuery, ErasedService, Feed},
+    wire::{
+        Codec, Cursor, Notification, NotificationKind, Position, ResumePoint, SeenUpdate, digest,
+    },
 };
-use chinwag_proto::{Feed, Refusal, Rules, Service, ServicePanic, Timestamp, Unseen};
+use chinwag_proto::{Refusal, Rules, Service, ServicePanic, Timestamp, Unseen};
 use std::{rc::Rc, sync::Arc};
 
 /// Maximum number of queries that are answered for subscribers before the replica handles further requests.
@@ -20,55 +23,55 @@ const NOTIFICATION_BYTES: usize = 512;
 const UPDATE_BYTES: usize = 24;
 
 /// Writes notifications in one state of the replica.
-pub(super) struct NotificationBuilder<'a, S: Service> {
-    pub feed: &'a Feed<S>,
-    queue: &'a SubscriberQueue<S>,
+pub(super) struct NotificationBuilder<'a> {
+    pub feed: &'a Feed,
+    queue: &'a SubscriberQueue,
     rules: &'a Rules,
     pub codec: Codec,
-    value: &'a S,
+    value: &'a ErasedService,
     /// The number of queries that it has answered.
     answers: usize,
     /// The number of bytes that it has processed.
     work: usize,
     /// The updates after the last position that was asked for, because most subscribers have the same one.
-    after: Option<(Timestamp, Rc<After<S>>)>,
+    after: Option<(Timestamp, Rc<After>)>,
     /// The panics of the service so far.
     pub panics: Vec<ServicePanic>,
 }
 
 /// The changes after a position.
-enum After<S: Service> {
+enum After {
     NotYet,
     TooOld,
     /// The updates, each with its size in bytes.
-    Updates(Vec<(SeenUpdate<S>, usize)>),
+    Updates(Vec<(SeenUpdate, usize)>),
 }
 
 /// A notification with its approximate encoded size.
-pub(super) struct SizedNotification<S: Service> {
-    pub notification: Arc<Notification<S>>,
+pub(super) struct SizedNotification {
+    pub notification: Arc<Notification>,
     pub bytes: usize,
 }
 
 /// The notification for a subscriber, and its position afterwards.
-pub(super) enum Due<S: Service> {
+pub(super) enum Due {
     /// Nothing before the replica has applied more updates.
     Wait,
     /// Nothing, because no later update concerns the query.
     Nothing(ResumePoint),
     /// This notification.
-    Notify(SizedNotification<S>, ResumePoint),
+    Notify(SizedNotification, ResumePoint),
     /// The subscription ends for this reason.
     Failed(Refusal),
 }
 
-impl<'a, S: Service> NotificationBuilder<'a, S> {
+impl<'a> NotificationBuilder<'a> {
     pub fn new(
-        feed: &'a Feed<S>,
-        queue: &'a SubscriberQueue<S>,
+        feed: &'a Feed,
+        queue: &'a SubscriberQueue,
         rules: &'a Rules,
         codec: Codec,
-        value: &'a S,
+        value: &'a ErasedService,
     ) -> Self {
         Self {
             feed,
@@ -89,7 +92,7 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
     }
 
     /// Returns the notification for a subscriber.
-    pub fn due(&mut self, query: &S::Query, from: &Cursor) -> Due<S> {
+    pub fn due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {
         // The service only reads its value here, mostly in `answer`.
         ServicePanic::catch("answer", query, || self.find_due(query, from)).unwrap_or_else(
             |panic| {
@@ -100,7 +103,7 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
         )
     }
 
-    fn find_due(&mut self, query: &S::Query, from: &Cursor) -> Due<S> {
+    fn find_due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {
         let place = match from {
             // The update can have been lost after the subscriber began to wait for it.
             Cursor::Session(ts) if self.queue.has_lost(ts) => {
@@ -127,11 +130,11 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
         let mut bytes = 0;
         self.work += all.len();
         for (update, size) in all {
-            let concerns = S::concerns(&update.op, query);
+            let concerns = ErasedService::concerns(&update.op, query);
             is_certain |= concerns == Some(true);
             if concerns != Some(false) {
-                let part = S::narrow(&update.op, query);
-                bytes += part.as_ref().map_or(*size, |op| UPDATE_BYTES + encoded_bytes::<S>(op));
+                let part = ErasedService::narrow(&update.op, query);
+                bytes += part.as_ref().map_or(*size, |op| UPDATE_BYTES + encoded_bytes(op));
                 let op = part.map_or_else(|| Arc::clone(&update.op), Arc::new);
                 updates.push(SeenUpdate { id: update.id, op });
             }
@@ -146,7 +149,7 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
         }
         let (answer, answer_bytes) = self.answer(query);
         self.work += bytes;
-        let now = ResumePoint { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
+        let now = ResumePoint { ts: self.feed.reached().clone(), answer: digest(&answer) };
         if !is_certain && now.answer == place.answer {
             return Due::Nothing(now);
         }
@@ -154,7 +157,7 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
     }
 
     /// Returns the notification of a new position.
-    pub fn progress(&self, place: &ResumePoint) -> SizedNotification<S> {
+    pub fn progress(&self, place: &ResumePoint) -> SizedNotification {
         let kind = NotificationKind::Progress;
         let position = Position::new(self.codec, place);
         let notification =
@@ -162,41 +165,41 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
         SizedNotification { notification, bytes: NOTIFICATION_BYTES }
     }
 
-    fn state(&mut self, kind: NotificationKind, query: &S::Query) -> Due<S> {
+    fn state(&mut self, kind: NotificationKind, query: &ErasedQuery) -> Due {
         let (answer, bytes) = self.answer(query);
-        let place = ResumePoint { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
+        let place = ResumePoint { ts: self.feed.reached().clone(), answer: digest(&answer) };
         self.notify(kind, Vec::new(), Some(answer), place, bytes)
     }
 
     fn notify(
         &self,
         kind: NotificationKind,
-        updates: Vec<SeenUpdate<S>>,
-        answer: Option<S::Answer>,
+        updates: Vec<SeenUpdate>,
+        answer: Option<ErasedAnswer>,
         place: ResumePoint,
         bytes: usize,
-    ) -> Due<S> {
+    ) -> Due {
         let position = Position::new(self.codec, &place);
         let notification = Arc::new(Notification { kind, updates, answer, position });
         Due::Notify(SizedNotification { notification, bytes: NOTIFICATION_BYTES + bytes }, place)
     }
 
     /// Returns the answer with its size in bytes.
-    fn answer(&mut self, query: &S::Query) -> (S::Answer, usize) {
+    fn answer(&mut self, query: &ErasedQuery) -> (ErasedAnswer, usize) {
         self.answers += 1;
         let answer = self.value.answer(query);
-        let bytes = encoded_bytes::<S>(&answer);
+        let bytes = encoded_bytes(&answer);
         self.work += bytes;
         if NOTIFICATION_BYTES + bytes > self.codec.answer_bytes_max()
-            && let Some(short) = S::shortened(&answer)
+            && let Some(short) = ErasedService::shortened(&answer)
         {
-            let bytes = encoded_bytes::<S>(&short);
+            let bytes = encoded_bytes(&short);
             return (short, bytes);
         }
         (answer, bytes)
     }
 
-    fn after(&mut self, position: &Timestamp) -> Rc<After<S>> {
+    fn after(&mut self, position: &Timestamp) -> Rc<After> {
         if let Some((last, after)) = &self.after
             && last == position
         {
@@ -209,7 +212,7 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
             self.work += all.iter().map(|(_, bytes)| bytes).sum::<usize>();
         }
         let seen = |(id, op)| {
-            let bytes = UPDATE_BYTES + encoded_bytes::<S>(&op);
+            let bytes = UPDATE_BYTES + encoded_bytes(&op);
             (SeenUpdate { id, op: Arc::new(op) }, bytes)
         };
         let after = Rc::new(match self.feed.unseen(self.rules, position) {
@@ -222,6 +225,6 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
     }
 }
 
-fn encoded_bytes<S: Service>(value: &impl chinwag_proto::Datum) -> usize {
-    chinwag_proto::encoding::size::<S, _>(value).unwrap_or(0)
+fn encoded_bytes(value: &impl chinwag_proto::Datum) -> usize {
+    chinwag_proto::encoding::size::<ErasedService, _>(value).unwrap_or(0)
 }

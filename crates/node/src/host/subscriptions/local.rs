@@ -1,14 +1,14 @@
 //! Subscribers inside the process of a replica, such as the connections of an HTTP API. `polls.rs` has
 //! the subscribers in other processes.
 
-use crate::wire::{
-    Claim, Codec, Cursor, Notification, Position, SUBSCRIBERS_MAX, SessionError, Since,
-    SubscribeError,
+use crate::{
+    protocol::{ErasedQuery, Replica},
+    wire::{
+        Claim, Codec, Cursor, Notification, Position, SUBSCRIBERS_MAX, SessionError, Since,
+        SubscribeError,
+    },
 };
-use chinwag_proto::{
-    ClusterSecret, Gap, Group, Refusal, Replica, Restore, Service, Timestamp,
-    encoding::encode_checked,
-};
+use chinwag_proto::{ClusterSecret, Gap, Group, Refusal, Restore, Timestamp};
 use std::{
     collections::VecDeque,
     future::poll_fn,
@@ -16,9 +16,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    task::{Context, Poll, Wake, Waker},
-    thread::{self, Thread},
-    time::{Duration, Instant},
+    task::{Context, Poll, Waker},
 };
 
 /// Notifications that wait for a slow subscriber. Later updates are reported together when there is room
@@ -33,24 +31,18 @@ const UNREAD_BYTES_MAX: usize = 16 << 20;
 const LEFT_MAX: usize = 256;
 
 /// Accepts subscribers inside the process of a replica.
-/// `Server::subscriptions` returns it.
-pub struct Subscriptions<S: Service> {
-    pub(super) queue: Arc<SubscriberQueue<S>>,
+#[derive(Clone)]
+pub struct Subscriptions {
+    pub(super) queue: Arc<SubscriberQueue>,
     /// Wakes the thread of the replica.
     pub(super) waker: Waker,
 }
 
-impl<S: Service> Clone for Subscriptions<S> {
-    fn clone(&self) -> Self {
-        Self { queue: Arc::clone(&self.queue), waker: self.waker.clone() }
-    }
-}
-
 /// A subscriber's end of a subscription. Dropping it ends the subscription.
-pub struct Subscription<S: Service> {
-    query: S::Query,
-    mailbox: Arc<Mailbox<S>>,
-    source: Subscriptions<S>,
+pub struct Subscription {
+    query: ErasedQuery,
+    mailbox: Arc<Mailbox>,
+    source: Subscriptions,
     /// The position of the last notification, or the one from which the subscriber has resumed.
     position: Option<Position>,
     /// Whether the subscriber was last told that the replica is isolated.
@@ -58,12 +50,12 @@ pub struct Subscription<S: Service> {
 }
 
 /// The queue in which new subscribers wait for the thread of the replica.
-pub(super) struct SubscriberQueue<S: Service> {
+pub(super) struct SubscriberQueue {
     codec: Codec,
     issuer: Mutex<Issuer>,
     /// `None` after the replica has stopped.
-    arrived: Mutex<Option<Vec<PendingSubscriber<S>>>>,
-    unread: Mutex<Unread<S>>,
+    arrived: Mutex<Option<Vec<PendingSubscriber>>>,
+    unread: Mutex<Unread>,
     count: AtomicUsize,
     /// The number of departed subscribers that the replica has not removed yet.
     left: AtomicUsize,
@@ -72,20 +64,20 @@ pub(super) struct SubscriberQueue<S: Service> {
 }
 
 /// Owns the notifications to which mailboxes refer, so that a slow subscriber holds no memory.
-struct Unread<S: Service> {
+struct Unread {
     /// The notifications with their sizes, oldest first.
-    queue: VecDeque<(Arc<Notification<S>>, usize)>,
+    queue: VecDeque<(Arc<Notification>, usize)>,
     bytes: usize,
 }
 
 /// A subscriber that is new, or that continues after it fell behind.
-pub(super) struct PendingSubscriber<S: Service> {
-    pub query: S::Query,
+pub(super) struct PendingSubscriber {
+    pub query: ErasedQuery,
     pub from: Cursor,
-    pub mailbox: Arc<Mailbox<S>>,
+    pub mailbox: Arc<Mailbox>,
 }
 
-impl<S: Service> SubscriberQueue<S> {
+impl SubscriberQueue {
     pub fn new(codec: Codec) -> Self {
         let arrived = Mutex::new(Some(Vec::new()));
         Self {
@@ -109,7 +101,7 @@ impl<S: Service> SubscriberQueue<S> {
     }
 
     /// Checks further tokens and positions against the secret and the restores of this replica.
-    pub fn set_issuer(&self, replica: &Replica<S>) {
+    pub fn set_issuer(&self, replica: &Replica) {
         *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::of(replica);
     }
 
@@ -118,12 +110,12 @@ impl<S: Service> SubscriberQueue<S> {
         self.issuer.lock().unwrap_or_else(PoisonError::into_inner).check_kept(ts).is_err()
     }
 
-    fn arrived(&self) -> MutexGuard<'_, Option<Vec<PendingSubscriber<S>>>> {
+    fn arrived(&self) -> MutexGuard<'_, Option<Vec<PendingSubscriber>>> {
         self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the subscribers that have arrived since the last call.
-    pub fn take(&self) -> Vec<PendingSubscriber<S>> {
+    pub fn take(&self) -> Vec<PendingSubscriber> {
         self.arrived().as_mut().map(std::mem::take).unwrap_or_default()
     }
 
@@ -133,7 +125,7 @@ impl<S: Service> SubscriberQueue<S> {
     }
 
     /// Accepts no further subscribers, and returns those that have arrived since the last call.
-    pub fn close(&self) -> Vec<PendingSubscriber<S>> {
+    pub fn close(&self) -> Vec<PendingSubscriber> {
         self.arrived().take().unwrap_or_default()
     }
 
@@ -149,7 +141,7 @@ impl<S: Service> SubscriberQueue<S> {
     }
 
     /// Keeps a notification that was offered to mailboxes, and frees those that were read or are too old.
-    pub fn keep(&self, notification: Arc<Notification<S>>, bytes: usize) {
+    pub fn keep(&self, notification: Arc<Notification>, bytes: usize) {
         let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
         unread.queue.push_back((notification, bytes));
         unread.bytes += bytes;
@@ -163,7 +155,7 @@ impl<S: Service> SubscriberQueue<S> {
     }
 
     /// Asks the replica for the notifications after `from`, and returns their mailbox.
-    fn register(&self, query: S::Query, from: Cursor) -> Arc<Mailbox<S>> {
+    fn register(&self, query: ErasedQuery, from: Cursor) -> Arc<Mailbox> {
         let mailbox = Arc::new(Mailbox::default());
         let subscriber = PendingSubscriber { query, from, mailbox: Arc::clone(&mailbox) };
         match self.arrived().as_mut() {
@@ -173,7 +165,7 @@ impl<S: Service> SubscriberQueue<S> {
         mailbox
     }
 
-    fn deregister(&self, mailbox: &Mailbox<S>) {
+    fn deregister(&self, mailbox: &Mailbox) {
         let mut inner = mailbox.lock();
         inner.is_closed = true;
         inner.entries.clear();
@@ -182,17 +174,17 @@ impl<S: Service> SubscriberQueue<S> {
     }
 }
 
-impl<S: Service> Subscriptions<S> {
+impl Subscriptions {
     /// Subscribes to the answer of a query.
     ///
     /// The first notification comes as soon as the replica has applied everything that `since` refers to.
     pub fn subscribe(
         &self,
-        query: S::Query,
+        query: ErasedQuery,
         since: Since,
-    ) -> Result<Subscription<S>, SubscribeError> {
+    ) -> Result<Subscription, SubscribeError> {
         // The replica groups its subscribers by their encoded queries.
-        encode_checked::<S, _>(&query).map_err(SubscribeError::Encoding)?;
+        query.encode_checked().map_err(SubscribeError::Encoding)?;
         let SubscriberQueue { codec, issuer, .. } = &*self.queue;
         let from = issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec);
         let from = from.map_err(SubscribeError::Token)?;
@@ -208,18 +200,26 @@ impl<S: Service> Subscriptions<S> {
         Ok(Subscription { query, mailbox, source: self.clone(), position, is_isolated: false })
     }
 
-    fn register(&self, query: S::Query, from: Cursor) -> Arc<Mailbox<S>> {
+    fn register(&self, query: ErasedQuery, from: Cursor) -> Arc<Mailbox> {
         let mailbox = self.queue.register(query, from);
         self.waker.wake_by_ref();
         mailbox
     }
 }
 
-impl<S: Service> Subscription<S> {
+impl Subscription {
     /// Waits for the next notification. Returns `None` when the replica has stopped or the subscription
     /// [has failed](Subscription::failure). Works with every asynchronous runtime.
-    pub async fn next(&mut self) -> Option<Arc<Notification<S>>> {
+    pub async fn next(&mut self) -> Option<Arc<Notification>> {
         poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// Returns the next notification if there is one, without waiting.
+    pub fn try_next(&mut self) -> Option<Arc<Notification>> {
+        match self.poll_next(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(next) => next,
+            Poll::Pending => None,
+        }
     }
 
     /// Returns the reason if the replica has ended the subscription: [`Refusal::ServiceFailed`] after a panic
@@ -229,7 +229,7 @@ impl<S: Service> Subscription<S> {
     }
 
     /// Returns the next notification, or arranges that the task is woken when there is one.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Arc<Notification<S>>>> {
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Arc<Notification>>> {
         loop {
             let mut inner = self.mailbox.lock();
             // Under the lock, so that a change cannot fall between this check and the storing of the waker.
@@ -257,34 +257,9 @@ impl<S: Service> Subscription<S> {
             self.mailbox = self.source.register(self.query.clone(), Arc::unwrap_or_clone(from));
         }
     }
-
-    /// Blocks until the next notification. Returns `None` after this time, and when the replica has stopped.
-    pub fn wait(&mut self, at_most: Duration) -> Option<Arc<Notification<S>>> {
-        let end = Instant::now().checked_add(at_most);
-        let waker = Waker::from(Arc::new(Parked(thread::current())));
-        loop {
-            if let Poll::Ready(next) = self.poll_next(&mut Context::from_waker(&waker)) {
-                return next;
-            }
-            match end.map(|end| end.saturating_duration_since(Instant::now())) {
-                Some(Duration::ZERO) => return None,
-                Some(left) => thread::park_timeout(left),
-                None => thread::park(),
-            }
-        }
-    }
 }
 
-/// A thread that waits for a notification.
-struct Parked(Thread);
-
-impl Wake for Parked {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-impl<S: Service> Drop for Subscription<S> {
+impl Drop for Subscription {
     fn drop(&mut self) {
         self.source.queue.deregister(&self.mailbox);
         self.source.queue.count.fetch_sub(1, Ordering::Relaxed);
@@ -292,36 +267,27 @@ impl<S: Service> Drop for Subscription<S> {
 }
 
 /// The notifications that a subscriber has not taken yet.
-pub(super) struct Mailbox<S: Service>(Mutex<Inner<S>>);
+#[derive(Default)]
+pub(super) struct Mailbox(Mutex<Inner>);
 
-struct Entry<S: Service> {
+struct Entry {
     /// Gone if the mailbox was full, or if [`SubscriberQueue::keep`] needed the memory.
-    notification: Weak<Notification<S>>,
+    notification: Weak<Notification>,
     /// The place of the subscriber before this notification.
     from: Arc<Cursor>,
 }
 
-struct Inner<S: Service> {
-    entries: VecDeque<Entry<S>>,
+#[derive(Default)]
+struct Inner {
+    entries: VecDeque<Entry>,
     waker: Option<Waker>,
     /// The subscriber or the replica is gone.
     is_closed: bool,
     failure: Option<Refusal>,
 }
 
-impl<S: Service> Default for Mailbox<S> {
-    fn default() -> Self {
-        Self(Mutex::new(Inner {
-            entries: VecDeque::new(),
-            waker: None,
-            is_closed: false,
-            failure: None,
-        }))
-    }
-}
-
-impl<S: Service> Mailbox<S> {
-    fn lock(&self) -> MutexGuard<'_, Inner<S>> {
+impl Mailbox {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -332,7 +298,7 @@ impl<S: Service> Mailbox<S> {
 
     /// Delivers the notification that follows `from`. Returns false if the replica must forget the mailbox:
     /// its subscriber has left, or is too slow and registers again when it has read the rest.
-    pub fn offer(&self, notification: &Arc<Notification<S>>, from: &Arc<Cursor>) -> bool {
+    pub fn offer(&self, notification: &Arc<Notification>, from: &Arc<Cursor>) -> bool {
         let mut inner = self.lock();
         if inner.is_closed {
             return false;
@@ -383,7 +349,7 @@ struct Issuer {
 }
 
 impl Issuer {
-    fn of<S: Service>(replica: &Replica<S>) -> Self {
+    fn of(replica: &Replica) -> Self {
         Self {
             secret: replica.history.secret,
             restores: replica.restores().to_vec(),
@@ -432,12 +398,15 @@ impl Issuer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{ClusterId, SessionToken};
+    use crate::{
+        host::fixtures::COUNTER,
+        wire::{ClusterId, SessionToken},
+    };
     use chinwag_proto::Membership;
 
     #[test]
     fn newer_claim_does_not_hide_a_lost_one() {
-        let codec = Codec::new(ClusterId(7), Membership::of(1));
+        let codec = Codec::new(ClusterId(7), Membership::of(1), COUNTER);
         let secret = Some(ClusterSecret::new([1; 24]));
         let kept = Timestamp::from_iter([5]);
         let restores = vec![Restore { backup: 1, kept, start: 1_000, agreed: true }];

@@ -10,15 +10,17 @@ mod local;
 mod polls;
 mod schedule;
 
+use crate::protocol::{ErasedQuery, ErasedService};
 pub use local::{MAILBOX_MAX, Subscription, Subscriptions};
 pub use polls::POLLS_MAX;
 
 use super::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox};
-use crate::wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll};
-use builder::{Due, NotificationBuilder};
-use chinwag_proto::{
-    Event, Feed, Gap, ProcessedRecord, Replica, Rules, Service, ServicePanic, Timestamp,
+use crate::{
+    protocol::{Event, Feed, ProcessedRecord, Replica},
+    wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll},
 };
+use builder::{Due, NotificationBuilder};
+use chinwag_proto::{Gap, Rules, ServicePanic, Timestamp};
 use local::{Mailbox, PendingSubscriber, SubscriberQueue};
 use polls::Polls;
 use schedule::{Prefix, Schedule, State, changed_keys};
@@ -34,17 +36,17 @@ use std::{
 const UPDATES_PER_PROGRESS: u64 = 4;
 
 /// The subscribers of a replica.
-pub(super) struct Subscribers<S: Service> {
-    feed: Feed<S>,
+pub(super) struct Subscribers {
+    feed: Feed,
     /// Processed records that are not durable yet. Subscribers do not get them, because a replica that loses
     /// them uses their numbers again.
-    unsynced: Vec<ProcessedRecord<S>>,
+    unsynced: Vec<ProcessedRecord>,
     /// The number of updates that were ever added to the feed.
     applied: u64,
-    queue: Arc<SubscriberQueue<S>>,
+    queue: Arc<SubscriberQueue>,
     /// The subscribers of each query. They have got all earlier notifications, so they get the next ones
     /// together.
-    groups: Schedule<GroupId, QueryGroup<S>>,
+    groups: Schedule<GroupId, QueryGroup>,
     /// Exactly the members of `groups`, by the encoding of their query, which needs no order itself.
     group_ids: BTreeMap<Arc<[u8]>, GroupId>,
     last_group_id: GroupId,
@@ -53,9 +55,9 @@ pub(super) struct Subscribers<S: Service> {
     /// The value of `applied` from which the next group is considered for a progress notification.
     progress_at: u64,
     /// Subscribers that wait for their first notification, in the order in which they are served.
-    pending: VecDeque<PendingSubscriber<S>>,
+    pending: VecDeque<PendingSubscriber>,
     /// The subscribers in other processes.
-    polls: Polls<S>,
+    polls: Polls,
     /// The panics of the service since [`Subscribers::release`].
     panics: Vec<ServicePanic>,
     /// Whether the last call of [`Subscribers::publish`] has left notifications that are due.
@@ -66,17 +68,17 @@ pub(super) struct Subscribers<S: Service> {
 
 type GroupId = u64;
 
-struct QueryGroup<S: Service> {
-    query: S::Query,
+struct QueryGroup {
+    query: ErasedQuery,
     encoded_query: Arc<[u8]>,
     /// [`Subscribers::applied`] at the last notification.
     notified_at: u64,
     /// Whether the group gets its position in its next turn, even if no update concerns it.
     needs_progress: bool,
-    mailboxes: Vec<Arc<Mailbox<S>>>,
+    mailboxes: Vec<Arc<Mailbox>>,
 }
 
-impl<S: Service> std::fmt::Debug for Subscribers<S> {
+impl std::fmt::Debug for Subscribers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
@@ -87,9 +89,9 @@ impl<S: Service> std::fmt::Debug for Subscribers<S> {
     }
 }
 
-impl<S: Service> Subscribers<S> {
+impl Subscribers {
     /// No subscribers yet, at a replica with these recent updates. The codec reads tokens and positions.
-    pub fn new(feed: Feed<S>, replica: &Replica<S>, codec: Codec) -> Self {
+    pub fn new(feed: Feed, replica: &Replica, codec: Codec) -> Self {
         let queue = SubscriberQueue::new(codec);
         queue.set_issuer(replica);
         Self {
@@ -111,23 +113,23 @@ impl<S: Service> Subscribers<S> {
     }
 
     /// Returns a handle for subscribers in this process.
-    pub fn handle(&self, waker: Waker) -> Subscriptions<S> {
+    pub fn handle(&self, waker: Waker) -> Subscriptions {
         Subscriptions { queue: Arc::clone(&self.queue), waker }
     }
 
     /// Checks further tokens and positions against the secret and the restores of this replica.
-    pub fn set_issuer(&self, replica: &Replica<S>) {
+    pub fn set_issuer(&self, replica: &Replica) {
         self.queue.set_issuer(replica);
     }
 
     /// Continues with another state of the replica, whose earlier updates are not known one by one.
-    pub fn follow(&mut self, rules: &Rules, replica: &Replica<S>) {
+    pub fn follow(&mut self, rules: &Rules, replica: &Replica) {
         self.replace_feed(Feed::starting_at(rules, replica.value_ts()));
         self.set_issuer(replica);
     }
 
     /// Notes that the value timestamp has passed a gap, which no record shows.
-    pub fn on_gap(&mut self, replica: &Replica<S>) {
+    pub fn on_gap(&mut self, replica: &Replica) {
         self.after_gap = Some((replica.value_ts().clone(), replica.gaps().to_vec()));
         self.set_issuer(replica);
     }
@@ -156,7 +158,7 @@ impl<S: Service> Subscribers<S> {
     }
 
     /// Takes the records that a step has processed.
-    pub fn on_processed(&mut self, processed: &mut Vec<ProcessedRecord<S>>) {
+    pub fn on_processed(&mut self, processed: &mut Vec<ProcessedRecord>) {
         self.unsynced.append(processed);
     }
 
@@ -166,7 +168,7 @@ impl<S: Service> Subscribers<S> {
         envelope: Envelope<'_>,
         poll: &Poll,
         codec: &Codec,
-        replica: &Replica<S>,
+        replica: &Replica,
         lifecycle: &Lifecycle,
     ) -> Option<DropReason> {
         self.polls.on_poll(envelope, poll, codec, replica, lifecycle, &mut self.panics)
@@ -183,7 +185,7 @@ impl<S: Service> Subscribers<S> {
     }
 
     /// Adds the processed records to the feed, because they are durable now, and sends notifications.
-    pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &S) {
+    pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &ErasedService) {
         self.extend_feed(rules);
         if let Some((value_ts, gaps)) = self.after_gap.take() {
             self.groups.wake_all(self.feed.reached());
@@ -204,7 +206,7 @@ impl<S: Service> Subscribers<S> {
     }
 
     /// Releases the replies to polls, and reports the panics of the service.
-    pub fn release(&mut self, outbox: &mut Outbox<S>, observer: &mut impl Observer<S>) {
+    pub fn release(&mut self, outbox: &mut Outbox, observer: &mut dyn Observer) {
         for panic in self.panics.drain(..) {
             observer.event(&Event::Panicked(panic));
         }
@@ -212,7 +214,7 @@ impl<S: Service> Subscribers<S> {
     }
 
     /// Continues with another feed. All subscribers are queued, because any key can have changed.
-    fn replace_feed(&mut self, feed: Feed<S>) {
+    fn replace_feed(&mut self, feed: Feed) {
         self.groups.wake_all(self.feed.reached());
         self.polls.wake_all(self.feed.reached());
         self.feed = feed;
@@ -258,7 +260,7 @@ impl<S: Service> Subscribers<S> {
     }
 
     /// Serves the queued groups, until the replica must handle requests.
-    fn serve_groups(&mut self, rules: &Rules, codec: Codec, value: &S) {
+    fn serve_groups(&mut self, rules: &Rules, codec: Codec, value: &ErasedService) {
         let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
         while self.groups.has_queued() && !builder.must_pause() {
             self.groups.serve_next(|group, from| {
@@ -275,7 +277,7 @@ impl<S: Service> Subscribers<S> {
 
     /// Sends new subscribers their first notification, and adds them to their groups. They have their own
     /// allowance of work, because busy groups would starve them.
-    fn serve_pending(&mut self, rules: &Rules, codec: Codec, value: &S) {
+    fn serve_pending(&mut self, rules: &Rules, codec: Codec, value: &ErasedService) {
         let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
         for _ in 0..self.pending.len() {
             if builder.must_pause() {
@@ -305,11 +307,10 @@ impl<S: Service> Subscribers<S> {
             };
             let PendingSubscriber { query, mailbox, .. } = subscriber;
             // A query that cannot be encoded cannot have arrived either.
-            let encoded: Arc<[u8]> =
-                chinwag_proto::encoding::encode::<S, _>(&query).unwrap_or_default().into();
+            let encoded: Arc<[u8]> = query.encode().unwrap_or_default().into();
             let id = *self.group_ids.entry(Arc::clone(&encoded)).or_insert_with(|| {
                 self.last_group_id += 1;
-                let prefix = Prefix::of::<S>(&query, &mut self.panics);
+                let prefix = Prefix::of(&query, &mut self.panics);
                 let group = QueryGroup::new(query, encoded, self.applied);
                 self.groups.insert_idle(
                     self.last_group_id,
@@ -342,8 +343,8 @@ impl<S: Service> Subscribers<S> {
     }
 }
 
-impl<S: Service> QueryGroup<S> {
-    fn new(query: S::Query, encoded_query: Arc<[u8]>, notified_at: u64) -> Self {
+impl QueryGroup {
+    fn new(query: ErasedQuery, encoded_query: Arc<[u8]>, notified_at: u64) -> Self {
         Self { query, encoded_query, notified_at, needs_progress: false, mailboxes: Vec::new() }
     }
 
@@ -352,8 +353,8 @@ impl<S: Service> QueryGroup<S> {
     fn notify(
         &mut self,
         from: &mut Cursor,
-        builder: &mut NotificationBuilder<'_, S>,
-        queue: &SubscriberQueue<S>,
+        builder: &mut NotificationBuilder<'_>,
+        queue: &SubscriberQueue,
         applied: u64,
     ) -> State {
         let (built, place) = match builder.due(&self.query, from) {
@@ -380,7 +381,7 @@ impl<S: Service> QueryGroup<S> {
     }
 }
 
-impl<S: Service> Drop for Subscribers<S> {
+impl Drop for Subscribers {
     fn drop(&mut self) {
         let arrived = self.queue.close();
         for subscriber in self.pending.drain(..).chain(arrived) {
@@ -398,10 +399,14 @@ impl<S: Service> Drop for Subscribers<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{Claim, ClusterId, NotificationKind, SessionToken, Since};
+    use crate::{
+        host::fixtures::total,
+        protocol::{Change, ErasedOp, LogRecord, ServiceTable, Update, empty_replica},
+        wire::{Claim, ClusterId, NotificationKind, SessionToken, Since},
+    };
     use chinwag_proto::{
-        AppliedUpdate, Change, ClientId, ClusterSecret, LogRecord, Refusal, ReplicaId, RequestId,
-        Serial, Timestamp, Update, rules::STANDARD,
+        AppliedUpdate, ClientId, ClusterSecret, Refusal, ReplicaId, RequestId, Serial, Timestamp,
+        rules::STANDARD,
     };
     use chinwag_services::StoreOp;
     use serde::{Deserialize, Serialize};
@@ -419,7 +424,7 @@ mod tests {
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
     pub(super) struct Counted;
 
-    impl Service for Counted {
+    impl chinwag_proto::Service for Counted {
         type Op = StoreOp;
         type Query = String;
         type Answer = ();
@@ -452,17 +457,21 @@ mod tests {
 
     /// The subscribers of a replica whose steps the test makes.
     pub(super) struct Replica {
-        pub subscribers: Subscribers<Counted>,
-        queue: Subscriptions<Counted>,
+        pub subscribers: Subscribers,
+        queue: Subscriptions,
         pub codec: Codec,
         pub now: Duration,
     }
 
     impl Replica {
         pub fn new() -> Self {
-            let codec = Codec::new(ClusterId(7), chinwag_proto::Membership::of(1));
+            let codec = Codec::new(
+                ClusterId(7),
+                chinwag_proto::Membership::of(1),
+                ServiceTable::of::<Counted>(),
+            );
             let feed = Feed::starting_at(&STANDARD, &codec.membership.zero());
-            let subscribers = Subscribers::new(feed, &chinwag_proto::Replica::empty(1), codec);
+            let subscribers = Subscribers::new(feed, &empty_replica(codec.service, 1), codec);
             let queue = subscribers.handle(std::task::Waker::noop().clone());
             Self { subscribers, queue, codec, now: Duration::ZERO }
         }
@@ -470,14 +479,20 @@ mod tests {
         pub fn publish(&mut self) {
             self.subscribers.has_backlog = true;
             while self.subscribers.has_backlog {
-                self.subscribers.publish(self.now, &STANDARD, self.codec, &Counted);
+                let value = ErasedService::new::<Counted>(Counted);
+                self.codec
+                    .service
+                    .scope(|| self.subscribers.publish(self.now, &STANDARD, self.codec, &value));
             }
         }
 
-        fn subscribe(&mut self, key: impl ToString) -> Subscription<Counted> {
-            let mut subscription = self.queue.subscribe(key.to_string(), Since::Now).unwrap();
+        fn subscribe(&mut self, key: impl ToString) -> Subscription {
+            let mut subscription = self
+                .queue
+                .subscribe(ErasedQuery::new::<Counted>(key.to_string()), Since::Now)
+                .unwrap();
             self.publish();
-            subscription.wait(Duration::ZERO).unwrap();
+            subscription.try_next().unwrap();
             subscription
         }
 
@@ -491,7 +506,7 @@ mod tests {
                 period: 0,
                 acknowledged: serial,
                 prev: self.codec.membership.zero(),
-                op,
+                op: ErasedOp::new::<Counted>(op),
                 time_ms: 0,
             };
             let record =
@@ -502,8 +517,8 @@ mod tests {
     }
 
     /// Returns the numbers of the updates that a subscriber gets without a further step of the replica.
-    fn read(subscription: &mut Subscription<Counted>) -> Vec<u64> {
-        let all = std::iter::from_fn(|| subscription.wait(Duration::ZERO));
+    fn read(subscription: &mut Subscription) -> Vec<u64> {
+        let all = std::iter::from_fn(|| subscription.try_next());
         all.flat_map(|built| built.updates.clone()).map(|update| update.id.serial.number).collect()
     }
 
@@ -536,8 +551,8 @@ mod tests {
         assert_eq!(read(&mut slow[0]), [1, 11]);
     }
 
-    fn kinds(subscription: &mut Subscription<Counted>) -> Vec<NotificationKind> {
-        std::iter::from_fn(|| subscription.wait(Duration::ZERO)).map(|built| built.kind).collect()
+    fn kinds(subscription: &mut Subscription) -> Vec<NotificationKind> {
+        std::iter::from_fn(|| subscription.try_next()).map(|built| built.kind).collect()
     }
 
     #[test]
@@ -596,12 +611,12 @@ mod tests {
     fn session_that_waits_for_a_lost_update_fails() {
         for is_copy in [false, true] {
             let mut replica = Replica::new();
-            let mut state = chinwag_proto::Replica::empty(1);
+            let mut state = empty_replica(ServiceTable::of::<Counted>(), 1);
             state.history.secret = Some(ClusterSecret::new([1; 24]));
             replica.subscribers.set_issuer(&state);
             let claim = Claim::new(state.history.secret, &Timestamp::from_iter([1]));
             let since = Since::Session(SessionToken::of(replica.codec.cluster, &[claim]));
-            let mut waiting = replica.queue.subscribe(String::new(), since).unwrap();
+            let mut waiting = replica.queue.subscribe(total(), since).unwrap();
             replica.publish();
 
             let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     host::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox},
+    protocol::{ErasedQuery, ErasedService, Replica},
     transport::{Address, Shares},
     wire::{
         Codec, Cursor, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, PollError,
@@ -14,8 +15,7 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ClientId, Keys, Refusal, Replica, RequestId, Service, ServicePanic, ServiceTypes, Timestamp,
-    encoding,
+    ClientId, Keys, Refusal, RequestId, ServicePanic, ServiceTypes, Timestamp, encoding,
 };
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
@@ -33,8 +33,8 @@ const ADDRESS_FACTOR: usize = 7;
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The polls that a replica holds, one for each client.
-pub(super) struct Polls<S: Service> {
-    held: Schedule<ClientId, HeldPoll<S>>,
+pub(super) struct Polls {
+    held: Schedule<ClientId, HeldPoll>,
     /// The number of held polls, by IP address and session.
     shares: Shares<IpAddr, Address>,
     /// The held polls by their `until`, without those that were queued because they have expired.
@@ -46,14 +46,14 @@ pub(super) struct Polls<S: Service> {
     replies: Vec<(Address, RequestId, Vec<u8>)>,
 }
 
-struct HeldPoll<S: Service> {
+struct HeldPoll {
     id: RequestId,
     address: Address,
-    query: S::Query,
+    query: ErasedQuery,
     until: Duration,
 }
 
-impl<S: Service> Polls<S> {
+impl Polls {
     pub fn new() -> Self {
         let (expiries, replies) = Default::default();
         let shares = Shares::new(POLLS_MAX, ADDRESS_FACTOR);
@@ -92,7 +92,7 @@ impl<S: Service> Polls<S> {
         envelope: Envelope<'_>,
         poll: &Poll,
         codec: &Codec,
-        replica: &Replica<S>,
+        replica: &Replica,
         lifecycle: &Lifecycle,
         panics: &mut Vec<ServicePanic>,
     ) -> Option<DropReason> {
@@ -116,20 +116,20 @@ impl<S: Service> Polls<S> {
         envelope: Envelope<'_>,
         poll: &Poll,
         codec: &Codec,
-        replica: &Replica<S>,
+        replica: &Replica,
         panics: &mut Vec<ServicePanic>,
     ) -> Result<(), Refusal> {
         if replica.has_lost(&poll.ts) {
             return Err(Refusal::Restored);
         }
         // A service migrates answers to an earlier version, but not the operations in a notification.
-        let types = ServiceTypes { version: S::version(), fingerprint: codec.types };
+        let types = ServiceTypes { version: codec.service.version, fingerprint: codec.types };
         if poll.types.version != types.version || !poll.types.fits(types) {
             return Err(Refusal::OtherVersion { client: poll.types, replica: types });
         }
-        let mut reader = Reader::new(&poll.query, codec.membership);
+        let mut reader = Reader::new(&poll.query, codec.membership, codec.service);
         reader.limit_nesting();
-        let (Ok(query), Ok(())) = (reader.query::<S>(), reader.end()) else {
+        let (Ok(query), Ok(())) = (reader.query(), reader.end()) else {
             return Err(Refusal::Encoding);
         };
         let client = poll.id.client;
@@ -148,14 +148,14 @@ impl<S: Service> Polls<S> {
             self.expiries.remove(&(earlier.until, client));
         }
         self.expiries.insert((until, client));
-        let prefix = Prefix::of::<S>(&query, panics);
+        let prefix = Prefix::of(&query, panics);
         let held = HeldPoll { id: poll.id, address, query, until };
         self.held.enqueue(client, held, poll.start(), prefix);
         Ok(())
     }
 
     /// Releases the prepared replies.
-    pub fn release(&mut self, outbox: &mut Outbox<S>, observer: &mut impl Observer<S>) {
+    pub fn release(&mut self, outbox: &mut Outbox, observer: &mut dyn Observer) {
         for (to, id, result) in std::mem::take(&mut self.replies) {
             outbox.release_to_client(to, &Packet::PollReply { id, result }, observer);
         }
@@ -166,7 +166,7 @@ impl<S: Service> Polls<S> {
         &mut self,
         now: Duration,
         is_isolated: bool,
-        builder: &mut NotificationBuilder<'_, S>,
+        builder: &mut NotificationBuilder<'_>,
     ) {
         if self.is_empty() {
             return;
@@ -213,9 +213,9 @@ impl<S: Service> Polls<S> {
 }
 
 /// Encodes a notification, without its updates if it would be too long.
-fn encode<S: Service>(result: PollResult, notification: &Notification<S>, limit: usize) -> Vec<u8> {
+fn encode(result: PollResult, notification: &Notification, limit: usize) -> Vec<u8> {
     let mut bytes = encode_result(result);
-    if encoding::append::<S, _>(notification, &mut bytes).is_err() {
+    if encoding::append::<ErasedService, _>(notification, &mut bytes).is_err() {
         return encode_error(PollError::Refused(Refusal::Encoding));
     }
     if bytes.len() <= limit {
@@ -249,7 +249,8 @@ mod tests {
         super::tests::{CALLS, Counted, Replica as Harness},
         *,
     };
-    use chinwag_proto::{Change, Gap, Group, ReplicaId, Sender, Serial, rules::STANDARD};
+    use crate::protocol::{Change, ServiceTable, empty_replica};
+    use chinwag_proto::{Gap, Group, ReplicaId, Sender, Serial, rules::STANDARD};
     use std::net::SocketAddr;
 
     /// Sends the poll of a client that watches its own number, and has seen this many updates.
@@ -267,7 +268,15 @@ mod tests {
         let sender = Sender::FrontEnd(id.client);
         let envelope = Envelope { now: replica.now, sender, from, bytes: &[] };
         let polls = &mut replica.subscribers.polls;
-        polls.hold(envelope, &poll, &replica.codec, &Replica::empty(1), &mut Vec::new()).unwrap();
+        polls
+            .hold(
+                envelope,
+                &poll,
+                &replica.codec,
+                &empty_replica(ServiceTable::of::<Counted>(), 1),
+                &mut Vec::new(),
+            )
+            .unwrap();
         replica.publish();
     }
 
@@ -317,7 +326,7 @@ mod tests {
         poll(&mut replica, 7, 1);
         poll(&mut replica, 8, 0);
 
-        let mut state = Replica::empty(1);
+        let mut state = empty_replica(ServiceTable::of::<Counted>(), 1);
         let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };
         state.commit(&STANDARD, &Change::PassGap { gap });
         replica.subscribers.on_gap(&state);
@@ -332,10 +341,11 @@ mod tests {
         poll_at(&mut replica, 7, Timestamp::from_iter([0, 1]));
         poll_at(&mut replica, 8, Timestamp::from_iter([0, 101]));
 
-        let mut state = Replica::empty(1);
+        let mut state = empty_replica(ServiceTable::of::<Counted>(), 1);
         let founders = Group::founding(replica.codec.membership, &["rm0:7400".into()]);
         let group = Group { epoch: 1, floor: 100, ..founders }.into();
-        state.commit(&STANDARD, &Change::Enter { group, is_member: true });
+        let enter = Change::Enter { group, is_member: true };
+        replica.codec.service.scope(|| state.commit(&STANDARD, &enter));
         replica.subscribers.on_gap(&state);
         replica.publish();
 

@@ -1,8 +1,11 @@
 //! Finds the subscribers that an update can concern, without visiting the others. `builder.rs` decides
 //! whether they get a notification.
 
-use crate::wire::Cursor;
-use chinwag_proto::{Keys, ProcessedRecord, Service, ServicePanic, Timestamp};
+use crate::{
+    protocol::{ErasedQuery, ErasedService, ProcessedRecord},
+    wire::Cursor,
+};
+use chinwag_proto::{Keys, Service, ServicePanic, Timestamp};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
@@ -48,8 +51,9 @@ struct Entry<T> {
 
 impl Prefix {
     /// Returns the prefix of a query. After a panic of the service, every update can concern the query.
-    pub fn of<S: Service>(query: &S::Query, panics: &mut Vec<ServicePanic>) -> Self {
-        let keys = ServicePanic::catch("keys_of_query", query, || S::keys_of_query(query));
+    pub fn of(query: &ErasedQuery, panics: &mut Vec<ServicePanic>) -> Self {
+        let keys =
+            ServicePanic::catch("keys_of_query", query, || ErasedService::keys_of_query(query));
         let keys = keys.map_err(|panic| panics.push(panic)).unwrap_or_default();
         let common = keys
             .into_iter()
@@ -66,15 +70,16 @@ fn cut(keys: Keys<'_>) -> &[u8] {
 
 /// Returns the keys of the new updates among these records. After a panic of the service, an update can
 /// concern every query.
-pub(super) fn changed_keys<'a, S: Service>(
-    processed: &'a [ProcessedRecord<S>],
+pub(super) fn changed_keys<'a>(
+    processed: &'a [ProcessedRecord],
     panics: &mut Vec<ServicePanic>,
 ) -> Vec<Keys<'a>> {
     let mut keys = Vec::new();
     for ProcessedRecord { record, is_first } in processed {
         if *is_first && !record.is_void {
             let op = &record.update.op;
-            let found = ServicePanic::catch("keys_of_update", op, || S::keys_of_update(op));
+            let found =
+                ServicePanic::catch("keys_of_update", op, || ErasedService::keys_of_update(op));
             keys.extend(found.map_err(|panic| panics.push(panic)).unwrap_or(vec![Keys::ALL]));
         }
     }

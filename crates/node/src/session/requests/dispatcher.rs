@@ -5,15 +5,18 @@
 use super::attempts::Attempts;
 use crate::{
     config::{COPIES_MAX, Hedge},
+    protocol::{
+        Effects, ErasedOp, ErasedService, Event, FrontEndState, Input, Message, Request,
+        reason_to_decline,
+    },
     session::{
         Acknowledged, ClientError, ClientSetup, Completion, Contact, Context, MissingUpdates,
         OperationId, Output, Replicas, Route, Transmit, UnavailableDependencies,
     },
 };
 use chinwag_proto::{
-    Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Order,
-    Period, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Service, Timer,
-    Timestamp, encoding::DataError, reason_to_decline,
+    Cancel, ClientId, Destination, FrontEnd, Order, Period, Refusal, ReplicaId, RequestId, Routing,
+    Sender, Serial, Service, Timer, Timestamp, encoding::DataError,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -35,9 +38,9 @@ const VOTE_ROUND_TRIPS: u32 = 5;
 /// update could have expired, and its outcome would be unknown if its first replica is down.
 const PERIOD_TRUSTED_FOR: Duration = Duration::from_secs(30);
 
-pub(in crate::session) struct Dispatcher<S: Service> {
+pub(in crate::session) struct Dispatcher {
     front_end: FrontEnd,
-    state: FrontEndState<S>,
+    state: FrontEndState,
     /// The operation of each request in `state.outbox`, in the same order.
     unsent: VecDeque<OperationId>,
     /// The operation that waits for a request in flight, by the request's number. An update without one was
@@ -50,10 +53,10 @@ pub(in crate::session) struct Dispatcher<S: Service> {
     submitted: u64,
     /// The last update that has expired with an unknown outcome, until a flush reports it.
     expired: Option<ClientError>,
-    completions: VecDeque<Completion<S>>,
+    completions: VecDeque<Completion>,
 }
 
-impl<S: Service> Dispatcher<S> {
+impl Dispatcher {
     pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
         let membership = setup.codec.membership;
         let mut front_end =
@@ -77,7 +80,7 @@ impl<S: Service> Dispatcher<S> {
         self.front_end = self.front_end.clone().with_rules(rules);
     }
 
-    pub fn state(&self) -> &FrontEndState<S> {
+    pub fn state(&self) -> &FrontEndState {
         &self.state
     }
 
@@ -174,7 +177,7 @@ impl<S: Service> Dispatcher<S> {
 
     // ---- operations ----
 
-    pub(super) fn submit(&mut self, cx: &mut Context<'_>, id: OperationId, request: Request<S>) {
+    pub(super) fn submit(&mut self, cx: &mut Context<'_>, id: OperationId, request: Request) {
         if !self.is_awaited() {
             // An error must not rest on statuses from before the request.
             cx.replicas.forget_statuses();
@@ -189,7 +192,7 @@ impl<S: Service> Dispatcher<S> {
         &mut self,
         cx: &mut Context<'_>,
         id: OperationId,
-        op: S::Op,
+        op: ErasedOp,
         period: Period,
         time_ms: u64,
     ) {
@@ -201,7 +204,7 @@ impl<S: Service> Dispatcher<S> {
         self.state.period = own;
     }
 
-    pub(super) fn poll_completion(&mut self) -> Option<Completion<S>> {
+    pub(super) fn poll_completion(&mut self) -> Option<Completion> {
         self.completions.pop_front()
     }
 
@@ -315,7 +318,7 @@ impl<S: Service> Dispatcher<S> {
 
     // ---- replies ----
 
-    pub fn on_message(&mut self, cx: &mut Context<'_>, replica: Contact, message: Message<S>) {
+    pub fn on_message(&mut self, cx: &mut Context<'_>, replica: Contact, message: Message) {
         match &message {
             // The query is sent again when the session knows the group.
             Message::QueryReply { .. } if cx.replicas.is_route_unsure() => return,
@@ -503,7 +506,7 @@ impl<S: Service> Dispatcher<S> {
 
     // ---- the protocol's effects ----
 
-    fn step(&mut self, cx: &mut Context<'_>, input: Input<S>) {
+    fn step(&mut self, cx: &mut Context<'_>, input: Input) {
         let mut fx = Effects::default();
         self.front_end.handle(&mut self.state, input, &mut fx);
         let mut receivers = Vec::new();
@@ -531,7 +534,7 @@ impl<S: Service> Dispatcher<S> {
         &mut self,
         cx: &mut Context<'_>,
         to: Destination,
-        message: &Message<S>,
+        message: &Message,
         receivers: &mut Vec<(u64, Contact)>,
     ) {
         let (id, copies, period) = match message {
@@ -595,10 +598,10 @@ impl<S: Service> Dispatcher<S> {
         }
     }
 
-    fn complete(&mut self, event: Event<S>) {
+    fn complete(&mut self, event: Event) {
         let (request, result) = match event {
             Event::Acknowledged { id, ts, decided } => {
-                match decided.as_ref().and_then(reason_to_decline::<S>) {
+                match decided.as_ref().and_then(reason_to_decline) {
                     Some(reason) => (id, Err(ClientError::Declined(reason))),
                     None => {
                         (id, Ok(Output::Acknowledged(Acknowledged { id, ts, outcome: decided })))
@@ -633,17 +636,12 @@ impl<S: Service> Dispatcher<S> {
     fn is_ordered(&self, number: u64) -> bool {
         let request = self.state.in_flight.get(&number).map(|sent| &sent.request);
         let Some(Request::Update(op) | Request::Independent(op)) = request else { return false };
-        S::order(op) != Order::Causal
+        ErasedService::order(op) != Order::Causal
     }
 }
 
 /// Encodes the request of a client that has seen these updates.
-fn encode<S: Service>(
-    cx: &Context<'_>,
-    client: ClientId,
-    seen: &Timestamp,
-    message: &Message<S>,
-) -> Vec<u8> {
+fn encode(cx: &Context<'_>, client: ClientId, seen: &Timestamp, message: &Message) -> Vec<u8> {
     let codec = cx.trust.request_codec(cx.setup.codec, seen);
     // The submission has checked the encoding. If it fails now, the request counts as lost.
     codec.encode_message(Sender::FrontEnd(client), message).unwrap_or_default()
@@ -677,7 +675,7 @@ fn receivers_of(number: u64, receivers: &[(u64, Contact)]) -> Vec<Contact> {
     receivers.iter().filter(|(of, _)| *of == number).map(|(_, replica)| *replica).collect()
 }
 
-fn is_query<S: Service>(state: &FrontEndState<S>, number: u64) -> bool {
+fn is_query(state: &FrontEndState, number: u64) -> bool {
     state.in_flight.get(&number).is_some_and(|sent| matches!(sent.request, Request::Query(_)))
 }
 

@@ -7,6 +7,9 @@ mod attempts;
 mod catch_up;
 mod dispatcher;
 
+use crate::protocol::{
+    ErasedOp, ErasedQuery, ErasedService, ServiceTable, check_request, validate,
+};
 pub(super) use catch_up::Scope;
 pub use dispatcher::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 
@@ -15,6 +18,7 @@ use self::{
     dispatcher::Dispatcher,
 };
 use crate::{
+    protocol::{Message, Request, Update},
     session::{
         CausalContext, ClientError, ClientSetup, Completion, Context, IdempotencyKey, OperationId,
         Output, Replicas, TIMEOUT_ROUND_TRIPS, Trust,
@@ -22,22 +26,21 @@ use crate::{
     wire::{COUNT_MAX, Claim, Codec, Packet, SessionError, SessionToken, limits::check_length},
 };
 use chinwag_proto::{
-    ClientId, MEMBERS_MAX, Message, Order, Period, ReplicaId, Request, RequestId, Sender, Service,
-    Timestamp, Update, encoding::check_request, validate,
+    ClientId, MEMBERS_MAX, Order, Period, ReplicaId, RequestId, Sender, Service, Timestamp,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
-pub(super) struct Requests<S: Service> {
-    dispatcher: Dispatcher<S>,
+pub(super) struct Requests {
+    dispatcher: Dispatcher,
     /// All operations without a result.
     open: BTreeMap<OperationId, Open>,
     /// The deadlines in `open`, in the order of time.
     deadlines: BTreeSet<(Duration, OperationId)>,
     /// The operations that have not handed a request to the dispatcher. Only the first one runs.
-    queue: VecDeque<(OperationId, Task<S>)>,
+    queue: VecDeque<(OperationId, Task)>,
     /// The catch-up of the first operation in the queue.
     catch_up: Option<CatchUp>,
     /// Whether the first update of a session that has seen nothing catches up.
@@ -50,7 +53,7 @@ pub(super) struct Requests<S: Service> {
     token_period: Period,
     /// The latest time in these tokens.
     token_time_ms: u64,
-    completions: VecDeque<Completion<S>>,
+    completions: VecDeque<Completion>,
     /// The number of restarts, which only a seeded bug needs.
     #[cfg(feature = "mutants")]
     loans: u64,
@@ -76,15 +79,15 @@ enum Kind {
 }
 
 /// The next step of an operation in the queue.
-enum Task<S: Service> {
-    Send(Request<S>),
+enum Task {
+    Send(Request),
     CatchUp(Option<Order>, Scope),
     Synchronize,
     Flush,
     Status(StatusRound),
 }
 
-impl<S: Service> Requests<S> {
+impl Requests {
     pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
         Self {
             #[cfg(feature = "mutants")]
@@ -103,12 +106,12 @@ impl<S: Service> Requests<S> {
         }
     }
 
-    pub fn dispatcher(&self) -> &Dispatcher<S> {
+    pub fn dispatcher(&self) -> &Dispatcher {
         &self.dispatcher
     }
 
     /// Returns the receiver of replies and timers. [`Requests::advance`] must follow.
-    pub fn dispatcher_mut(&mut self) -> &mut Dispatcher<S> {
+    pub fn dispatcher_mut(&mut self) -> &mut Dispatcher {
         &mut self.dispatcher
     }
 
@@ -163,17 +166,17 @@ impl<S: Service> Requests<S> {
     // ---- submission ----
 
     /// Checks that the replicas can process an operation.
-    pub fn check_op(&self, codec: Codec, op: &S::Op) -> Result<(), ClientError> {
-        validate::<S>(op).map_err(ClientError::Invalid)?;
+    pub fn check_op(&self, codec: Codec, op: &ErasedOp) -> Result<(), ClientError> {
+        validate(op).map_err(ClientError::Invalid)?;
         // Without a fence, one absent replica would block all later updates.
-        if S::order(op) == Order::Immediate && ordered_fence::<S>().is_none() {
+        if ErasedService::order(op) == Order::Immediate && ordered_fence(codec.service).is_none() {
             return Err(ClientError::NoFence);
         }
-        check_request::<S, _>(op).map_err(ClientError::UnencodableRequest)?;
+        check_request(codec.service, op).map_err(ClientError::UnencodableRequest)?;
         // The largest possible numbers give a size limit that never changes.
         let prev = std::iter::repeat_n(COUNT_MAX, MEMBERS_MAX.into()).collect();
         let id = self.dispatcher.id(COUNT_MAX);
-        let update = Update::<S> {
+        let update = Update {
             id,
             period: Period::MAX,
             time_ms: u64::MAX,
@@ -184,10 +187,10 @@ impl<S: Service> Requests<S> {
         codec.admit(&update).map_err(ClientError::TooLarge)
     }
 
-    fn check_query(&self, cx: &Context<'_>, query: &S::Query) -> Result<(), ClientError> {
-        check_request::<S, _>(query).map_err(ClientError::UnencodableRequest)?;
+    fn check_query(&self, cx: &Context<'_>, query: &ErasedQuery) -> Result<(), ClientError> {
+        check_request(cx.setup.codec.service, query).map_err(ClientError::UnencodableRequest)?;
         let id = self.dispatcher.id(COUNT_MAX);
-        let message = Message::<S>::Query { id, prev: self.seen().clone(), query: query.clone() };
+        let message = Message::Query { id, prev: self.seen().clone(), query: query.clone() };
         let codec = cx.trust.request_codec(cx.setup.codec, self.seen());
         let bytes = codec.encode(Sender::FrontEnd(id.client), &Packet::Message(message));
         let length = bytes.map_err(ClientError::TooLarge)?.len();
@@ -199,7 +202,7 @@ impl<S: Service> Requests<S> {
         &mut self,
         cx: &Context<'_>,
         id: OperationId,
-        request: Request<S>,
+        request: Request,
     ) -> Result<(), ClientError> {
         match &request {
             Request::Update(op) | Request::Independent(op) => self.check_op(cx.setup.codec, op)?,
@@ -213,7 +216,7 @@ impl<S: Service> Requests<S> {
         &mut self,
         cx: &Context<'_>,
         id: OperationId,
-        op: S::Op,
+        op: ErasedOp,
     ) -> Result<(), ClientError> {
         self.check_op(cx.setup.codec, &op)?;
         self.enqueue(id, Task::Send(Request::Update(op)), Kind::Persistent, None)
@@ -228,14 +231,15 @@ impl<S: Service> Requests<S> {
         id: OperationId,
         key: IdempotencyKey,
         client: ClientId,
-        op: S::Op,
+        op: ErasedOp,
     ) -> Result<(), ClientError> {
         if !self.open.is_empty() || !self.dispatcher.is_empty() {
             return Err(ClientError::EarlierUpdatePending);
         }
         let own_id = self.next_id();
         let time_ms = key.time_ms.unwrap_or(self.token_time_ms);
-        let of_key = key.identifier::<S>(self.seen(), self.token_period, time_ms);
+        let of_key =
+            key.identifier(self.seen(), self.token_period, time_ms, cx.setup.codec.service.version);
         self.dispatcher.restart(RequestId { client, ..of_key }, self.seen().clone());
         // The size of the update depends on its identifier.
         if let Err(error) = self.check_op(cx.setup.codec, &op) {
@@ -287,7 +291,7 @@ impl<S: Service> Requests<S> {
     fn enqueue(
         &mut self,
         id: OperationId,
-        task: Task<S>,
+        task: Task,
         kind: Kind,
         deadline: Option<Duration>,
     ) -> Result<(), ClientError> {
@@ -345,7 +349,7 @@ impl<S: Service> Requests<S> {
         deadlines.into_iter().flatten().min()
     }
 
-    pub fn poll_completion(&mut self) -> Option<Completion<S>> {
+    pub fn poll_completion(&mut self) -> Option<Completion> {
         self.completions.pop_front()
     }
 
@@ -393,13 +397,13 @@ impl<S: Service> Requests<S> {
         &mut self,
         cx: &mut Context<'_>,
         id: OperationId,
-        task: Task<S>,
-    ) -> Result<Option<Task<S>>, ClientError> {
+        task: Task,
+    ) -> Result<Option<Task>, ClientError> {
         match task {
             Task::Send(request) => {
                 if let Request::Update(op) | Request::Independent(op) = &request
                     && (self.catch_up.is_some() || self.needs_catch_up())
-                    && !self.poll_catch_up(cx, Some(S::order(op)), Scope::Cluster)?
+                    && !self.poll_catch_up(cx, Some(ErasedService::order(op)), Scope::Cluster)?
                 {
                     return Ok(Some(Task::Send(request)));
                 }
@@ -415,7 +419,7 @@ impl<S: Service> Requests<S> {
                 let Some(applied) = self.find_latest(cx, None, Scope::Cluster)? else {
                     return Ok(Some(task));
                 };
-                let fence = required_fence::<S>(cx.replicas)?;
+                let fence = required_fence(cx.setup.codec.service, cx.replicas)?;
                 self.dispatcher.observe(&applied);
                 if let Some(fence) = fence {
                     self.check_op(cx.setup.codec, &fence)?;
@@ -531,11 +535,11 @@ impl<S: Service> Requests<S> {
         self.dispatcher.restart(next, cx.replicas.directory().membership().zero());
     }
 
-    fn complete(&mut self, id: OperationId, result: Result<Output<S>, ClientError>) {
+    fn complete(&mut self, id: OperationId, result: Result<Output, ClientError>) {
         self.finish(Completion::new(id, result));
     }
 
-    fn finish(&mut self, Completion { id, result, sent_to }: Completion<S>) {
+    fn finish(&mut self, Completion { id, result, sent_to }: Completion) {
         let result = match (self.unregister(id), result) {
             // The service may decline a fence, because it changes nothing anyway.
             (Some(Kind::Fence), Ok(_) | Err(ClientError::Declined(_))) => Ok(Output::Done),
@@ -571,19 +575,22 @@ fn round_trips(replicas: &Replicas) -> Duration {
 }
 
 /// Returns the fence of the service. A causal operation cannot serve as one.
-fn ordered_fence<S: Service>() -> Option<S::Op> {
-    S::fence().filter(|fence| S::order(fence) != Order::Causal)
+fn ordered_fence(service: &ServiceTable) -> Option<ErasedOp> {
+    service.fence().filter(|fence| ErasedService::order(fence) != Order::Causal)
 }
 
 /// Returns the update that a fresh read needs after the session has caught up.
 ///
 /// A service without a fence needs none if all members have just reported that no ordered update
 /// exists. Otherwise the error is [`ClientError::NoFence`].
-fn required_fence<S: Service>(replicas: &Replicas) -> Result<Option<S::Op>, ClientError> {
+fn required_fence(
+    service: &ServiceTable,
+    replicas: &Replicas,
+) -> Result<Option<ErasedOp>, ClientError> {
     let mut voters = replicas.directory().members();
     let has_no_order =
         |replica| replicas.status(replica).is_some_and(|status| status.replica_ts.ordered() == 0);
-    match ordered_fence::<S>() {
+    match ordered_fence(service) {
         None if !voters.all(has_no_order) => Err(ClientError::NoFence),
         fence => Ok(fence),
     }

@@ -1,7 +1,11 @@
 //! A session learns the members from a cluster that answers at once. No timer runs unless a test says so.
 
 use super::*;
-use crate::wire::Description;
+use crate::{
+    host::fixtures::{COUNTER, add, total},
+    protocol::ErasedAnswer,
+    wire::Description,
+};
 use chinwag_proto::{Group, Member, MemberEpoch, MemberState};
 use std::collections::BTreeMap;
 
@@ -64,19 +68,19 @@ impl Cluster {
     }
 
     /// Runs an operation as far as it gets without a timer.
-    fn run(&mut self, session: &mut Session<Counter>, operation: Operation<Counter>) -> Ended {
+    fn run(&mut self, session: &mut Session, operation: Operation) -> Ended {
         self.received.clear();
         session.submit(self.now, operation).unwrap();
         self.exchange(session)
     }
 
-    fn after_timeout(&mut self, session: &mut Session<Counter>) -> Ended {
+    fn after_timeout(&mut self, session: &mut Session) -> Ended {
         self.now += session.setup.retry_after;
         session.handle_timeout(self.now);
         self.exchange(session)
     }
 
-    fn exchange(&mut self, session: &mut Session<Counter>) -> Ended {
+    fn exchange(&mut self, session: &mut Session) -> Ended {
         while let Some(Transmit { to, bytes }) = session.poll_transmit() {
             let name = self.running.get(&to.port()).copied();
             let (kind, reply) = self.reply(name.unwrap_or(READER), session.setup.codec, &bytes);
@@ -110,10 +114,10 @@ impl Cluster {
             return ("group", Some(description::reply(&description)));
         }
         let ts = Timestamp::zero(1);
-        let (kind, packet) = match codec.decode::<Counter>(bytes).unwrap().1 {
+        let (kind, packet) = match codec.decode(bytes).unwrap().1 {
             Packet::StatusRequest { round } => ("status", Packet::Status(round, self.status())),
             Packet::Message(Message::Query { id, .. }) => {
-                let answer = name.id.0.into();
+                let answer = ErasedAnswer::new::<Counter>(name.id.0.into());
                 ("query", Packet::Message(Message::QueryReply { id, ts, answer }))
             }
             Packet::Message(Message::Update(Update { id, .. })) => {
@@ -122,7 +126,7 @@ impl Cluster {
                 } else {
                     Message::Refused { id, reason: Refusal::ReadOnly }
                 };
-                ("update", Packet::<Counter>::Message(reply))
+                ("update", Packet::Message(reply))
             }
             _ => return ("poll", None),
         };
@@ -140,12 +144,12 @@ impl Cluster {
     }
 }
 
-type Ended = Option<Result<Output<Counter>, ClientError>>;
+type Ended = Option<Result<Output, ClientError>>;
 
 /// Returns a session as a client creates it from a configuration.
-fn configured(replicas: &[u16], readers: &[u16]) -> Session<Counter> {
+fn configured(replicas: &[u16], readers: &[u16]) -> Session {
     let members = Membership::of(replicas.len().try_into().unwrap());
-    let codec = Codec::new(ClusterId(7), members);
+    let codec = Codec::new(ClusterId(7), members, COUNTER);
     let replicas = replicas.iter().chain(readers).map(|port| Some(address(*port))).collect();
     let mut session = Session::new(ClientSetup { codec, replicas, ..setup(None) }, members.zero());
     session.begin_at_nearest();
@@ -153,7 +157,7 @@ fn configured(replicas: &[u16], readers: &[u16]) -> Session<Counter> {
 }
 
 /// Returns the known replicas as `rm0 1`, with their ports.
-fn known(session: &Session<Counter>) -> Vec<String> {
+fn known(session: &Session) -> Vec<String> {
     let text =
         |one: &KnownReplica| format!("{} {}", one.name, one.address.replace("127.0.0.1:", ""));
     session.known_replicas().iter().map(text).collect()
@@ -162,10 +166,10 @@ fn known(session: &Session<Counter>) -> Vec<String> {
 /// Returns the number of the replica that has answered a query.
 fn answering(ended: Ended) -> i128 {
     let Some(Ok(Output::Answer { answer, .. })) = ended else { panic!("{ended:?}") };
-    answer
+    answer.into_typed::<Counter>()
 }
 
-fn all_statuses() -> Operation<Counter> {
+fn all_statuses() -> Operation {
     Operation::StatusOfAll { wait: TIMEOUT }
 }
 
@@ -215,11 +219,11 @@ fn configured_addresses_stay_in_use_after_a_change() {
 fn update_leaves_a_leaving_member_without_a_timeout() {
     let mut cluster = Cluster::founded_at(&[1]);
     let mut session = configured(&[1], &[]);
-    cluster.run(&mut session, Operation::Update(1)).unwrap().unwrap();
+    cluster.run(&mut session, Operation::Update(add(1))).unwrap().unwrap();
     cluster.join(2);
     cluster.leave(1);
 
-    cluster.run(&mut session, Operation::Update(1)).unwrap().unwrap();
+    cluster.run(&mut session, Operation::Update(add(1))).unwrap().unwrap();
 
     assert_eq!(cluster.receivers_of("update").last(), Some(&2));
 }
@@ -228,12 +232,12 @@ fn update_leaves_a_leaving_member_without_a_timeout() {
 fn poll_leaves_a_member_that_has_gone() {
     let mut cluster = Cluster::founded_at(&[1]);
     let mut session = configured(&[1], &[]);
-    session.subscribe(&(), Since::Session(session.token())).unwrap();
+    session.subscribe(&total(), Since::Session(session.token())).unwrap();
     assert!(cluster.run(&mut session, Operation::AwaitNotification).is_none());
     cluster.join(2);
     cluster.leave(1);
 
-    cluster.run(&mut session, Operation::Query(())).unwrap().unwrap();
+    cluster.run(&mut session, Operation::Query(total())).unwrap().unwrap();
 
     assert_eq!(cluster.receivers_of("poll"), [2]);
 }
@@ -244,11 +248,11 @@ fn configured_address_helps_after_all_known_members_left() {
     let mut session = configured(&[1], &[]);
     cluster.join(2);
     cluster.leave(1);
-    cluster.run(&mut session, Operation::Update(1)).unwrap().unwrap();
+    cluster.run(&mut session, Operation::Update(add(1))).unwrap().unwrap();
     cluster.join(1);
     cluster.end(2);
 
-    assert!(cluster.run(&mut session, Operation::Update(1)).is_none());
+    assert!(cluster.run(&mut session, Operation::Update(add(1))).is_none());
     cluster.after_timeout(&mut session).unwrap().unwrap();
 
     assert_eq!(known(&session), ["rm0.1 1"]);
@@ -258,7 +262,7 @@ fn configured_address_helps_after_all_known_members_left() {
 fn copy_at_a_former_member_keeps_the_outcome_unknown() {
     let mut cluster = Cluster::founded_at(&[1]);
     let mut session = configured(&[1], &[]);
-    let update = session.submit(START, Operation::Update(1)).unwrap();
+    let update = session.submit(START, Operation::Update(add(1))).unwrap();
     transmits(&mut session);
     cluster.join(2);
     cluster.leave(1);
@@ -277,7 +281,7 @@ fn route_names_a_member_and_not_a_place() {
         let mut session = configured(list, &[]);
         session.set_route(Route::Only(ReplicaId(only)));
 
-        let ended = cluster.run(&mut session, Operation::Query(()));
+        let ended = cluster.run(&mut session, Operation::Query(total()));
 
         assert_eq!(answering(ended), i128::from(only), "{list:?}");
     }
@@ -291,7 +295,7 @@ fn route_to_a_former_member_fails_at_once() {
     cluster.run(&mut session, all_statuses()).unwrap().unwrap();
     session.set_route(Route::Only(ReplicaId(0)));
 
-    let ended = cluster.run(&mut session, Operation::Update(1));
+    let ended = cluster.run(&mut session, Operation::Update(add(1)));
 
     assert!(matches!(ended, Some(Err(ClientError::NoSuchReplica(ReplicaId(0))))), "{ended:?}");
 }
@@ -302,11 +306,11 @@ fn route_stays_with_its_reader_after_a_join() {
     cluster.running.insert(4, READER);
     let mut session = configured(&[1], &[4]);
     session.set_route(Route::Only(ReplicaId(1)));
-    cluster.run(&mut session, Operation::Query(())).unwrap().unwrap();
+    cluster.run(&mut session, Operation::Query(total())).unwrap().unwrap();
     cluster.join(2);
-    cluster.run(&mut session, Operation::Query(())).unwrap().unwrap();
+    cluster.run(&mut session, Operation::Query(total())).unwrap().unwrap();
 
-    let ended = cluster.run(&mut session, Operation::Query(()));
+    let ended = cluster.run(&mut session, Operation::Query(total()));
 
     assert_eq!(answering(ended), i128::from(READER.id.0));
     assert_eq!(known(&session), ["rm0 1", "rm1 2", "rm2 4"]);

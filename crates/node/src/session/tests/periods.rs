@@ -1,26 +1,27 @@
 //! A session follows the periods of its cluster, and never sends one update in two of them.
 
 use super::*;
+use crate::host::fixtures::add;
 use chinwag_proto::Period;
 
-fn refuse(session: &mut Session<Counter>, id: RequestId, period: Period) {
+fn refuse(session: &mut Session, id: RequestId, period: Period) {
     reply(session, Message::Refused { id, reason: Refusal::OutsideWindow { period } });
 }
 
-fn periods(updates: &[Update<Counter>]) -> Vec<Period> {
+fn periods(updates: &[Update]) -> Vec<Period> {
     updates.iter().map(|update| update.period).collect()
 }
 
 /// Lets the session get a packet of a replica in this period.
-fn hear(session: &mut Session<Counter>, now: Duration, period: Period, packet: &Packet<Counter>) {
+fn hear(session: &mut Session, now: Duration, period: Period, packet: &Packet) {
     let codec = Codec { period, secret: Some(ClusterSecret::new([7; 24])), ..session.setup.codec };
     session.handle_message(now, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
 }
 
 /// Returns a session whose first update was acknowledged in this period.
-fn session_in(period: Period) -> Session<Counter> {
+fn session_in(period: Period) -> Session {
     let mut session = session(Some(1));
-    session.submit(START, Operation::Update(1)).unwrap();
+    session.submit(START, Operation::Update(add(1))).unwrap();
     let id = sent_updates(&mut session)[0].id;
     let reply = Message::UpdateReply { id, ts: Timestamp::from_iter([1]), decided: None };
     hear(&mut session, START, period, &Packet::Message(reply));
@@ -32,7 +33,7 @@ fn session_in(period: Period) -> Session<Counter> {
 fn refused_update_continues_in_the_period_of_its_replica() {
     for period in [2, 40] {
         let mut session = session_in(7);
-        session.submit(START, Operation::Update(1)).unwrap();
+        session.submit(START, Operation::Update(add(1))).unwrap();
         let mut sent = sent_updates(&mut session);
 
         refuse(&mut session, sent[0].id, period);
@@ -48,24 +49,24 @@ fn refused_update_continues_in_the_period_of_its_replica() {
 #[test]
 fn unanswered_update_expires_and_its_session_continues() {
     let mut session = session_in(7);
-    session.submit(START, Operation::Update(1)).unwrap();
+    session.submit(START, Operation::Update(add(1))).unwrap();
     session.handle_timeout(session.setup.retry_after);
     let mut sent = sent_updates(&mut session);
 
     refuse(&mut session, sent[0].id, 40);
     let outcome = error(&mut session);
-    session.submit(START, Operation::Update(2)).unwrap();
+    session.submit(START, Operation::Update(add(2))).unwrap();
     sent.extend(sent_updates(&mut session));
 
     assert!(matches!(outcome, ClientError::OutcomeUnknown { .. }), "{outcome}");
-    let sent: Vec<_> = sent.iter().map(|update| (update.op, update.period)).collect();
-    assert_eq!(sent, [(1, 7), (1, 7), (2, 40)]);
+    let sent: Vec<_> = sent.iter().map(|update| (update.op.clone(), update.period)).collect();
+    assert_eq!(sent, [(add(1), 7), (add(1), 7), (add(2), 40)]);
 }
 
 #[test]
 fn flush_reports_an_abandoned_update_that_has_expired() {
     let mut session = session_in(7);
-    let operation = session.submit(START, Operation::Update(1)).unwrap();
+    let operation = session.submit(START, Operation::Update(add(1))).unwrap();
     session.cancel(START, operation);
     let ClientError::OutcomeUnknown { id, .. } = error(&mut session) else { panic!("it was sent") };
 
@@ -86,7 +87,7 @@ fn idle_session_asks_for_the_period_first() {
     let later = Duration::from_secs(3_600);
     let mut session = session_in(0);
 
-    session.submit(later, Operation::Update(1)).unwrap();
+    session.submit(later, Operation::Update(add(1))).unwrap();
     let before = sent_updates(&mut session);
     hear(&mut session, later, 40, &Packet::Status(0, empty_status()));
 
@@ -101,7 +102,7 @@ fn keyed_update_has_the_period_of_its_token() {
     session.restart(START, ClientId(1));
     session.merge_token(&token).unwrap();
 
-    session.submit(START, Operation::Keyed { client: key.client_id(), key, op: 1 }).unwrap();
+    session.submit(START, Operation::Keyed { client: key.client_id(), key, op: add(1) }).unwrap();
     let mut sent = sent_updates(&mut session);
     refuse(&mut session, sent[0].id, 41);
     sent.extend(sent_updates(&mut session));

@@ -2,6 +2,7 @@
 
 use super::common::{Cluster, open_to_all};
 use crate::http::{Api, Settings};
+use chinwag_node::protocol::ServiceTable;
 use chinwag_services::Store;
 use serde_json::json;
 use std::{
@@ -73,7 +74,8 @@ fn token_gives_rights_by_the_prefix_of_keys() {
 fn other_machines_need_tokens() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let serve = |settings| {
-        let api = Api::new::<Store>(cluster.configs[0].clone(), &settings, None)?;
+        let api =
+            Api::new(ServiceTable::of::<Store>(), cluster.configs[0].clone(), &settings, None)?;
         api.listen(([0, 0, 0, 0], 0).into()).map(drop)
     };
     let everywhere = open_to_all();

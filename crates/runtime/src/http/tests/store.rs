@@ -2,7 +2,7 @@
 
 use super::common::{Cluster, open_to_all};
 use crate::{client::Client, http::description};
-use chinwag_node::session::Route;
+use chinwag_node::{protocol::ServiceTable, session::Route};
 use chinwag_proto::ReplicaId;
 use chinwag_services::{Store, StoreOp};
 use serde_json::{Value, json};
@@ -104,7 +104,7 @@ fn description_has_every_path_and_method() {
 fn schemas_of_all_bodies_come_from_the_types() {
     let written: Value = include_str!("../openapi.json").parse().unwrap();
 
-    let api: Value = description::of::<Store>().parse().unwrap();
+    let api: Value = description::of(ServiceTable::of::<Store>()).parse().unwrap();
 
     assert!(!written["paths"].to_string().contains(r#""properties""#));
     let schemas = &api["components"]["schemas"];

@@ -14,7 +14,7 @@ use axum::{
     http::{Version, request::Builder},
     response::Response,
 };
-use chinwag_node::config::Config;
+use chinwag_node::{config::Config, protocol::ServiceTable};
 use chinwag_services::Store;
 use futures_util::{StreamExt, stream};
 use hyper::service::Service;
@@ -40,7 +40,7 @@ struct Mounted {
 
 impl Mounted {
     fn new(config: &Config, settings: &Settings) -> Self {
-        let api = Api::new::<Store>(config.clone(), settings, None).unwrap();
+        let api = Api::new(ServiceTable::of::<Store>(), config.clone(), settings, None).unwrap();
         Self { api, runtime: Runtime::new().unwrap() }
     }
 

@@ -74,20 +74,20 @@ impl KeyFile {
 fn read(path: &Path, role: Role) -> io::Result<KeyRing> {
     let ring = KeyRing::read(path).map_err(|error| io::Error::new(error.kind, error))?;
     if role == Role::Replica && ring.is_for_clients() {
-        let why = format!(
+        let reason = format!(
             "{}: no peer key, because this is the ring of a client. A replica needs the ring of \
              `chinwag keygen`",
             path.display()
         );
-        return Err(io::Error::new(ErrorKind::InvalidData, why));
+        return Err(io::Error::new(ErrorKind::InvalidData, reason));
     }
     let needed: &[KeyUse] = match role {
         Role::Replica => &[KeyUse::Peer, KeyUse::Client],
         Role::Client => &[KeyUse::Client],
     };
     if let Some(used_by) = needed.iter().find(|used_by| ring.primary(**used_by).is_none()) {
-        let why = format!("{}: no {used_by} key; `chinwag keys add` makes one", path.display());
-        return Err(io::Error::new(ErrorKind::InvalidData, why));
+        let reason = format!("{}: no {used_by} key; `chinwag keys add` makes one", path.display());
+        return Err(io::Error::new(ErrorKind::InvalidData, reason));
     }
     Ok(ring)
 }

@@ -242,8 +242,8 @@ impl KeyRing {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let written: Written =
-            from_secret_toml(text).map_err(|why| format!("not valid in a key ring: {why}"))?;
+        let written: Written = from_secret_toml(text)
+            .map_err(|reason| format!("not valid in a key ring: {reason}"))?;
         let mut keys = written.keys.into_iter().map(read_key).collect::<Result<Vec<_>, _>>()?;
         keys.sort_by_key(|key| key.id);
         let ring = Self { keys, named: written.named };

@@ -40,7 +40,7 @@ fn revoked_key_stays_invalid_after_a_new_one() {
 fn earlier_ring_of_a_client_is_refused() {
     let text = format!("[[keys]]\nid = 2\nuse = 'client'\nprimary = true\nsecret = '{:064}'", 0);
 
-    let why = KeyRing::parse(&text).unwrap_err();
+    let reason = KeyRing::parse(&text).unwrap_err();
 
-    assert!(why.contains("earlier version") && why.contains("keys for-clients"), "{why}");
+    assert!(reason.contains("earlier version") && reason.contains("keys for-clients"), "{reason}");
 }

@@ -144,10 +144,10 @@ pub(super) struct Problems {
 }
 
 impl Problems {
-    pub fn count(&mut self, why: TransportDrop) {
-        *self.dropped.entry(why).or_default() += 1;
+    pub fn count(&mut self, reason: TransportDrop) {
+        *self.dropped.entry(reason).or_default() += 1;
         if let Some(notify) = &mut self.on_drop {
-            notify(why);
+            notify(reason);
         }
     }
 }
@@ -292,8 +292,8 @@ impl Endpoint {
 
     fn send_on(&mut self, now: Instant, handle: ConnectionHandle, session: u32, bytes: &[u8]) {
         self.changed.insert(handle);
-        if let Err(why) = self.connection(handle).send(now, session, bytes) {
-            self.problems.count(why);
+        if let Err(reason) = self.connection(handle).send(now, session, bytes) {
+            self.problems.count(reason);
         }
     }
 
@@ -408,8 +408,8 @@ impl Endpoint {
             }
         }
         for arrival in arrivals {
-            if let Err(why) = self.deliver(handle, arrival) {
-                self.problems.count(why);
+            if let Err(reason) = self.deliver(handle, arrival) {
+                self.problems.count(reason);
             }
         }
         while let Some(event) = self.connection(handle).quic.poll_endpoint_events() {
@@ -476,8 +476,8 @@ impl Endpoint {
         let has_keys = self.keys.file.is_some();
         let key = match tls::admit(incoming.orig_dst_cid(), &self.keys.ring, has_keys) {
             Ok(key) => key,
-            Err(why) => {
-                self.report(canonical(incoming.remote_address()), why);
+            Err(reason) => {
+                self.report(canonical(incoming.remote_address()), reason);
                 return Some(self.quic.refuse(incoming, response));
             }
         };
@@ -623,9 +623,9 @@ impl Endpoint {
     }
 
     /// Counts a failure with this address, and keeps its reason if the address belongs to a replica.
-    fn report(&mut self, address: SocketAddr, why: TransportDrop) {
-        self.problems.count(why);
-        let error = match why {
+    fn report(&mut self, address: SocketAddr, reason: TransportDrop) {
+        self.problems.count(reason);
+        let error = match reason {
             TransportDrop::MissingKey => LinkError::WithoutKeys,
             TransportDrop::UnexpectedKey => LinkError::WithKeys,
             TransportDrop::UnknownKey => LinkError::UnknownKey,

@@ -217,9 +217,9 @@ impl Streams {
         };
         // The caller transmits in any case.
         let _ = chunks.finalize();
-        if let Some(why) = refused {
+        if let Some(reason) = refused {
             let _ = stream.stop(VarInt::default());
-            arrivals.push(Err(why));
+            arrivals.push(Err(reason));
         }
         if has_ended {
             self.memory.release(incoming.reserved());

@@ -10,10 +10,11 @@ use crate::net::{
     keys::{AcceptKey, DialKey},
 };
 use chinwag_node::{
+    protocol::{Message, ServiceTable},
     transport::{Address, CongestionControl, SILENCE_MAX, Shares, Transport},
     wire::{ClusterId, Codec, LinkError, Packet},
 };
-use chinwag_proto::{ClientId, Membership, Message, ReplicaId, Sender};
+use chinwag_proto::{ClientId, Membership, ReplicaId, Sender};
 use chinwag_services::Counter;
 use quinn_proto::crypto::{ClientConfig, ServerConfig};
 use std::{
@@ -27,7 +28,7 @@ use tempfile::TempDir;
 /// The time limit for every expected event. After it, the test fails.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const REQUEST_BYTES_MAX: usize = 1 << 20;
-const CODEC: Codec = Codec::new(ClusterId(7), Membership::of(2));
+const CODEC: Codec = Codec::new(ClusterId(7), Membership::of(2), ServiceTable::of::<Counter>());
 
 /// The ring of a cluster, and a directory for its files.
 struct Keys(KeyRing, TempDir);
@@ -71,7 +72,7 @@ fn client(keys: Option<KeyFile>) -> ClientTransport {
 }
 
 /// Returns a message with this sender and kind, followed by this number of bytes.
-fn message(sender: Sender, packet: &Packet<Counter>, length: usize) -> Vec<u8> {
+fn message(sender: Sender, packet: &Packet, length: usize) -> Vec<u8> {
     let mut bytes = CODEC.encode(sender, packet).unwrap();
     bytes.extend((0..length).map(|at| (at / 7).to_le_bytes()[0]));
     bytes
@@ -104,10 +105,10 @@ fn receive(transport: &mut impl Transport) -> (Address, Vec<u8>) {
 }
 
 /// Waits until a replica has dropped something for this reason. No message may arrive meanwhile.
-fn expect_drop(replica: &mut ReplicaTransport, why: TransportDrop) {
+fn expect_drop(replica: &mut ReplicaTransport, reason: TransportDrop) {
     let end = Instant::now() + TIMEOUT;
-    while !replica.drops().contains_key(&why) {
-        assert!(Instant::now() < end, "no {why:?} among {:?}", replica.drops());
+    while !replica.drops().contains_key(&reason) {
+        assert!(Instant::now() < end, "no {reason:?} among {:?}", replica.drops());
         assert_eq!(replica.receive(STOP_POLL).unwrap(), None);
     }
 }
@@ -189,11 +190,11 @@ fn stranger_is_refused_before_a_handshake() {
     ];
     let mut replica = replica(Keys::new().of_replicas());
 
-    for (keys, why) in strangers {
+    for (keys, reason) in strangers {
         let mut stranger = client(keys);
         send(&mut stranger, replica.address(), request(0));
 
-        expect_drop(&mut replica, why);
+        expect_drop(&mut replica, reason);
         assert!(stranger.take_back(&[replica.address()]), "its request has no effect");
     }
     assert!(!replica.drops().contains_key(&TransportDrop::HandshakeFailed));

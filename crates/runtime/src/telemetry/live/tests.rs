@@ -1,9 +1,8 @@
 //! The timing and the size limit of snapshots.
 
 use super::*;
-use chinwag_proto::{
-    ClientId, Input, Membership, Message, Replica, ReplicaManager, Sender, Serial, Update,
-};
+use chinwag_node::protocol::{ErasedOp, Input, Message, ServiceTable, Update, empty_replica};
+use chinwag_proto::{ClientId, Membership, ReplicaManager, Sender, Serial};
 use chinwag_services::Counter;
 
 const fn ms(ms: u64) -> Duration {
@@ -38,23 +37,31 @@ fn id(number: u64) -> RequestId {
 
 /// A replica with this number of updates from different clients. The last `waiting` ones depend on a
 /// missing update of rm1.
-fn sent(updates: u64, waiting: u64) -> ManagerState<Counter> {
+fn sent(updates: u64, waiting: u64) -> ManagerState {
     let membership = Membership::of(2);
     let manager = ReplicaManager::new(ReplicaId(0), membership);
-    let mut state = manager.start(Replica::empty(2), &mut Default::default());
+    let service = ServiceTable::of::<Counter>();
+    let mut state = manager.start(empty_replica(service, 2), &mut Default::default());
     for number in 1..=updates {
         let mut prev = membership.zero();
         prev.set(ReplicaId(1), u64::from(number > updates - waiting));
         let id = id(number);
-        let update = Update { id, period: 0, acknowledged: id.serial, prev, op: 1, time_ms: 0 };
+        let update = Update {
+            id,
+            period: 0,
+            acknowledged: id.serial,
+            prev,
+            op: ErasedOp::new::<Counter>(1),
+            time_ms: 0,
+        };
         let input = Input::Message(Sender::FrontEnd(id.client), Message::Update(update));
-        manager.handle(&mut state, input, &mut Default::default());
+        service.scope(|| manager.handle(&mut state, input, &mut Default::default()));
     }
     state
 }
 
 /// Returns the numbers of the shown records. Those of blocked records are negative.
-fn shown(state: &ManagerState<Counter>) -> Vec<i64> {
+fn shown(state: &ManagerState) -> Vec<i64> {
     let seen = live_view(
         ReplicaId(0),
         Membership::of(2),

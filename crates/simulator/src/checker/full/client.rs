@@ -5,6 +5,7 @@ use crate::{
     driver::Driver,
     node::ClusterConfig,
     plan::{Action, Plan},
+    typed::{erased, typed},
 };
 use chinwag_models::{
     application::{Application, Op, Operations, Payload, REGISTER, TAGS_MAX, Tag, Tags, name},
@@ -19,7 +20,7 @@ use std::{cell::Cell, collections::VecDeque, time::Duration};
 /// A client with few requests. It contains the client of the models.
 pub struct FullClient {
     client: ClientNode,
-    driver: Driver<Application>,
+    driver: Driver,
     pub(super) local: ClientNodeState,
     /// The tags of the client's next updates. They are assigned in advance, because the actions of one client
     /// must not depend on those of others.
@@ -32,8 +33,8 @@ pub struct FullClient {
     pub(super) abandoned: Tags,
 }
 
-impl Workload<Application> for FullClient {
-    fn driver(&mut self) -> &mut Driver<Application> {
+impl Workload for FullClient {
+    fn driver(&mut self) -> &mut Driver {
         &mut self.driver
     }
 
@@ -67,9 +68,9 @@ impl Workload<Application> for FullClient {
     fn renew(&mut self, now: Duration, setup: ClientSetup, config: &ClusterConfig) {
         let left = self.driver.renew(setup, config);
         for request in left.iter().rev() {
-            self.abandon(request);
+            self.abandon(&typed().request(request));
         }
-        self.local.state = self.driver.state().clone();
+        self.local.state = typed().front_end(self.driver.state());
         self.local.required = None;
         self.held.clear();
         self.set_local(self.local.clone());
@@ -83,12 +84,7 @@ impl Workload<Application> for FullClient {
 
 impl FullClient {
     /// Creates a client that has done nothing.
-    pub fn new(
-        plan: &Plan,
-        config: &ClusterConfig,
-        client: u16,
-        driver: Driver<Application>,
-    ) -> Self {
+    pub fn new(plan: &Plan, config: &ClusterConfig, client: u16, driver: Driver) -> Self {
         let Plan { operations, serves, .. } = plan;
         let updates =
             operations.iter().filter(|e| matches!(e.action, Action::Update | Action::Independent));
@@ -159,11 +155,11 @@ impl FullClient {
         if let Some((ClientId(from), body)) = told {
             self.client.receive_client_message(&mut next, from, body);
         }
-        next.state = driver.state().clone();
-        let events = driver.take_events();
+        next.state = typed().front_end(driver.state());
+        let events = driver.take_events().into_iter().map(|event| typed().event(event)).collect();
         self.client.react(&self.local, &mut next, events, &mut |next, request| {
-            driver.request(now, request);
-            next.state = driver.state().clone();
+            driver.request(now, erased().request(&request));
+            next.state = typed().front_end(driver.state());
         });
         if next != self.local {
             self.set_local(next);

@@ -3,13 +3,16 @@
 use crate::{
     checker::Workload,
     driver::Driver,
-    ledger::{Entry, Ledger, Reading, Tags, entry},
+    ledger::{Entry, First, Tags, entry},
     node::ClusterConfig,
     plan::Action,
 };
 use chinwag_models::model::ServiceKind;
-use chinwag_node::session::ClientSetup;
-use chinwag_proto::{ClientId, Event, FrontEndState, Request};
+use chinwag_node::{
+    protocol::{ErasedOp, ErasedQuery, Event, FrontEndState, Request},
+    session::ClientSetup,
+};
+use chinwag_proto::ClientId;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
@@ -22,9 +25,9 @@ pub(super) type Causes = Rc<RefCell<BTreeMap<u32, Tags>>>;
 
 /// A client with many requests.
 pub struct IncrementalClient {
-    pub(super) driver: Driver<Ledger>,
+    pub(super) driver: Driver,
     /// The state of the protocol's client at the last check.
-    pub(super) state: FrontEndState<Ledger>,
+    pub(super) state: FrontEndState,
     pub(super) serves: ServiceKind,
     pub(super) tags: VecDeque<u32>,
     pub(super) causes: Causes,
@@ -48,15 +51,16 @@ pub(super) enum Happening {
 }
 
 impl IncrementalClient {
-    fn observe(&mut self, event: Event<Ledger>, before: &FrontEndState<Ledger>) {
+    fn observe(&mut self, event: Event, before: &FrontEndState) {
         match event {
             Event::Acknowledged { id, .. } => {
                 let request = before.in_flight.get(&id.serial.number).map(|r| &r.request);
                 if let Some(Request::Update(op) | Request::Independent(op)) = request {
-                    self.stamped.add(op.tag);
+                    self.stamped.add(Entry::of(op).tag);
                 }
             }
-            Event::Answered { answer: Reading { applied: answer, .. }, .. } => {
+            Event::Answered { answer, .. } => {
+                let answer = answer.into_typed::<First>().applied;
                 let Some((must, place)) = self.must.pop_front() else { return };
                 if !must.within(&answer) {
                     self.broken = Some("a client sees all dependencies of its session");
@@ -69,12 +73,12 @@ impl IncrementalClient {
         }
     }
 
-    fn update(&mut self, builds_on: Tags) -> Entry {
+    fn update(&mut self, builds_on: Tags) -> ErasedOp {
         let tag = self.tags.pop_front().expect("a tag was put away for each update");
         self.causes.borrow_mut().insert(tag, builds_on);
         self.own.add(tag);
         self.history.push(Happening::Wrote(tag));
-        entry(self.serves, tag)
+        entry(self.serves, tag).erased()
     }
 
     fn dependencies(&self, own: &Tags) -> Tags {
@@ -84,8 +88,8 @@ impl IncrementalClient {
     }
 }
 
-impl Workload<Ledger> for IncrementalClient {
-    fn driver(&mut self) -> &mut Driver<Ledger> {
+impl Workload for IncrementalClient {
+    fn driver(&mut self) -> &mut Driver {
         &mut self.driver
     }
 
@@ -112,7 +116,7 @@ impl Workload<Ledger> for IncrementalClient {
             Action::Query => {
                 self.must.push_back((self.dependencies(&self.own), self.history.len()));
                 self.history.push(Happening::Read(None));
-                Request::Query(0)
+                Request::Query(ErasedQuery::new::<First>(0))
             }
             Action::Tell(to) => {
                 // Outstanding requests are included later.
@@ -128,7 +132,7 @@ impl Workload<Ledger> for IncrementalClient {
     fn renew(&mut self, _now: Duration, setup: ClientSetup, config: &ClusterConfig) {
         let left = self.driver.renew(setup, config);
         let in_transit = left.iter().filter_map(|request| match request {
-            Request::Update(op) | Request::Independent(op) => Some(op.tag),
+            Request::Update(op) | Request::Independent(op) => Some(Entry::of(op).tag),
             Request::Query(_) | Request::Tell { .. } => None,
         });
         let in_transit: Vec<_> = in_transit.collect();

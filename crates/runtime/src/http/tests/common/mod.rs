@@ -5,7 +5,7 @@ use crate::{
     net,
     server::{Server, ServerOptions},
 };
-use chinwag_node::{config::Config, host::Subscriptions};
+use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceTable};
 use chinwag_proto::Service;
 use serde_json::Value;
 use std::{
@@ -29,9 +29,9 @@ pub fn open_to_all() -> Settings {
 pub fn serve<S: Service>(
     config: &Config,
     settings: &Settings,
-    replica: Option<(net::InProcess, Subscriptions<S>)>,
+    replica: Option<(net::InProcess, Subscriptions)>,
 ) -> String {
-    let api = Api::new(config.clone(), settings, replica).unwrap();
+    let api = Api::new(ServiceTable::of::<S>(), config.clone(), settings, replica).unwrap();
     let server = api.listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let scheme = if settings.certificate.is_some() { "https" } else { "http" };
     let url = format!("{scheme}://{}/v1", server.address());
@@ -90,9 +90,9 @@ impl Cluster {
             let start = ServerOptions { init: true, ..ServerOptions::default() };
             let server = Server::<S>::start(config.clone(), start).unwrap();
             stop.push(server.stop_flag());
-            let replica = Some((server.in_process(), server.subscriptions()));
+            let replica = Some((server.erased.in_process(), server.erased.subscriptions()));
             thread::spawn(|| server.run());
-            urls.push(serve(&config, settings, replica));
+            urls.push(serve::<S>(&config, settings, replica));
             configs.push(config);
         }
         Self { urls, configs, stop, _directory: directory }

@@ -1,0 +1,91 @@
+//! Guarded mode: an observer that compares each step of a running replica with the proved functions.
+
+use chinwag_node::{
+    host::{Observer, Step, StepInput},
+    protocol,
+    wire::Readiness,
+};
+use chinwag_oracle::{Mismatch, Oracle, TraceWriter};
+use chinwag_proto::{ManagerState, ReplicaManager};
+use chinwag_services::Store;
+use chinwag_simulator::typed::typed;
+
+thread_local! {
+    /// An oracle cannot move to another thread, as an observer must.
+    static ORACLE: Oracle = Oracle::new().expect("the checked-in functions can be read");
+}
+
+/// Records each step of one host of the store, compares it, and panics at the first difference.
+///
+/// The host calls [`Observer::stepped`] before it writes the step to the journal and before it sends a
+/// message. So a step that differs from the proved one stops the replica before it has any effect outside.
+pub struct Guard {
+    writer: TraceWriter,
+    manager: ReplicaManager,
+    state: Option<ManagerState<Store>>,
+    /// The number of compared steps.
+    pub compared: u64,
+}
+
+impl Guard {
+    /// Creates a guard that compares the steps of this replica from its start.
+    pub fn new(writer: TraceWriter, manager: ReplicaManager) -> Self {
+        Self { writer, manager, state: None, compared: 0 }
+    }
+
+    /// Returns the state after the proved step.
+    fn expected(
+        &mut self,
+        oracle: &Oracle,
+        step: &Step<'_>,
+    ) -> Result<ManagerState<Store>, Mismatch> {
+        let typed = typed::<Store>();
+        let before = self.state.take();
+        let before = || before.expect("the first step of a host is its start");
+        Ok(match step.input {
+            StepInput::Started => oracle.start(&self.manager, typed.manager(step.state).replica)?,
+            StepInput::Handled(input) => {
+                let (after, fx) = oracle.step(&self.manager, &before(), &typed.input(input))?;
+                let journal: Vec<_> = step.journal.iter().map(|own| typed.change(own)).collect();
+                assert_eq!(journal, &fx.journal[..], "the journal differs from the proved one");
+                assert_eq!(
+                    typed.messages(step.sends),
+                    &fx.sends[..],
+                    "the messages differ from the proved ones"
+                );
+                after
+            }
+            StepInput::GaveUp(ids) => {
+                let mut state = before();
+                for id in ids {
+                    state.give_up(*id);
+                }
+                state
+            }
+        })
+    }
+}
+
+impl Observer for Guard {
+    fn wants_steps(&self) -> bool {
+        true
+    }
+
+    fn stepped(&mut self, step: &Step<'_>) {
+        self.writer.stepped(step);
+        let expected =
+            ORACLE.with(|oracle| self.expected(oracle, step)).unwrap_or_else(|mismatch| {
+                panic!(
+                    "{:?} stops before a step that differs from the proved one: {mismatch}",
+                    self.manager.id
+                )
+            });
+        assert!(expected == typed().manager(step.state), "the state differs from the proved one");
+        self.state = Some(expected);
+        self.compared += 1;
+    }
+
+    fn committed(&mut self, state: &protocol::ManagerState, readiness: Readiness) {
+        self.writer.committed(state, readiness);
+    }
+}

@@ -1,0 +1,203 @@
+//! The public interface of a replica, with the types of its service. It is thin, because each service
+//! compiles it again. `mod.rs` does the work.
+
+use super::{ErasedServer, ServerError, ServerOptions, invalid};
+use chinwag_node::{
+    config::Config,
+    host,
+    protocol::{ErasedQuery, ServiceTable},
+    wire::{Notification, Since, SubscribeError},
+};
+use chinwag_proto::{Refusal, Service};
+use std::{
+    fmt,
+    future::poll_fn,
+    io,
+    marker::PhantomData,
+    path::Path,
+    sync::{Arc, atomic::AtomicBool},
+    task::{Context, Poll, Wake, Waker},
+    thread::{self, Thread},
+    time::{Duration, Instant},
+};
+
+/// A replica that serves inside this process.
+///
+/// With the feature `http`, it also serves the HTTP API at the address of the setting `replica.api`, and its
+/// metrics and health pages at `replica.http_listen`. Both stop with the replica.
+///
+/// ```no_run
+/// use chinwag::{Server, services::Counter};
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     Ok(Server::<Counter>::open("rm0.toml")?.run()?)
+/// }
+/// ```
+pub struct Server<S: Service> {
+    pub(crate) erased: ErasedServer,
+    service: PhantomData<S>,
+}
+
+impl<S: Service> fmt::Debug for Server<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Server").field("config", &self.erased.config).finish_non_exhaustive()
+    }
+}
+
+impl<S: Service> Server<S> {
+    /// Opens the replica that a configuration file describes. Its data directory must exist.
+    pub fn open(config: impl AsRef<Path>) -> Result<Self, ServerError> {
+        Self::read(config.as_ref(), ServerOptions::default())
+    }
+
+    /// Creates the replica that a configuration file describes. Its data directory must not exist yet.
+    pub fn create(config: impl AsRef<Path>) -> Result<Self, ServerError> {
+        Self::read(config.as_ref(), ServerOptions { init: true, ..ServerOptions::default() })
+    }
+
+    fn read(path: &Path, start: ServerOptions) -> Result<Self, ServerError> {
+        let config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
+        Self::start(config, start).map_err(|error| match error {
+            ServerError::Io(error) => {
+                io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
+            }
+            error => error,
+        })
+    }
+
+    /// Opens the replica that this configuration describes.
+    ///
+    /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
+    /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
+    ///
+    /// With the setting `replica.join`, this returns only when the replica is a member, which takes as long
+    /// as the copy of the data. An error of the kind [`Interrupted`](io::ErrorKind::Interrupted) means that
+    /// [`ServerOptions::stop`] was set before.
+    pub fn start(config: Config, start: ServerOptions) -> Result<Self, ServerError> {
+        let erased = ErasedServer::start(ServiceTable::of::<S>(), config, start)?;
+        Ok(Self { erased, service: PhantomData })
+    }
+
+    /// Returns the HTTP API as a router for the paths below `/v1`, for a program with its own axum server.
+    ///
+    /// The router checks the tokens of the setting `replica.api_tokens`. Without tokens, it serves only
+    /// clients on this machine, and so needs [`Router::into_make_service_with_connect_info`] with a
+    /// `SocketAddr`. Your server is responsible for TLS, and for limits on connections and their heads.
+    ///
+    /// Fails if the tokens or the key ring cannot be read.
+    ///
+    /// ```no_run
+    /// use chinwag::{Server, services::Store};
+    ///
+    /// let mut server = Server::<Store>::open("rm0.toml")?;
+    /// let app = axum::Router::new()
+    ///     .nest("/store", server.api_router()?)
+    ///     .merge(server.monitoring_router());
+    /// std::thread::spawn(|| server.run());
+    /// # Ok::<(), chinwag::ServerError>(())
+    /// ```
+    ///
+    /// [`Router::into_make_service_with_connect_info`]: axum::Router::into_make_service_with_connect_info
+    #[cfg(feature = "http")]
+    pub fn api_router(&mut self) -> Result<axum::Router, ServerError> {
+        self.erased.api_router()
+    }
+
+    /// Returns a router for `/metrics`, `/healthz` and `/readyz`, for a program with its own axum server.
+    #[cfg(feature = "http")]
+    pub fn monitoring_router(&self) -> axum::Router {
+        self.erased.monitoring_router()
+    }
+
+    /// Returns a handle to subscribe to changes inside this process.
+    pub fn subscriptions(&self) -> Subscriptions<S> {
+        Subscriptions { erased: self.erased.subscriptions(), service: PhantomData }
+    }
+
+    /// Returns a flag that stops the replica when it is set.
+    pub fn stop_flag(&self) -> Arc<AtomicBool> {
+        self.erased.stop_flag()
+    }
+
+    /// Returns a flag that makes the replica read its key ring, its tokens and its certificate again. The
+    /// replica clears the flag.
+    pub fn reload_flag(&self) -> Arc<AtomicBool> {
+        self.erased.reload_flag()
+    }
+
+    /// Serves until the replica is asked to stop, or has left its cluster.
+    pub fn run(self) -> Result<(), ServerError> {
+        self.erased.run()
+    }
+}
+
+/// Accepts subscribers inside the process of a replica. [`Server::subscriptions`] returns it.
+#[derive(Clone)]
+pub struct Subscriptions<S: Service> {
+    erased: host::Subscriptions,
+    service: PhantomData<S>,
+}
+
+impl<S: Service> Subscriptions<S> {
+    /// Subscribes to the answer of a query.
+    ///
+    /// The first notification comes as soon as the replica has applied everything that `since` refers to.
+    pub fn subscribe(
+        &self,
+        query: S::Query,
+        since: Since,
+    ) -> Result<Subscription<S>, SubscribeError> {
+        let erased = self.erased.subscribe(ErasedQuery::new::<S>(query), since)?;
+        Ok(Subscription { erased, service: PhantomData })
+    }
+}
+
+/// A subscriber's end of a subscription. Dropping it ends the subscription.
+pub struct Subscription<S: Service> {
+    erased: host::Subscription,
+    service: PhantomData<fn() -> S>,
+}
+
+impl<S: Service> Subscription<S> {
+    /// Waits for the next notification. Returns `None` when the replica has stopped or the subscription
+    /// [has failed](Subscription::failure). Works with every asynchronous runtime.
+    pub async fn next(&mut self) -> Option<Notification<S>> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// Returns the reason if the replica has ended the subscription: [`Refusal::ServiceFailed`] after a panic
+    /// of the service on its query, or [`Refusal::Restored`] if its session has waited for a lost update.
+    pub fn failure(&self) -> Option<Refusal> {
+        self.erased.failure()
+    }
+
+    /// Returns the next notification, or arranges that the task is woken when there is one.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Notification<S>>> {
+        self.erased.poll_next(context).map(|next| Some(next?.typed()))
+    }
+
+    /// Blocks until the next notification. Returns `None` after this time, and when the replica has stopped.
+    pub fn wait(&mut self, at_most: Duration) -> Option<Notification<S>> {
+        let end = Instant::now().checked_add(at_most);
+        let waker = Waker::from(Arc::new(Parked(thread::current())));
+        loop {
+            if let Poll::Ready(next) = self.poll_next(&mut Context::from_waker(&waker)) {
+                return next;
+            }
+            match end.map(|end| end.saturating_duration_since(Instant::now())) {
+                Some(Duration::ZERO) => return None,
+                Some(left) => thread::park_timeout(left),
+                None => thread::park(),
+            }
+        }
+    }
+}
+
+/// A thread that waits for a notification.
+struct Parked(Thread);
+
+impl Wake for Parked {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}

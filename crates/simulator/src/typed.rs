@@ -1,0 +1,205 @@
+//! Converts the protocol's types between erased data, which hosts and sessions have, and the types of a
+//! service, which the models and the proved functions need.
+
+use chinwag_node::protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService};
+use chinwag_proto::{
+    Change, Event, FrontEndState, Gossip, InFlight, Input, LogRecord, ManagerState, Message,
+    OrderedRequest, Phase, Proposal, Request, Sequencer, Service, Update, WaitingQuery,
+};
+use std::sync::Arc;
+
+/// Converts from the service `A` to the service `B`.
+pub struct Conversion<A: Service, B: Service> {
+    value: fn(A) -> B,
+    op: fn(&A::Op) -> B::Op,
+    query: fn(&A::Query) -> B::Query,
+    answer: fn(&A::Answer) -> B::Answer,
+}
+
+/// Returns the conversion to the types of `S`. It panics on data of another service.
+pub fn typed<S: Service>() -> Conversion<ErasedService, S> {
+    Conversion {
+        value: ErasedService::into_typed::<S>,
+        op: |op| op.get::<S>().clone(),
+        query: |query| query.get::<S>().clone(),
+        answer: |answer| answer.get::<S>().clone(),
+    }
+}
+
+/// Returns the conversion from the types of `S`.
+pub fn erased<S: Service>() -> Conversion<S, ErasedService> {
+    Conversion {
+        value: ErasedService::new::<S>,
+        op: |op| ErasedOp::new::<S>(op.clone()),
+        query: |query| ErasedQuery::new::<S>(query.clone()),
+        answer: |answer| ErasedAnswer::new::<S>(answer.clone()),
+    }
+}
+
+impl<A: Service, B: Service> Conversion<A, B> {
+    /// Converts a message.
+    pub fn message(&self, message: &Message<A>) -> Message<B> {
+        match *message {
+            Message::Update(ref update) => Message::Update(self.update(update)),
+            Message::UpdateReply { id, ref ts, ref decided } => {
+                Message::UpdateReply { id, ts: ts.clone(), decided: decided.as_ref().map(self.op) }
+            }
+            Message::Query { id, ref prev, ref query } => {
+                Message::Query { id, prev: prev.clone(), query: (self.query)(query) }
+            }
+            Message::QueryReply { id, ref ts, ref answer } => {
+                Message::QueryReply { id, ts: ts.clone(), answer: (self.answer)(answer) }
+            }
+            Message::Refused { id, reason } => Message::Refused { id, reason },
+            Message::Gossip(ref gossip) => {
+                let Gossip { log, ts, complete, asks, table, group } = gossip.clone();
+                Message::Gossip(Gossip {
+                    log: self.records(&log),
+                    ts,
+                    complete,
+                    asks,
+                    table,
+                    group,
+                })
+            }
+            Message::Pull { ref replica_ts } => Message::Pull { replica_ts: replica_ts.clone() },
+            Message::Sequencing(ref message) => {
+                Message::Sequencing(message.map(|update| (self.op)(&update.op)))
+            }
+            Message::Tell { ref ts, ref body } => {
+                Message::Tell { ts: ts.clone(), body: body.clone() }
+            }
+        }
+    }
+
+    /// Converts messages, each with its sender or its destination.
+    pub fn messages<Party: Copy>(&self, all: &[(Party, Message<A>)]) -> Vec<(Party, Message<B>)> {
+        all.iter().map(|(party, message)| (*party, self.message(message))).collect()
+    }
+
+    /// Converts an entry of the journal.
+    pub fn change(&self, change: &Change<A>) -> Change<B> {
+        match change.clone() {
+            Change::Log { replica_ts, records } => {
+                Change::Log { replica_ts, records: self.records(&records) }
+            }
+            Change::Discard { upto } => Change::Discard { upto },
+            Change::Join { view } => Change::Join { view },
+            Change::Accept { proposal } => Change::Accept { proposal: self.proposal(&proposal) },
+            Change::RaiseBarrier { position } => Change::RaiseBarrier { position },
+            Change::PassGap { gap } => Change::PassGap { gap },
+            Change::Enter { group, is_member } => Change::Enter { group, is_member },
+            Change::Leave { command } => Change::Leave { command },
+            Change::Trim { upto } => Change::Trim { upto },
+        }
+    }
+
+    /// Converts the input of a step.
+    pub fn input(&self, input: &Input<A>) -> Input<B> {
+        match input.clone() {
+            Input::Message(sender, message) => Input::Message(sender, self.message(&message)),
+            Input::Timer(timer) => Input::Timer(timer),
+            Input::Request(request) => Input::Request(self.request(&request)),
+            Input::Cancel(cancel) => Input::Cancel(cancel),
+            Input::Trim(upto) => Input::Trim(upto),
+            Input::Clock(time_ms) => Input::Clock(time_ms),
+        }
+    }
+
+    /// Converts the request of a program.
+    pub fn request(&self, request: &Request<A>) -> Request<B> {
+        match request {
+            Request::Update(op) => Request::Update((self.op)(op)),
+            Request::Independent(op) => Request::Independent((self.op)(op)),
+            Request::Query(query) => Request::Query((self.query)(query)),
+            Request::Tell { to, body } => Request::Tell { to: *to, body: body.clone() },
+        }
+    }
+
+    /// Converts an event.
+    pub fn event(&self, event: Event<A>) -> Event<B> {
+        match event {
+            Event::Acknowledged { id, ts, decided } => {
+                Event::Acknowledged { id, ts, decided: decided.as_ref().map(self.op) }
+            }
+            Event::Answered { id, answer, ts } => {
+                Event::Answered { id, answer: (self.answer)(&answer), ts }
+            }
+            Event::Told { body } => Event::Told { body },
+            Event::StateLost { known, remembered } => Event::StateLost { known, remembered },
+            Event::Panicked(panic) => Event::Panicked(panic),
+        }
+    }
+
+    /// Converts the state of a client.
+    pub fn front_end(&self, state: &FrontEndState<A>) -> FrontEndState<B> {
+        let FrontEndState { ts, next, outbox, in_flight, contact, period, time_ms } = state.clone();
+        let outbox = outbox.iter().map(|request| self.request(request)).collect();
+        let in_flight = in_flight.into_iter().map(|(number, sent)| {
+            let InFlight { request, prev, acknowledged, period, time_ms } = sent;
+            (
+                number,
+                InFlight { request: self.request(&request), prev, acknowledged, period, time_ms },
+            )
+        });
+        FrontEndState { ts, next, outbox, in_flight: in_flight.collect(), contact, period, time_ms }
+    }
+
+    /// Converts the state of a replica. This reads its whole log.
+    pub fn manager(&self, state: &ManagerState<A>) -> ManagerState<B> {
+        let state = state.clone();
+        let op = self.op;
+        let waiting = state.waiting.into_iter().map(|(id, WaitingQuery { prev, query })| {
+            (id, WaitingQuery { prev, query: (self.query)(&query) })
+        });
+        ManagerState {
+            replica: state.replica.map(self.value, move |own| op(&own)),
+            known_by_peer: state.known_by_peer,
+            epoch_by_peer: state.epoch_by_peer,
+            waiting: waiting.collect(),
+            pending_acks: state.pending_acks,
+            unsent: state.unsent,
+            sequencer: self.sequencer(state.sequencer),
+            claimed: state.claimed,
+        }
+    }
+
+    fn sequencer(&self, sequencer: Sequencer<A>) -> Sequencer<B> {
+        let Sequencer { phase, requests, offered, command, stopwatch } = sequencer;
+        let optional = |proposal: Option<Arc<Proposal<A>>>| proposal.map(|own| self.proposal(&own));
+        let phase = match phase {
+            Phase::Follower => Phase::Follower,
+            Phase::Candidate { joined } => Phase::Candidate {
+                joined: joined.into_iter().map(|(id, accepted)| (id, optional(accepted))).collect(),
+            },
+            Phase::Leader { count, proposal, accepted_by, barrier } => {
+                Phase::Leader { count, proposal: optional(proposal), accepted_by, barrier }
+            }
+        };
+        let requests = requests.into_iter().map(|(id, OrderedRequest { update, replies })| {
+            (id, OrderedRequest { update: self.update(&update), replies })
+        });
+        Sequencer {
+            phase,
+            requests: requests.collect(),
+            offered: optional(offered),
+            command,
+            stopwatch,
+        }
+    }
+
+    fn update(&self, update: &Update<A>) -> Update<B> {
+        update.with_op((self.op)(&update.op))
+    }
+
+    fn records(&self, records: &[Arc<LogRecord<A>>]) -> Vec<Arc<LogRecord<B>>> {
+        records
+            .iter()
+            .map(|record| Arc::new(record.with_op((self.op)(&record.update.op))))
+            .collect()
+    }
+
+    fn proposal(&self, proposal: &Proposal<A>) -> Arc<Proposal<B>> {
+        proposal.map(|update| (self.op)(&update.op))
+    }
+}

@@ -1,0 +1,57 @@
+//! A connection with the types of its service, on any transport.
+
+use chinwag_node::{
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery},
+    session::{Acknowledged, ClientError, ClientSetup},
+    transport::{Clock, Transport},
+    wire::{Notification, Since, SubscribeError},
+};
+use chinwag_proto::Service;
+use chinwag_runtime::client::Connection;
+use std::{
+    marker::PhantomData,
+    ops::{Deref, DerefMut},
+    time::Duration,
+};
+
+/// Has the methods of [`Connection`], but those with data of the service are typed.
+pub struct TypedConnection<S, T, C>(Connection<T, C>, PhantomData<S>);
+
+impl<S: Service, T: Transport, C: Clock> TypedConnection<S, T, C> {
+    pub fn new(setup: ClientSetup, transport: T, clock: C) -> Self {
+        Self(Connection::new(setup, transport, clock), PhantomData)
+    }
+
+    pub fn update(&mut self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
+        self.0.update(ErasedOp::new::<S>(op)).map(Acknowledged::typed::<S>)
+    }
+
+    pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
+        self.0.query(ErasedQuery::new::<S>(query)).map(ErasedAnswer::into_typed::<S>)
+    }
+
+    pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+        self.0.subscribe(&ErasedQuery::new::<S>(query.clone()), since)
+    }
+
+    pub fn next_notification(
+        &mut self,
+        at_most: Duration,
+    ) -> Result<Option<Notification<S>>, ClientError> {
+        Ok(self.0.next_notification(at_most)?.as_ref().map(Notification::typed))
+    }
+}
+
+impl<S, T, C> Deref for TypedConnection<S, T, C> {
+    type Target = Connection<T, C>;
+
+    fn deref(&self) -> &Connection<T, C> {
+        &self.0
+    }
+}
+
+impl<S, T, C> DerefMut for TypedConnection<S, T, C> {
+    fn deref_mut(&mut self) -> &mut Connection<T, C> {
+        &mut self.0
+    }
+}
