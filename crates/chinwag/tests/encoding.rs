@@ -427,6 +427,19 @@ fn checkpoint_holds_nan_and_deep_values() {
     assert!(matches!(pair.stored(0)[..], [Item::Numbers(.., last), _] if last.is_nan()));
 }
 
+/// An answer inside a notification takes the way through `erased-serde`, which needs more stack.
+#[test]
+fn notification_holds_a_deep_answer() {
+    let pair = Pair::new();
+    let mut client = pair.client();
+    client.update(Item::Deep(DEPTH_MAX - 4)).unwrap();
+    client.subscribe(&None, Since::Now).unwrap();
+
+    let notification = client.next_notification(Duration::MAX).unwrap().unwrap();
+
+    assert_eq!(notification.answer, Some(vec![nested(DEPTH_MAX - 4)]));
+}
+
 #[test]
 fn unreadable_checkpoint_keeps_the_journal() {
     let pair = Pair::new();
