@@ -192,7 +192,7 @@ fn table_behaves_like_a_map_whenever_checkpoints_happen() {
 }
 
 #[test]
-#[ignore = "slow: half a minute without --release"]
+#[ignore = "slow: two minutes without --release"]
 fn table_with_three_keys_behaves_like_a_map() {
     assert_eq!(search(&KEYS), 317_373);
 }
