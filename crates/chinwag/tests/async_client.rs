@@ -69,11 +69,11 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
 }
 
 async fn serve(site: Site, id: u16, mut socket: ReplicaTransport) {
-    let node = ReplicaManager::new(ReplicaId(id), site.config.membership());
+    let manager = ReplicaManager::new(ReplicaId(id), site.config.membership());
     let config = HostConfig {
         gossip_interval: TIMEOUT,
         grace: Duration::ZERO,
-        ..HostConfig::new(node, site.config.codec(ServiceTable::of::<Counter>()))
+        ..HostConfig::new(manager, site.config.codec(ServiceTable::of::<Counter>()))
     };
     let storage = hosts::founded::<Counter>(site.config.membership());
     let counters = Counters::default();

@@ -152,8 +152,8 @@ impl<S: Service> Network<S> {
 
     fn open(&self, id: u16, storage: MemoryStorage) -> Host {
         let config = hosts::config_of::<S>(id, self.membership);
-        let node = config.node.clone().with_rules(self.rules);
-        hosts::open(HostConfig { node, ..config }, storage, self.now)
+        let manager = config.manager.clone().with_rules(self.rules);
+        hosts::open(HostConfig { manager, ..config }, storage, self.now)
     }
 
     fn restart(&mut self, id: u16) {

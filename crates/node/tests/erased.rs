@@ -300,10 +300,10 @@ fn stored_and_sent_data_of_an_earlier_version_are_migrated() {
     let snapshot = snapshot::encode(&stored).unwrap();
     let batch = encode_changes(&[record(2, &title("logged"))]).unwrap();
     let saved = Saved { snapshot: Some(snapshot), batches: vec![batch], ..Saved::default() };
-    let node = ReplicaManager::new(ReplicaId(0), Membership::of(2));
+    let manager = ReplicaManager::new(ReplicaId(0), Membership::of(2));
     let earlier = Earlier::find(new, 1).unwrap();
 
-    let replica = recover_from(new, &Schema::of::<Titles>(), &node, &saved).unwrap();
+    let replica = recover_from(new, &Schema::of::<Titles>(), &manager, &saved).unwrap();
     let sent = title("sent").encode().unwrap();
     let (op, _) = earlier.take_op(&sent, Origin::Client).unwrap();
     let answer = earlier.encode_answer(&json::parse_data(new, b"7").unwrap());

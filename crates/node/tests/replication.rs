@@ -22,7 +22,7 @@ type Messages = Vec<(Address, Vec<u8>)>;
 /// Creates a host that gossips after each update and has already sent its first messages.
 fn host(id: u16, batch: u32) -> Host {
     let mut config = config(id, GROUP);
-    config.node.batch = batch;
+    config.manager.batch = batch;
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host

@@ -182,7 +182,9 @@ impl ClusterConfig {
             config.codec = config.codec.with_records_max(self.fragment);
         }
         match self.mutation {
-            Some(Mutation::Rules(mutant)) => config.node = config.node.with_rules(mutant.rules),
+            Some(Mutation::Rules(mutant)) => {
+                config.manager = config.manager.with_rules(mutant.rules)
+            }
             Some(Mutation::Host(HostMutation::NoGracePeriod)) => config.grace = Duration::ZERO,
             _ => {}
         }
@@ -308,7 +310,7 @@ impl Node {
         };
         let observer = MessageObserver(self.messages.clone());
         let config = cluster.host_config(self.service, self.id, now);
-        let membership = config.node.membership;
+        let membership = config.manager.membership;
         let mut host = Host::open(config, storage, observer, self.time(now))?;
         for peer in membership.members() {
             host.set_peer(peer, address(peer));
@@ -330,10 +332,10 @@ impl Node {
         if !is_earlier {
             return Ok(disk);
         }
-        let node = cluster.host_config(self.service, self.id, 0).node;
+        let manager = cluster.host_config(self.service, self.id, 0).manager;
         self.messages.lock().features.push(Feature::Migration);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
-        conversion::migrate_in(self.service, storage, &node, &next)
+        conversion::migrate_in(self.service, storage, &manager, &next)
     }
 
     /// Returns the reading of its clock.

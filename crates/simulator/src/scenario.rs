@@ -43,14 +43,14 @@ struct Member {
 }
 
 impl SystemUnderTest for &mut Followers {
-    fn begin(&mut self, node: &ReplicaManager) -> Result<(), String> {
-        let cluster = cluster_config(node);
+    fn begin(&mut self, manager: &ReplicaManager) -> Result<(), String> {
+        let cluster = cluster_config(manager);
         let config = HostConfig {
             gossip_interval: GOSSIP_INTERVAL,
             grace: Duration::ZERO,
-            ..HostConfig::new(node.clone(), cluster.codec())
+            ..HostConfig::new(manager.clone(), cluster.codec())
         };
-        let first = Some(u64::from(node.id.0) + 1);
+        let first = Some(u64::from(manager.id.0) + 1);
         let host = self.open(&config, SimDisk::default(), first)?;
         self.hosts.push(Member { host, config, backup: SimDisk::default() });
         Ok(())
@@ -110,9 +110,9 @@ impl Followers {
         first: Option<u64>,
     ) -> Result<Host, String> {
         let now = self.advance_clock();
-        let id = config.node.id;
-        let membership = config.node.membership;
-        let cluster = cluster_config(&config.node);
+        let id = config.manager.id;
+        let membership = config.manager.membership;
+        let cluster = cluster_config(&config.manager);
         let file =
             FileStorage::on(disk, &cluster.identity(id), first).map_err(context("a disk"))?;
         let storage = SimStorage {
@@ -174,9 +174,9 @@ fn address(place: u16) -> SocketAddr {
 }
 
 /// Returns the settings that all hosts share.
-fn cluster_config(node: &ReplicaManager) -> ClusterConfig {
-    let membership = node.membership;
-    let batch = node.batch;
+fn cluster_config(manager: &ReplicaManager) -> ClusterConfig {
+    let membership = manager.membership;
+    let batch = manager.batch;
     let durability = Durability::Fsync;
     ClusterConfig {
         service: ServiceTable::of::<Application>(),

@@ -71,9 +71,9 @@ fn logs_drain_and_gossip_ends_behind_a_blocked_record() {
     for id in 0..4 {
         let host = cluster.host(id);
         assert!(host.status().lag.iter().all(|lag| *lag == 0), "no peer lacks anything");
-        let node = ReplicaManager::new(ReplicaId(id), Membership::of(4));
+        let manager = ReplicaManager::new(ReplicaId(id), Membership::of(4));
         let mut peers = (0..4).filter(|peer| *peer != id).map(ReplicaId);
-        assert!(peers.all(|peer| !node.has_reason(host.state(), peer)), "rm{id} sends gossip");
+        assert!(peers.all(|peer| !manager.has_reason(host.state(), peer)), "rm{id} sends gossip");
     }
 }
 

@@ -71,21 +71,21 @@ fn crashes_reveal_a_host_that_never_syncs() {
 
 #[test]
 fn host_that_differs_from_the_model_is_found() {
-    let node = ReplicaManager::new(ReplicaId(0), Membership::of(2));
-    let empty = || node.start(Replica::empty(2), &mut Effects::default());
+    let manager = ReplicaManager::new(ReplicaId(0), Membership::of(2));
+    let empty = || manager.start(Replica::empty(2), &mut Effects::default());
     let mut hosts = Followers::default();
     let input = Input::Timer(Timer::Gossip { to: ReplicaId(1) });
     let mut host = &mut hosts;
-    host.begin(&node).expect("a simulated host starts");
-    assert_eq!(host.step(node.id, &input, &[], &empty()), Ok(()));
+    host.begin(&manager).expect("a simulated host starts");
+    assert_eq!(host.step(manager.id, &input, &[], &empty()), Ok(()));
 
-    let told = Message::Tell { ts: node.membership.zero(), body: Vec::new() };
+    let told = Message::Tell { ts: manager.membership.zero(), body: Vec::new() };
     let sends = [(Destination::Replica(ReplicaId(1)), told)];
-    let reason = host.step(node.id, &input, &sends, &empty()).expect_err("it sent nothing");
+    let reason = host.step(manager.id, &input, &sends, &empty()).expect_err("it sent nothing");
     assert!(reason.starts_with("the host of rm0 sent [], and the model ["), "{reason}");
 
     let mut other = empty();
     other.pending_acks[1] = true;
-    let reason = host.restart(node.id, &other).expect_err("it owes nothing");
+    let reason = host.restart(manager.id, &other).expect_err("it owes nothing");
     assert!(reason.starts_with("rm0 is ManagerState"), "{reason}");
 }

@@ -104,12 +104,12 @@ impl Cluster {
         directory: &Path,
     ) -> Result<(), Box<dyn Error>> {
         let Codec { cluster, membership, .. } = self.codec;
-        let mut node = ReplicaManager::new(replica, membership);
-        node.batch = gossip.batch;
+        let mut manager = ReplicaManager::new(replica, membership);
+        manager.batch = gossip.batch;
         let config = HostConfig {
             gossip_interval: gossip.every,
             grace: Duration::ZERO,
-            ..HostConfig::new(node, self.codec)
+            ..HostConfig::new(manager, self.codec)
         };
         let name = "bench".into();
         let service = "kv".into();

@@ -55,12 +55,12 @@ impl Departure {
         self.told_by.insert(from);
         let replica = machine.replica();
         // A member that wanted to leave can have been removed as lost first.
-        if replica.count_of(machine.node().id) > kept {
+        if replica.count_of(machine.manager().id) > kept {
             return Err(HostError::Removed { peer: from });
         }
-        let node = machine.node();
-        if !node.may_end(replica, self.told_by.len(), members.into())
-            && !node.is_superseded(replica, changes)
+        let manager = machine.manager();
+        if !manager.may_end(replica, self.told_by.len(), members.into())
+            && !manager.is_superseded(replica, changes)
         {
             return Ok(());
         }
@@ -92,7 +92,7 @@ pub(super) fn kept_of(former: ReplicaId, packet: &Packet, replica: &Replica) -> 
 /// a later member. Such gossip is no evidence of lost data. It arrives if another member has the address of
 /// this one, which was removed. If the replica is still a member, the reply to its heartbeat shows the loss.
 pub(super) fn may_be_for_successor(gossip: &Gossip, machine: &StateMachine) -> bool {
-    let me = machine.node().id;
+    let me = machine.manager().id;
     let replica = machine.replica();
     gossip.group.sender.epoch > replica.epoch() && gossip.ts.get(me) > replica.count_of(me)
 }
@@ -104,16 +104,16 @@ pub(super) fn objection(
     ack_replicas: u16,
     answers: impl Fn(ReplicaId) -> bool,
 ) -> Option<ChangeRefusal> {
-    let node = machine.node();
-    let group = node.group(machine.replica());
+    let manager = machine.manager();
+    let group = manager.group(machine.replica());
     let risk = || match command.action {
-        GroupAction::Leave { id, .. } if id != node.id => Some(ChangeRefusal::NoMember),
+        GroupAction::Leave { id, .. } if id != manager.id => Some(ChangeRefusal::NoMember),
         // A leave cannot be cancelled, so a refusal would be misleading.
         GroupAction::Leave { .. } if machine.replica().leave().is_some() => None,
-        _ => group.risk(&command.action, ack_replicas, |id| id == node.id || answers(id)),
+        _ => group.risk(&command.action, ack_replicas, |id| id == manager.id || answers(id)),
     };
-    if node.is_removed(machine.replica()) {
+    if manager.is_removed(machine.replica()) {
         return Some(ChangeRefusal::Changed);
     }
-    group.objection(node.rules(), command).or_else(risk)
+    group.objection(manager.rules(), command).or_else(risk)
 }

@@ -113,7 +113,7 @@ impl Clients {
             return;
         }
         let mut blocked: BTreeSet<_> = cx.machine.state().waiting.keys().copied().collect();
-        blocked.extend(cx.machine.node().stalled_requests(cx.machine.state()));
+        blocked.extend(cx.machine.manager().stalled_requests(cx.machine.state()));
         let expired: Vec<_> = blocked.extract_if(.., |id| self.blocked.contains(id)).collect();
         if !expired.is_empty() {
             cx.machine.give_up(&expired, &mut cx.observer);

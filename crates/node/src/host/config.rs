@@ -17,7 +17,7 @@ pub const START_GRACE: Duration = Duration::from_millis(300);
 #[derive(Clone, Debug)]
 pub struct HostConfig {
     /// The replica, its founding members and its gossip partners.
-    pub node: ReplicaManager,
+    pub manager: ReplicaManager,
     /// The encoding of messages. Peers count as supporting its version until they say otherwise.
     pub codec: Codec,
     /// How often each peer is considered for gossip.
@@ -64,9 +64,9 @@ pub struct HostConfig {
 
 impl HostConfig {
     /// Returns the defaults, on which [`HostConfig::of`] builds. They have no secret, audits or retention.
-    pub fn new(node: ReplicaManager, codec: Codec) -> Self {
+    pub fn new(manager: ReplicaManager, codec: Codec) -> Self {
         Self {
-            node,
+            manager,
             codec,
             gossip_interval: Duration::from_millis(100),
             audit_interval: None,
@@ -123,14 +123,14 @@ impl HostConfig {
 
 /// Returns the protocol's settings for the replica that a configuration describes.
 pub fn replica_manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
-    let mut node = ReplicaManager::new(ReplicaId(replica.id), config.membership());
-    node.addresses = config.replicas.clone();
-    node.batch = replica.gossip_batch;
+    let mut manager = ReplicaManager::new(ReplicaId(replica.id), config.membership());
+    manager.addresses = config.replicas.clone();
+    manager.batch = replica.gossip_batch;
     // Two replicas may reach each other only through a third. The host omits the table while all is well.
-    node.relays = true;
+    manager.relays = true;
     if replica.durability.ack_replicas > 1 {
         // A reply waits for reports from peers, so they get the update at once.
-        node.batch = 1;
+        manager.batch = 1;
     }
-    node
+    manager
 }

@@ -10,14 +10,14 @@ use crate::{
 };
 use chinwag_proto::{MemberName, ReplicaManager};
 
-/// Migrates a storage on any disk: the storage of `node` becomes that of `next`. Returns the disk.
+/// Migrates a storage on any disk: the storage of `manager` becomes that of `next`. Returns the disk.
 pub fn migrate_in<D: Disk>(
     service: &'static ServiceTable,
     storage: FileStorage<D>,
-    node: &ReplicaManager,
+    manager: &ReplicaManager,
     next: &Identity,
 ) -> Result<D, HostError> {
-    rewrite(service, storage, node, next, |_| {})
+    rewrite(service, storage, manager, next, |_| {})
 }
 
 /// Turns the storage of a reader into that of the member in [`HostError::Joined`], whose identity is `next`.
@@ -32,16 +32,16 @@ pub fn promote_in<D: Disk>(
     rewrite(service, storage, reader, next, |replica| reader.promote(replica, name))
 }
 
-/// Recovers the replica of `node`, changes it, and stores it together with its next identity.
+/// Recovers the replica of `manager`, changes it, and stores it together with its next identity.
 pub fn rewrite<D: Disk>(
     service: &'static ServiceTable,
     mut storage: FileStorage<D>,
-    node: &ReplicaManager,
+    manager: &ReplicaManager,
     next: &Identity,
     change: impl FnOnce(&mut Replica),
 ) -> Result<D, HostError> {
     let saved = storage.load()?;
-    let mut replica = recover_from(service, storage.types(), node, &saved)?;
+    let mut replica = recover_from(service, storage.types(), manager, &saved)?;
     service.scope(|| change(&mut replica));
     let checkpoint = catch_panic(|| Ok(Checkpoint::of(&mut replica)?))?;
     Ok(storage.change_identity(next, checkpoint)?)

@@ -108,12 +108,12 @@ pub(super) type Parts = Context;
 
 impl Parts {
     pub fn new(config: &HostConfig) -> Self {
-        let statistics = Statistics::new(config.node.id);
+        let statistics = Statistics::new(config.manager.id);
         let mut observer = Observers { statistics, outside: Box::new(()) };
         let (journal, saved) =
             Journal::open(Box::new(TestStorage::default()), config, Duration::ZERO).unwrap();
         let (machine, ..) =
-            StateMachine::recover(COUNTER, config.node.clone(), saved, &mut observer).unwrap();
+            StateMachine::recover(COUNTER, config.manager.clone(), saved, &mut observer).unwrap();
         Self { now: Duration::ZERO, machine, journal, outbox: Outbox::new(config, &[]), observer }
     }
 

@@ -213,16 +213,20 @@ impl Host {
             return Err(HostError::OpaqueType(place));
         }
         let mut observer =
-            Observers { statistics: Statistics::new(config.node.id), outside: observer };
+            Observers { statistics: Statistics::new(config.manager.id), outside: observer };
         let (journal, saved) = Journal::open(storage, &config, now)?;
         observer.recovered(&saved);
-        let (machine, feed, start_timers) =
-            StateMachine::recover(config.codec.service, config.node.clone(), saved, &mut observer)?;
+        let (machine, feed, start_timers) = StateMachine::recover(
+            config.codec.service,
+            config.manager.clone(),
+            saved,
+            &mut observer,
+        )?;
         let lifecycle = Lifecycle::start(&config, now, &machine);
         let directories = journal.storage().directories();
         let group = match &config.first_group {
-            Some(group) if config.node.is_reader() => group.clone(),
-            _ => machine.node().group(machine.replica()).into_owned(),
+            Some(group) if config.manager.is_reader() => group.clone(),
+            _ => machine.manager().group(machine.replica()).into_owned(),
         };
         let outbox = Outbox::new(&config, &directories);
         let mut host = Self {
@@ -233,10 +237,10 @@ impl Host {
             drop_command_at: now,
             group,
             settings: config.description.clone(),
-            clients: Clients::new(config.node.id, config.ack_replicas, now),
+            clients: Clients::new(config.manager.id, config.ack_replicas, now),
             admission: Admission::new(&config),
             deferred: Deferred::default(),
-            timers: Timers::new(config.node.id, config.gossip_interval),
+            timers: Timers::new(config.manager.id, config.gossip_interval),
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),
             audits: Audits::new(&config, now),
@@ -446,7 +450,7 @@ impl Host {
     /// last commit.
     pub fn status(&self) -> Status {
         let problem = self.peers.unreadable_data().or(self.cx.journal.snapshot_failure());
-        let membership = self.cx.machine.node().membership;
+        let membership = self.cx.machine.manager().membership;
         let mut status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
         if self.lifecycle.is_restoring() {
             // The agreed start can be higher. A session that had caught up with this one would then be lost.
@@ -615,7 +619,7 @@ impl Host {
             )? {
                 return Ok(Some(reason));
             }
-            if peer == self.cx.machine.node().id {
+            if peer == self.cx.machine.manager().id {
                 return Ok(Some(DropReason::OwnMessage));
             }
         }
@@ -803,7 +807,7 @@ impl Host {
             }
             Packet::GroupRequest(request) => return self.on_group_request(envelope, request),
             // Its records end here, so its readers must turn to a member.
-            _ if self.cx.machine.node().is_removed(self.cx.machine.replica()) => {
+            _ if self.cx.machine.manager().is_removed(self.cx.machine.replica()) => {
                 Some(DropReason::NoMember)
             }
             Packet::ReaderPoll(poll) if let Role::Member(member) = &mut self.role => {
@@ -858,12 +862,12 @@ impl Host {
                 return Ok(None);
             }
             GroupRequest::Repair(request) => {
-                let node = self.cx.machine.node();
+                let manager = self.cx.machine.manager();
                 let reply = member.repair.on_request(
                     now,
                     request,
-                    node.id,
-                    node.membership,
+                    manager.id,
+                    manager.membership,
                     &mut self.installer,
                 );
                 self.cx.outbox.queue_addressed(from, &Packet::GroupReply(reply));
@@ -890,7 +894,7 @@ impl Host {
     }
 
     fn submit(&mut self, command: GroupCommand) -> Result<(), HostError> {
-        let me = Sender::Replica(self.cx.machine.node().id);
+        let me = Sender::Replica(self.cx.machine.manager().id);
         self.step(NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))))
     }
 
@@ -925,17 +929,17 @@ impl Host {
 
     /// Lets all parts follow the group of the replica. After `is_copy`, its epoch can be an earlier one.
     fn follow_group(&mut self, is_copy: bool) {
-        let node = self.cx.machine.node();
+        let manager = self.cx.machine.manager();
         let replica = self.cx.machine.replica();
-        self.cx.outbox.set_group(node.membership, replica);
-        self.lifecycle.on_group(node.membership);
-        self.audits.on_group(node.rules(), node.membership);
-        self.cx.observer.started(node.membership);
+        self.cx.outbox.set_group(manager.membership, replica);
+        self.lifecycle.on_group(manager.membership);
+        self.audits.on_group(manager.rules(), manager.membership);
+        self.cx.observer.started(manager.membership);
         if let Some(group) = replica.group() {
             self.peers.set_group(group, self.cx.now);
         }
         if is_copy || replica.epoch() > self.group.epoch {
-            self.group = node.group(replica).into_owned();
+            self.group = manager.group(replica).into_owned();
             if let Role::Reader(reader) = &mut self.role {
                 reader.following.set_group(&mut self.cx, &mut self.installer, &self.group);
             }
@@ -949,7 +953,7 @@ impl Host {
             match change {
                 Change::Enter { group, .. } => {
                     let is_change = group.changes != self.group.changes;
-                    info!("{:?}: has entered {group}", self.cx.machine.node().id);
+                    info!("{:?}: has entered {group}", self.cx.machine.manager().id);
                     self.follow_group(false);
                     if is_change {
                         self.subscribers.on_epoch(now);
@@ -958,17 +962,17 @@ impl Host {
                     let peers = self
                         .cx
                         .machine
-                        .node()
+                        .manager()
                         .membership
                         .members()
-                        .filter(|to| *to != self.cx.machine.node().id);
+                        .filter(|to| *to != self.cx.machine.manager().id);
                     self.timers.start_due(now, peers.map(|to| Timer::Gossip { to }));
                 }
                 Change::PassGap { .. } => self.subscribers.on_gap(self.cx.machine.replica()),
                 Change::Leave { .. } => {
                     info!(
                         "{:?}: takes no more updates, because it leaves",
-                        self.cx.machine.node().id
+                        self.cx.machine.manager().id
                     )
                 }
                 Change::Log { .. }
@@ -988,23 +992,23 @@ impl Host {
             warn!(
                 "{:?}: acknowledges no update, because `ack_replicas` is {needed} and the cluster has \
                  {members} members. Add members, or lower the setting",
-                self.cx.machine.node().id
+                self.cx.machine.manager().id
             );
         }
     }
 
     fn description(&self) -> Description {
-        let node = self.cx.machine.node();
+        let manager = self.cx.machine.manager();
         let replica = self.cx.machine.replica();
         Description {
-            replica: node.id,
+            replica: manager.id,
             settings: self.settings.clone(),
             timeline: replica.timeline(),
             group: self.group.clone(),
-            unconfirmed: if node.is_reader() {
+            unconfirmed: if manager.is_reader() {
                 Default::default()
             } else {
-                node.unconfirmed(self.cx.machine.state()).collect()
+                manager.unconfirmed(self.cx.machine.state()).collect()
             },
             is_leaving: replica.leave().is_some(),
         }
@@ -1145,7 +1149,7 @@ impl Host {
         if let (Some(Message::Update(update)), Refusal::Overloaded | Refusal::LogFull) =
             (request, reason)
         {
-            self.cx.machine.node().pull_for(self.cx.machine.state(), &update.prev, &mut fx);
+            self.cx.machine.manager().pull_for(self.cx.machine.state(), &update.prev, &mut fx);
         }
         self.cx.outbox.messages_mut().append(&mut fx.sends);
         self.cx.observer.dropped(counted_as);
@@ -1248,7 +1252,11 @@ impl Host {
             self.timers.cancel(timer);
             let is_throttled = match timer {
                 Timer::Gossip { to }
-                    if !self.cx.machine.node().has_records_to_discard(self.cx.machine.state()) =>
+                    if !self
+                        .cx
+                        .machine
+                        .manager()
+                        .has_records_to_discard(self.cx.machine.state()) =>
                 {
                     self.peers.is_throttled(to, now, self.cx.machine.replica().replica_ts())
                 }
@@ -1288,7 +1296,7 @@ impl Host {
     }
 
     fn needs_clock(&self) -> bool {
-        self.cx.machine.node().needs_clock(self.cx.machine.state())
+        self.cx.machine.manager().needs_clock(self.cx.machine.state())
     }
 
     // ---- the start ----
@@ -1358,7 +1366,8 @@ impl Host {
 
                 self.lifecycle.on_data();
                 self.follow_group(true);
-                self.subscribers.follow(self.cx.machine.node().rules(), self.cx.machine.replica());
+                self.subscribers
+                    .follow(self.cx.machine.manager().rules(), self.cx.machine.replica());
                 self.update_issuer();
                 self.timers.cancel_all();
                 self.timers.start_due(now, timers);
@@ -1387,7 +1396,7 @@ impl Host {
             return Ok(());
         }
         self.lifecycle.conclude_restore(&mut self.cx)?;
-        self.subscribers.follow(self.cx.machine.node().rules(), self.cx.machine.replica());
+        self.subscribers.follow(self.cx.machine.manager().rules(), self.cx.machine.replica());
         self.update_issuer();
         Ok(())
     }
@@ -1412,7 +1421,7 @@ impl Host {
         }
         self.subscribers.set_isolated(self.is_isolated());
         if self.may_publish() {
-            let rules = self.cx.machine.node().rules();
+            let rules = self.cx.machine.manager().rules();
             self.subscribers.publish(
                 now,
                 rules,
@@ -1496,10 +1505,10 @@ impl Host {
         if let Role::Reader(reader) = &self.role {
             return reader.following.is_lost();
         }
-        let node = self.cx.machine.node();
-        let members = || node.membership.members();
+        let manager = self.cx.machine.manager();
+        let members = || manager.membership.members();
         let answering =
-            members().filter(|id| *id == node.id || self.peers.answers(*id, self.cx.now));
+            members().filter(|id| *id == manager.id || self.peers.answers(*id, self.cx.now));
         2 * answering.count() <= members().count()
     }
 
@@ -1647,7 +1656,7 @@ mod tests {
     /// Returns a host that was restored from backup 1, and offers the start 1,000.
     fn restored() -> Host {
         let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config());
-        let replica = machine.replica().restored(machine.node().rules(), 2, true, (1, 1_000));
+        let replica = machine.replica().restored(machine.manager().rules(), 2, true, (1, 1_000));
         machine.install(replica, &mut journal, &mut observer).unwrap();
         open(config(), *(journal.into_storage() as Box<dyn Any>).downcast().unwrap())
     }

@@ -33,7 +33,7 @@ impl Outbox {
     /// Creates an empty outbox. Its messages name this process and its data directory, if `directories` has
     /// a number for this replica.
     pub fn new(config: &HostConfig, directories: &[u32]) -> Self {
-        let me = config.node.id;
+        let me = config.manager.id;
         let instance = match directories.get(me.index()) {
             None | Some(0) => InstanceId::default(),
             Some(&directory) => InstanceId { directory, process: config.process_id },

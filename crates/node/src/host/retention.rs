@@ -132,7 +132,7 @@ impl LogRetention {
     /// Returns whether the next step may discard records.
     pub fn may_discard(&mut self, now: Duration, machine: &StateMachine) -> bool {
         if machine.replica().log_len() < PACED_FROM_RECORDS
-            || !machine.node().has_records_to_discard(machine.state())
+            || !machine.manager().has_records_to_discard(machine.state())
         {
             return true;
         }
@@ -162,7 +162,7 @@ impl LogRetention {
     ) -> Option<Timestamp> {
         let replica = machine.replica();
         let target = self.target.take().or_else(|| self.needless(now, machine, inputs))?;
-        let target = machine.node().trimmable(replica, &target);
+        let target = machine.manager().trimmable(replica, &target);
         self.target = (!replica.discarded().covers(&target)).then_some(target);
         if now < self.rests_until {
             return None;
@@ -180,7 +180,7 @@ impl LogRetention {
         inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<GroupCommand> {
         let retention = self.settings?;
-        let node = machine.node();
+        let manager = machine.manager();
         let replica = machine.replica();
         let epoch = replica.epoch();
         if self.period.0 != replica.period() {
@@ -188,7 +188,7 @@ impl LogRetention {
         }
         let has_asked =
             self.asked.is_some_and(|(of, at)| of == epoch && now < at + ASK_AGAIN_AFTER);
-        if has_asked || node.is_reader() || node.is_removed(replica) {
+        if has_asked || manager.is_reader() || manager.is_removed(replica) {
             return None;
         }
         let ends_period = now >= self.period.1.saturating_add(retention.retry_window)
@@ -202,9 +202,9 @@ impl LogRetention {
             return None;
         }
         self.asked = Some((epoch, now));
-        let group = node.group(replica);
+        let group = manager.group(replica);
         let action = GroupAction::Renew { epoch, ends_period };
-        let risk = group.risk(&action, 1, |id| id == node.id || (inputs.is_present)(id));
+        let risk = group.risk(&action, 1, |id| id == manager.id || (inputs.is_present)(id));
         risk.is_none().then_some(GroupCommand { changes: group.changes, action })
     }
 
@@ -216,7 +216,7 @@ impl LogRetention {
         inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<Timestamp> {
         let backlog_max = self.settings?.backlog_records_max;
-        let node = machine.node();
+        let manager = machine.manager();
         let replica = machine.replica();
         let records = replica.log_len() as u64;
         let bytes = replica.log_bytes() as u64;
@@ -228,8 +228,8 @@ impl LogRetention {
             return None;
         }
         let mut needless = replica.replica_ts().clone();
-        if !exceeds(SLOW_FACTOR) && !node.is_reader() {
-            let peers = node.membership.members().filter(|peer| *peer != node.id);
+        if !exceeds(SLOW_FACTOR) && !manager.is_reader() {
+            let peers = manager.membership.members().filter(|peer| *peer != manager.id);
             let is_nearly_full = records >= inputs.log_room - inputs.log_room / 4;
             for peer in peers.filter(|peer| (inputs.is_present)(*peer)) {
                 let known = &machine.state().known_by_peer[peer.index()];

@@ -52,7 +52,7 @@ pub(super) enum ReaderOutcome {
 
 impl Role {
     pub fn new(config: &HostConfig, group: &Group, now: Duration, has_data: bool) -> Self {
-        if config.node.is_reader() {
+        if config.manager.is_reader() {
             Self::Reader(Box::new(Reader {
                 following: Following::new(config, group, now, has_data),
                 joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),

@@ -25,7 +25,7 @@ use std::mem;
 #[derive(Debug)]
 pub(super) struct StateMachine {
     /// Its `membership` follows the newest group record, for the other parts of the host.
-    node: ReplicaManager,
+    manager: ReplicaManager,
     founders: Membership,
     /// The configured number of records that one step discards.
     discard_records: u64,
@@ -52,23 +52,23 @@ impl StateMachine {
     /// Replays the saved data. Also returns the updates in the journal, and the timers to start.
     pub fn recover(
         service: &'static ServiceTable,
-        mut node: ReplicaManager,
+        mut manager: ReplicaManager,
         saved: Saved,
         observer: &mut dyn Observer,
     ) -> Result<(Self, Feed, Vec<Timer>), HostError> {
-        let (replica, feed) = replay(service, &node, &saved, &[], Vec::new())?;
-        let founders = node.membership;
-        node.membership = node.members(&replica);
-        observer.started(node.membership);
+        let (replica, feed) = replay(service, &manager, &saved, &[], Vec::new())?;
+        let founders = manager.membership;
+        manager.membership = manager.members(&replica);
+        observer.started(manager.membership);
         for failure in replica.failures() {
             observer.event(&Event::Panicked(failure.panic.clone()));
         }
         let mut fx = Effects::default();
-        let state = node.start(replica, &mut fx);
+        let state = manager.start(replica, &mut fx);
         Ok((
             Self {
-                discard_records: node.limits.discard_records,
-                node,
+                discard_records: manager.limits.discard_records,
+                manager,
                 founders,
                 state,
                 replacements: 0,
@@ -82,8 +82,8 @@ impl StateMachine {
         self.state.replica.value().service()
     }
 
-    pub fn node(&self) -> &ReplicaManager {
-        &self.node
+    pub fn manager(&self) -> &ReplicaManager {
+        &self.manager
     }
 
     pub fn state(&self) -> &ManagerState {
@@ -115,17 +115,17 @@ impl StateMachine {
 
     /// Limits the gossip of the following steps, or removes these limits.
     pub fn set_window(&mut self, window: Option<GossipWindow>) {
-        self.node.window = window;
+        self.manager.window = window;
     }
 
     /// Lets these members lead in the place of this one. With none, it can lead again.
     pub fn set_deputies(&mut self, deputies: &[ReplicaId]) {
-        deputies.clone_into(&mut self.node.deputies);
+        deputies.clone_into(&mut self.manager.deputies);
     }
 
     /// Lets the following steps discard records, or postpones that.
     pub fn allow_discarding(&mut self, is_allowed: bool) {
-        self.node.limits.discard_records = if is_allowed { self.discard_records } else { 0 };
+        self.manager.limits.discard_records = if is_allowed { self.discard_records } else { 0 };
     }
 
     /// Runs one handler, and passes its events to the observer. Errors: a peer has shown that this replica
@@ -144,12 +144,12 @@ impl StateMachine {
         };
         let traced = observer.wants_steps().then(|| input.clone());
         if let Err(interruption) =
-            catch_interruption(|| self.node.handle(&mut self.state, input, fx))?
+            catch_interruption(|| self.manager.handle(&mut self.state, input, fx))?
         {
             observer.event(&Event::Panicked(interruption.panic.clone()));
             return Ok(Some(InterruptedStep { interruption, update }));
         }
-        self.node.membership = self.node.members(&self.state.replica);
+        self.manager.membership = self.manager.members(&self.state.replica);
         Digests::add(&mut self.state.replica, &fx.journal);
         if let Some(input) = &traced {
             self.trace(StepInput::Handled(input), fx, observer);
@@ -162,7 +162,7 @@ impl StateMachine {
             // Only a peer's report of lost data counts. A client can be wrong, and must not be able to stop a
             // replica.
             if is_from_peer && let Event::StateLost { known, remembered } = event {
-                return Err(HostError::StateLost { origin: self.node.id, known, remembered });
+                return Err(HostError::StateLost { origin: self.manager.id, known, remembered });
             }
         }
         Ok(None)
@@ -210,10 +210,11 @@ impl StateMachine {
             failures.push(step.interruption);
         }
         // The damaged value is dropped first, so that both need not fit into memory.
-        let empty = empty_replica(self.service(), self.node.membership.replicas.into());
+        let empty = empty_replica(self.service(), self.manager.membership.replicas.into());
         drop(mem::replace(&mut self.state.replica, empty));
         let saved = journal.reload()?;
-        let (replica, _) = replay(self.service(), &self.node, &saved, journal.queued(), failures)?;
+        let (replica, _) =
+            replay(self.service(), &self.manager, &saved, journal.queued(), failures)?;
 
         let failed_update = new.map(|(_, id)| id);
         // A causal update is applied before its handler changes any other variable. Keeping them spares the
@@ -259,8 +260,8 @@ impl StateMachine {
     /// Continues with a replica that is durable. Returns the timers to start.
     pub fn restart(&mut self, replica: Replica) -> Vec<Timer> {
         let mut fx = Effects::default();
-        self.node.membership = replica.group().map_or(self.founders, |group| group.membership());
-        self.state = self.node.start(replica, &mut fx);
+        self.manager.membership = replica.group().map_or(self.founders, |group| group.membership());
+        self.state = self.manager.start(replica, &mut fx);
         self.replacements += 1;
         fx.start_timers
     }

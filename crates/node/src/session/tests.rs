@@ -40,8 +40,9 @@ fn session(port: Option<u16>) -> Session {
 
 /// Returns the status of a single replica without updates.
 fn empty_status() -> Status {
-    let node = ReplicaManager::new(ReplicaId(0), Membership::of(1));
-    let config = HostConfig { grace: Duration::ZERO, ..HostConfig::new(node, setup(None).codec) };
+    let manager = ReplicaManager::new(ReplicaId(0), Membership::of(1));
+    let config =
+        HostConfig { grace: Duration::ZERO, ..HostConfig::new(manager, setup(None).codec) };
     Host::open(config, MemoryStorage::default(), (), START).unwrap().status()
 }
 

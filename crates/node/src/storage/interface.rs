@@ -32,7 +32,7 @@ pub trait Storage {
         self.reserve(bytes)
     }
 
-    /// Adds a batch that is not empty, durable once [`Storage::sync`] has returned. On error the node must
+    /// Adds a batch that is not empty, durable once [`Storage::sync`] has returned. On error the host must
     /// stop: whether the batch is there is unknown.
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError>;
 
@@ -104,7 +104,7 @@ impl Default for Saved {
     }
 }
 
-/// Why a replica cannot be read or written. The node must not continue.
+/// Why a replica cannot be read or written. The host must not continue.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A system call failed.

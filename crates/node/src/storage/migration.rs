@@ -15,15 +15,15 @@ use std::sync::Arc;
 pub fn recover_from(
     service: &'static ServiceTable,
     stored: &Schema,
-    node: &ReplicaManager,
+    manager: &ReplicaManager,
     saved: &Saved,
 ) -> Result<Replica, StorageError> {
     catch_panic(|| {
         let Some(earlier) = conversion(service, stored)? else {
-            return Ok(recover(service, node, saved)?);
+            return Ok(recover(service, manager, saved)?);
         };
         // The earlier version replays the journal, and the result is migrated.
-        let mut replica = recover(earlier.table(), node, saved)?;
+        let mut replica = recover(earlier.table(), manager, saved)?;
         for (value, op) in earlier.migrations() {
             replica = replica.migrated(value, op);
         }
@@ -39,14 +39,14 @@ pub(crate) fn recover_rows(
     rows: Arc<dyn Rows>,
 ) -> Result<Replica, StorageError> {
     // The root has its own timestamps, so the size of the cluster does not matter.
-    let node = ReplicaManager::new(ReplicaId(0), Membership::of(1));
+    let manager = ReplicaManager::new(ReplicaId(0), Membership::of(1));
     let saved = Saved::of(rows)?;
     if saved.snapshot.is_none() {
         return Err(
             StateError::Unreadable { what: "checkpoint", reason: "it has no root".into() }.into()
         );
     }
-    recover_from(service, stored, &node, &saved)
+    recover_from(service, stored, &manager, &saved)
 }
 
 /// Checks a replica that another process has made. This reads its whole log.

@@ -11,10 +11,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// Recovers a replica from a checkpoint and the batches after it.
 pub(crate) fn recover(
     service: &'static ServiceTable,
-    node: &ReplicaManager,
+    manager: &ReplicaManager,
     saved: &Saved,
 ) -> Result<Replica, StateError> {
-    replay(service, node, saved, &[], Vec::new()).map(|(replica, _)| replica)
+    replay(service, manager, saved, &[], Vec::new()).map(|(replica, _)| replica)
 }
 
 /// Recovers a replica from a snapshot, the batches after it, and further changes. Also returns the updates in
@@ -23,15 +23,15 @@ pub(crate) fn recover(
 /// After a panic of the service, the recovery begins again and leaves out that call, as it does `failures`.
 pub(crate) fn replay(
     service: &'static ServiceTable,
-    node: &ReplicaManager,
+    manager: &ReplicaManager,
     saved: &Saved,
     further: &[Change],
     mut failures: Vec<Interruption>,
 ) -> Result<(Replica, Feed), StateError> {
-    let rules = node.rules();
+    let rules = manager.rules();
     let attempt = |failures| {
         let mut replica = match &saved.snapshot {
-            None => Replica::empty(node.membership.replicas.into()),
+            None => Replica::empty(manager.membership.replicas.into()),
             Some(snapshot) => snapshot::decode(service, snapshot).map_err(|reason| {
                 StateError::Unreadable { what: "checkpoint", reason: reason.to_string() }
             })?,
@@ -50,7 +50,7 @@ pub(crate) fn replay(
             feed.reach(replica.value_ts(), replica.gaps().to_vec());
         };
         for batch in &saved.batches {
-            commit(&read_batch(service, node.membership, service.version, batch)?);
+            commit(&read_batch(service, manager.membership, service.version, batch)?);
         }
         commit(further);
         Ok((replica, feed))

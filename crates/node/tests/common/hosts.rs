@@ -45,7 +45,7 @@ pub fn config_of<S: Service>(id: u16, membership: Membership) -> HostConfig {
 
 /// Starts a host that knows the addresses of its peers.
 pub fn open(config: HostConfig, storage: impl Storage + Send + 'static, now: Duration) -> Host {
-    let membership = config.node.membership;
+    let membership = config.manager.membership;
     let mut host = Host::open(config, storage, Counters::default(), now).unwrap();
     for peer in membership.members() {
         host.set_peer(peer, address(peer.0));

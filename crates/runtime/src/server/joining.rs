@@ -112,11 +112,11 @@ fn serve_as_reader(
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
     let storage =
         files::open_storage(&replica.data_dir, &config.identity(service, ReplicaId::READER), false);
-    let node = replica_manager(config, &reader);
+    let manager = replica_manager(config, &reader);
     promote_in(
         service,
         storage.map_err(HostError::Storage)?,
-        &node,
+        &manager,
         name,
         &config.identity(service, name.id),
     )?;

@@ -301,24 +301,26 @@ impl World {
         }
         let of_process = |index: usize| {
             let process = &self.processes[index];
-            let (Some(host), Some(node)) = (&process.host, &process.node) else {
+            let (Some(host), Some(manager)) = (&process.host, &process.manager) else {
                 return vec![(false, "every process restarts")];
             };
             let state = host.state();
             let replica = &state.replica;
             let is_member = process.name.is_some();
             let mut peers =
-                self.group().members().map(|(name, _)| name.id).filter(|id| *id != node.id);
+                self.group().members().map(|(name, _)| name.id).filter(|id| *id != manager.id);
             let is_current = replica.epoch() == self.group().epoch;
             // A reader can keep identifiers that all members have forgotten, and cannot end their period.
             let awaits_period = !is_member
-                && replica.kept_periods().all(|period| self.group().is_live(node.rules(), period));
+                && replica
+                    .kept_periods()
+                    .all(|period| self.group().is_live(manager.rules(), period));
             vec![
                 (!self.is_applying(index), "every join ends"),
                 (!is_member || process.name == self.name_of(index), "a former member ends"),
                 (is_current, "all replicas enter the newest group"),
                 (replica.leave().is_none(), "every leave ends"),
-                (!node.awaits_order(state), "every vote ends"),
+                (!manager.awaits_order(state), "every vote ends"),
                 (replica.replica_ts().covers(first.replica_ts()), "all replicas get all records"),
                 (replica.pending_count() == 0, "no record stays blocked"),
                 (replica.value() == first.value(), "all replicas have equal values"),
@@ -330,11 +332,11 @@ impl World {
                     "the identifiers of old sessions expire",
                 ),
                 (
-                    replica.period_of(node.id) == replica.period(),
+                    replica.period_of(manager.id) == replica.period(),
                     "all members reach the newest period",
                 ),
                 (
-                    !is_member || is_current && peers.all(|to| !node.has_reason(state, to)),
+                    !is_member || is_current && peers.all(|to| !manager.has_reason(state, to)),
                     "gossip ends",
                 ),
             ]

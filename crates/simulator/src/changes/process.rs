@@ -50,7 +50,7 @@ pub struct Process {
     /// The member of an interrupted promotion. The disk tells whether that has taken effect.
     pub(super) promoted: Option<MemberName>,
     pub(super) applicant: Option<Applicant>,
-    pub(super) node: Option<ReplicaManager>,
+    pub(super) manager: Option<ReplicaManager>,
     /// The disk, while the host does not run.
     pub(super) disk: SimDisk,
     pub(super) written: Written,
@@ -78,7 +78,7 @@ impl Process {
             name: None,
             promoted: None,
             applicant: None,
-            node: None,
+            manager: None,
             disk: SimDisk::default(),
             written: SharedCell::default(),
             inbox: VecDeque::new(),
@@ -137,7 +137,7 @@ impl Process {
             secret,
         );
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
-        config.node = config.node.with_rules(rules);
+        config.manager = config.manager.with_rules(rules);
         if fragment > 0 {
             config.codec = config.codec.with_records_max(fragment);
         }
@@ -167,7 +167,7 @@ impl Process {
             random,
             polls_left: 0,
         };
-        self.node = Some(config.node.clone());
+        self.manager = Some(config.manager.clone());
         self.started_at = now;
         self.known_members.clear();
         self.host = Some(Host::open(config, storage, (), Duration::ZERO)?);
@@ -180,8 +180,8 @@ impl Process {
         let [reader, member] =
             [ReplicaId::READER, name.id].map(|id| shared.identity(ServiceTable::of::<Tally>(), id));
         let storage = FileStorage::on(self.disk.clone(), &reader, None)?.with_extent(EXTENT);
-        let node = self.node.as_ref().expect("the reader has run");
-        self.disk = promote_in(ServiceTable::of::<Tally>(), storage, node, name, &member)?;
+        let manager = self.manager.as_ref().expect("the reader has run");
+        self.disk = promote_in(ServiceTable::of::<Tally>(), storage, manager, name, &member)?;
         Ok(())
     }
 

@@ -48,7 +48,7 @@ impl Process {
         let mut config =
             HostConfig::of(&own, ServiceTable::of::<Store>(), random.below(1 << 16) as u16, secret);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
-        config.node = config.node.with_rules(rules);
+        config.manager = config.manager.with_rules(rules);
         let identity = shared.identity(ServiceTable::of::<Store>(), id);
         let file = match FileStorage::on(self.disk.clone(), &identity, None) {
             Err(StorageError::Uninitialised { .. }) => {

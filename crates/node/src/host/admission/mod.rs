@@ -153,7 +153,7 @@ impl Admission {
         let mut is_duplicate = false;
         let denial = match message {
             Message::Update(update) => {
-                let class = cx.machine.node().classify(cx.machine.replica(), update);
+                let class = cx.machine.manager().classify(cx.machine.replica(), update);
                 is_duplicate = class == UpdateClass::Duplicate;
                 self.check_update(envelope, update, class, &cx.machine)
             }
@@ -244,7 +244,7 @@ impl Admission {
         }
         // A causal update can stay blocked forever, and then never leaves the log. All replicas together
         // accept only half a log of them, so that other updates always have room.
-        let members = machine.node().membership.members().count();
+        let members = machine.manager().membership.members().count();
         let blocked_max = self.blocked_max() / (2 * members.max(1) as u64);
         order != Order::Causal || (replica.pending_count() as u64) < blocked_max.max(1)
     }
@@ -280,7 +280,7 @@ impl Admission {
     /// Compares the length of the log with its limit, of which the shares of silent members stay free. The
     /// result decides about updates until the next call.
     pub fn measure_log(&mut self, machine: &StateMachine, is_silent: impl Fn(ReplicaId) -> bool) {
-        let membership = machine.node().membership;
+        let membership = machine.manager().membership;
         let mut members = 0;
         let mut heard = 0;
         for member in membership.members() {
@@ -318,8 +318,9 @@ fn is_impossible(sender: Sender, message: &Message, machine: &StateMachine) -> b
     let (Sender::Replica(_), Message::Pull { replica_ts }) = (sender, message) else {
         return false;
     };
-    let me = machine.node().id;
-    machine.node().membership.has_entry(me) && replica_ts.get(me) > machine.replica().count_of(me)
+    let me = machine.manager().id;
+    machine.manager().membership.has_entry(me)
+        && replica_ts.get(me) > machine.replica().count_of(me)
 }
 
 /// Returns whether the replica knows the idempotency key of an update only with other operations.
@@ -424,8 +425,8 @@ mod tests {
     fn protocol_gives_its_own_reasons() {
         let rejecting =
             HostConfig { missing_dependencies: MissingDependencies::Reject, ..config() };
-        let node = ReplicaManager::new(ReplicaId::READER, MEMBERS);
-        let mut reader = Fixture::new(&HostConfig { node, ..rejecting.clone() });
+        let manager = ReplicaManager::new(ReplicaId::READER, MEMBERS);
+        let mut reader = Fixture::new(&HostConfig { manager, ..rejecting.clone() });
         reader.lifecycle.on_data();
         let implausible = Update { prev: MEMBERS.zero().with(ReplicaId(0), 1), ..update(1, 0) };
 

@@ -163,7 +163,7 @@ impl ValueDigests {
         at: &Timestamp,
         machine: &StateMachine,
     ) -> Result<Digest, HostError> {
-        let rules = *machine.node().rules();
+        let rules = *machine.manager().rules();
         let reach = |captured: &Captured| captured.capture.reach(&rules, machine.replica(), at);
         if let Some(captured) = self.captured.take_if(|captured| reach(captured) == Reach::Reached)
         {

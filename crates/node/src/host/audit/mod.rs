@@ -64,9 +64,9 @@ pub(super) struct Audits {
 
 impl Audits {
     pub fn new(config: &HostConfig, now: Duration) -> Self {
-        let interval = if config.node.is_reader() { None } else { config.audit_interval };
+        let interval = if config.manager.is_reader() { None } else { config.audit_interval };
         let mut audits = Self {
-            me: config.node.id,
+            me: config.manager.id,
             for_clients: ValueDigests::new(config.background),
             for_members: ValueDigests::new(config.background),
             client_requests: Vec::new(),
@@ -152,7 +152,7 @@ impl Audits {
         self.handle_messages(cx, awaits_data)?;
         if self.due_at.is_some_and(|due_at| now >= due_at) {
             if self.running.is_none() && lifecycle.is_serving() {
-                self.begin(now, cx.machine.node().membership, peers);
+                self.begin(now, cx.machine.manager().membership, peers);
             }
             self.ask(now, &mut cx.outbox);
             self.handle_messages(cx, awaits_data)?;
@@ -239,8 +239,8 @@ impl Audits {
         else {
             return;
         };
-        let rules = machine.node().rules();
-        let membership = machine.node().membership;
+        let rules = machine.manager().rules();
+        let membership = machine.manager().membership;
         digests.retain(|(id, _)| *id != self.me && membership.is_member(*id));
         let mut compared = Vec::new();
         for (peer, digest) in &digests {

@@ -167,9 +167,9 @@ mod tests {
 
     /// A replica with this number of updates, whose log needs several chunks.
     fn replica(updates: u64) -> Replica {
-        let node = ReplicaManager::new(MEMBERS[0], GROUP);
+        let manager = ReplicaManager::new(MEMBERS[0], GROUP);
         let mut state =
-            node.start(empty_replica(COUNTER, GROUP.replicas.into()), &mut Default::default());
+            manager.start(empty_replica(COUNTER, GROUP.replicas.into()), &mut Default::default());
         for number in 1..=updates {
             let client = ClientId(number);
             let serial = Serial { incarnation: 0, number };
@@ -183,7 +183,7 @@ mod tests {
                 time_ms: 0,
             };
             let input = Input::Message(Sender::FrontEnd(client), Message::Update(update));
-            COUNTER.scope(|| node.handle(&mut state, input, &mut Default::default()));
+            COUNTER.scope(|| manager.handle(&mut state, input, &mut Default::default()));
         }
         state.replica
     }

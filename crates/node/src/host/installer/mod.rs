@@ -158,9 +158,9 @@ impl SnapshotInstaller {
         report: &GroupReport,
         machine: &StateMachine,
     ) {
-        let node = machine.node();
+        let manager = machine.manager();
         let replica = machine.replica();
-        if !node.needs_copy(replica, report) || self.is_active() {
+        if !manager.needs_copy(replica, report) || self.is_active() {
             return;
         }
         let Some(mut reached) = report.trimmed.clone() else { return };
@@ -175,7 +175,7 @@ impl SnapshotInstaller {
         if is_stalled && has_handed_over && !has_failed {
             info!(
                 "{:?}: takes a copy of {peer:?}, which has trimmed updates that it lacks",
-                node.id
+                manager.id
             );
             self.begin(now, peer, Reason::Trimmed);
         }
@@ -234,7 +234,7 @@ impl SnapshotInstaller {
         };
         match incoming.reason {
             Reason::Reader => {
-                cx.machine.node().adopt_copy(&mut replica);
+                cx.machine.manager().adopt_copy(&mut replica);
                 incoming.begin_checkpoint(cx, replica)
             }
             Reason::Trimmed | Reason::Repair { .. } => {
@@ -248,7 +248,7 @@ impl SnapshotInstaller {
     /// member, the journal must have no queued changes.
     pub fn install(&mut self, cx: &mut Context) -> Result<SnapshotProgress, HostError> {
         let Some(incoming) = &mut self.incoming else { return Ok(SnapshotProgress::Pending) };
-        let me = cx.machine.node().id;
+        let me = cx.machine.manager().id;
         let Incoming { reason, source, .. } = **incoming;
         let mut end = None;
         if let Stage::Installing(replica) = &mut incoming.stage {
@@ -267,12 +267,12 @@ impl SnapshotInstaller {
             }
             (_, Some(end)) => return Ok(incoming.on_failed_checkpoint(cx, end)),
             (Stage::Received(mut replica), None) => {
-                let node = cx.machine.node();
+                let manager = cx.machine.manager();
                 let own = cx.machine.replica();
                 let failures = [own.failures(), &self.failures].concat();
                 let continued = || {
-                    replica.resume(node.rules(), failures);
-                    node.continue_with_copy(&mut replica, own)
+                    replica.resume(manager.rules(), failures);
+                    manager.continue_with_copy(&mut replica, own)
                 };
                 match catch_interruption(continued)? {
                     Ok(Ok(replay)) => {

@@ -55,8 +55,8 @@ enum Phase {
 impl Lifecycle {
     /// Chooses the first phase for a recovered replica.
     pub fn start(config: &HostConfig, now: Duration, machine: &StateMachine) -> Self {
-        let ReplicaManager { id: me, membership, .. } = config.node;
-        let is_reader = config.node.is_reader();
+        let ReplicaManager { id: me, membership, .. } = config.manager;
+        let is_reader = config.manager.is_reader();
         // No member depends on the state of a reader, so it has no questions.
         let peers: Vec<_> = membership.members().filter(|peer| *peer != me && !is_reader).collect();
         let is_empty =
@@ -72,7 +72,7 @@ impl Lifecycle {
         let proposed = if needs_secret { config.proposed_secret } else { None };
         let secret = proposed.map(|random| SecretCandidates::new(me, membership, random));
         let handshake = TimedHandshake::new(now, &peers, config.grace, is_empty);
-        Self { phase, peers, rules: machine.node().rules(), handshake, secret }
+        Self { phase, peers, rules: machine.manager().rules(), handshake, secret }
     }
 
     // ---- what the replica may do ----
@@ -306,7 +306,7 @@ mod tests {
     fn restored_replica_sleeps_between_its_offers() {
         let mut parts = Parts::new(&config());
         let restored =
-            parts.machine.replica().restored(parts.machine.node().rules(), 2, true, (1, 1_000));
+            parts.machine.replica().restored(parts.machine.manager().rules(), 2, true, (1, 1_000));
         parts.machine.install(restored, &mut parts.journal, &mut parts.observer).unwrap();
         let mut lifecycle = start(&parts);
 

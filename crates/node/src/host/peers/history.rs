@@ -59,7 +59,7 @@ impl History {
             differences
         };
         let evidence = PeerEvidence { peer, expected, differences: &differences };
-        match evidence.judge(machine.node().rules(), machine.node().id, machine.replica()) {
+        match evidence.judge(machine.manager().rules(), machine.manager().id, machine.replica()) {
             Some(Finding::Lost(loss)) => return Err(error_of(loss, peer, machine.replica())),
             Some(Finding::PeerReusedNumber) => self.diverged = Some((instance, Conflict::OldCopy)),
             Some(Finding::OtherReusedNumber) => {

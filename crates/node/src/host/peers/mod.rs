@@ -151,9 +151,9 @@ pub(super) enum Verdict {
 impl Peers {
     /// `directories` are the recorded numbers of the data directories, by replica number.
     pub fn new(config: &HostConfig, directories: &[u32], now: Duration) -> Self {
-        let ReplicaManager { id: me, membership, .. } = config.node;
+        let ReplicaManager { id: me, membership, .. } = config.manager;
         let directory = |id: ReplicaId| directories.get(id.index()).copied().unwrap_or_default();
-        let is_reader = config.node.is_reader();
+        let is_reader = config.manager.is_reader();
         let members = membership.members().map(|_| 1).sum();
         let peer = |id| Peer {
             is_active: id != me && membership.is_member(id) && !is_reader,
@@ -274,14 +274,14 @@ impl Peers {
     ) -> Result<Option<DropReason>, HostError> {
         let Arrival { envelope, peer, instance, packet } = *arrival;
         let Envelope { now, from, bytes, .. } = envelope;
-        let node = cx.machine.node();
+        let manager = cx.machine.manager();
         let replica = cx.machine.replica();
-        if peer == ReplicaId::READER || node.is_reader() {
+        if peer == ReplicaId::READER || manager.is_reader() {
             return Ok(None);
         }
         let codec = *cx.outbox.codec();
         let HeaderExtensions { member_epoch, timeline, .. } = codec.extensions_in(bytes);
-        match node.relation(replica, peer, member_epoch) {
+        match manager.relation(replica, peer, member_epoch) {
             Relation::Member => {}
             Relation::Newer | Relation::Removed
                 if member_epoch.epoch > 0 && timeline < codec.timeline =>
@@ -321,13 +321,13 @@ impl Peers {
             }
             Relation::Newer
                 if codec.is_of_same_history(bytes)
-                    && peer != node.id
+                    && peer != manager.id
                     && !lifecycle.awaits_data() =>
             {
                 self.add_newer(peer, member_epoch.generation, now);
             }
-            Relation::Removed if codec.member_epoch.epoch > 0 && !node.is_removed(replica) => {
-                let members = node.membership.members().map(|_| 1).sum();
+            Relation::Removed if codec.member_epoch.epoch > 0 && !manager.is_removed(replica) => {
+                let members = manager.membership.members().map(|_| 1).sum();
                 if let Some(kept) = changes::kept_of(peer, packet, replica) {
                     let notice =
                         Packet::Removed { to: instance, members, kept, changes: group.changes };
@@ -514,7 +514,7 @@ impl Peers {
     /// Sends each peer the reply to a heartbeat, without being asked.
     pub fn report_to_all(&self, machine: &StateMachine, outbox: &mut Outbox) {
         for peer in self.active() {
-            peer.send_report(&machine.node().membership.zero(), machine, outbox);
+            peer.send_report(&machine.manager().membership.zero(), machine, outbox);
         }
     }
 

@@ -165,10 +165,10 @@ mod tests {
     fn hub_finishes_its_backlog_before_the_origin_returns() {
         let members = Membership::of(3);
         let [me, hub, origin] = [0, 1, 2].map(ReplicaId);
-        let node = ReplicaManager::new(me, members);
+        let manager = ReplicaManager::new(me, members);
         let config = HostConfig {
             grace: Duration::ZERO,
-            ..HostConfig::new(node, Codec::new(ClusterId(7), members, COUNTER))
+            ..HostConfig::new(manager, Codec::new(ClusterId(7), members, COUNTER))
         };
         let Peers { mut all, mut sources, .. } = Peers::new(&config, &[], Duration::ZERO);
         let records = |count| members.zero().with(origin, count);

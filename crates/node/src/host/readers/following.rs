@@ -71,7 +71,7 @@ struct Member {
 
 impl Following {
     pub fn new(config: &HostConfig, group: &Group, now: Duration, has_data: bool) -> Self {
-        let membership = config.node.membership;
+        let membership = config.manager.membership;
         let members: Vec<_> = group.members().map(|(name, _)| Member::new(name)).collect();
         let first_choice =
             members.iter().position(|member| member.id == config.first_source).unwrap_or(0);

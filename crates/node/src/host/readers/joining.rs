@@ -89,7 +89,7 @@ impl Joining {
     pub fn on_reply(&mut self, reply: &Gossip, machine: &StateMachine) {
         let replica = machine.replica();
         self.joined =
-            self.joined.or(machine.node().joins_as(replica, reply, self.applicant.directory));
+            self.joined.or(machine.manager().joins_as(replica, reply, self.applicant.directory));
     }
 
     /// Queues the requests that are due. Errors: the join cannot succeed.
@@ -108,7 +108,7 @@ impl Joining {
             self.probed_at = None;
             return Ok(());
         }
-        let group = cx.machine.node().group(cx.machine.replica());
+        let group = cx.machine.manager().group(cx.machine.replica());
         let Applicant { address, directory, .. } = self.applicant.clone();
         if group.owner_of(directory).is_some() {
             return Ok(());

@@ -132,7 +132,7 @@ impl Readers {
         let round_from = self.round_from;
         let mut later = Vec::new();
         for (reader, (poll, since)) in &self.held {
-            let has_news = machine.node().has_news_for(machine.state(), &poll.progress);
+            let has_news = machine.manager().has_news_for(machine.state(), &poll.progress);
             let expiry = *since + READER_POLL_HELD_FOR;
             let due_at = match poll.pace {
                 Pace::Probe => now,
@@ -156,7 +156,7 @@ impl Readers {
 fn answer_to(poll: &ReaderPoll, recent: &RecentRecords, machine: &StateMachine) -> ReaderAnswer {
     let replica = machine.replica();
     let asked = poll.progress.replica_ts.clone();
-    let reply = || machine.node().reply_to_reader(machine.state(), recent, &poll.progress);
+    let reply = || machine.manager().reply_to_reader(machine.state(), recent, &poll.progress);
     ReaderAnswer {
         reply: (poll.pace != Pace::Probe).then(reply),
         asked,
