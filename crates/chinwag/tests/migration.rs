@@ -117,6 +117,19 @@ fn codec_of<S: Service>() -> Codec {
     config(Path::new("unused")).codec(ServiceTable::of::<S>())
 }
 
+fn session_of<S: Service>() -> Session {
+    let setup = ClientSetup {
+        client: ClientId(5),
+        incarnation: 0,
+        codec: codec_of::<S>(),
+        replicas: vec![Some(([127, 0, 0, 1], 9).into())],
+        retry_after: Duration::from_secs(1),
+        give_up_after: Duration::from_secs(1),
+        sending: Default::default(),
+    };
+    Session::new(setup, Membership::of(1).zero())
+}
+
 fn value<S: Service>(host: &Host) -> &S {
     host.state().replica.value().get::<S>()
 }
@@ -371,18 +384,30 @@ fn changed_types_without_a_new_version_are_rejected() {
 }
 
 #[test]
+fn session_and_host_mark_their_messages_with_their_types() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut host = open::<first::List>(directory.path(), true).unwrap();
+    let mut session = session_of::<field_in_the_value::List>();
+    let query = ErasedQuery::new::<field_in_the_value::List>(());
+    session.submit(Duration::ZERO, Operation::Query(query)).unwrap();
+    let sent = session.poll_transmit().unwrap();
+
+    let input = Input::Message { from: sent.to.into(), bytes: &sent.bytes };
+    for (_, bytes) in host.handle(Duration::ZERO, input).unwrap().messages {
+        session.handle_message(Duration::ZERO, &bytes);
+    }
+
+    let result = session.poll_completion().unwrap().result;
+    assert!(
+        matches!(result, Err(ClientError::Refused(Refusal::OtherVersion { .. }))),
+        "{result:?}"
+    );
+}
+
+#[test]
 fn old_client_learns_the_decision_of_a_new_replica() {
     let config = config(Path::new("unused"));
-    let setup = ClientSetup {
-        client: ClientId(5),
-        incarnation: 0,
-        codec: codec_of::<first::List>(),
-        replicas: vec![Some(([127, 0, 0, 1], 9).into())],
-        retry_after: Duration::from_secs(1),
-        give_up_after: Duration::from_secs(1),
-        sending: Default::default(),
-    };
-    let mut session = Session::new(setup, config.membership().zero());
+    let mut session = session_of::<first::List>();
 
     let outcomes = [0, 1].map(|item| {
         session

@@ -88,15 +88,15 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     };
     let (header, bytes) = save(&mut client, &config, at, &args.file, wait)?;
     let file = args.file.display();
-    let said = if args.json {
+    let summary = if args.json {
         json!({ "file": file.to_string(), "backup": header, "bytes": bytes }).to_string()
     } else {
         format!("{file}: backup of {at:?} at {:?}, {bytes} bytes", header.holds)
     };
     if args.file == Path::new("-") {
-        eprintln!("{said}");
+        eprintln!("{summary}");
     } else {
-        println!("{said}");
+        println!("{summary}");
     }
     Ok(())
 }

@@ -2,10 +2,7 @@
 //!
 //! The server queries the replicas over HTTP on demand, and keeps only the latest result.
 
-use crate::{
-    cluster::replica_config,
-    status::{self},
-};
+use crate::{cluster::replica_config, status};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     session::KnownReplica,
@@ -122,7 +119,7 @@ fn cluster(main: &Path, known: &[KnownReplica], clock: &SystemClock) -> Value {
     json!({ "cluster": config.cluster, "service": config.service, "replicas": replicas })
 }
 
-/// Returns the snapshot of a replica (`live`), or the reason why there is none (`reason`).
+/// Returns the snapshot of a replica (`live`), or the reason why there is none (`why`).
 fn replica(name: &str, path: &Path, clock: &SystemClock) -> Value {
     let config = Config::read(path).ok().and_then(|config| config.replica);
     let data = config.as_ref().and_then(ReplicaConfig::api_address);

@@ -3,7 +3,7 @@
 
 mod remote;
 
-use crate::common::processes::{Cluster, TIMEOUT};
+use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag_node::{
     config::Config,
     host::CHECKPOINT_BYTES_MIN,
@@ -70,7 +70,7 @@ impl Drop for Site {
     }
 }
 
-fn next<S: Service>(subscription: &mut Subscription<S>) -> Notification<S> {
+fn next<S: Service>(subscription: &mut Subscription<S>) -> Arc<Notification<S>> {
     let mut all = std::iter::from_fn(|| subscription.wait(TIMEOUT));
     all.find(|next| !is_about_contact(next)).expect("a notification")
 }
@@ -132,11 +132,30 @@ fn ten_thousand_subscribers_get_every_update() {
 }
 
 #[test]
+fn subscribers_of_one_query_share_a_notification() {
+    let (site, handles) = Site::of::<Counter>(1);
+    let mut both = [(); 2].map(|()| handles[0].subscribe((), Since::Now).unwrap());
+    for subscription in &mut both {
+        next(subscription);
+    }
+
+    site.client::<Counter>().update(1).unwrap();
+
+    let [first, second] = both.each_mut().map(next);
+    assert!(Arc::ptr_eq(&first, &second));
+}
+
+#[test]
 fn position_is_valid_at_every_replica() {
     let (site, handles) = Site::of::<Counter>(3);
     let mut client = site.client::<Counter>();
     let mut totals = handles[0].subscribe((), Since::Now).unwrap();
     let mut position = next(&mut totals).position.clone();
+    // A replica that lacks the secret of the cluster cannot verify a position yet.
+    for handle in &handles {
+        let subscribe = || handle.subscribe((), Since::Position(position.clone()));
+        wait_until("the replica has the secret", || subscribe().is_ok());
+    }
 
     let mut seen = Vec::new();
     for amount in 0..60 {

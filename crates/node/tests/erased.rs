@@ -153,7 +153,7 @@ impl MigrateFrom<Titles> for Notes {
     }
 
     fn migrate_op(old: String) -> NoteOp {
-        write(&old, Value::Null)
+        if old == "lost" { NoteOp::Lost { number: 1 } } else { write(&old, Value::Null) }
     }
 
     fn migrate_query((): ()) -> Option<String> {
@@ -227,7 +227,7 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
     let (value, rest) = encoding::decode_with_value::<S, Replica<S, ()>>(&bytes).unwrap();
     assert_eq!(rest.with_value(value), replica);
     // Compact operations inside other data have their length in addition.
-    let bytes = Some(bytes).filter(|_| S::encoding() == Encoding::SelfDescribing);
+    let bytes = if S::encoding() == Encoding::Compact { Vec::new() } else { bytes };
     note!(bytes, digest(replica.value(), replica.value_ts()));
     note!(serde_json::to_string(replica.value()).ok());
     note!(S::samples().operations.map(|list| list(replica.value(), 0)));
@@ -311,7 +311,20 @@ fn stored_and_sent_data_of_an_earlier_version_are_migrated() {
     let value = serde_json::to_string(replica.value()).unwrap();
     assert_eq!(value, r#"{"notes":{},"titles":["logged","stored"],"calls":[]}"#);
     assert_eq!(op.service(), new);
+    let unstorable = title("lost").encode().unwrap();
+    assert!(earlier.take_op(&unstorable, Origin::Client).is_err());
     assert_eq!(answer, Some(vec![7]));
+}
+
+/// After a change here, the wire, the disk and backups need new version numbers.
+#[test]
+fn compact_operation_inside_other_data_has_its_length() {
+    let ops = vec![ErasedOp::new::<Counter>(1_000)];
+
+    let bytes = postcard::to_allocvec(&ops).unwrap();
+
+    assert_eq!(bytes, [1, 2, 0xd0, 0x0f]);
+    assert_eq!(ServiceTable::of::<Counter>().scope(|| postcard::from_bytes(&bytes)), Ok(ops));
 }
 
 #[test]

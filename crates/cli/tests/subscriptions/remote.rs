@@ -145,6 +145,18 @@ fn watch_command_resumes_after_a_position() {
 }
 
 #[test]
+fn commands_treat_no_other_service_as_the_store() {
+    let cluster = Cluster::start::<Counter>(1, 0);
+
+    let (_, total) = Process::spawn_json(&mut cluster.command(&["watch"]));
+    let refused = cluster.call(&["update", "--ttl", "1h", "add", "5"]);
+
+    assert_eq!(total, json!(0));
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(error.contains("--ttl is for the service"), "{error}");
+}
+
+#[test]
 fn named_key_carries_long_updates_and_notifications() {
     use chinwag_node::config::Config;
     use chinwag_runtime::{client::AsyncClient, net::KeyRing};

@@ -371,8 +371,8 @@ impl Session {
             if let Some(group) = &context.group {
                 self.replicas.adopt_group(group);
             }
-            let theirs = context.replica.and_then(|at| self.replicas.directory().contact_at(at));
-            self.replicas.set_first_choice(theirs.or(self.replicas.first_choice()));
+            let contact = context.replica.and_then(|at| self.replicas.directory().contact_at(at));
+            self.replicas.set_first_choice(contact.or(self.replicas.first_choice()));
         }
     }
 

@@ -2,7 +2,6 @@
 
 use crate::{storage::StorageError, wire::StateError};
 use chinwag_proto::{ReadFailure, panic_message};
-use chinwag_reflect::erased::ServiceTable;
 use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -35,8 +34,7 @@ impl Background {
         name: &str,
         work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
     ) -> Task<T> {
-        let scope = ServiceTable::scoped();
-        let work = move || catch_panic(|| ServiceTable::within(scope, work));
+        let work = move || catch_panic(work);
         if self == Self::Inline {
             return Task { thread: None, result: Some(work()) };
         }

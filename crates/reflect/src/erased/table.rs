@@ -119,19 +119,6 @@ impl ServiceTable {
         run()
     }
 
-    /// Returns the table of the innermost scope, for work that runs later or in another thread.
-    pub fn scoped() -> Option<&'static Self> {
-        SCOPED.get()
-    }
-
-    /// Runs code in the scope that [`ServiceTable::scoped`] has returned.
-    pub fn within<T>(scope: Option<&'static Self>, run: impl FnOnce() -> T) -> T {
-        match scope {
-            Some(table) => table.scope(run),
-            None => run(),
-        }
-    }
-
     /// Returns the table that [`ErasedService`] stands for in this thread.
     #[inline]
     pub fn current() -> &'static Self {

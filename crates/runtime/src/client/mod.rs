@@ -22,6 +22,7 @@ mod lease_state;
 mod session_file;
 mod tools;
 
+#[cfg(feature = "tokio")]
 pub use async_client::AsyncClient;
 #[cfg(feature = "tokio")]
 pub use async_connection::AsyncConnection;
@@ -29,8 +30,6 @@ pub use async_connection::AsyncConnection;
 pub use async_lease::AsyncLease;
 pub use background::POSTED_MAX;
 pub use builder::{ClientBuilder, ConnectError, random_client_id};
-#[cfg(feature = "tokio")]
-use chinwag_node::protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable};
 pub use connection::Connection;
 pub use export::ExportError;
 pub use import::{ImportError, ImportProblem};
@@ -40,6 +39,7 @@ pub use session_file::{SessionFile, SessionFileError};
 use crate::net::{ClientTransport, SystemClock};
 use chinwag_node::{
     config::Config,
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
     session::{Acknowledged, ClientError, Route},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };

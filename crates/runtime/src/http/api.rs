@@ -54,6 +54,9 @@ const LINGER: Duration = Duration::from_secs(5);
 /// Maximum size of the head of a request, in bytes. It leaves room for many session tokens.
 const HEAD_BYTES_MAX: usize = 256 << 10;
 
+/// The stack of each thread, in bytes. JSON of erased data takes many frames for each level of nesting.
+const STACK_BYTES: usize = 32 << 20;
+
 /// The HTTP API of a cluster.
 pub struct Api {
     admission: Arc<Admission>,
@@ -147,8 +150,11 @@ impl Api {
             memory: Arc::clone(&self.memory),
             credentials: Some(Arc::clone(&self.credentials)),
         };
-        let runtime =
-            runtime::Builder::new_multi_thread().thread_name("api").enable_all().build()?;
+        let runtime = runtime::Builder::new_multi_thread()
+            .thread_name("api")
+            .thread_stack_size(STACK_BYTES)
+            .enable_all()
+            .build()?;
         let listening = listener.start(socket, runtime)?;
         let scheme = if has_tls { "https" } else { "http" };
         info!("the HTTP API is at {scheme}://{}/v1", listening.address());

@@ -18,7 +18,7 @@ pub use typed::{Server, Subscription, Subscriptions};
 #[cfg(feature = "http")]
 use self::http::HttpServers;
 use crate::{
-    files::{self},
+    files,
     net::{self, ReplicaTransport, SystemClock},
     telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
 };
@@ -219,8 +219,8 @@ impl ErasedServer {
             Err(ServerError::Host(left @ HostError::Left)) => info!("{id:?}: {left}"),
             served => served?,
         }
-        for (reason, count) in transport.drops() {
-            info!(count, "{id:?}: dropped: {}", reason.reason());
+        for (cause, count) in transport.drops() {
+            info!(count, "{id:?}: dropped: {}", cause.reason());
         }
         let replica_ts = host.state().replica.replica_ts();
         let dropped = host.status().dropped;

@@ -15,7 +15,7 @@ use std::{
     io,
     marker::PhantomData,
     path::Path,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
     task::{Context, Poll, Wake, Waker},
     thread::{self, Thread},
     time::{Duration, Instant},
@@ -111,7 +111,7 @@ impl<S: Service> Server<S> {
 
     /// Returns a handle to subscribe to changes inside this process.
     pub fn subscriptions(&self) -> Subscriptions<S> {
-        Subscriptions { erased: self.erased.subscriptions(), service: PhantomData }
+        Subscriptions { erased: self.erased.subscriptions(), last: Arc::default() }
     }
 
     /// Returns a flag that stops the replica when it is set.
@@ -131,11 +131,15 @@ impl<S: Service> Server<S> {
     }
 }
 
+/// The last notification with its typed copy. Subscribers of the same query get it one after the other, and
+/// so share the copy.
+type LastNotification<S> = Mutex<Option<(Arc<Notification>, Arc<Notification<S>>)>>;
+
 /// Accepts subscribers inside the process of a replica. [`Server::subscriptions`] returns it.
 #[derive(Clone)]
 pub struct Subscriptions<S: Service> {
     erased: host::Subscriptions,
-    service: PhantomData<S>,
+    last: Arc<LastNotification<S>>,
 }
 
 impl<S: Service> Subscriptions<S> {
@@ -148,20 +152,20 @@ impl<S: Service> Subscriptions<S> {
         since: Since,
     ) -> Result<Subscription<S>, SubscribeError> {
         let erased = self.erased.subscribe(ErasedQuery::new::<S>(query), since)?;
-        Ok(Subscription { erased, service: PhantomData })
+        Ok(Subscription { erased, last: Arc::clone(&self.last) })
     }
 }
 
 /// A subscriber's end of a subscription. Dropping it ends the subscription.
 pub struct Subscription<S: Service> {
     erased: host::Subscription,
-    service: PhantomData<fn() -> S>,
+    last: Arc<LastNotification<S>>,
 }
 
 impl<S: Service> Subscription<S> {
     /// Waits for the next notification. Returns `None` when the replica has stopped or the subscription
     /// [has failed](Subscription::failure). Works with every asynchronous runtime.
-    pub async fn next(&mut self) -> Option<Notification<S>> {
+    pub async fn next(&mut self) -> Option<Arc<Notification<S>>> {
         poll_fn(|context| self.poll_next(context)).await
     }
 
@@ -172,12 +176,12 @@ impl<S: Service> Subscription<S> {
     }
 
     /// Returns the next notification, or arranges that the task is woken when there is one.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Notification<S>>> {
-        self.erased.poll_next(context).map(|next| Some(next?.typed()))
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Arc<Notification<S>>>> {
+        self.erased.poll_next(context).map(|next| Some(self.typed(next?)))
     }
 
     /// Blocks until the next notification. Returns `None` after this time, and when the replica has stopped.
-    pub fn wait(&mut self, at_most: Duration) -> Option<Notification<S>> {
+    pub fn wait(&mut self, at_most: Duration) -> Option<Arc<Notification<S>>> {
         let end = Instant::now().checked_add(at_most);
         let waker = Waker::from(Arc::new(Parked(thread::current())));
         loop {
@@ -190,6 +194,18 @@ impl<S: Service> Subscription<S> {
                 None => thread::park(),
             }
         }
+    }
+
+    fn typed(&self, erased: Arc<Notification>) -> Arc<Notification<S>> {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((known, typed)) = &*last
+            && Arc::ptr_eq(known, &erased)
+        {
+            return Arc::clone(typed);
+        }
+        let typed = Arc::new(erased.typed());
+        *last = Some((erased, Arc::clone(&typed)));
+        typed
     }
 }
 

@@ -242,7 +242,7 @@ impl Metrics {
     /// Counts what this transport drops, and what the system drops at its socket.
     pub fn watch_transport(&self, transport: &mut ReplicaTransport) {
         let mut dropped = self.dropped.clone();
-        transport.on_drop(move |reason| dropped.add(reason.reason(), 1));
+        transport.on_drop(move |cause| dropped.add(cause.reason(), 1));
         self.watch_socket(transport.address());
     }
 

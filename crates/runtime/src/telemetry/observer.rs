@@ -211,12 +211,12 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         self.metrics.silent(me, self.membership, peers);
         self.health.set_lost(peers);
         for lost in peers {
-            let said = self.lost.get(&lost.peer);
+            let reported = self.lost.get(&lost.peer);
             let is_news = |(link_error, at): &(_, Duration)| {
                 *link_error != lost.link_error && now >= *at + WARN_INTERVAL
                     || now >= *at + REMIND_INTERVAL
             };
-            if said.is_none_or(is_news) {
+            if reported.is_none_or(is_news) {
                 warn!("{me:?}: {lost}");
                 self.lost.insert(lost.peer, (lost.link_error, now));
             }
@@ -250,18 +250,17 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         debug!(kind, bytes, "left");
     }
 
-    fn dropped(&mut self, reason: DropReason) {
+    fn dropped(&mut self, cause: DropReason) {
         let me = self.me;
-        let text = reason.reason();
-        self.metrics.dropped.add(text, 1);
+        let reason = cause.reason();
+        self.metrics.dropped.add(reason, 1);
         // These are only counted. `conflict` warns with the peer and the remedy, and the socket loop logs
         // the errors of the system.
-        if let DropReason::Conflict(_) | DropReason::Unconfirmed | DropReason::NotReceived = reason
-        {
+        if let DropReason::Conflict(_) | DropReason::Unconfirmed | DropReason::NotReceived = cause {
             return;
         }
-        if let Some(count) = self.warnings.count(text, self.clock.now()) {
-            warn!(count, reason = text, "{me:?}: dropped {count}: {text}");
+        if let Some(count) = self.warnings.count(reason, self.clock.now()) {
+            warn!(count, reason, "{me:?}: dropped {count}: {reason}");
         }
     }
 
