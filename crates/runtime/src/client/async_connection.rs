@@ -33,8 +33,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The session behind an [`AsyncClient`], which documents its requests. The HTTP server uses the further
-/// methods.
+/// The session behind an [`AsyncClient`](super::AsyncClient), which documents its requests. The HTTP server
+/// uses the further methods.
 pub struct AsyncConnection {
     connection: Mutex<QuicConnection>,
     /// Wakes all futures after a message, and after a step that may have ended their operations or changed
