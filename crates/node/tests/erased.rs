@@ -328,6 +328,14 @@ fn compact_operation_inside_other_data_has_its_length() {
 }
 
 #[test]
+fn only_a_self_describing_service_keeps_untyped_integers_as_numbers() {
+    let write = |service| json::write_data(service, &json!(1)).unwrap();
+
+    assert_eq!(write(ServiceTable::of::<Notes>()), b"1");
+    assert_eq!(write(ServiceTable::of::<Counter>()), br#""1""#);
+}
+
+#[test]
 fn scope_ends_with_a_panic_and_excludes_other_threads() {
     ServiceTable::of::<Notes>().scope(|| {
         let inner = || ServiceTable::of::<Titles>().scope(|| panic!("{}", ErasedService::name()));

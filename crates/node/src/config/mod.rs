@@ -11,7 +11,7 @@ pub(crate) mod interval;
 mod origin;
 mod toml_reader;
 
-use crate::{protocol::ServiceTable, wire::limits::REQUEST_BYTES_EXTRA};
+use crate::{protocol::ServiceTable, wire::limits::request_bytes_max};
 pub use client::{COPIES_MAX, ClientConfig, Hedge, RequestPolicy};
 pub use interval::INTERVAL_MS_MAX;
 pub use origin::Origin;
@@ -372,7 +372,7 @@ impl Config {
     /// Returns the maximum size of an encoded update or query, in bytes.
     #[doc(hidden)]
     pub fn request_bytes_max(&self) -> usize {
-        self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT) + REQUEST_BYTES_EXTRA
+        request_bytes_max(self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT))
     }
 
     /// Returns the identity of a replica's data directory, with the types of this service.

@@ -18,13 +18,18 @@ pub const MESSAGE_BYTES_MAX: usize =
     ANSWER_VALUES * (*VALUE_BYTES_RANGE.end() + REQUEST_BYTES_EXTRA);
 
 /// Room in a request beside its value: for a key, the timestamp and the headers.
-pub(crate) const REQUEST_BYTES_EXTRA: usize = 4 << 10;
+const REQUEST_BYTES_EXTRA: usize = 4 << 10;
 
 /// An answer holds this number of the largest values, so that a key with concurrent values stays readable.
 const ANSWER_VALUES: usize = 4;
 
 /// The header, sender, identity, fingerprint and number of ordered updates of a request, at their longest.
 const UPDATE_OVERHEAD: usize = 12 + 11 + 8 + 4 + 10;
+
+/// Returns the maximum size of an encoded update or query for values of this size, both in bytes.
+pub(crate) fn request_bytes_max(value_bytes_max: usize) -> usize {
+    value_bytes_max + REQUEST_BYTES_EXTRA
+}
 
 impl Codec {
     /// Sets the size of the largest value, in bytes: the nearest one in [`VALUE_BYTES_RANGE`].
@@ -35,7 +40,7 @@ impl Codec {
 
     /// Maximum size of an encoded update or query, in bytes.
     pub fn request_bytes_max(&self) -> usize {
-        self.value_bytes_max + REQUEST_BYTES_EXTRA
+        request_bytes_max(self.value_bytes_max)
     }
 
     /// Maximum size of an encoded answer, in bytes.

@@ -8,7 +8,7 @@
 //!
 //! Erased data know their table. But `Default`, `Deserialize`, [`Service::fence`] and a few other functions
 //! get no data. They use the table of the innermost [`ServiceTable::scope`] of their thread. A host enters
-//! the scope of its service in each call, so one process can run several services.
+//! the scope of its service whenever it runs the protocol, so one process can run several services.
 //!
 //! # Transparency
 //!
@@ -160,12 +160,14 @@ impl<P: Part> Serialize for Erased<P> {
 
 impl<'de, P: Part> Deserialize<'de> for Erased<P> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let service = ServiceTable::current();
         if !deserializer.is_human_readable() {
-            return service.decode(Deserialize::deserialize(deserializer)?).map_err(Error::custom);
+            let bytes = <&[u8]>::deserialize(deserializer)?;
+            return encoding::decode::<ErasedService, _>(bytes).map_err(Error::custom);
         }
         let mut erased = <dyn erased_serde::Deserializer>::erase(deserializer);
-        (service.readers[P::INDEX].deserialize)(&mut erased).map(Self::wrap).map_err(Error::custom)
+        (ServiceTable::current().readers[P::INDEX].deserialize)(&mut erased)
+            .map(Self::wrap)
+            .map_err(Error::custom)
     }
 }
 

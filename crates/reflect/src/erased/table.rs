@@ -102,11 +102,6 @@ impl ServiceTable {
         Ok((Erased::wrap(object), rest))
     }
 
-    /// Decodes data that a replica has written. See [`encoding::decode`].
-    pub fn decode<P: Part>(&'static self, bytes: &[u8]) -> Result<Erased<P>, DataError> {
-        self.scope(|| encoding::decode::<ErasedService, _>(bytes))
-    }
-
     /// Makes [`ErasedService`] stand for this service in this thread, while `run` runs.
     pub fn scope<T>(&'static self, run: impl FnOnce() -> T) -> T {
         struct Restore(Option<&'static ServiceTable>);

@@ -76,9 +76,8 @@ impl<S: Service> fmt::Debug for Client<S> {
 }
 
 impl<S: Service> Client<S> {
-    /// Gives a connection the types of its service. Requests panic if `S` is another service.
-    #[doc(hidden)]
-    pub fn of(connection: QuicConnection) -> Self {
+    /// Gives a connection of the service `S` its types.
+    fn of(connection: QuicConnection) -> Self {
         Self { connection, service: PhantomData }
     }
 

@@ -3,6 +3,7 @@
 use super::*;
 use crate::host::fixtures::add;
 use chinwag_proto::Period;
+use chinwag_services::{Store, StoreOp};
 
 fn refuse(session: &mut Session, id: RequestId, period: Period) {
     reply(session, Message::Refused { id, reason: Refusal::OutsideWindow { period } });
@@ -110,4 +111,21 @@ fn keyed_update_has_the_period_of_its_token() {
     assert_eq!(periods(&sent), [7]);
     assert!(matches!(error(&mut session), ClientError::Refused(Refusal::OutsideWindow { .. })));
     assert_eq!(session.token(), session_in(41).token());
+}
+
+#[test]
+fn keyed_update_has_another_identifier_in_another_version() {
+    let identifier = |op: ErasedOp| {
+        let key =
+            IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], time_ms: None };
+        let mut session = session_in(7);
+        session.setup.codec.service = op.service();
+        session.submit(START, Operation::Keyed { client: key.client_id(), key, op }).unwrap();
+        sent_updates(&mut session)[0].id
+    };
+    let of_store = ErasedOp::new::<Store>(StoreOp::Delete("key".into()));
+    assert_ne!(of_store.service().version, add(1).service().version);
+
+    assert_eq!(identifier(add(1)), identifier(add(1)));
+    assert_ne!(identifier(add(1)), identifier(of_store));
 }
