@@ -47,8 +47,9 @@ impl ReaderProgress {
 }
 
 /// The reply of a member to the poll of a reader.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
 pub enum ReaderReply<S: Service> {
     /// The next records, for [`ReplicaManager::on_gossip`].
     Records(Gossip<S>),

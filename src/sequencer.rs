@@ -262,28 +262,6 @@ impl<S: Service> Sequencing<S> {
             Self::Forward(_) | Self::RaiseBarrier { .. } | Self::Command(_) => None,
         }
     }
-
-    /// Returns the message for another service, with other operations.
-    pub fn map<T: Service>(&self, op: impl Fn(&Update<S>) -> T::Op) -> Sequencing<T> {
-        match self {
-            Self::Forward(update) => Sequencing::Forward(update.with_op(op(update))),
-            Self::NewView { view } => Sequencing::NewView { view: *view },
-            Self::Joined { view, accepted } => {
-                let accepted = accepted.as_ref().map(|proposal| proposal.map(op));
-                Sequencing::Joined { view: *view, accepted }
-            }
-            Self::Propose(proposal) => Sequencing::Propose(proposal.map(op)),
-            Self::Accepted { ballot } => Sequencing::Accepted { ballot: *ballot },
-            Self::Chosen { ballot } => Sequencing::Chosen { ballot: *ballot },
-            Self::RaiseBarrier { position } => Sequencing::RaiseBarrier { position: *position },
-            Self::BarrierRaised { position, replica_ts, epoch } => Sequencing::BarrierRaised {
-                position: *position,
-                replica_ts: replica_ts.clone(),
-                epoch: *epoch,
-            },
-            Self::Command(command) => Sequencing::Command(command.clone()),
-        }
-    }
 }
 
 impl<S: Hashable> Sequencing<S> {

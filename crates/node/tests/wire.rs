@@ -4,17 +4,19 @@ use crate::common::{hosts, packets};
 use chinwag_node::{
     host::{Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
     protocol::{
-        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ServiceTable, Update,
+        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ReaderReply, Sequencing,
+        ServiceTable, Update,
     },
     storage::MemoryStorage,
     wire::{
         COUNT_MAX, Chunk, ClusterId, Codec, DecodeError, HEADER_BYTES, INSTANCE_ID_BYTES, KIND_AT,
-        MESSAGE_BYTES_MAX, Packet, TRANSFER_ID_BYTES,
+        MESSAGE_BYTES_MAX, POLL_QUERY_BYTES_MAX, Packet, Poll, ReaderAnswer, ServiceTypes,
+        TRANSFER_ID_BYTES, WIRE_VERSION,
     },
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Encoding, Membership, ReplicaId, RequestId, Sender, Serial, Service,
-    Timestamp,
+    AppliedUpdate, ClientId, Encoding, Membership, ReaderProgress, Refusal, ReplicaId, RequestId,
+    Sender, Serial, Service, Timestamp,
 };
 use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use packets::{GROUP, codec, packet};
@@ -61,9 +63,6 @@ proptest! {
 
     #[test]
     fn truncated_message_is_rejected((sender, packet) in packet()) {
-        // The payload of these packets extends to the end of the message, so a shorter one is valid.
-        let is_tell = matches!(packet, Packet::Message(Message::Tell { .. }));
-        prop_assume!(!is_tell && !matches!(packet, Packet::Poll(_) | Packet::PollReply { .. }));
         let bytes = codec().encode(sender, &packet).unwrap();
         for end in 0..bytes.len() {
             prop_assert!(codec().decode(&bytes[..end]).is_err());
@@ -80,8 +79,8 @@ proptest! {
         )).unwrap();
         ours.truncate(12);
         ours.extend(&bytes[..bytes.len().min(1_188)]);
-        for (kind, version) in (0..=35).flat_map(|kind| [2, 7, 0x17, 0x27, 0x47].map(|v| (kind, v))) {
-            ours[2] = version;
+        for (kind, version) in (0..=35).flat_map(|kind| [0, 1, 2, 4].map(|v| (kind, v))) {
+            ours[2] = version << 4 | WIRE_VERSION;
             ours[3] = kind;
             let _ = codec().decode(&ours);
         }
@@ -196,7 +195,7 @@ fn invalid_message_is_rejected_with_its_reason() {
     let other = Codec::new(ClusterId::of("other", "kv"), GROUP, ServiceTable::of::<Store>());
 
     assert_eq!(changed(0, b'X'), DecodeError::Magic);
-    assert_eq!(changed(2, 9), DecodeError::Version);
+    assert_eq!(changed(2, WIRE_VERSION - 1), DecodeError::Version);
     assert_eq!(changed(2, 0x11), DecodeError::Version);
     assert_eq!(changed(2, 0x10), DecodeError::Version);
     assert_eq!(
@@ -291,7 +290,7 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.client);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "43574800de0aa6bab6df187001070001000100000000016b02767600000000"
+        "4357490ade0aa6bab6df187001070000070001000000000100040000000000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
@@ -305,8 +304,8 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "43574805dd0aa6bab6df18700001010001030003400107000100000000016b027676f0000200016b00f000030001\
-         6b017600000000000000000000"
+        "43574905dd0aa6bab6df1870000100050004030000000100000000000003400107000100000000016b027676f000\
+         0200016b00f0000300016b017600000000000000000000"
     );
 }
 
@@ -384,38 +383,265 @@ fn client_cannot_disguise_a_packet_between_replicas() {
     let of_peer = codec().encode(peer, &Packet::OfferRequest).unwrap();
     assert_ne!(bytes[KIND_AT], of_peer[KIND_AT]);
 
-    // The variant follows the flags and the sender.
-    bytes[HEADER_BYTES + 2] = of_peer[HEADER_BYTES + 2];
+    // The variant of the packet follows the flags, the sender and the variant of the outline.
+    bytes[HEADER_BYTES + 3] = of_peer[HEADER_BYTES + 3];
 
     assert_eq!(codec().decode(&bytes), Err(DecodeError::Sender));
 }
 
 #[test]
-fn derived_timestamps_are_bounded_and_trimmed() {
-    let entries = |counts: &[u64]| {
-        let packet = Packet::Heartbeat { replica_ts: counts.iter().copied().collect() };
-        let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
-        match codec().decode(&bytes)?.1 {
-            Packet::Heartbeat { replica_ts } => Ok(replica_ts.len()),
-            other => panic!("{other:?}"),
-        }
+fn client_cannot_disguise_gossip_as_a_request() {
+    let client = Sender::FrontEnd(CLIENT);
+    let request = codec().encode(client, &Packet::RestoresRequest).unwrap();
+    let read = |rows| {
+        let gossip = Gossip { table: vec![GROUP.zero(); rows], ..empty_gossip() };
+        let bytes = codec().encode(client, &Packet::Message(Message::Gossip(gossip))).unwrap();
+        let end = bytes.len() - INSTANCE_ID_BYTES;
+        codec().decode(&[&request[..HEADER_BYTES], &bytes[HEADER_BYTES..end]].concat()).err()
     };
 
-    assert_eq!(entries(&[1]), Ok(3));
-    assert_eq!(entries(&[1, 0, 0, 1, 0, 0]), Ok(4));
-    assert_eq!(entries(&[1; 17]), Err(DecodeError::Count));
-    assert_eq!(entries(&[0; 17]), Err(DecodeError::Count));
-    assert_eq!(entries(&[COUNT_MAX + 1]), Err(DecodeError::Count));
+    assert_eq!(read(3), Some(DecodeError::Sender));
+    assert_eq!(read(1_000), Some(DecodeError::TooLong), "it is not decoded");
 }
 
 #[test]
-fn long_derived_packet_of_a_client_is_not_decoded() {
-    let request = |at: Timestamp| {
-        let packet = Packet::ValueRequest { round: u32::MAX, at: Some(at) };
-        let bytes = codec().encode(Sender::FrontEnd(ClientId(u64::MAX)), &packet).unwrap();
-        codec().decode(&bytes).map(drop)
+fn packet_in_the_wrong_direction_is_rejected() {
+    for (sender, packet) in with_timestamp(&GROUP.zero()) {
+        let other = if sender == PEER { Sender::FrontEnd(CLIENT) } else { PEER };
+
+        assert_eq!(received(other, &packet), Err(DecodeError::Sender), "{packet:?}");
+    }
+}
+
+#[test]
+fn request_for_another_client_is_rejected() {
+    let requests = with_serial(serial(1)).into_iter().filter(|(sender, _)| *sender != PEER);
+
+    let errors: Vec<_> = requests
+        .map(|(_, packet)| received(Sender::FrontEnd(ClientId(8)), &packet).err())
+        .collect();
+
+    assert_eq!(errors, [Some(DecodeError::Sender); 3]);
+}
+
+#[test]
+fn request_numbers_are_bounded() {
+    for (number, error) in [(COUNT_MAX, None), (COUNT_MAX + 1, Some(DecodeError::Count))] {
+        for (sender, packet) in with_serial(serial(number)) {
+            assert_eq!(received(sender, &packet).err(), error, "{packet:?}");
+        }
+    }
+}
+
+#[test]
+fn acknowledgement_is_bounded_by_its_update() {
+    let errors = |acknowledged| {
+        let id = RequestId { client: CLIENT, serial: Serial { incarnation: 1, number: 5 } };
+        let update = Update { id, acknowledged, ..update() };
+        let forward = Message::Sequencing(Sequencing::Forward(update.clone()));
+        [Message::Update(update), forward].map(|message| {
+            let (sender, packet) = sent(message);
+            received(sender, &packet).err()
+        })
     };
 
-    assert_eq!(request([COUNT_MAX; 16].into_iter().collect()), Ok(()));
-    assert_eq!(request([0; 1_000].into_iter().collect()), Err(DecodeError::TooLong));
+    assert_eq!(errors(Serial { incarnation: 1, number: 5 }), [None; 2]);
+    assert_eq!(errors(Serial { incarnation: 1, number: 6 }), [Some(DecodeError::Acknowledged); 2]);
+    assert_eq!(errors(serial(COUNT_MAX + 1)), [Some(DecodeError::Count); 2]);
+}
+
+#[test]
+fn numbers_of_barriers_are_bounded() {
+    let raised =
+        |position, epoch| Sequencing::BarrierRaised { position, replica_ts: GROUP.zero(), epoch };
+    let beyond = COUNT_MAX + 1;
+
+    for step in
+        [Sequencing::RaiseBarrier { position: beyond }, raised(beyond, 0), raised(0, beyond)]
+    {
+        let packet = Packet::Message(Message::Sequencing(step));
+        assert_eq!(received(PEER, &packet), Err(DecodeError::Count), "{packet:?}");
+    }
+}
+
+#[test]
+fn derived_timestamps_are_bounded() {
+    let beyond = |origin| GROUP.zero().with(origin, COUNT_MAX + 1);
+    let too_long = [[1; 17], [0; 17]].map(Timestamp::from_iter);
+
+    for ts in [ReplicaId(0), ReplicaId::SEQUENCER].map(beyond).iter().chain(&too_long) {
+        for (sender, packet) in with_timestamp(ts) {
+            assert_eq!(received(sender, &packet), Err(DecodeError::Count), "{packet:?}");
+        }
+    }
+}
+
+#[test]
+fn derived_timestamps_are_widened_and_trimmed() {
+    let cases: [(&[u64], &[u64]); 2] = [(&[1], &[1, 0, 0]), (&[1, 0, 0, 1, 0, 0], &[1, 0, 0, 1])];
+
+    for (written, read) in cases {
+        let [written, read] =
+            [written, read].map(|ts| with_timestamp(&ts.iter().copied().collect()));
+        for ((sender, written), (_, read)) in written.into_iter().zip(read) {
+            // Equality ignores the zeros at the end of a timestamp.
+            assert_eq!(format!("{:?}", received(sender, &written).unwrap()), format!("{read:?}"));
+        }
+    }
+}
+
+#[test]
+fn table_has_one_row_for_each_member_at_most() {
+    let error = |rows| {
+        let gossip = Gossip { table: vec![GROUP.zero(); rows], ..empty_gossip() };
+        received(PEER, &Packet::Message(Message::Gossip(gossip))).err()
+    };
+
+    assert_eq!([16, 17].map(error), [None, Some(DecodeError::Table)]);
+}
+
+#[test]
+fn records_inside_an_outline_are_rejected() {
+    let good = codec().encode(PEER, &Packet::Message(Message::Gossip(empty_gossip()))).unwrap();
+    let record = &record_of_lengths(&[1])[0];
+    let Update { id, period, time_ms, acknowledged, ref prev, .. } = record.update;
+    let derived = [(record.origin, &record.ts, id, period, time_ms, acknowledged, prev, false)];
+    let log = postcard::to_allocvec(&derived[..]).unwrap();
+    // The log follows the flags, the sender and two variants.
+    let at = HEADER_BYTES + 4;
+
+    let read = codec().decode(&[&good[..at], &log, &good[at + 1..]].concat());
+
+    assert_eq!(read, Err(DecodeError::Malformed));
+}
+
+#[test]
+fn outline_of_a_client_fits_the_longest_poll() {
+    let error = |query_bytes| {
+        let client = ClientId(u64::MAX);
+        let poll = Poll {
+            id: RequestId { client, serial: Serial { incarnation: u128::MAX, number: COUNT_MAX } },
+            types: ServiceTypes { version: u32::MAX, fingerprint: u32::MAX },
+            ts: Timestamp::from_iter([COUNT_MAX; 16]).with(ReplicaId::SEQUENCER, COUNT_MAX),
+            answer: Some(u64::MAX),
+            proof: u128::MAX,
+            query: vec![0; query_bytes],
+        };
+        received(Sender::FrontEnd(client), &Packet::Poll(poll)).err()
+    };
+
+    assert_eq!(error(POLL_QUERY_BYTES_MAX), None);
+    assert_eq!(error(POLL_QUERY_BYTES_MAX + 1), Some(DecodeError::TooLong));
+}
+
+#[test]
+fn longest_admitted_update_is_accepted() {
+    let codec = codec().with_value_bytes_max(100_000);
+    let serial = Serial { incarnation: u128::MAX, number: COUNT_MAX };
+    let id = RequestId { client: ClientId(u64::MAX), serial };
+    let prev = Timestamp::from_iter([COUNT_MAX; 16]);
+    let of_length = |length| {
+        let op = record_of_lengths(&[length])[0].update.op.clone();
+        Update { id, acknowledged: serial, prev: prev.clone(), op, ..update() }
+    };
+    let mut updates = (100_000..codec.request_bytes_max()).rev().map(of_length);
+    let mut longest = updates.find(|update| codec.admit(update).is_ok()).unwrap();
+    longest.prev.set(ReplicaId::SEQUENCER, COUNT_MAX);
+
+    let bytes =
+        codec.encode_message(Sender::FrontEnd(id.client), &Message::Update(longest)).unwrap();
+
+    let identity_bytes = 8;
+    assert!(bytes.len() + identity_bytes <= codec.request_bytes_max());
+    assert!(codec.decode(&bytes).is_ok());
+}
+
+const CLIENT: ClientId = ClientId(7);
+const PEER: Sender = Sender::Replica(ReplicaId(1));
+
+fn received(sender: Sender, packet: &Packet) -> Result<Packet, DecodeError> {
+    codec().decode(&codec().encode(sender, packet).unwrap()).map(|(_, packet)| packet)
+}
+
+/// Returns a message as a packet, with a sender that may send it.
+fn sent(message: Message) -> (Sender, Packet) {
+    let is_request =
+        matches!(message, Message::Update(_) | Message::Query { .. } | Message::Tell { .. });
+    (if is_request { Sender::FrontEnd(CLIENT) } else { PEER }, Packet::Message(message))
+}
+
+fn serial(number: u64) -> Serial {
+    Serial { incarnation: 0, number }
+}
+
+fn update() -> Update {
+    record_of_lengths(&[1])[0].update.clone()
+}
+
+fn empty_gossip() -> Gossip {
+    let group = Default::default();
+    Gossip {
+        log: Vec::new(),
+        ts: GROUP.zero(),
+        complete: true,
+        asks: false,
+        table: Vec::new(),
+        group,
+    }
+}
+
+/// Returns the packets that have both the identifier of a request and a timestamp.
+fn of_request(id: RequestId, ts: &Timestamp) -> Vec<(Sender, Packet)> {
+    let update = Update { id, prev: ts.clone(), ..update() };
+    let query = ErasedQuery::new::<Store>(StoreQuery::Get("k".into()));
+    let answer = ErasedAnswer::new::<Store>(StoreAnswer::Keys(Vec::new()));
+    let types = ServiceTypes { version: 1, fingerprint: 0 };
+    let poll = Poll { id, types, ts: ts.clone(), answer: None, proof: 0, query: Vec::new() };
+    vec![
+        sent(Message::Update(update.clone())),
+        sent(Message::Sequencing(Sequencing::Forward(update))),
+        sent(Message::UpdateReply { id, ts: ts.clone(), decided: None }),
+        sent(Message::Query { id, prev: ts.clone(), query }),
+        sent(Message::QueryReply { id, ts: ts.clone(), answer }),
+        (Sender::FrontEnd(CLIENT), Packet::Poll(poll)),
+        (PEER, Packet::Declined { id, ts: ts.clone(), reason: String::new() }),
+    ]
+}
+
+/// Returns packets with this serial in the identifier of a request.
+fn with_serial(serial: Serial) -> Vec<(Sender, Packet)> {
+    let id = RequestId { client: CLIENT, serial };
+    let mut packets = of_request(id, &GROUP.zero());
+    packets.extend([
+        sent(Message::Refused { id, reason: Refusal::Overloaded }),
+        (PEER, Packet::PollReply { id, result: Vec::new() }),
+        (PEER, Packet::AnswerTooLarge { id, bytes: 0 }),
+    ]);
+    packets
+}
+
+/// Returns a packet for each place in which a message of the protocol has a timestamp, and a few others.
+fn with_timestamp(ts: &Timestamp) -> Vec<(Sender, Packet)> {
+    let gossip = Gossip { ts: ts.clone(), ..empty_gossip() };
+    let all = Timestamp::from_iter([COUNT_MAX; 16]);
+    let raised = Sequencing::BarrierRaised { position: 1, replica_ts: ts.clone(), epoch: 0 };
+    let answer = ReaderAnswer {
+        asked: GROUP.zero(),
+        secret: None,
+        timeline: 0,
+        member: ReaderProgress { replica_ts: GROUP.zero(), discarded: GROUP.zero(), epoch: 0 },
+        digests: Vec::new(),
+        reply: Some(ReaderReply::Records(gossip.clone())),
+    };
+    let mut packets = of_request(update().id, ts);
+    packets.extend([
+        sent(Message::Gossip(gossip)),
+        sent(Message::Gossip(Gossip { ts: all, table: vec![ts.clone()], ..empty_gossip() })),
+        sent(Message::Pull { replica_ts: ts.clone() }),
+        sent(Message::Sequencing(raised)),
+        sent(Message::Tell { ts: ts.clone(), body: Vec::new() }),
+        (PEER, Packet::ReaderAnswer(answer)),
+        (PEER, Packet::Heartbeat { replica_ts: ts.clone() }),
+    ]);
+    packets
 }

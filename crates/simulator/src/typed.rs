@@ -3,10 +3,10 @@
 
 use chinwag_node::protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService};
 use chinwag_proto::{
-    Change, Event, FrontEndState, Gossip, InFlight, Input, LogRecord, ManagerState, Message,
+    Change, Converter, Event, FrontEndState, InFlight, Input, LogRecord, ManagerState, Message,
     OrderedRequest, Phase, Proposal, Request, Sequencer, Service, Update, WaitingQuery,
 };
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 /// Converts from the service `A` to the service `B`.
 pub struct Conversion<A: Service, B: Service> {
@@ -39,37 +39,15 @@ pub fn erased<S: Service>() -> Conversion<S, ErasedService> {
 impl<A: Service, B: Service> Conversion<A, B> {
     /// Converts a message.
     pub fn message(&self, message: &Message<A>) -> Message<B> {
-        match *message {
-            Message::Update(ref update) => Message::Update(self.update(update)),
-            Message::UpdateReply { id, ref ts, ref decided } => {
-                Message::UpdateReply { id, ts: ts.clone(), decided: decided.as_ref().map(self.op) }
-            }
-            Message::Query { id, ref prev, ref query } => {
-                Message::Query { id, prev: prev.clone(), query: (self.query)(query) }
-            }
-            Message::QueryReply { id, ref ts, ref answer } => {
-                Message::QueryReply { id, ts: ts.clone(), answer: (self.answer)(answer) }
-            }
-            Message::Refused { id, reason } => Message::Refused { id, reason },
-            Message::Gossip(ref gossip) => {
-                let Gossip { log, ts, complete, asks, table, group } = gossip.clone();
-                Message::Gossip(Gossip {
-                    log: self.records(&log),
-                    ts,
-                    complete,
-                    asks,
-                    table,
-                    group,
-                })
-            }
-            Message::Pull { ref replica_ts } => Message::Pull { replica_ts: replica_ts.clone() },
-            Message::Sequencing(ref message) => {
-                Message::Sequencing(message.map(|update| (self.op)(&update.op)))
-            }
-            Message::Tell { ref ts, ref body } => {
-                Message::Tell { ts: ts.clone(), body: body.clone() }
-            }
-        }
+        let mut converter = Converter::<A, B, _, Infallible> {
+            context: self,
+            op: |own, op| Ok((own.op)(op)),
+            query: |own, query| Ok((own.query)(query)),
+            answer: |own, answer| Ok((own.answer)(answer)),
+            records: |own, log| Ok(own.records(log)),
+        };
+        let Ok(converted) = converter.message(message);
+        converted
     }
 
     /// Converts messages, each with its sender or its destination.

@@ -85,7 +85,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
     let group =
         GroupReport { sender: MemberEpoch { epoch: 1, generation: 0 }, record, trimmed: None };
     vec![
-        ("update", client, message(Message::Update(update(300)))),
+        ("update", Sender::FrontEnd(update(300).id.client), message(Message::Update(update(300)))),
         (
             "update-reply",
             replica,

@@ -1,8 +1,8 @@
 //! Encoding of journal batches.
 
 use crate::{
-    protocol::{Change, ServiceTable},
-    wire::{DecodeError, EncodeError, Reader, StateError, Writer, sequencing, validate},
+    protocol::{Change, Proposal, ServiceTable},
+    wire::{DecodeError, EncodeError, Reader, StateError, Writer, compact, validate},
 };
 use chinwag_proto::{Membership, ServiceTypes};
 
@@ -33,7 +33,10 @@ fn write(out: &mut Writer, change: &Change, flags: u8) {
         }
         Change::Discard { upto } => out.put(&(1 | flags)).timestamp(upto),
         Change::Join { view } => out.put(&(2 | flags, view)),
-        Change::Accept { proposal } => sequencing::write_proposal(out.put(&(3 | flags)), proposal),
+        Change::Accept { proposal } => {
+            out.put(&(3 | flags, proposal.ballot));
+            compact::write_records(out, &proposal.records).put(&proposal.group)
+        }
         Change::RaiseBarrier { position } => out.put(&(4 | flags, position)),
         Change::PassGap { gap } => out.put(&(5 | flags, gap)),
         Change::Enter { group, is_member } => out.put(&(6 | flags, group, is_member)),
@@ -75,7 +78,13 @@ fn read(reader: &mut Reader<'_>) -> Result<Vec<Change>, DecodeError> {
             0 => Change::Log { replica_ts: reader.timestamp()?, records: reader.records()? },
             1 => Change::Discard { upto: reader.timestamp()? },
             2 => Change::Join { view: reader.take()? },
-            3 => Change::Accept { proposal: sequencing::read_proposal(reader)? },
+            3 => {
+                let ballot = reader.take()?;
+                let records = compact::read_records(reader)?;
+                Change::Accept {
+                    proposal: Proposal { ballot, records, group: reader.take()? }.into(),
+                }
+            }
             4 => Change::RaiseBarrier { position: reader.take()? },
             5 => Change::PassGap { gap: reader.take()? },
             6 => Change::Enter { group: reader.take()?, is_member: reader.take()? },

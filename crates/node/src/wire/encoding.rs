@@ -1,9 +1,10 @@
 //! Encoding of messages. [`Codec::decode`] accepts only content that the protocol code can rely on.
 //!
 //! `"CW" | version u8 | kind u8 | cluster u64 little-endian | sender | extensions | payload`.
-//! `extensions.rs` has the optional fields before the payload, `payload.rs` the kinds and their payloads, and
-//! `codec.rs` explains the version. Kinds are never renumbered. Messages to replicas end with the fingerprint
-//! of the sender's types, and those between replicas also with an [`InstanceId`](crate::wire::InstanceId).
+//! `extensions.rs` has the optional fields before the payload, `payload.rs` the kinds, `outline.rs` the
+//! payload, and `codec.rs` explains the version. Kinds are never renumbered. Messages to replicas end with
+//! the fingerprint of the sender's types, and those between replicas also with an
+//! [`InstanceId`](crate::wire::InstanceId).
 
 use crate::{
     protocol::{ErasedAnswer, ErasedService, Gossip, LogRecord, Message, reason_to_decline},
@@ -13,6 +14,7 @@ use crate::{
         codec::{service_version, version_byte},
         fields::record_bytes,
         limits::check_length,
+        outline::{self, Outline},
         payload::{self, direction},
         validate::ensure,
     },
@@ -27,7 +29,7 @@ use chinwag_reflect::erased::Earlier;
 /// receiver stores and applies a backlog in such steps.
 const FRAGMENT_BYTES_MAX: usize = 64 << 10;
 
-/// Flags before the sender: it is a client, and each timestamp has the number of ordered updates.
+/// Flags before the sender: it is a client, and each compact timestamp has the number of ordered updates.
 pub(super) const FROM_CLIENT: u8 = 1;
 
 const HAS_ORDER: u8 = 2;
@@ -132,7 +134,7 @@ impl Codec {
         let mut out = Writer::default();
         out.with_order(|out, _| {
             self.header(out, sender, kind, self.service.version, extensions);
-            payload::write(out, packet);
+            outline::write(out, packet);
         });
         let direction = direction(kind);
         if direction != Some(Direction::ToClient) {
@@ -193,11 +195,10 @@ impl Codec {
     ) -> Result<Vec<u8>, EncodeError> {
         let version = self.written();
         let mut out = Writer::default();
-        out.with_order(|out, _| {
-            let kind = payload::ANSWER;
-            self.header(out, sender, kind, version, &self.extensions(kind));
-            out.request_id(id).timestamp(ts);
-        });
+        let kind = payload::TO_CLIENT;
+        self.header(&mut out, sender, kind, version, &self.extensions(kind));
+        let reply = chinwag_proto::Message::QueryReply { id, ts: ts.clone(), answer: () };
+        out.put(&Outline::Message(reply));
         if version == self.service.version {
             out.data(answer);
         } else {
@@ -234,8 +235,9 @@ impl Codec {
     /// Returns the details of a packet that fails with [`DecodeError::Data`].
     pub(crate) fn unreadable(&self, bytes: &[u8]) -> Option<Unreadable> {
         let (sender, kind, mut reader) = self.read_header(bytes).ok()?;
-        let request = payload::request_of(&mut reader.clone(), sender, kind);
-        payload::read(self, &mut reader, sender, kind).err()?;
+        let outline = payload::read_outline(&mut reader, sender, kind).ok()?;
+        let request = outline.request();
+        outline.attach(&mut reader).err()?;
         Some(Unreadable { sender, request, problem: reader.into_problem()? })
     }
 

@@ -1,5 +1,5 @@
-//! The compact encoding of timestamps, updates and records. `payload.rs`, `token.rs` and `journal.rs` combine
-//! them into messages, tokens and files.
+//! The compact encoding of timestamps and records. `compact.rs`, `token.rs` and `journal.rs` combine
+//! them into gossip, tokens and files.
 //!
 //! `postcard` encodes each value, except for the data of the service: see [`chinwag_proto::encoding`].
 //!
@@ -57,30 +57,24 @@ pub(super) fn written_entries(ts: &Timestamp) -> usize {
         .fold(0, |length, (place, count)| if count > 0 { place + 1 } else { length })
 }
 
-/// Returns the size of an encoded update, in bytes.
-pub(crate) fn update_bytes(update: &Update) -> Result<usize, EncodeError> {
-    let Update { id, period, time_ms, acknowledged, prev, op } = update;
+/// Returns the size of an encoded record, in bytes. `has_order`: the message also has the number of ordered
+/// updates for each timestamp, and the barrier of each record.
+pub(crate) fn record_bytes(record: &LogRecord, has_order: bool) -> Result<usize, EncodeError> {
+    let RecordKey { origin, seq } = record.key();
+    let Update { id, period, time_ms, acknowledged, prev, op } = &record.update;
+    let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.client.0);
     let serial = |of: &Serial| number_bytes(of.incarnation) + number_bytes(of.number);
     let ordered = Some(prev.ordered()).filter(|count| *count > 0);
     let counts = prev.counts().take(written_entries(prev)).chain(ordered);
     let counts = 1 + counts.map(number_bytes).sum::<usize>();
     let op = op.size().map_err(EncodeError::Service)?;
     let numbers = number_bytes(*period) + number_bytes(*time_ms);
-    Ok(serial(&id.serial) + serial(acknowledged) + numbers + counts + op)
-}
-
-/// Returns the size of an encoded record, in bytes. `has_order`: the message also has the number of ordered
-/// updates for each timestamp, and the barrier of each record.
-pub(crate) fn record_bytes(record: &LogRecord, has_order: bool) -> Result<usize, EncodeError> {
-    let RecordKey { origin, seq } = record.key();
-    let Update { id, prev, .. } = &record.update;
-    let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.client.0);
     let order = if has_order {
         usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered())
     } else {
         0
     };
-    Ok(head + update_bytes(&record.update)? + order)
+    Ok(head + serial(&id.serial) + serial(acknowledged) + numbers + counts + op + order)
 }
 
 impl Writer {
@@ -145,26 +139,12 @@ impl Writer {
         self.put(&incarnation).put(&number)
     }
 
-    pub fn request_id(&mut self, id: RequestId) -> &mut Self {
-        self.put(&id.client.0).serial(id.serial)
-    }
-
-    /// Writes an update without its client, which the reader knows.
-    pub fn update(&mut self, update: &Update) -> &mut Self {
-        let Update { id, period, time_ms, acknowledged, prev, op } = update;
-        self.serial(id.serial)
-            .serial(*acknowledged)
-            .put(period)
-            .put(time_ms)
-            .timestamp(prev)
-            .data(op)
-    }
-
     pub fn record(&mut self, record: &LogRecord) -> &mut Self {
         let RecordKey { origin, seq } = record.key();
+        let Update { id, period, time_ms, acknowledged, prev, op } = &record.update;
         self.needs_order(origin == ReplicaId::SEQUENCER);
-        self.put(&origin.0).put(&seq).put(&record.update.id.client.0).update(&record.update);
-        self.barrier(record)
+        self.put(&origin.0).put(&seq).put(&id.client.0).serial(id.serial).serial(*acknowledged);
+        self.put(period).put(time_ms).timestamp(prev).data(op).barrier(record)
     }
 
     /// Writes how many ordered updates a causal record waits for beyond its dependencies, or whether an
@@ -185,7 +165,6 @@ impl Writer {
 }
 
 /// Decodes a sequence of values. Allocations are proportional to the length of the input.
-#[derive(Clone)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     membership: Membership,
@@ -292,6 +271,21 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
+    /// Decodes a value without looking at more than this number of bytes.
+    pub fn take_at_most<T: DeserializeOwned>(
+        &mut self,
+        bytes_max: usize,
+    ) -> Result<T, DecodeError> {
+        let allowed = self.rest.get(..bytes_max).unwrap_or(self.rest);
+        let is_cut = allowed.len() < self.rest.len();
+        let (value, unused) = postcard::take_from_bytes(allowed).map_err(|error| match error {
+            postcard::Error::DeserializeUnexpectedEnd if is_cut => DecodeError::TooLong,
+            _ => DecodeError::Malformed,
+        })?;
+        self.rest = &self.rest[allowed.len() - unused.len()..];
+        Ok(value)
+    }
+
     fn own_data<P: Part>(&mut self) -> Result<Erased<P>, DecodeError> {
         let service = self.service;
         self.data(|bytes, origin| service.take(bytes, origin))
@@ -325,10 +319,6 @@ impl<'a> Reader<'a> {
     /// Returns the remaining bytes.
     pub fn remainder(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
-    }
-
-    pub fn remaining_bytes(&self) -> usize {
-        self.rest.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -367,26 +357,18 @@ impl<'a> Reader<'a> {
         Ok(Serial { incarnation: self.take()?, number: self.count()? })
     }
 
-    pub fn request_id(&mut self) -> Result<RequestId, DecodeError> {
-        Ok(RequestId { client: ClientId(self.take()?), serial: self.serial()? })
-    }
-
-    pub fn update(&mut self, client: ClientId) -> Result<Update, DecodeError> {
-        let id = RequestId { client, serial: self.serial()? };
+    pub fn record(&mut self) -> Result<LogRecord, DecodeError> {
+        let origin = ReplicaId(self.take()?);
+        let seq = self.count()?;
+        let id = RequestId { client: ClientId(self.take()?), serial: self.serial()? };
         let acknowledged = self.serial()?;
         if acknowledged > id.serial {
             return Err(DecodeError::Acknowledged);
         }
         let period = self.take()?;
         let time_ms = self.take()?;
-        Ok(Update { id, period, time_ms, acknowledged, prev: self.timestamp()?, op: self.op()? })
-    }
-
-    pub fn record(&mut self) -> Result<LogRecord, DecodeError> {
-        let origin = ReplicaId(self.take()?);
-        let seq = self.count()?;
-        let client = ClientId(self.take()?);
-        let update = self.update(client)?;
+        let prev = self.timestamp()?;
+        let update = Update { id, period, time_ms, acknowledged, prev, op: self.op()? };
         self.made(origin, seq, update)
     }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     protocol::Update,
-    wire::{Codec, EncodeError, fields::update_bytes},
+    wire::{Codec, EncodeError, outline::NoData},
 };
 use std::ops::RangeInclusive;
 
@@ -23,8 +23,9 @@ const REQUEST_BYTES_EXTRA: usize = 4 << 10;
 /// An answer holds this number of the largest values, so that a key with concurrent values stays readable.
 const ANSWER_VALUES: usize = 4;
 
-/// The header, sender, identity, fingerprint and number of ordered updates of a request, at their longest.
-const UPDATE_OVERHEAD: usize = 12 + 11 + 8 + 4 + 10;
+/// The header, sender, identity, variants, fingerprint and number of ordered updates of a request, at their
+/// longest.
+const UPDATE_OVERHEAD: usize = 12 + 11 + 8 + 2 + 4 + 10;
 
 /// Returns the maximum size of an encoded update or query for values of this size, both in bytes.
 pub(crate) fn request_bytes_max(value_bytes_max: usize) -> usize {
@@ -50,7 +51,10 @@ impl Codec {
 
     /// Checks that replicas accept an update of this size.
     pub fn admit(&self, update: &Update) -> Result<(), EncodeError> {
-        check_length(update_bytes(update)? + UPDATE_OVERHEAD, self.request_bytes_max())
+        let outline = postcard::experimental::serialized_size(&update.with_op::<NoData>(()));
+        let outline = outline.expect("numbers can be encoded");
+        let op = update.op.size().map_err(EncodeError::Service)?;
+        check_length(outline + op + UPDATE_OVERHEAD, self.request_bytes_max())
     }
 }
 

@@ -20,13 +20,13 @@ mod instance;
 pub(crate) mod limits;
 mod link_error;
 mod notification;
+mod outline;
 mod packet;
 pub mod payload;
 mod poll;
 pub(crate) mod position;
 mod readers;
 mod schema;
-pub(crate) mod sequencing;
 pub(crate) mod signature;
 mod status;
 #[cfg(test)]

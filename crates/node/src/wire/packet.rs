@@ -137,9 +137,19 @@ pub enum Packet {
     },
     /// The state that the receiver must have, according to its peer.
     HeartbeatReply(PeerReport),
+    /// A subscriber asks for its next notification.
+    Poll(Poll),
+    /// The reply to a poll.
+    PollReply {
+        /// The poll.
+        id: RequestId,
+        /// The encoded notification or error.
+        #[serde(with = "serde_bytes")]
+        result: Vec<u8>,
+    },
 
-    // `payload.rs` encodes the remaining variants. They must be the last ones, because serde counts skipped
-    // variants when it writes, but not when it reads.
+    // `outline.rs` encodes the variants with data of the service. The skipped variants must be the last ones,
+    // because serde counts them when it writes, but not when it reads.
     /// A message of the protocol.
     #[serde(skip)]
     Message(Message),
@@ -150,17 +160,6 @@ pub enum Packet {
         id: RequestId,
         /// The types of the client.
         types: ServiceTypes,
-    },
-    /// A subscriber asks for its next notification.
-    #[serde(skip)]
-    Poll(Poll),
-    /// The reply to a poll.
-    #[serde(skip)]
-    PollReply {
-        /// The poll.
-        id: RequestId,
-        /// The encoded notification or error.
-        result: Vec<u8>,
     },
     /// The answer of a member to a reader.
     #[serde(skip)]

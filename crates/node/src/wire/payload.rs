@@ -1,61 +1,34 @@
-//! The content of a message after its header. `validate.rs` checks the decoded content.
-//!
-//! Most packets have the derived encoding of [`Packet`], and share one kind for each direction. Messages of
-//! the protocol and other packets with data of the service have their own kinds and are written field by
-//! field, because the service has its own encoding and migrations, and because records are compact.
+//! The kinds of packets, and their allowed senders. `outline.rs` encodes the content of a message after its
+//! header, and `validate.rs` checks the decoded content.
 
-use crate::{
-    protocol::{Gossip, Message, ReaderReply},
-    wire::{
-        Codec, DecodeError, Direction, KIND_AT, Packet, Poll, Reader, ReaderAnswer, Writer,
-        compact, sequencing,
-        validate::{self, ensure},
-    },
+use crate::wire::{
+    Codec, DecodeError, Direction, KIND_AT, POLL_QUERY_BYTES_MAX, Packet, Reader,
+    outline::Outline,
+    validate::{self, ensure},
 };
-use chinwag_proto::{ClientId, GroupReport, MEMBERS_MAX, RequestId, Sender};
+use chinwag_proto::{Message, Sender, Service};
 
-const UPDATE: u8 = 0;
-const UPDATE_REPLY: u8 = 1;
-const QUERY: u8 = 2;
-pub(super) const ANSWER: u8 = 3;
-const REFUSED: u8 = 4;
+// A kind has only the facts that are needed before decoding: the direction, the stream and the extensions.
+const TO_REPLICA: u8 = 10;
+pub(super) const TO_CLIENT: u8 = 11;
+const TO_PEER: u8 = 12;
+const TO_PEER_WITH_FLOW: u8 = 13;
 const GOSSIP: u8 = 5;
-const PULL: u8 = 6;
-const TELL: u8 = 7;
-const SEQUENCING: u8 = 21;
-const DECIDED: u8 = 22;
-const POLL: u8 = 25;
-const POLL_REPLY: u8 = 26;
-const READER_ANSWER: u8 = 32;
+const BACKUP_CHUNK: u8 = 20;
 pub(super) const DESCRIPTION_REQUEST: u8 = 33;
 pub(super) const DESCRIPTION: u8 = 34;
 
-// The kinds with the derived encoding. The last two differ from the others in their header extensions.
-const TO_REPLICA: u8 = 10;
-const TO_CLIENT: u8 = 11;
-const TO_PEER: u8 = 12;
-const HEARTBEAT_REPLY: u8 = 13;
-const BACKUP_CHUNK: u8 = 20;
-
-/// Maximum size of a client's packet with the derived encoding, in bytes. The longest one has one timestamp.
-/// Decoding comes before validation, and can allocate many times the size of its input.
-const CLIENT_PACKET_BYTES_MAX: usize = 256;
-
-/// Flags of gossip: it asks for an acknowledgement, and its sender has a group record.
-const ASKS: u8 = 1;
-const HAS_GROUP: u8 = 2;
+/// Maximum size of the outline of a client's packet, in bytes. The longest one is a poll, with its query, one
+/// timestamp and a few numbers. Decoding comes before validation, and can allocate many times the size of its
+/// input.
+const CLIENT_OUTLINE_BYTES_MAX: usize = POLL_QUERY_BYTES_MAX + 256;
 
 /// Returns the direction of the messages of this kind, or `None` for an unknown kind.
 pub fn direction(kind: u8) -> Option<Direction> {
     match kind {
-        TO_REPLICA | UPDATE | QUERY | TELL | POLL | DESCRIPTION_REQUEST => {
-            Some(Direction::ToReplica)
-        }
-        TO_CLIENT | UPDATE_REPLY | DECIDED | ANSWER | REFUSED | POLL_REPLY | BACKUP_CHUNK
-        | DESCRIPTION => Some(Direction::ToClient),
-        TO_PEER | GOSSIP | PULL | SEQUENCING | HEARTBEAT_REPLY | READER_ANSWER => {
-            Some(Direction::BetweenReplicas)
-        }
+        TO_REPLICA | DESCRIPTION_REQUEST => Some(Direction::ToReplica),
+        TO_CLIENT | BACKUP_CHUNK | DESCRIPTION => Some(Direction::ToClient),
+        TO_PEER | TO_PEER_WITH_FLOW | GOSSIP => Some(Direction::BetweenReplicas),
         _ => None,
     }
 }
@@ -67,12 +40,12 @@ pub fn is_gossip(message: &[u8]) -> bool {
 
 /// Returns whether messages of this kind carry the secret of the cluster.
 pub(super) fn has_secret(kind: u8) -> bool {
-    direction(kind) == Some(Direction::ToClient) && kind != BACKUP_CHUNK
+    kind == TO_CLIENT
 }
 
 /// Returns whether messages of this kind carry the state of the flow of records.
 pub(super) fn has_flow(kind: u8) -> bool {
-    matches!(kind, GOSSIP | PULL | HEARTBEAT_REPLY)
+    matches!(kind, GOSSIP | TO_PEER_WITH_FLOW)
 }
 
 /// Returns the kind in the header of a packet.
@@ -87,26 +60,12 @@ pub(crate) fn name(packet: &Packet) -> &'static str {
 
 fn kind_and_name(packet: &Packet) -> (u8, &'static str) {
     match packet {
-        Packet::Message(message) => {
-            let kind = match message {
-                Message::Update(_) => UPDATE,
-                Message::UpdateReply { decided: Some(_), .. } => DECIDED,
-                Message::UpdateReply { decided: None, .. } => UPDATE_REPLY,
-                Message::Query { .. } => QUERY,
-                Message::QueryReply { .. } => ANSWER,
-                Message::Refused { .. } => REFUSED,
-                Message::Gossip(_) => GOSSIP,
-                Message::Pull { .. } => PULL,
-                Message::Tell { .. } => TELL,
-                Message::Sequencing(_) => SEQUENCING,
-            };
-            (kind, message.kind())
-        }
+        Packet::Message(message) => (kind_of_message(message), message.kind()),
         // This packet is never sent. It results from decoding a request of another version of the service.
-        Packet::OtherVersion { .. } => (QUERY, "request of another version"),
-        Packet::Poll(_) => (POLL, "poll"),
-        Packet::PollReply { .. } => (POLL_REPLY, "poll reply"),
-        Packet::ReaderAnswer(_) => (READER_ANSWER, "reader answer"),
+        Packet::OtherVersion { .. } => (TO_REPLICA, "request of another version"),
+        Packet::Poll(_) => (TO_REPLICA, "poll"),
+        Packet::PollReply { .. } => (TO_CLIENT, "poll reply"),
+        Packet::ReaderAnswer(_) => (TO_PEER, "reader answer"),
         Packet::StatusRequest { .. } => (TO_REPLICA, "status request"),
         Packet::ValueRequest { .. } => (TO_REPLICA, "value request"),
         Packet::BackupRequest(_) => (TO_REPLICA, "backup request"),
@@ -119,7 +78,7 @@ fn kind_and_name(packet: &Packet) -> (u8, &'static str) {
         Packet::BackupChunk(_) => (BACKUP_CHUNK, "backup part"),
         Packet::Audit(_) => (TO_PEER, "audit"),
         Packet::Heartbeat { .. } => (TO_PEER, "recovering"),
-        Packet::HeartbeatReply(_) => (HEARTBEAT_REPLY, "known"),
+        Packet::HeartbeatReply(_) => (TO_PEER_WITH_FLOW, "known"),
         Packet::ReaderPoll(_) => (TO_PEER, "reader poll"),
         Packet::SnapshotRequest(_) => (TO_PEER, "copy request"),
         Packet::SnapshotChunk(_) => (TO_PEER, "copy part"),
@@ -132,55 +91,16 @@ fn kind_and_name(packet: &Packet) -> (u8, &'static str) {
     }
 }
 
-/// Writes the payload. A request leaves out its client, because the header names the sender.
-pub(super) fn write(out: &mut Writer, packet: &Packet) {
-    match packet {
-        Packet::Message(message) => write_message(out, message),
-        Packet::OtherVersion { .. } => out,
-        Packet::Poll(Poll { id, types, ts, answer, proof, query }) => {
-            out.serial(id.serial).put(types).timestamp(ts).put(answer).put(proof).raw(query)
-        }
-        Packet::PollReply { id, result } => out.request_id(*id).raw(result),
-        Packet::ReaderAnswer(answer) => match &answer.reply {
-            None => out.put(answer).put(&0u8),
-            Some(ReaderReply::TooOld) => out.put(answer).put(&1u8),
-            Some(ReaderReply::Records(gossip)) => write_gossip(out.put(answer).put(&2u8), gossip),
-        },
-        derived => out.put(derived),
-    };
-}
-
-/// Writes the payload of a message of the protocol.
-fn write_message<'a>(out: &'a mut Writer, message: &Message) -> &'a mut Writer {
+fn kind_of_message(message: &Message<impl Service>) -> u8 {
     match message {
-        Message::Update(update) => out.update(update),
-        Message::UpdateReply { id, ts, decided: None } => out.request_id(*id).timestamp(ts),
-        Message::UpdateReply { id, ts, decided: Some(op) } => {
-            out.request_id(*id).timestamp(ts).data(op)
+        Message::Update(_) | Message::Query { .. } | Message::Tell { .. } => TO_REPLICA,
+        Message::UpdateReply { .. } | Message::QueryReply { .. } | Message::Refused { .. } => {
+            TO_CLIENT
         }
-        Message::Query { id, prev, query } => out.serial(id.serial).timestamp(prev).data(query),
-        Message::QueryReply { id, ts, answer } => out.request_id(*id).timestamp(ts).data(answer),
-        Message::Refused { id, reason } => out.request_id(*id).put(reason),
-        Message::Gossip(gossip) => write_gossip(out, gossip),
-        Message::Pull { replica_ts } => out.timestamp(replica_ts),
-        Message::Sequencing(message) => sequencing::write(out, message),
-        Message::Tell { ts, body } => out.timestamp(ts).raw(body),
+        Message::Gossip(_) => GOSSIP,
+        Message::Pull { .. } => TO_PEER_WITH_FLOW,
+        Message::Sequencing(_) => TO_PEER,
     }
-}
-
-fn write_gossip<'a>(out: &'a mut Writer, gossip: &Gossip) -> &'a mut Writer {
-    let Gossip { log, ts, complete, asks, table, group } = gossip;
-    let flags = if *asks { ASKS } else { 0 };
-    if group.is_founding() {
-        out.put(&(complete, flags));
-    } else {
-        out.put(&(complete, flags | HAS_GROUP, group));
-    }
-    out.timestamp(ts).put(&table.len());
-    for row in table {
-        out.timestamp(row);
-    }
-    compact::write_records(out, log)
 }
 
 /// Reads and validates the payload of this kind, if this sender may send it.
@@ -190,125 +110,39 @@ pub(super) fn read(
     sender: Sender,
     kind: u8,
 ) -> Result<Packet, DecodeError> {
-    let is_request = direction(kind).ok_or(DecodeError::Kind)? == Direction::ToReplica;
-    let mut packet = match sender {
-        Sender::FrontEnd(client) if is_request => read_request(reader, client, kind)?,
-        Sender::Replica(_) if !is_request => read_from_replica(codec, reader, kind)?,
-        Sender::FrontEnd(_) | Sender::Replica(_) => return Err(DecodeError::Sender),
+    let outline = read_outline(reader, sender, kind)?;
+    let request = outline.request();
+    let mut packet = match (outline.attach(reader), request) {
+        (Err(DecodeError::ServiceVersion), Some(id)) if kind == TO_REPLICA => {
+            reader.remainder();
+            Packet::OtherVersion { id, types: reader.types() }
+        }
+        (packet, _) => packet?,
     };
-    validate::packet(&mut packet, codec.membership)?;
+    validate::packet(&mut packet, sender, codec.membership)?;
     Ok(packet)
 }
 
-/// Reads only the identifier of the request to which a payload with data of the service belongs.
-pub(super) fn request_of(reader: &mut Reader<'_>, sender: Sender, kind: u8) -> Option<RequestId> {
-    match (kind, sender) {
-        (UPDATE | QUERY, Sender::FrontEnd(client)) => {
-            Some(RequestId { client, serial: reader.serial().ok()? })
-        }
-        (ANSWER | DECIDED, Sender::Replica(_)) => reader.request_id().ok(),
-        _ => None,
-    }
-}
-
-fn read_request(
+/// Reads the outline of a packet of this kind, if this sender may send it.
+pub(super) fn read_outline(
     reader: &mut Reader<'_>,
-    client: ClientId,
+    sender: Sender,
     kind: u8,
-) -> Result<Packet, DecodeError> {
-    let (id, message) = match kind {
-        UPDATE => {
-            let id = RequestId { client, serial: reader.clone().serial()? };
-            (id, reader.update(client).map(Message::Update))
-        }
-        QUERY => {
-            let id = RequestId { client, serial: reader.serial()? };
-            let prev = reader.timestamp()?;
-            (id, reader.query().map(|query| Message::Query { id, prev, query }))
-        }
-        TELL => {
-            let ts = reader.timestamp()?;
-            return Ok(Packet::Message(Message::Tell { ts, body: reader.remainder().to_vec() }));
-        }
-        POLL => {
-            return Ok(Packet::Poll(Poll {
-                id: RequestId { client, serial: reader.serial()? },
-                types: reader.take()?,
-                ts: reader.timestamp()?,
-                answer: reader.take()?,
-                proof: reader.take()?,
-                query: reader.remainder().to_vec(),
-            }));
-        }
-        _ => return read_derived(reader, kind),
-    };
-    if matches!(message, Err(DecodeError::ServiceVersion)) {
-        reader.remainder();
-        return Ok(Packet::OtherVersion { id, types: reader.types() });
-    }
-    message.map(Packet::Message)
-}
-
-fn read_from_replica(
-    codec: &Codec,
-    reader: &mut Reader<'_>,
-    kind: u8,
-) -> Result<Packet, DecodeError> {
-    Ok(Packet::Message(match kind {
-        UPDATE_REPLY | DECIDED => Message::UpdateReply {
-            id: reader.request_id()?,
-            ts: reader.timestamp()?,
-            decided: if kind == DECIDED { Some(reader.op()?) } else { None },
-        },
-        ANSWER => Message::QueryReply {
-            id: reader.request_id()?,
-            ts: reader.timestamp()?,
-            answer: reader.answer()?,
-        },
-        REFUSED => Message::Refused { id: reader.request_id()?, reason: reader.take()? },
-        GOSSIP => Message::Gossip(read_gossip(codec, reader)?),
-        PULL => Message::Pull { replica_ts: reader.timestamp()? },
-        SEQUENCING => Message::Sequencing(sequencing::read(reader)?),
-        POLL_REPLY => {
-            let id = reader.request_id()?;
-            return Ok(Packet::PollReply { id, result: reader.remainder().to_vec() });
-        }
-        READER_ANSWER => {
-            let mut answer: ReaderAnswer = reader.take()?;
-            answer.reply = match reader.take::<u8>()? {
-                0 => None,
-                1 => Some(ReaderReply::TooOld),
-                2 => Some(ReaderReply::Records(read_gossip(codec, reader)?)),
-                _ => return Err(DecodeError::Malformed),
-            };
-            return Ok(Packet::ReaderAnswer(answer));
-        }
-        _ => return read_derived(reader, kind),
-    }))
-}
-
-fn read_derived(reader: &mut Reader<'_>, kind: u8) -> Result<Packet, DecodeError> {
+) -> Result<Outline<'static>, DecodeError> {
+    let is_request = direction(kind).ok_or(DecodeError::Kind)? == Direction::ToReplica;
+    ensure(is_request == matches!(sender, Sender::FrontEnd(_)), DecodeError::Sender)?;
     ensure(kind != DESCRIPTION_REQUEST && kind != DESCRIPTION, DecodeError::Sender)?;
-    let is_too_long = kind == TO_REPLICA && reader.remaining_bytes() > CLIENT_PACKET_BYTES_MAX;
-    ensure(!is_too_long, DecodeError::TooLong)?;
-    let packet = reader.take()?;
+    let outline =
+        if is_request { reader.take_at_most(CLIENT_OUTLINE_BYTES_MAX)? } else { reader.take()? };
+    let found = match &outline {
+        Outline::Message(message) => kind_of_message(message),
+        Outline::ReaderAnswer(..) => TO_PEER,
+        Outline::Whole(packet) => self::kind(packet),
+    };
     // The transport has admitted the message by its kind. Without this check, a client could send a packet
     // that only replicas may send.
-    ensure(self::kind(&packet) == kind, DecodeError::Sender)?;
-    Ok(packet)
-}
-
-fn read_gossip(codec: &Codec, reader: &mut Reader<'_>) -> Result<Gossip, DecodeError> {
-    let (complete, flags): (bool, u8) = reader.take()?;
-    let group = match flags & !ASKS {
-        0 => GroupReport::default(),
-        HAS_GROUP => reader.take()?,
-        _ => return Err(DecodeError::Malformed),
-    };
-    let ts = reader.timestamp()?;
-    let rows: u16 = reader.take()?;
-    ensure(rows <= codec.membership.replicas.max(MEMBERS_MAX), DecodeError::Table)?;
-    let table = (0..rows).map(|_| reader.timestamp()).collect::<Result<_, _>>()?;
-    let log = compact::read_records(reader)?;
-    Ok(Gossip { log, ts, complete, asks: flags & ASKS != 0, table, group })
+    ensure(found == kind, DecodeError::Sender)?;
+    // A replica uses the identifier in its refusal even if it cannot read the attachments.
+    outline.request().map_or(Ok(()), |id| validate::request(id, sender))?;
+    Ok(outline)
 }

@@ -26,7 +26,7 @@ pub(crate) enum Cursor {
 }
 
 /// A request for the next notification.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Poll {
     /// The identifier, which all repetitions of this request share.
     pub id: RequestId,
@@ -39,6 +39,7 @@ pub struct Poll {
     /// The digest of the signatures in the position. Zero if there are none.
     pub proof: u128,
     /// The encoded query.
+    #[serde(with = "serde_bytes")]
     pub query: Vec<u8>,
 }
 

@@ -38,7 +38,7 @@ pub struct ReaderAnswer {
     /// For each origin, the last record of the member, and the digest of all records up to it.
     pub digests: Vec<(RecordKey, u64)>,
     /// The reply of the protocol. `None` for a probe.
-    // `payload.rs` writes the reply after the derived fields, because it has records.
+    // `outline.rs` encodes the reply apart from the other fields, because it has records.
     #[serde(skip)]
     pub reply: Option<ReaderReply>,
 }

@@ -1,7 +1,7 @@
 //! Tests of encoded sizes.
 
 use super::{
-    fields::{Writer, record_bytes, update_bytes},
+    fields::{Writer, record_bytes},
     *,
 };
 use crate::protocol::{ErasedOp, LogRecord, Update};
@@ -25,9 +25,6 @@ fn computed_sizes_equal_the_encoded_sizes() {
             op: ErasedOp::new::<Store>(op),
             time_ms: 0,
         };
-        let mut out = Writer::default();
-        out.update(&update);
-        assert_eq!(update_bytes(&update), out.finish().map(|bytes| bytes.len()));
         let ts = update.prev.with(ReplicaId(1), 4);
         let record = LogRecord::new(ReplicaId(1), ts, update);
         let mut out = Writer::default();

@@ -1,8 +1,8 @@
-//! Checks that decoded packets and journal changes break no assumption of the handlers. The fields that
-//! `fields.rs` and `compact.rs` read are checked there: compact timestamps, updates and records.
+//! Checks that decoded packets and journal changes break no assumption of the handlers. Compact timestamps
+//! and records are checked where they are read, in `fields.rs` and `compact.rs`.
 
 use crate::{
-    protocol::{Change, Gossip, Message, Proposal, ReaderReply, Sequencing},
+    protocol::{Change, Gossip, Message, Proposal, ReaderReply, Sequencing, Update},
     wire::{
         AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, LAGS_MAX,
         LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, ValueReport,
@@ -11,7 +11,7 @@ use crate::{
 };
 use chinwag_proto::{
     ADDRESS_BYTES_MAX, Ballot, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, MEMBERS_MAX,
-    Membership, ReaderProgress, ReplicaId, Timestamp, View,
+    Membership, ReaderProgress, ReplicaId, RequestId, Sender, Timestamp, View,
 };
 
 /// The highest number from which entries may continue, so that they stay far below [`COUNT_MAX`].
@@ -19,16 +19,18 @@ const FLOOR_MAX: u64 = COUNT_MAX / 2;
 
 type Checked = Result<(), DecodeError>;
 
-/// Checks a packet, and gives its derived timestamps their usual number of entries.
-pub(super) fn packet(packet: &mut Packet, members: Membership) -> Checked {
+/// Checks a packet, and gives its derived timestamps their usual number of entries. [`request`] has already
+/// checked the identifier in a message of the protocol.
+pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -> Checked {
     match packet {
-        Packet::Message(Message::Gossip(message)) => gossip(message),
-        Packet::Message(Message::Sequencing(message)) => sequencing(message),
+        Packet::Message(of_protocol) => message(of_protocol, members),
         Packet::Poll(poll) => {
+            request(poll.id, sender)?;
+            timestamp(&mut poll.ts, members)?;
             ensure(poll.query.len() <= POLL_QUERY_BYTES_MAX, DecodeError::TooLong)
         }
-        Packet::AnswerTooLarge { id, .. } => count(id.serial.number),
-        Packet::Declined { id, ts, .. } => count(id.serial.number).and(timestamp(ts, members)),
+        Packet::PollReply { id, .. } | Packet::AnswerTooLarge { id, .. } => request(*id, sender),
+        Packet::Declined { id, ts, .. } => request(*id, sender).and(timestamp(ts, members)),
         Packet::Status(_, status) => {
             timestamp(&mut status.replica_ts, members)?;
             timestamp(&mut status.value_ts, members)?;
@@ -53,8 +55,8 @@ pub(super) fn packet(packet: &mut Packet, members: Membership) -> Checked {
             timestamp(&mut answer.asked, members)?;
             count(answer.timeline)?;
             progress(&mut answer.member, members)?;
-            match &answer.reply {
-                Some(ReaderReply::Records(records)) => gossip(records),
+            match &mut answer.reply {
+                Some(ReaderReply::Records(records)) => gossip(records, members),
                 Some(ReaderReply::TooOld) | None => Ok(()),
             }
         }
@@ -73,9 +75,7 @@ pub(super) fn packet(packet: &mut Packet, members: Membership) -> Checked {
             ensure(probe.name.len() <= ADDRESS_BYTES_MAX, DecodeError::Record)
         }
         Packet::Rejected { timeline, .. } => count(*timeline),
-        Packet::Message(_)
-        | Packet::OtherVersion { .. }
-        | Packet::PollReply { .. }
+        Packet::OtherVersion { .. }
         | Packet::StatusRequest { .. }
         | Packet::SnapshotRequest(_)
         | Packet::BackupRequest(_)
@@ -85,6 +85,15 @@ pub(super) fn packet(packet: &mut Packet, members: Membership) -> Checked {
         | Packet::GroupReply(_)
         | Packet::Removed { .. } => Ok(()),
     }
+}
+
+/// Checks the identifier in a request or in its reply.
+pub(super) fn request(id: RequestId, sender: Sender) -> Checked {
+    // The transport authenticates only the sender in the header.
+    if let Sender::FrontEnd(client) = sender {
+        ensure(id.client == client, DecodeError::Sender)?;
+    }
+    count(id.serial.number)
 }
 
 /// Checks a change from the journal.
@@ -114,7 +123,10 @@ fn count(count: u64) -> Checked {
 fn timestamp(ts: &mut Timestamp, members: Membership) -> Checked {
     // Zeros count too, because their memory stays allocated after they are removed.
     ensure(ts.len() <= ENTRIES_MAX, DecodeError::Count)?;
-    *ts = ts.widened(written_entries(ts).max(members.replicas.into()));
+    let entries = written_entries(ts).max(members.replicas.into());
+    if entries != ts.len() {
+        *ts = ts.widened(entries);
+    }
     ts.entries().try_for_each(|(_, entry)| count(entry))
 }
 
@@ -124,8 +136,31 @@ fn progress(progress: &mut ReaderProgress, members: Membership) -> Checked {
     count(progress.epoch)
 }
 
-fn gossip(gossip: &Gossip) -> Checked {
+fn message(message: &mut Message, members: Membership) -> Checked {
+    match message {
+        Message::Update(requested) => update(requested, members),
+        Message::UpdateReply { ts, .. }
+        | Message::Query { prev: ts, .. }
+        | Message::QueryReply { ts, .. }
+        | Message::Pull { replica_ts: ts }
+        | Message::Tell { ts, .. } => timestamp(ts, members),
+        Message::Refused { .. } => Ok(()),
+        Message::Gossip(message) => gossip(message, members),
+        Message::Sequencing(message) => sequencing(message, members),
+    }
+}
+
+fn update(update: &mut Update, members: Membership) -> Checked {
+    count(update.acknowledged.number)?;
+    ensure(update.acknowledged <= update.id.serial, DecodeError::Acknowledged)?;
+    timestamp(&mut update.prev, members)
+}
+
+fn gossip(gossip: &mut Gossip, members: Membership) -> Checked {
     let Gossip { log, ts, table, group: report, .. } = gossip;
+    timestamp(ts, members)?;
+    ensure(table.len() <= ENTRIES_MAX, DecodeError::Table)?;
+    table.iter_mut().try_for_each(|row| timestamp(row, members))?;
     count(report.sender.epoch)?;
     report.record.as_deref().map_or(Ok(()), group)?;
     ensure(report.trimmed.as_ref().is_none_or(fits), DecodeError::Count)?;
@@ -134,8 +169,11 @@ fn gossip(gossip: &Gossip) -> Checked {
     ensure(log.iter().all(|record| record.key().seq <= ts.get(record.origin)), DecodeError::Record)
 }
 
-fn sequencing(message: &Sequencing) -> Checked {
+fn sequencing(message: &mut Sequencing, members: Membership) -> Checked {
     match message {
+        Sequencing::Forward(forwarded) => {
+            count(forwarded.id.serial.number).and(update(forwarded, members))
+        }
         Sequencing::NewView { view: new } => view(*new),
         Sequencing::Joined { view: joined, accepted } => {
             view(*joined)?;
@@ -144,9 +182,10 @@ fn sequencing(message: &Sequencing) -> Checked {
         Sequencing::Propose(proposed) => proposal(proposed),
         Sequencing::Accepted { ballot: of } | Sequencing::Chosen { ballot: of } => ballot(*of),
         Sequencing::Command(forwarded) => command(forwarded),
-        Sequencing::Forward(_)
-        | Sequencing::RaiseBarrier { .. }
-        | Sequencing::BarrierRaised { .. } => Ok(()),
+        Sequencing::RaiseBarrier { position } => count(*position),
+        Sequencing::BarrierRaised { position, replica_ts, epoch } => {
+            count(*position).and(count(*epoch)).and(timestamp(replica_ts, members))
+        }
     }
 }
 

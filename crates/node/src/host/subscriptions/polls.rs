@@ -22,8 +22,8 @@ use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 /// Maximum number of subscribers in other processes.
 pub const POLLS_MAX: usize = 12_000;
 
-/// Room for the header of a reply and the identifier of its poll, in bytes.
-const REPLY_OVERHEAD: usize = 88;
+/// Room for the header of a reply, the identifier of its poll and the length of its result, in bytes.
+const REPLY_OVERHEAD: usize = 120;
 
 /// An IP address can hold this multiple of the free places, which is seven eighths of all. A gateway has many
 /// subscribers at one address.

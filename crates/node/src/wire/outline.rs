@@ -1,0 +1,119 @@
+//! Separates a packet into its outline, which has the derived encoding, and its attachments. `payload.rs`
+//! checks the sender of the packet.
+//!
+//! The *attachments* are operations, queries, answers and lists of records, and follow the outline. They are
+//! not derived, because a service has its own encoding and migrations, and because records are compact. The
+//! receiver can read the outline of every version of the service, and so knows which request it must refuse.
+
+use crate::{
+    protocol::ErasedService,
+    wire::{DecodeError, Packet, Reader, ReaderAnswer, Writer, compact, validate::ensure},
+};
+use chinwag_proto::{AppliedUpdate, Converter, Message, ReaderReply, RequestId, Service};
+use serde::{Deserialize, Serialize};
+use std::{borrow::Cow, convert::Infallible};
+
+/// A packet without its attachments.
+#[derive(Serialize, Deserialize)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "an outline lives only while it is encoded or decoded"
+)]
+pub(super) enum Outline<'a> {
+    Message(Message<NoData>),
+    ReaderAnswer(Cow<'a, ReaderAnswer>, Option<ReaderReply<NoData>>),
+    /// A packet that has no attachments.
+    Whole(Cow<'a, Packet>),
+}
+
+/// The service in an outline. Its data take no bytes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct NoData;
+
+impl Service for NoData {
+    type Op = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
+
+    fn answer(&self, (): &()) {}
+}
+
+/// Writes the outline of a packet, and then its attachments.
+pub(super) fn write(out: &mut Writer, packet: &Packet) {
+    // Two passes let a service encode its data directly into the message.
+    let Ok(outline) = Outline::of(packet, None);
+    out.put(&outline);
+    let Ok(_) = Outline::of(packet, Some(out));
+}
+
+impl<'a> Outline<'a> {
+    /// Returns the request to which a message of the protocol belongs.
+    pub fn request(&self) -> Option<RequestId> {
+        match self {
+            Self::Message(Message::Update(update)) => Some(update.id),
+            Self::Message(
+                Message::Query { id, .. }
+                | Message::UpdateReply { id, .. }
+                | Message::QueryReply { id, .. }
+                | Message::Refused { id, .. },
+            ) => Some(*id),
+            Self::Message(_) | Self::ReaderAnswer(..) | Self::Whole(_) => None,
+        }
+    }
+
+    /// Reads the attachments, and returns the whole packet. The caller must validate it.
+    pub fn attach(self, reader: &mut Reader<'_>) -> Result<Packet, DecodeError> {
+        let mut attach = Converter::<NoData, ErasedService, _, _> {
+            context: reader,
+            op: |reader, ()| reader.op(),
+            query: |reader, ()| reader.query(),
+            answer: |reader, ()| reader.answer(),
+            records: |reader, in_outline| {
+                ensure(in_outline.is_empty(), DecodeError::Malformed)?;
+                compact::read_records(reader)
+            },
+        };
+        Ok(match self {
+            Self::Message(message) => Packet::Message(attach.message(&message)?),
+            Self::ReaderAnswer(answer, reply) => {
+                let reply = reply.map(|reply| attach.reader_reply(&reply)).transpose()?;
+                Packet::ReaderAnswer(ReaderAnswer { reply, ..answer.into_owned() })
+            }
+            Self::Whole(packet) => packet.into_owned(),
+        })
+    }
+
+    /// Returns the outline of a packet, and writes the attachments if there is a writer.
+    fn of(packet: &'a Packet, out: Option<&mut Writer>) -> Result<Self, Infallible> {
+        let mut detach = Converter::<ErasedService, NoData, _, _> {
+            context: out,
+            op: |out, op| write_to(out, |out| out.data(op)),
+            query: |out, query| write_to(out, |out| out.data(query)),
+            answer: |out, answer| write_to(out, |out| out.data(answer)),
+            records: |out, log| {
+                write_to(out, |out| compact::write_records(out, log)).map(|()| Vec::new())
+            },
+        };
+        Ok(match packet {
+            Packet::Message(message) => Self::Message(detach.message(message)?),
+            Packet::ReaderAnswer(answer) => {
+                let reply = answer.reply.as_ref().map(|reply| detach.reader_reply(reply));
+                Self::ReaderAnswer(Cow::Borrowed(answer), reply.transpose()?)
+            }
+            whole => Self::Whole(Cow::Borrowed(whole)),
+        })
+    }
+}
+
+/// Writes an attachment, if there is a writer.
+fn write_to(
+    out: &mut Option<&mut Writer>,
+    write: impl FnOnce(&mut Writer) -> &mut Writer,
+) -> Result<(), Infallible> {
+    if let Some(out) = out {
+        write(out);
+    }
+    Ok(())
+}
