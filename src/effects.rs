@@ -135,8 +135,36 @@ impl<S: Service> Effects<S> {
         }
     }
 
+    /// Adds the effects of a later step.
+    pub fn append(&mut self, later: Self) {
+        self.journal.extend(later.journal);
+        self.processed.extend(later.processed);
+        self.sends.extend(later.sends);
+        self.start_timers.extend(later.start_timers);
+        self.cancel_timers.extend(later.cancel_timers);
+        self.events.extend(later.events);
+    }
+
     pub(super) fn send_to_front_end(&mut self, id: RequestId, message: Message<S>) {
         self.sends.push((Destination::FrontEnd(id.client), message));
+    }
+
+    /// Replies to a causal update with its timestamp.
+    pub(super) fn reply_to_update(&mut self, id: RequestId, ts: Timestamp) {
+        self.send_to_front_end(id, Message::UpdateReply { id, ts, decided: None });
+    }
+
+    /// Refuses a request on which the service has panicked, and reports the panic.
+    pub(super) fn fail(&mut self, id: RequestId, panic: ServicePanic) {
+        self.events.push(Event::Panicked(panic));
+        self.refuse(id, Refusal::ServiceFailed);
+    }
+
+    /// Returns the size of the answer in the last message, in bytes, or zero if that is no answer.
+    pub(super) fn last_answer_bytes(&self) -> usize {
+        let Some((_, Message::QueryReply { answer, .. })) = self.sends.last() else { return 0 };
+        // An answer that cannot be encoded is not sent.
+        crate::encoding::size::<S, _>(answer).unwrap_or(0)
     }
 
     pub(super) fn refuse(&mut self, id: RequestId, reason: Refusal) {

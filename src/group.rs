@@ -5,7 +5,7 @@
 //! was absent needs only the newest one, and gossip carries it until the peer has confirmed it.
 //!
 //! A *renewal* is a group record that keeps the members. It brings a newer cut, up to which replicas may trim
-//! their logs, and moves the members to the newest period. `replica/deduplication.rs` explains periods.
+//! their logs, and moves the members to the newest period. `components/executed.rs` explains periods.
 //!
 //! A cluster has no group record until its first change or renewal. Its epoch is 0 until then.
 
@@ -378,7 +378,7 @@ impl Group {
             GroupAction::Leave { id, .. } => next.entries[id.index()].state = MemberState::Free,
             GroupAction::RemoveLost { id } => next.entries[id.index()].state = MemberState::Lost,
             GroupAction::Recover { survivors, floor } => {
-                next.epoch = self.epoch + rules.epochs_of_recovery();
+                next.epoch = rules.epoch_of_recovery(self.epoch);
                 // After a restore or a recovery, gaps can have taken the numbers ahead of the clock.
                 let highest = next.cut.entries().map(|(_, count)| count).fold(self.floor, u64::max);
                 next.floor = (highest + u64::from(MEMBERS_MAX) * GAP_NUMBERS).max(*floor);

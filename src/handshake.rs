@@ -168,7 +168,8 @@ impl PeerEvidence<'_> {
 impl<S: Service> ManagerState<S> {
     /// Returns the updates that a peer must have, according to this replica.
     pub fn expected_at(&self, peer: ReplicaId) -> Timestamp {
-        let row = self.known_by_peer.get(peer.index()).cloned().unwrap_or(Timestamp::zero(1));
+        let row =
+            self.causal.timestamp_table.get(peer.index()).cloned().unwrap_or(Timestamp::zero(1));
         // The peer must also have all records with its entry.
         let own = self.replica.replica_ts().get(peer);
         if own > row.get(peer) { row.with(peer, own) } else { row }

@@ -75,7 +75,7 @@ fn is_held_by<S: Service>(
     state: &ManagerState<S>,
     ts: &Timestamp,
 ) -> bool {
-    let rows = state.known_by_peer.iter().enumerate().filter(|(i, _)| *i != me.index());
+    let rows = state.causal.timestamp_table.iter().enumerate().filter(|(i, _)| *i != me.index());
     let others = rows.filter(|(_, row)| row.covers(ts)).count();
     state.replica.replica_ts().covers(ts) && others + 1 >= usize::from(count)
 }

@@ -38,6 +38,18 @@ pub struct Gossip<S: Service> {
 }
 
 impl<S: Service> Gossip<S> {
+    /// Creates a complete message with these records and this replica timestamp, which asks for nothing.
+    pub fn new(log: Vec<Arc<LogRecord<S>>>, ts: Timestamp) -> Self {
+        Self {
+            log,
+            ts,
+            complete: true,
+            asks: false,
+            table: Vec::new(),
+            group: GroupReport::default(),
+        }
+    }
+
     /// Cuts a message into fragments, in order, so that the sizes of the records in each add up to at most
     /// `room`.
     ///

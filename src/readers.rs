@@ -6,12 +6,12 @@
 //! reader that needs an older one takes a new copy.
 //!
 //! The reply to a poll is gossip, which the reader handles as any replica does. Its table says that every
-//! member has the records in the sender's `everywhere`. By `Rules::learn`, the reader believes this only
+//! member has the records in the sender's `everywhere`. As with any gossip, the reader believes this only
 //! when it holds all records of the sender, because it could otherwise forget an identifier too early.
 
 use super::{
     Change, Gap, Gossip, LogRecord, ManagerState, RecordKey, Replica, ReplicaId, ReplicaManager,
-    Service, Timestamp, replica_manager::take_in_turns,
+    Service, Timestamp, components::take_in_turns,
 };
 use crate::Hashable;
 use derive_where::derive_where;
@@ -133,14 +133,14 @@ impl ReplicaManager {
         // The reader learns only the gaps that the newest group names.
         let named = replica.group().map(|group| group.all_gaps()).unwrap_or_default();
         let is_unknown = |gap: &Gap| reader_ts.get(gap.origin) < gap.end && !named.contains(gap);
-        let has_lost = replica.has_lost_with_member(reader_ts);
-        if has_lost && self.rules().reader_drops_lost() || replica.gaps().iter().any(is_unknown) {
+        // A reader that holds a lost record would differ from the members forever.
+        if replica.has_lost_with_member(reader_ts) || replica.gaps().iter().any(is_unknown) {
             return ReaderReply::TooOld;
         }
         let ts = replica.replica_ts().clone();
         let mut queues = Vec::<Box<dyn Iterator<Item = _>>>::new();
         for (origin, _) in ts.entries().filter(|(origin, count)| *count > reader_ts.get(*origin)) {
-            let known = replica.after_gaps(origin, reader_ts.get(origin));
+            let known = replica.causal.log.after_gaps(origin, reader_ts.get(origin));
             if let Some(records) = recent.after(origin, known) {
                 queues.push(Box::new(records));
             } else if self.rules().is_too_old(known, replica.discarded().get(origin)) {
@@ -162,6 +162,6 @@ impl ReplicaManager {
     /// The copy replaces the reader's own state, although that can have further records. A reader has
     /// acknowledged none of them, and sessions that have seen them wait until they return.
     pub fn adopt_copy<S: Service>(&self, copy: &mut Replica<S>) {
-        copy.forget_member(self.rules().reader_keeps_votes());
+        copy.forget_member();
     }
 }

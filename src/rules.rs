@@ -1,14 +1,14 @@
-//! Every decision of the protocol, in one table.
+//! The decisions of the modules that wrap [`causal`](crate::causal), in one table: limits, the group, long
+//! absences, readers, subscriptions and the vote.
 //!
 //! [`STANDARD`] is the protocol. A seeded bug replaces an entry of the table, outside this crate. This is the
 //! only purpose of the table. Entries see identifiers, timestamps and booleans, never a service.
 //!
-//! `docs/protocol.md` compares the entries with the published description, and `docs/corner-cases.md`
-//! describes the situations for which they exist.
+//! `docs/corner-cases.md` describes the situations for which the entries exist.
 
 use super::{
     Ballot, GAP_NUMBERS, MemberState, Membership, Period, Promises, RECOVERY_EPOCHS,
-    ReaderProgress, RecordKey, Relation, ReplicaId, Serial, TICK_MS_MAX, Timestamp, View,
+    ReaderProgress, RecordKey, Relation, ReplicaId, TICK_MS_MAX, Timestamp, View,
 };
 
 /// Knowledge of a replica about the identifier of an arriving update.
@@ -22,36 +22,10 @@ pub struct Known {
     pub waiting: bool,
 }
 
-/// Facts that decide whether an identifier can leave the deduplication table.
-#[derive(Clone, Copy, Debug)]
-pub struct Forgetting {
-    /// The identifier.
-    pub candidate: Serial,
-    /// The identifier of the record that causes this check, from the same client.
-    pub record: Serial,
-    /// All requests of the client before this one are finished, according to that record.
-    pub acknowledged: Serial,
-    /// Every replica has that record, because it is being discarded. Otherwise it has just arrived.
-    pub everywhere: bool,
-    /// Another record of the candidate is still blocked here.
-    pub waiting: bool,
-}
-
-/// The reply to a repeated update.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
-    /// The merged timestamps of all records of the update that this replica has received.
-    Recorded,
-    /// The value timestamp.
-    Value,
-    /// No reply.
-    Silence,
-}
-
 /// Defines the table, the protocol's entries, and a method to call each entry.
 macro_rules! rules {
     ($($(#[$doc:meta])* fn $name:ident($($arg:ident: $type:ty),* $(,)?) $(-> $result:ty)? $body:block)*) => {
-        /// The decisions of the protocol, in the order in which an update meets them.
+        /// The decisions around the causal protocol, in the order in which an update meets them.
         #[derive(Clone, Copy, Debug)]
         pub struct Rules {
             $($(#[$doc])* pub $name: fn($($arg: $type),*) $(-> $result)?,)*
@@ -69,48 +43,12 @@ macro_rules! rules {
 }
 
 rules! {
-    // ---- the client ----
-
-    /// A request waits until every earlier update of its session has a timestamp.
-    ///
-    /// Otherwise the client could miss its own update, even at the same replica.
-    /// See `docs/corner-cases.md#c20-what-a-client-has-seen`.
-    fn waits_for_timestamps() -> bool { true }
-
-    /// After a reply to an update, the client has also seen the timestamp of the reply.
-    fn observe(ts: &mut Timestamp, reply: &Timestamp) { ts.merge(reply) }
-
-    /// After an answer to a query, the client has also seen the timestamp of the answer.
-    fn observe_answer(ts: &mut Timestamp, reply: &Timestamp) { ts.merge(reply) }
-
-    /// After a message from another client, the client has also seen everything that the other one had seen.
-    fn hear(ts: &mut Timestamp, told: &Timestamp) { ts.merge(told) }
-
-    /// All requests before the oldest unanswered one are finished.
-    fn acknowledge(oldest: Serial, next: Serial) -> Serial { oldest }
-
-    /// A repeated request keeps its number, because replicas recognise it by this number.
-    /// See `docs/corner-cases.md#c21-repeating-a-request`.
-    fn repeat_as(number: u64, next: u64) -> u64 { number }
-
-    /// A repeated request keeps its period, because replicas can have forgotten its identifier.
-    fn repeat_in(first: Period, latest: Period) -> Period { first }
-
     // ---- limits ----
 
     /// One more request or record is accepted only below the limit.
     fn has_room(count: usize, max: usize) -> bool { count < max }
 
     // ---- an update arrives ----
-
-    /// An update needs no new record if its identifier is known.
-    fn is_duplicate(known: Known) -> bool { known.finished || known.executed || known.waiting }
-
-    /// A repeated update gets a reply, because the first reply can have been lost.
-    /// See `docs/corner-cases.md#c12-duplicates-get-a-reply`.
-    fn repeat(known: Known) -> Repeat {
-        if known.finished { Repeat::Silence } else { Repeat::Recorded }
-    }
 
     /// The dependencies of an update are impossible if they count more updates of this replica than it has
     /// made.
@@ -119,123 +57,10 @@ rules! {
         prev.get(me) <= replica_ts.get(me)
     }
 
-    /// A replica records updates under its own entry. A reader has none and records no updates.
-    /// See `docs/corner-cases.md#c23-readers`.
-    fn own_entry(me: ReplicaId, entries: u16) -> Option<ReplicaId> { (me.0 < entries).then_some(me) }
-
-    /// The timestamp of a record is its dependencies, with the replica's own count in the replica's entry.
-    fn stamp(prev: &Timestamp, me: ReplicaId, seq: u64, replica_ts: &Timestamp) -> Timestamp {
-        prev.with(me, seq)
-    }
-
-    /// Recording an update raises only the replica's own entry of its replica timestamp.
-    ///
-    /// The dependencies can name records that have not arrived here.
-    /// See `docs/corner-cases.md#c9-accepting-an-update-raises-one-entry`.
-    fn count(replica_ts: &Timestamp, me: ReplicaId, ts: &Timestamp) -> Timestamp {
-        replica_ts.with(me, ts.get(me))
-    }
-
-    // ---- execution ----
-
-    /// The first record that must be applied before this update. Without one, the update is ready.
-    /// See `docs/corner-cases.md#c4-received-is-not-applied`.
-    fn awaits(prev: &Timestamp, value_ts: &Timestamp, replica_ts: &Timestamp) -> Option<RecordKey> {
-        first_beyond(prev, value_ts)
-    }
-
-    /// Updates that are ready at the same time are applied in ascending rank.
-    ///
-    /// The rank must respect causality, because one of them can depend on another.
-    fn rank(prev: &Timestamp, key: RecordKey) -> u128 { prev.weight() }
-
-    /// Updates that become ready during a pass are applied in the same pass.
-    /// See `docs/corner-cases.md#c3-applying-one-update-makes-others-ready`.
-    fn runs_to_fixpoint() -> bool { true }
-
-    /// An update is new if its identifier is not in the deduplication table.
-    ///
-    /// The value timestamp cannot tell: it can cover an update that was never applied here, and an update can
-    /// have a second record with another timestamp.
-    /// See `docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`.
-    fn is_fresh(executed: bool, ts: &Timestamp, value_ts: &Timestamp) -> bool { !executed }
-
-    /// The value timestamp covers every processed record, also a second record of an applied update.
-    /// See `docs/corner-cases.md#c10-one-update-two-records`.
-    fn reflect(value_ts: &mut Timestamp, ts: &Timestamp, fresh: bool, replica_ts: &Timestamp) {
-        value_ts.merge(ts)
-    }
-
-    /// A record is held back if the value timestamp would cover a failed record afterwards, because queries
-    /// would then take the failed record for applied.
-    fn passes_failed(value_ts: &Timestamp, ts: &Timestamp, failed: &Timestamp) -> bool {
-        let mut after = value_ts.clone();
-        after.merge(ts);
-        after.covers(failed)
-    }
-
-    // ---- queries ----
-
-    /// A query is answered only if the value reflects all of its dependencies.
-    fn may_answer(prev: &Timestamp, value_ts: &Timestamp, replica_ts: &Timestamp) -> bool {
-        value_ts.covers(prev)
-    }
-
-    /// A query that cannot be answered yet is kept until it can.
-    /// See `docs/corner-cases.md#c24-blocked-queries`.
-    fn holds_back() -> bool { true }
-
-    // ---- gossip is sent ----
-
-    /// A peer may lack each record that it is not known to have.
-    fn lacks(known: &Timestamp, key: RecordKey, ts: &Timestamp, me: ReplicaId) -> bool {
-        known.get(key.origin) < key.seq
-    }
-
-    /// There is news for a peer if it is not known to have everything that this replica has.
-    ///
-    /// A timestamp without records can be news, because it confirms that its sender has the records.
-    /// See `docs/corner-cases.md#c14-logs-must-become-empty`.
-    fn has_news(known: &Timestamp, replica_ts: &Timestamp, records: usize) -> bool {
-        !known.covers(replica_ts)
-    }
-
-    /// Sending a message teaches nothing about the peer, because the message can be lost.
-    /// See `docs/corner-cases.md#c7-sent-is-not-received`.
-    fn known_after_send(known: &Timestamp, sent: &Timestamp) -> Timestamp { known.clone() }
-
-    /// Gossip that asks for an acknowledgement gets one, unless its sender has sent newer gossip since.
-    fn owes(asks: bool, overtaken: bool) -> bool { asks && !overtaken }
-
     // ---- gossip arrives ----
 
     /// Gossip of a removed member is ignored. Otherwise its records could arrive after its entry is closed.
     fn hears(relation: Relation) -> bool { relation != Relation::Removed }
-
-    /// The log accepts the next expected record of each origin, as far as the message claims to reach.
-    /// See `docs/corner-cases.md#c5-filter-before-merging`.
-    fn takes(key: RecordKey, next: u64, claimed: &Timestamp, ts: &Timestamp, replica_ts: &Timestamp) -> bool {
-        key.seq == next && next <= claimed.get(key.origin)
-    }
-
-    /// A second record of an applied update is kept, because others depend on its timestamp.
-    fn keeps(executed: bool) -> bool { true }
-
-    /// The replica timestamp counts the records that have arrived, not those that a message claims.
-    /// See `docs/corner-cases.md#c8-fragments-overtake-each-other`.
-    fn new_prefix(contiguous: u64, claimed: u64) -> u64 { contiguous }
-
-    /// Only a complete message without gaps teaches which records its sender has.
-    ///
-    /// Otherwise it would be unsafe to forget identifiers: see `Replica::forget`.
-    /// See `docs/corner-cases.md#c6-a-gap-in-the-records`.
-    fn learn(known: &Timestamp, ts: &Timestamp, complete: bool, covered: bool) -> Timestamp {
-        let mut known = known.clone();
-        if complete && covered {
-            known.merge(ts);
-        }
-        known
-    }
 
     /// A peer has confirmed its epoch only if this replica has all records that the peer had by then.
     fn confirms_epoch(complete: bool, covered: bool) -> bool { complete && covered }
@@ -251,68 +76,17 @@ rules! {
         membership.is_member(peer) || membership.is_lost(peer)
     }
 
-    /// At the start, a member is known to have the records that were discarded because every member had them.
-    fn knows_at_start(everywhere: &Timestamp, discarded: &Timestamp, replica_ts: &Timestamp) -> Timestamp {
-        everywhere.clone()
-    }
-
-    /// Collection passes all records that every member has. It does not stop at a blocked record, because
-    /// that record can stay blocked forever.
-    fn discardable(known: &[&Timestamp], replica_ts: &Timestamp, blocked: Option<RecordKey>) -> Timestamp {
-        let mut floor = replica_ts.clone();
-        for peer in known {
-            floor.meet(peer);
-        }
-        floor
-    }
-
-    /// A record that every member has leaves the log only after this replica has applied it.
-    ///
-    /// A replica can know that all peers have a record that is still blocked here.
-    /// See `docs/corner-cases.md#c13-a-log-record-is-discarded-last`.
-    fn leaves_log(is_blocked: bool) -> bool { !is_blocked }
-
-    /// A replica discards when collection can pass further records, or a passed record has been applied.
-    fn collects(advances: bool, applied_late: bool) -> bool { advances || applied_late }
-
-    /// The replica looks for identifiers to forget when it discards a record, not already when the record
-    /// arrives.
-    fn collects_on_arrival(everywhere: bool) -> bool { everywhere }
-
-    /// An identifier can be forgotten when every replica is known to refuse further copies of its update.
-    /// See `docs/corner-cases.md#c11-a-late-duplicate-after-everything-was-collected`.
-    fn forgets(f: Forgetting) -> bool { f.everywhere && f.candidate < f.acknowledged && !f.waiting }
-
-    /// The service learns that an update is settled when it has left the log and this replica has applied it.
-    ///
-    /// `discarded` can cover the timestamp of a blocked record, but the value timestamp cannot.
-    fn settled(discarded: &Timestamp, value_ts: &Timestamp) -> Timestamp {
-        let mut settled = discarded.clone();
-        settled.meet(value_ts);
-        settled
-    }
-
     // ---- long absences ----
 
     /// A replica trims its log only within the cut of its newest group record. Each cut covers the one
     /// before, so of any two members, one holds all that the other has discarded.
     fn trimmable(cut: &Timestamp, replica_ts: &Timestamp) -> Timestamp { cut.clone() }
 
-    /// Only a record that every member has lets a replica forget identifiers. A member that lacks a trimmed
-    /// record can still record the requests that this record acknowledges.
-    fn is_common(key: RecordKey, everywhere: &Timestamp) -> bool { key.seq <= everywhere.get(key.origin) }
-
     /// A member needs a copy if a peer has trimmed records that it lacks.
     fn needs_copy(trimmed: &Timestamp, replica_ts: &Timestamp) -> bool { !replica_ts.covers(trimmed) }
 
     /// A member installs a copy only if the copy holds every record that has left its own log.
     fn may_install(copied: &Timestamp, discarded: &Timestamp) -> bool { copied.covers(discarded) }
-
-    /// A member adds the records of its own log to a copy. It can have acknowledged them.
-    fn replays_log() -> bool { true }
-
-    /// A member keeps its own promises in the vote, and never takes over those in a copy.
-    fn keeps_own_votes() -> bool { true }
 
     // ---- periods ----
 
@@ -336,9 +110,6 @@ rules! {
     /// The windows of a lost member count until its entry is closed, because further records of it can
     /// arrive.
     fn keeps_window(state: MemberState) -> bool { state != MemberState::Free }
-
-    /// The identifier of a blocked record outlasts its period, because the record can be a second one.
-    fn keeps_blocked_identifiers() -> bool { true }
 
     /// An ordered update gets a position only while all replicas keep the identifiers of its period.
     fn may_order(is_live: bool) -> bool { is_live }
@@ -379,12 +150,6 @@ rules! {
         everywhere.clone()
     }
 
-    /// A reader that holds a lost record needs a copy. Otherwise it would differ from the members forever.
-    fn reader_drops_lost() -> bool { true }
-
-    /// A reader drops the votes in a copy. Otherwise it would try to complete an open proposal.
-    fn reader_keeps_votes() -> bool { false }
-
     // ---- comparison of values ----
 
     /// A captured value cannot go back in time. A target with a lost update is unusable too, because a reader
@@ -412,7 +177,7 @@ rules! {
 
     /// A replica has lost state if it lacks any record that a peer expects here, also one of another origin.
     fn first_lost(expected: &Timestamp, replica_ts: &Timestamp) -> Option<RecordKey> {
-        first_beyond(expected, replica_ts)
+        expected.first_beyond(replica_ts)
     }
 
     /// A replica has lost state if a peer has heard of a higher view, ballot or barrier than it has kept.
@@ -448,9 +213,6 @@ rules! {
     /// A replica enters an epoch only if it holds the cut, so that it has all records of former members.
     fn may_enter(cut: &Timestamp, replica_ts: &Timestamp) -> bool { replica_ts.covers(cut) }
 
-    /// Each epoch has a vote of its own, because a majority of the old members is none of the new ones.
-    fn votes_anew() -> bool { true }
-
     /// A replica ignores the votes of other epochs.
     fn counts_in_epoch(message_epoch: u64, own_epoch: u64) -> bool { message_epoch == own_epoch }
 
@@ -477,9 +239,6 @@ rules! {
     /// The value timestamp passes a gap too, so that records which depend on a lost one are applied.
     fn value_after_gap(applied: u64, end: u64) -> u64 { end }
 
-    /// A request that depends on a lost update is refused.
-    fn refuses_lost() -> bool { true }
-
     /// A subscriber that has waited for a lost update gets the whole state, because no update undoes it.
     fn must_start_over(has_seen_lost: bool) -> bool { has_seen_lost }
 
@@ -494,11 +253,8 @@ rules! {
     /// A survivor votes only for a recovery that keeps all of its ordered updates.
     fn may_vote_for_gaps(holds_lost: bool) -> bool { !holds_lost }
 
-    /// A member that an audit has outvoted does not lead, because its wrong value would decide for all.
-    fn hands_over_lead() -> bool { true }
-
     /// A recovery skips many epochs. Otherwise the survivors would follow a newer group of the lost members.
-    fn epochs_of_recovery() -> u64 { RECOVERY_EPOCHS }
+    fn epoch_of_recovery(epoch: u64) -> u64 { epoch + RECOVERY_EPOCHS }
 
     /// A lost member can have recorded updates without a barrier, so no immediate update is placed until its
     /// entry is closed.
@@ -571,16 +327,6 @@ rules! {
     /// The time in one tick is limited, so that holders can renew their leases after an outage.
     fn tick_ms(measured_ms: u64) -> u64 { measured_ms.min(TICK_MS_MAX) }
 
-    /// A tick uses up the measured time.
-    fn left_after_tick(elapsed_ms: u64) -> u64 { 0 }
-
     /// The first proposal of a view can be that of an earlier leader.
     fn is_own_proposal(count: u64) -> bool { count > 1 }
-}
-
-/// The first record that `prev` counts and `ts` does not.
-pub fn first_beyond(prev: &Timestamp, ts: &Timestamp) -> Option<RecordKey> {
-    prev.entries()
-        .find(|(origin, seq)| *seq > ts.get(*origin))
-        .map(|(origin, seq)| RecordKey { origin, seq })
 }

@@ -2,12 +2,13 @@
 //! unreachable one, any single step leads to a state that satisfies the invariant. The tests check random
 //! samples, which is not a proof.
 //!
-//! Each invariant can also fail: the same check finds a violation if one rule is replaced.
+//! Each invariant can also fail: the same check finds a violation with a seeded bug.
 
 mod invariants;
 mod sample;
 
-use chinwag_proto::{ClientId, Input, LogRecord, Rules, rules::STANDARD};
+use chinwag_models::mutants::Variant;
+use chinwag_proto::{ClientId, Input, LogRecord};
 use invariants::{INVARIANTS, Invariant, Step};
 use quickcheck::{Arbitrary, Gen, QuickCheck, TestResult, Testable};
 use sample::{Act, Case};
@@ -22,16 +23,16 @@ const SEED: u64 = 0x6057;
 /// Environment variable with the seed of a failed run.
 const SEED_VARIABLE: &str = "CHINWAG_INDUCTIVE_SEED";
 
-/// The check of one invariant with these rules.
+/// The check of one invariant with this variant of the protocol.
 struct Run {
     invariant: &'static Invariant,
-    rules: &'static Rules,
+    variant: Variant,
 }
 
 impl Testable for Run {
     fn result(&self, g: &mut Gen) -> TestResult {
         let case = Case::arbitrary(g);
-        if holds_after(self.invariant, self.rules, &case) {
+        if holds_after(self.invariant, self.variant, &case) {
             TestResult::passed()
         } else {
             TestResult::error(format!("not \"{}\": {case:?}", self.invariant.name))
@@ -39,33 +40,29 @@ impl Testable for Run {
     }
 }
 
-fn holds_after(invariant: &Invariant, rules: &'static Rules, case: &Case) -> bool {
+fn holds_after(invariant: &Invariant, variant: Variant, case: &Case) -> bool {
     let Case { manager, before, act } = case;
-    let after = case.after(rules);
+    let after = case.after(variant);
     (invariant.holds)(Step { manager, before, after: &after, act: Some(act) })
 }
 
 /// Runs the same cases each time.
-fn run(invariant: &'static Invariant, rules: &'static Rules) -> Result<u64, TestResult> {
-    run_from(SEED, invariant, rules)
+fn run(invariant: &'static Invariant, variant: Variant) -> Result<u64, TestResult> {
+    run_from(SEED, invariant, variant)
 }
 
-fn run_from(
-    seed: u64,
-    invariant: &'static Invariant,
-    rules: &'static Rules,
-) -> Result<u64, TestResult> {
+fn run_from(seed: u64, invariant: &'static Invariant, variant: Variant) -> Result<u64, TestResult> {
     QuickCheck::new()
         .rng(Gen::from_size_and_seed(SIZE, seed))
         .tests(CASES)
-        .quicktest(Run { invariant, rules })
+        .quicktest(Run { invariant, variant })
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_invariant_is_inductive() {
     for invariant in INVARIANTS {
-        match run(invariant, &STANDARD) {
+        match run(invariant, Variant::CORRECT) {
             Ok(cases) => assert_eq!(cases, CASES),
             Err(found) => panic!("{found:?}"),
         }
@@ -80,7 +77,7 @@ fn every_invariant_is_inductive_from_states_never_tried_before() {
     let named = std::env::var(SEED_VARIABLE).map(|seed| seed.parse().expect("a number"));
     let seed = named.unwrap_or_else(|_| fresh());
     for invariant in INVARIANTS {
-        let found = run_from(seed, invariant, &STANDARD);
+        let found = run_from(seed, invariant, Variant::CORRECT);
         assert!(found.is_ok(), "{SEED_VARIABLE}={seed}: {found:?}");
     }
 }
@@ -88,7 +85,7 @@ fn every_invariant_is_inductive_from_states_never_tried_before() {
 #[test]
 fn every_invariant_is_broken_by_its_seeded_bug() {
     for invariant in INVARIANTS {
-        let found = run(invariant, chinwag_models::mutants::rules_of(invariant.seeded_bug));
+        let found = run(invariant, Variant::with_bug(invariant.seeded_bug));
         assert!(found.is_err(), "\"{}\" outlives \"{}\"", invariant.name, invariant.seeded_bug);
     }
 }
@@ -118,8 +115,8 @@ fn sample_contains_every_kind_of_input_and_state() {
         count("pending", replica.pending_count() > 0);
         count("discarded", replica.discarded().entries().any(|(_, n)| n > 0));
         count("forgotten", replica.value().0.len() > replica.executed_count());
-        count("waiting", !before.waiting.is_empty());
-        count("owed", before.pending_acks.contains(&true));
+        count("waiting", !before.causal.waiting.is_empty());
+        count("owed", before.causal.pending_acks.contains(&true));
         count("an entry has no member", manager.membership.absent > 0);
         let kind = match &act {
             Act::StartAgain => "start",

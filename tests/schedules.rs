@@ -4,7 +4,7 @@
 //! A failing schedule is reduced, and printed as the list of its events. To run more schedules:
 //! `PROPTEST_CASES=20000 cargo test --release --test protocol schedules`.
 
-use crate::common::{Cluster, ClusterExt, Ghost, rules};
+use crate::common::{Cluster, ClusterExt, Ghost, variant};
 use chinwag_models::test_cluster::{Setting, Step};
 use chinwag_proto::Sender;
 use proptest::prelude::*;
@@ -44,7 +44,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 fn build(setting: &Setting) -> Cluster {
     let membership = setting.membership();
-    Cluster::with_setting(setting, rules(), Ghost::new(membership), |_| ())
+    Cluster::with_setting(setting, variant(), Ghost::new(membership), |_| ())
 }
 
 /// Restarts all replicas, ends all faults, and fires timers.

@@ -79,7 +79,7 @@ pub(crate) fn is_dead_at_replica(
         Message::Gossip(gossip) => {
             // After a crash, the table contains only the discarded records that every member has.
             let floor = |row: usize| match local.crashes {
-                0 => &local.state.known_by_peer[row],
+                0 => &local.state.causal.timestamp_table[row],
                 _ => replica.everywhere(),
             };
             let beyond = |known: &Timestamp| known.covers(&gossip.ts) && *known != gossip.ts;

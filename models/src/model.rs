@@ -4,11 +4,12 @@ pub use crate::application::ServiceKind;
 use crate::{
     application::{TAGS_MAX, Tag, Tags, operation},
     changes::{Changes, GroupChange},
-    node::{ChangeRole, ClientAction, ClientNode, Clock, DriverMutation, Node, ReplicaNode, Role},
+    mutants::{DriverMutation, Variant},
+    node::{ChangeRole, ClientAction, ClientNode, Clock, Node, ReplicaNode, Role},
     view::Constants,
 };
 use chinwag_proto::{
-    ClientId, FrontEnd, Limits, Membership, ReplicaId, ReplicaManager, Routing, Rules, Timestamp,
+    ClientId, FrontEnd, Limits, Membership, ReplicaId, ReplicaManager, Routing, Timestamp,
 };
 
 /// The replicas that clients use.
@@ -415,18 +416,16 @@ impl Model {
     }
 
     /// The nodes: replicas first, then clients.
-    pub fn nodes(&self, rules: &'static Rules, disk: DriverMutation) -> Vec<Node> {
-        let replicas =
-            self.membership_with_reader().places().map(|id| Node::Replica(self.manager(id, disk)));
-        let lines = self.client_scripts();
-        let clients = lines
-            .into_iter()
-            .enumerate()
-            .map(|(i, script)| Node::Client(self.client(i, script, disk)));
-        replicas.chain(clients).map(|node| node.with_rules(rules)).collect()
+    pub fn nodes(&self, variant: Variant) -> Vec<Node> {
+        let places = self.membership_with_reader().places();
+        let replicas = places.map(|id| Node::Replica(self.manager(id, variant)));
+        let scripts = self.client_scripts().into_iter().enumerate();
+        let clients =
+            scripts.map(|(i, script)| Node::Client(self.client(i, script, variant.driver)));
+        replicas.chain(clients).collect()
     }
 
-    fn manager(&self, id: ReplicaId, disk: DriverMutation) -> ReplicaNode {
+    fn manager(&self, id: ReplicaId, variant: Variant) -> ReplicaNode {
         let role = if self.absent.contains(&id.0) {
             Role::Removed
         } else if self.outage.contains(&id.0) || self.changes.contains(GroupChange::Lose(id.0)) {
@@ -440,7 +439,8 @@ impl Model {
         // The number of a reader is only its address in the model.
         let is_reader = id.0 >= membership.replicas;
         let mut node =
-            ReplicaManager::new(if is_reader { ReplicaId::READER } else { id }, membership);
+            ReplicaManager::new(if is_reader { ReplicaId::READER } else { id }, membership)
+                .with_rules(variant.rules);
         if self.links == Links::Ring && !is_reader {
             node.partners = vec![ReplicaId((id.0 + 1) % self.replicas)];
             node.relays = true;
@@ -466,7 +466,7 @@ impl Model {
             }),
             records_per_gossip_max: self.records_per_gossip_max,
             tracks_late_duplicates: self.tracks_late_duplicates,
-            driver: disk,
+            driver: variant.driver,
             role,
             ack_replicas: self.ack_replicas,
             subscribers: self.subscribers,

@@ -1,26 +1,52 @@
 //! The table of all seeded bugs: plausible mistakes, and the check that finds each of them.
 //!
-//! A bug changes entries of the table of rules, a disk, a part of a simulated host, or a switch in the
-//! runtime; none is in the protocol's code.
+//! A bug changes the input or the result of a step, entries of the table of rules, a disk, a part of a
+//! simulated host, or a switch in the runtime; none is in the protocol's code.
 //! A property that finds no seeded bug is not known to be able to fail.
 
+mod client;
+mod commit;
+mod driver;
+mod replica;
 pub mod runtime;
 
-use crate::{
-    model::Model,
-    node::{DriverMutation, EffectKind},
-    properties,
-    store::StoreBug,
-};
-use chinwag_proto::{
-    MemberState, RecordKey, ReplicaId, Rules, Serial, Timestamp,
-    rules::{Repeat, STANDARD, first_beyond},
-};
+pub use client::ClientBug;
+pub use commit::CommitBug;
+pub use driver::{CopyBug, DriverMutation, EffectKind};
+pub use replica::ReplicaBug;
+
+use crate::{model::Model, properties, store::StoreBug};
+use DriverMutation::{Client, Commit, Copy, Drops, Replica, Store};
+use chinwag_proto::{MemberState, ReplicaId, Rules, Timestamp, rules::STANDARD};
 use runtime::{
     ClientMutation, DiskMutation, HostMutation, Mutation, RuntimeMutation, StorageMutation,
     WireMutation,
 };
 use std::sync::LazyLock;
+
+/// The protocol, correct or with a seeded bug.
+#[derive(Clone, Copy, Debug)]
+pub struct Variant {
+    /// The rules of the modules around the causal protocol.
+    pub rules: &'static Rules,
+    /// What happens around each step.
+    pub driver: DriverMutation,
+}
+
+impl Variant {
+    /// The protocol without a bug.
+    pub const CORRECT: Self = Self { rules: &STANDARD, driver: DriverMutation::None };
+
+    /// Returns the protocol with the seeded bug of this name. Panics if there is no such bug.
+    pub fn with_bug(name: &str) -> Self {
+        let tested = BUGS.iter().find_map(|bug| match *bug {
+            Bug::Test(known, variant) => (known == name).then_some(variant),
+            Bug::Model(_) | Bug::Simulator(..) => None,
+        });
+        let variant = tested.or_else(|| Some(find(name)?.variant));
+        variant.unwrap_or_else(|| panic!("there is no seeded bug {name:?}"))
+    }
+}
 
 /// A seeded bug.
 #[derive(Clone, Copy, Debug)]
@@ -29,10 +55,8 @@ pub struct Mutant {
     pub name: &'static str,
     /// The wrong assumption behind the bug.
     pub assumption: &'static str,
-    /// The rules with the bug.
-    pub rules: &'static Rules,
-    /// The behaviour of the disk and the driver.
-    pub driver: DriverMutation,
+    /// The protocol with the bug.
+    pub variant: Variant,
     /// The expected result.
     pub expected: Expected,
 }
@@ -69,8 +93,8 @@ impl Mutant {
 pub enum Bug {
     /// A bug that the models study.
     Model(Mutant),
-    /// The name and the rules of a bug that a test finds.
-    Test(&'static str, &'static Rules),
+    /// The name of a bug that a test finds, and the protocol with it.
+    Test(&'static str, Variant),
     /// The name and the change of a bug that the simulator finds.
     Simulator(&'static str, Mutation),
 }
@@ -80,24 +104,26 @@ macro_rules! bugs {
         &[$(bugs!(@row $by $(($($arg)*))?, $($text,)+ { $($change)* } $($disk)?)),*]
     };
     (@row simulator, $name:literal, { $($slip:tt)* }) => { Bug::Simulator($name, Mutation::$($slip)*) };
-    (@row test, $name:literal, $rules:tt) => { Bug::Test($name, bugs!(@rules $rules)) };
+    (@row test, $name:literal, $rules:tt $($disk:expr)?) => { Bug::Test($name, bugs!(@variant $rules $($disk)?)) };
     (@row $fate:ident $args:tt, $name:literal, $slip:literal, $rules:tt $($disk:expr)?) => {
         Bug::Model(Mutant {
             name: $name,
             assumption: $slip,
-            rules: bugs!(@rules $rules),
-            driver: bugs!(@disk $($disk)?),
+            variant: bugs!(@variant $rules $($disk)?),
             expected: bugs!(@$fate $args),
         })
     };
-    (@rules { $($rule:ident: $is:expr),* }) => { &Rules { $($rule: $is,)* ..STANDARD } };
+    (@variant { $($rule:ident: $is:expr),* } $($disk:expr)?) => {
+        Variant { rules: &Rules { $($rule: $is,)* ..STANDARD }, driver: bugs!(@disk $($disk)?) }
+    };
     (@disk) => { DriverMutation::None };
     (@disk $disk:expr) => { $disk };
     (@killed($model:literal, $by:literal)) => { Expected::Killed { model: $model, by: $by } };
     (@equivalent($reason:literal)) => { Expected::Equivalent($reason) };
 }
 
-/// All seeded bugs. A row has a name, the change in braces, and the check that finds the bug.
+/// All seeded bugs. A row has a name, the changed rules in braces, after `on` the bug around the step, and
+/// the check that finds the bug.
 ///
 /// The check is `killed(model, property)`, `test` or `simulator`; `equivalent(reason)` marks a harmless
 /// change. The bugs of the models also state their wrong assumption, and follow the path of an update.
@@ -105,156 +131,156 @@ macro_rules! bugs {
 pub const BUGS: &[Bug] = bugs! {
     // ---- the client ----
     "does not wait for timestamps", "the update was sent, so the next request can follow",
-        { waits_for_timestamps: || false } => killed("two-clients", "read your writes");
+        {} on Client(ClientBug::DoesNotWait) => killed("two-clients", "read your writes");
     "ignores timestamps of update replies", "the reply only confirms the update",
-        { observe: |_, _| {} } => killed("histories", "client histories are causally consistent");
+        {} on Client(ClientBug::IgnoresReplies) => killed("histories", "client histories are causally consistent");
     "overwrites its timestamp with a reply's", "the last timestamp is the newest",
-        { observe: |ts, reply| ts.clone_from(reply) } => killed("sent-twice", "timestamps never decrease");
+        {} on Client(ClientBug::OverwritesWithReply) => killed("sent-twice", "timestamps never decrease");
     "ignores timestamps of answers", "reading changes nothing",
-        { observe_answer: |_, _| {} } => killed("monotonic-reads", "monotonic reads");
+        {} on Client(ClientBug::IgnoresAnswers) => killed("monotonic-reads", "monotonic reads");
     "ignores other clients' timestamps", "only the content of the message matters",
-        { hear: |_, _| {} } => killed("client-messages", "a client sees updates that other clients told it about");
+        {} on Client(ClientBug::IgnoresOtherClients) => killed("client-messages", "a client sees updates that other clients told it about");
     "acknowledges unanswered requests", "sent messages arrive",
-        { acknowledge: |_, next| next } => killed("late-duplicates", "gossip terminates");
+        {} on Client(ClientBug::AcknowledgesOpenRequests) => killed("late-duplicates", "gossip terminates");
     "retries with a new request number", "each message needs a new number",
-        { repeat_as: |_, next| next } => killed("retry", "an update is applied at most once");
+        {} on Client(ClientBug::RetriesWithNewNumber) => killed("retry", "an update is applied at most once");
 
     "never acknowledges requests", "memory is cheap",
-        { acknowledge: |oldest, _| Serial { number: 0, ..oldest } } => killed("two-clients", "an update acknowledges exactly the finished requests");
+        {} on Client(ClientBug::NeverAcknowledges) => killed("two-clients", "an update acknowledges exactly the finished requests");
     "increments the number of a retry", "each message has its own number",
-        { repeat_as: |number, _| number + 1 } => killed("concurrent-retries", "a request stays the same until it is answered");
+        {} on Client(ClientBug::RetriesWithNextNumber) => killed("concurrent-retries", "a request stays the same until it is answered");
     "overwrites with another client's timestamp", "the last timestamp is the newest",
-        { hear: |ts, told| ts.clone_from(told) } => killed("client-message-race", "a session's timestamp covers exactly its replies");
+        {} on Client(ClientBug::OverwritesWithOtherClient) => killed("client-message-race", "a session's timestamp covers exactly its replies");
 
     // ---- limits ----
     "ignores its limits", "there is memory enough",
-        { has_room: |_, _| true } => killed("limit-in-flight", "client requests never exceed a limit");
+        { has_room: |_, _| true } on Client(ClientBug::IgnoresLimit) => killed("limit-in-flight", "client requests never exceed a limit");
     "allows only one request at a time", "one after the other is simpler",
-        { has_room: |held, _| held == 0 } => killed("limit-in-flight", "a request waits only for the replies that it depends on");
+        {} on Client(ClientBug::AllowsOneRequest) => killed("limit-in-flight", "a request waits only for the replies that it depends on");
 
     // ---- an update arrives ----
     "records duplicates", "clients do not repeat themselves",
-        { is_duplicate: |_| false } => killed("late-duplicates", "a late duplicate is never recorded again");
+        {} on Replica(ReplicaBug::RecordsDuplicates) => killed("late-duplicates", "a late duplicate is never recorded again");
     "deduplicates only by the log", "applied updates are in the log",
-        { is_duplicate: |k| k.finished || k.waiting } => killed("late-duplicates", "a replica records an update once");
+        {} on Replica(ReplicaBug::RecordsExecuted) => killed("late-duplicates", "a replica records an update once");
     "deduplicates only applied updates", "updates in the log will be applied",
-        { is_duplicate: |k| k.finished || k.executed } => killed("late-duplicates", "a replica records an update once");
+        {} on Replica(ReplicaBug::RecordsBlocked) => killed("late-duplicates", "a replica records an update once");
     "records acknowledged requests again", "the deduplication table tells",
-        { is_duplicate: |k| k.executed || k.waiting } => killed("late-duplicates", "a late duplicate is never recorded again");
+        {} on Replica(ReplicaBug::RecordsFinished) => killed("late-duplicates", "a late duplicate is never recorded again");
     "drops duplicates silently", "it was answered already",
-        { repeat: |_| Repeat::Silence } => killed("retry", "an isolated replica still serves clients");
+        {} on Replica(ReplicaBug::DropsDuplicates) => killed("retry", "an isolated replica still serves clients");
     "answers duplicates with the value's timestamp", "it covers all applied updates",
-        { repeat: |k| if k.finished { Repeat::Silence } else { Repeat::Value } } => killed("late-duplicates", "a reply covers every record of its update");
+        {} on Replica(ReplicaBug::RepliesWithValueTimestamp) => killed("late-duplicates", "a reply covers every record of its update");
     "accepts any dependencies", "clients are honest",
         { is_plausible: |_, _, _| true } => killed("forged-timestamp", "an update's timestamp is its dependencies plus itself");
     "accepts updates as a reader", "it is a replica like the others",
-        { own_entry: |me, entries| Some(ReplicaId(me.0 % entries)) } => killed("reader-refusal", "a reader records no updates");
+        {} on Replica(ReplicaBug::RecordsAsReader) => killed("reader-refusal", "a reader records no updates");
     "omits dependencies from a timestamp", "the record carries prev anyway",
-        { stamp: |prev, me, seq, _| Timestamp::zero(prev.len()).with(me, seq) } => killed("counter", "an update's timestamp is its dependencies plus itself");
+        {} on Replica(ReplicaBug::OmitsDependencies) => killed("counter", "an update's timestamp is its dependencies plus itself");
     "stamps with the replica timestamp", "the timestamp shows all that the replica knows",
-        { stamp: |_, me, seq, held| held.with(me, seq) } => killed("two-clients", "an update's timestamp is its dependencies plus itself");
+        {} on Replica(ReplicaBug::StampsWithReplicaTimestamp) => killed("two-clients", "an update's timestamp is its dependencies plus itself");
     "numbers updates by the client's timestamp", "the client has the newest count",
-        { stamp: |prev, me, _, _| prev.with(me, prev.get(me) + 1) } => killed("two-clients", "timestamps are unique");
+        {} on Replica(ReplicaBug::NumbersByClient) => killed("two-clients", "timestamps are unique");
     "counts dependencies as received", "it is the replica's timestamp now",
-        { count: |held, _, ts| { let mut held = held.clone(); held.merge(ts); held } } => killed("counter", "the log has no gaps");
+        {} on Replica(ReplicaBug::CountsDependencies) => killed("counter", "the log has no gaps");
 
     // ---- applying updates ----
     "ignores missing dependencies", "it is in the log, so apply it",
-        { awaits: |_, _, _| None } => killed("histories", "writes follow reads");
+        {} on Commit(CommitBug::IgnoresDependencies) => killed("histories", "writes follow reads");
     "waits for the log instead of the value", "the paper tests the replica timestamp",
-        { awaits: |prev, _, held| first_beyond(prev, held) } => equivalent("a step ends with every ready record applied, and for honest timestamps the log covers the dependencies exactly if the value does (proved: replica_test_is_value_test)");
+        {} on Commit(CommitBug::WaitsForLog) => equivalent("a step ends with every ready record applied, and for honest timestamps the log covers the dependencies exactly if the value does (proved: replica_test_is_value_test)");
     "compares timestamps lexicographically", "timestamps have an order",
-        { awaits: |prev, value_ts, _| if prev.total_cmp(value_ts).is_le() { None } else { first_beyond(prev, value_ts) } } => killed("partition", "updates are applied in causal order");
+        {} on Commit(CommitBug::ComparesLexicographically) => killed("partition", "updates are applied in causal order");
     "applies in key order", "apply any update that is ready",
-        { rank: |_, _| 0 } => killed("partition", "updates are applied in causal order");
+        {} on Commit(CommitBug::AppliesInKeyOrder) => killed("partition", "updates are applied in causal order");
     "applies the newest first", "the newest matters most",
-        { rank: |_, key| u128::from(u64::MAX - key.seq) } => killed("set", "replicas with equal timestamps have equal values");
+        {} on Commit(CommitBug::AppliesNewestFirst) => killed("set", "replicas with equal timestamps have equal values");
     "scans blocked updates only once", "one pass finds all updates that are ready",
-        { runs_to_fixpoint: || false } => killed("counter", "nothing stays blocked once its dependencies are met");
+        {} on Commit(CommitBug::ScansOnce) => killed("counter", "nothing stays blocked once its dependencies are met");
     "applies duplicates", "each record is an update",
-        { is_fresh: |_, _, _| true } => killed("sent-twice", "an update is applied at most once");
+        {} on Commit(CommitBug::AppliesDuplicates) => killed("sent-twice", "an update is applied at most once");
     "treats covered updates as applied", "the timestamp shows which updates are applied",
-        { is_fresh: |applied, ts, value_ts| !applied && !value_ts.covers(ts) } => killed("counter", "no update is mistaken for another");
+        {} on Commit(CommitBug::SkipsCoveredUpdates) => killed("counter", "no update is mistaken for another");
     "has no deduplication table", "the timestamp replaces it",
-        { is_fresh: |_, ts, value_ts| !value_ts.covers(ts) } => killed("loss", "an answer contains the updates that its timestamp covers");
+        {} on Commit(CommitBug::HasNoTable) => killed("loss", "an answer contains the updates that its timestamp covers");
     "skips a duplicate's timestamp", "the update was not applied again",
-        { reflect: |value_ts, ts, fresh, _| if fresh { value_ts.merge(ts) } } => killed("sent-twice", "replica state is well-formed");
+        {} on Commit(CommitBug::SkipsTimestampOfDuplicate) => killed("sent-twice", "replica state is well-formed");
     "counts logged updates as applied", "it will be applied soon",
-        { reflect: |value_ts, ts, _, held| { value_ts.merge(ts); value_ts.merge(held) } } => killed("counter", "the value contains exactly the updates that its timestamp covers");
+        {} on Commit(CommitBug::CountsLoggedUpdates) => killed("counter", "the value contains exactly the updates that its timestamp covers");
 
     "merges the replica timestamp on apply", "the message was processed",
-        { reflect: |value_ts, ts, fresh, held| value_ts.merge(if fresh { held } else { ts }) } => killed("partition", "timestamps are causally closed");
+        {} on Commit(CommitBug::MergesReplicaTimestamp) => killed("partition", "timestamps are causally closed");
 
     "applies dependents of a failed record",
-        { passes_failed: |_, ts, failed| ts == failed } => test;
+        {} on Commit(CommitBug::PassesFailedRecord) => test;
 
     // ---- queries ----
     "answers too early", "stale is better than late",
-        { may_answer: |_, _, _| true } => killed("two-clients", "a read reflects everything its session has seen");
+        {} on Replica(ReplicaBug::AnswersEarly) => killed("two-clients", "a read reflects everything its session has seen");
     "answers from the log", "it was received",
-        { may_answer: |prev, _, held| held.covers(prev) } => equivalent("as \"waits for the log instead of the value\": at the end of a step, the log covers honest dependencies exactly if the value does");
+        {} on Replica(ReplicaBug::AnswersFromLog) => equivalent("as \"waits for the log instead of the value\": at the end of a step, the log covers honest dependencies exactly if the value does");
     "blocks queries with an equal timestamp", "newer is strictly newer",
-        { may_answer: |prev, value_ts, _| value_ts.covers(prev) && value_ts != prev } => killed("two-clients", "each request gets the correct reply");
+        {} on Replica(ReplicaBug::BlocksEqualTimestamp) => killed("two-clients", "each request gets the correct reply");
     "drops queries that must wait", "the client repeats the query",
-        { holds_back: || false } => killed("two-clients", "every query is eventually answered");
+        {} on Replica(ReplicaBug::DropsWaitingQueries) => killed("two-clients", "every query is eventually answered");
 
     // ---- gossip goes out ----
     "sends only newer records", "timestamps are compared",
-        { lacks: |known, _, ts, _| ts.covers(known) && ts != known } => killed("two-clients", "gossip terminates");
+        {} on Replica(ReplicaBug::SendsOnlyNewer) => killed("two-clients", "gossip terminates");
     "sends one record at a time", "small messages get through",
-        { lacks: |known, key, _, _| key.seq == known.get(key.origin) + 1 } => killed("concurrent-retries", "gossip carries exactly the records that a peer may lack");
+        {} on Replica(ReplicaBug::SendsOneRecord) => killed("concurrent-retries", "gossip carries exactly the records that a peer may lack");
     "sends only its own records", "each replica gossips its own updates",
-        { lacks: |known, key, _, me| key.origin == me && known.get(me) < key.seq } => killed("ring", "gossip terminates");
+        {} on Replica(ReplicaBug::SendsOnlyOwn) => killed("ring", "gossip terminates");
     "sends no gossip without records", "without records there is no news",
-        { has_news: |known, held, records| !known.covers(held) && records > 0 } => equivalent("a record leaves a log only when all replicas have it, so a peer that lacks news lacks a record that is still in the log");
+        {} on Replica(ReplicaBug::SilentWithoutRecords) => equivalent("a record leaves a log only when all replicas have it, so a peer that lacks news lacks a record that is still in the log");
     "assumes that sent messages arrive", "UDP on a LAN loses nothing",
-        { known_after_send: |known, sent| { let mut known = known.clone(); known.merge(sent); known } } => killed("loss", "idle replicas are equal");
+        {} on Replica(ReplicaBug::AssumesArrival) => killed("loss", "idle replicas are equal");
     "never acknowledges gossip", "it has nothing to say",
-        { owes: |_, _| false } => killed("two-clients", "gossip terminates");
+        {} on Replica(ReplicaBug::NeverAcknowledges) => killed("two-clients", "gossip terminates");
 
     // ---- gossip comes in ----
     "merges a gossip timestamp before filtering", "then filters the records",
-        { takes: |_, _, claimed, ts, held| { let mut merged = held.clone(); merged.merge(claimed); !merged.covers(ts) }, new_prefix: |contiguous, claimed| contiguous.max(claimed) } => killed("two-clients", "the log has no gaps");
+        {} on Replica(ReplicaBug::MergesTimestampFirst) => killed("two-clients", "the log has no gaps");
     "accepts only newer records", "the replica has the older ones",
-        { takes: |key, next, _, ts, held| key.seq == next && ts.covers(held) } => killed("two-clients", "gossip terminates");
+        {} on Replica(ReplicaBug::TakesOnlyNewer) => killed("two-clients", "gossip terminates");
     "records known updates again", "the log ignores duplicates",
-        { takes: |key, next, claimed, _, _| key.seq <= next && key.seq <= claimed.get(key.origin) } => killed("loss", "a record is journalled once");
+        {} on Replica(ReplicaBug::TakesKnownRecords) => killed("loss", "a record is journalled once");
     "accepts records beyond a gap", "the missing records will arrive",
-        { takes: |key, next, _, _, _| key.seq >= next } => killed("fragments", "the log has no gaps");
+        {} on Replica(ReplicaBug::TakesBeyondGap) => killed("fragments", "the log has no gaps");
     "counts records that gossip omitted", "the timestamp tells the truth",
-        { new_prefix: |contiguous, claimed| contiguous.max(claimed) } => killed("fragments", "the log has no gaps");
+        {} on Replica(ReplicaBug::CountsOmittedRecords) => killed("fragments", "the log has no gaps");
     "drops an update's second record", "the update is applied already",
-        { keeps: |applied| !applied } => killed("sent-twice", "the log has no gaps");
+        {} on Replica(ReplicaBug::DropsSecondRecord) => killed("sent-twice", "the log has no gaps");
     "updates its timestamp table across a gap", "the sender has it",
-        { learn: |known, ts, complete, _| { let mut known = known.clone(); if complete { known.merge(ts) } known } } => killed("fragments", "a replica never overestimates the data of a peer");
+        {} on Replica(ReplicaBug::LearnsAcrossGap) => killed("fragments", "a replica never overestimates the data of a peer");
     "never updates its timestamp table", "the next message will tell",
-        { learn: |known, _, _, _| known.clone() } => killed("two-clients", "a replica accepts gossip up to the first gap");
+        {} on Replica(ReplicaBug::NeverLearns) => killed("two-clients", "a replica accepts gossip up to the first gap");
     "overwrites a row of its timestamp table", "the last message is the newest",
-        { learn: |known, ts, complete, covered| if complete && covered { ts.clone() } else { known.clone() } } => killed("two-clients", "timestamps never decrease");
+        {} on Replica(ReplicaBug::OverwritesRow) => killed("two-clients", "timestamps never decrease");
 
     // ---- collection ----
     "discards records that peers lack", "this replica has applied it",
-        { discardable: |_, held, _| held.clone() } => killed("two-clients", "a log record is discarded only after every replica has it");
+        {} on Replica(ReplicaBug::DiscardsAtOnce) => killed("two-clients", "a log record is discarded only after every replica has it");
     "discards records that a majority has", "the others catch up",
-        { discardable: |known, held, _| { let mut floor = held.clone(); for k in known.iter().skip(1) { floor.meet(k); } floor } } => killed("mesh", "a log record is discarded only after every replica has it");
+        {} on Replica(ReplicaBug::DiscardsWithMajority) => killed("mesh", "a log record is discarded only after every replica has it");
     "discards records before it applies them", "every replica has it",
-        { leaves_log: |_| true } => killed("forged-peer-entry", "a log record is discarded only after it is applied");
+        {} on Commit(CommitBug::DiscardsBlockedRecords) => killed("forged-peer-entry", "a log record is discarded only after it is applied");
     "stops collection at a blocked record", "its dependencies will arrive",
-        { discardable: |known, held, blocked| { let mut floor = (STANDARD.discardable)(known, held, None); if let Some(key) = blocked { floor.set(key.origin, floor.get(key.origin).min(key.seq - 1)); } floor } } => killed("blocked-forever", "logs are eventually empty");
+        {} on Replica(ReplicaBug::StopsAtBlocked) => killed("blocked-forever", "logs are eventually empty");
     "keeps a record that it applies late", "collection has passed it",
-        { collects: |advances, _| advances } => killed("forged-peer-entry", "a log record is discarded once every replica is known to have it");
+        {} on Replica(ReplicaBug::KeepsLateRecord) => killed("forged-peer-entry", "a log record is discarded once every replica is known to have it");
     "drops an identifier with its record", "all replicas have applied it",
-        { forgets: |f| f.everywhere && f.candidate <= f.record } => killed("late-duplicates", "a late duplicate is never applied again");
+        {} on Commit(CommitBug::ForgetsWithRecord) => killed("late-duplicates", "a late duplicate is never applied again");
     "drops identifiers on acknowledgement", "the client will not send it again",
-        { collects_on_arrival: |_| true, forgets: |f| f.candidate < f.acknowledged && !f.waiting } => killed("late-duplicates", "a late duplicate is never recorded again");
+        {} on Commit(CommitBug::ForgetsOnAcknowledgement) => killed("late-duplicates", "a late duplicate is never recorded again");
     "never drops identifiers", "memory is cheap",
-        { forgets: |_| false } => killed("counter", "the deduplication table eventually holds only unacknowledged updates");
+        {} on Commit(CommitBug::NeverForgets) => killed("counter", "the deduplication table eventually holds only unacknowledged updates");
     "drops an unacknowledged identifier", "it is acknowledged",
-        { forgets: |f| f.everywhere && f.candidate <= f.acknowledged && !f.waiting } => killed("two-clients", "discarding a record removes the identifiers that it acknowledges");
+        {} on Commit(CommitBug::ForgetsUnacknowledged) => killed("two-clients", "discarding a record removes the identifiers that it acknowledges");
     "discards records only in pairs", "one at a time is slow",
-        { discardable: |known, held, _| { let mut floor = held.clone(); for k in known { floor.meet(k); } floor.entries().map(|(_, n)| n & !1).collect() } } => killed("single-replica", "a log record is discarded once every replica is known to have it");
+        {} on Replica(ReplicaBug::DiscardsInPairs) => killed("single-replica", "a log record is discarded once every replica is known to have it");
     "never discards records", "disk is cheap",
-        { discardable: |known, _, _| Timestamp::zero(known[0].len()) } => killed("two-clients", "logs are eventually empty");
+        {} on Replica(ReplicaBug::NeverDiscards) => killed("two-clients", "logs are eventually empty");
 
     // ---- changes of the members ----
     "hears removed members", "a record is a record",
@@ -262,7 +288,7 @@ pub const BUGS: &[Bug] = bugs! {
     "takes a fragment as a confirmation", "the sender has the new group",
         { confirms_epoch: |_, _| true } => killed("remove-fragments", "gossip terminates");
     "lets a reader keep lost records", "more records do no harm",
-        { reader_drops_lost: || false } => killed("replace", "gossip terminates");
+        {} on Copy(CopyBug::ReaderKeepsLost) => killed("replace", "gossip terminates");
     "carries out stale commands", "the operator still wants it",
         { is_command_current: |_, _| true } => killed("leave-and-join", "gossip terminates");
     "records updates while it leaves", "gossip will hand them over",
@@ -274,7 +300,7 @@ pub const BUGS: &[Bug] = bugs! {
     "ends as soon as it has left", "one member can tell the others",
         { has_handed_over: |_, _| true } => killed("leave-four", "gossip terminates");
     "keeps its votes in a new epoch", "most voters stay the same",
-        { votes_anew: || false } => killed("join-forced", "gossip terminates");
+        {} on Replica(ReplicaBug::KeepsVotesInNewEpoch) => killed("join-forced", "gossip terminates");
     "changes the members without a majority", "the operator has decided",
         { is_majority: |_, _| true } => killed("leave-both", "each epoch has one group");
     "closes an entry without confirmations", "the leader has all records",
@@ -284,7 +310,7 @@ pub const BUGS: &[Bug] = bugs! {
     "keeps its value before a gap", "no record was applied",
         { value_after_gap: |applied, _| applied } => killed("remove", "every change of the members is finished");
     "serves sessions with lost updates", "the value timestamp covers them",
-        { refuses_lost: || false } => killed("remove", "read your writes");
+        {} on Replica(ReplicaBug::AnswersAfterLoss) => killed("remove", "read your writes");
     "forgets the barrier of a lost member", "all members have raised theirs",
         { barrier_awaits_lost: |_| false } => killed("remove-immediate", "an immediate update has one place among all updates");
     "compares ballots of earlier epochs", "an accepted proposal stays",
@@ -292,7 +318,7 @@ pub const BUGS: &[Bug] = bugs! {
     "forgets the barrier of a member that left", "the leader asks all members",
         { inherits_barrier: |_, _| false } => killed("leave-immediate", "every change of the members is finished");
     "recovers into the next epoch", "a recovery is one more group record",
-        { epochs_of_recovery: || 1 } => killed("recover-split", "each epoch has one group");
+        { epoch_of_recovery: |epoch| epoch + 1 } => killed("recover-split", "each epoch has one group");
     "lets a subscriber keep a lost update", "the value timestamp covers its position",
         { must_start_over: |_| false } => killed("remove-subscribers", "a subscriber gets every update once and in order");
     "skips only a million numbers", "a lost member stops soon",
@@ -306,9 +332,9 @@ pub const BUGS: &[Bug] = bugs! {
     "trims beyond the cut", "a peer that lacks the records takes a copy",
         { trimmable: |_, held| held.clone() } => killed("trim", "one of two members can give the other a copy");
     "drops identifiers with a trimmed record", "the record has left the log",
-        { is_common: |_, _| true } => killed("trim-duplicates", "a late duplicate is never recorded again");
+        {} on Commit(CommitBug::ForgetsWithTrimmedRecord) => killed("trim-duplicates", "a late duplicate is never recorded again");
     "assumes at start that peers have trimmed records", "discarded records are everywhere",
-        { knows_at_start: |_, discarded, _| discarded.clone() } => killed("absence", "a replica never overestimates the data of a peer");
+        {} on Replica(ReplicaBug::StartsWithTrimmed) => killed("absence", "a replica never overestimates the data of a peer");
     "never takes a copy as a member", "gossip brings every record",
         { needs_copy: |_, _| false } => killed("absence", "gossip terminates");
     "installs any copy", "the source is up to date",
@@ -316,17 +342,17 @@ pub const BUGS: &[Bug] = bugs! {
     "refuses every copy", "gossip brings the records later",
         { may_install: |_, _| false } => killed("repair", "one of two members can give the other a copy");
     "drops its own log with a copy", "the copy has everything",
-        { replays_log: || false } => killed("absence", "only a lost member loses records");
+        {} on Copy(CopyBug::DropsOwnLog) => killed("absence", "only a lost member loses records");
     "takes over the votes in a copy", "the copy replaces the whole state",
-        { keeps_own_votes: || false } => killed("repair-immediate", "an immediate update has one place among all updates");
+        {} on Copy(CopyBug::TakesBarrier) => killed("repair-immediate", "an immediate update has one place among all updates");
     "leads although it is outvoted", "the others only apply its decisions",
-        { hands_over_lead: || false } => killed("outvoted", "a new leader completes the newest proposal of a majority");
+        {} on Replica(ReplicaBug::LeadsWhenOutvoted) => killed("outvoted", "a new leader completes the newest proposal of a majority");
 
     // ---- periods ----
     "records updates of old periods", "an unknown identifier is new",
         { is_in_window: |period, own| period <= own + 1 } => killed("periods", "an update is applied at most once");
     "repeats an update in a later period", "the update was refused",
-        { repeat_in: |_, latest| latest } => killed("periods", "an update is applied at most once");
+        {} on Client(ClientBug::RetriesInLaterPeriod) => killed("periods", "an update is applied at most once");
     "moves members that have not confirmed", "they will learn the period",
         { moves: |_| true } => killed("periods-duplicates", "a late duplicate is never recorded again");
     "drops a member's previous window", "the member has moved",
@@ -342,27 +368,27 @@ pub const BUGS: &[Bug] = bugs! {
     "measures no time", "ticks happen by themselves",
         { measured_ms: |_, _| 0 } => killed("expiry", "gossip terminates");
     "drops the duration of a write", "a write is a put",
-        {} on DriverMutation::Store(StoreBug::DropsDuration) => killed("expiry", "every deadline eventually passes");
+        {} on Store(StoreBug::DropsDuration) => killed("expiry", "every deadline eventually passes");
     "puts a whole outage into one tick", "the time has really passed",
         { tick_ms: |measured_ms| measured_ms } => killed("expiry", "a tick reports at most two seconds");
     "keeps its measured time after its own tick", "the stopwatch runs on",
-        { left_after_tick: |elapsed_ms| elapsed_ms } => killed("lease-crash", "nothing expires early");
+        {} on Replica(ReplicaBug::KeepsMeasuredTime) => killed("lease-crash", "nothing expires early");
     "takes a completed tick for its own", "this replica has proposed it",
         { is_own_proposal: |_| true } => killed("lease-leader-change", "nothing expires early");
 
     // ---- conditions and batches ----
     "applies conditional batches without a vote", "a batch is a causal update",
-        {} on DriverMutation::Store(StoreBug::CausalConditions) => killed("lease-competing", "a lock has one holder at each position");
+        {} on Store(StoreBug::CausalConditions) => killed("lease-competing", "a lock has one holder at each position");
     "tests conditions without the rest of the proposal", "the value has all earlier updates",
-        {} on DriverMutation::Store(StoreBug::IgnoresEarlierBatches) => killed("versions", "a conditional write replaces only its version");
+        {} on Store(StoreBug::IgnoresEarlierBatches) => killed("versions", "a conditional write replaces only its version");
     "renews the lease of another holder", "the key is still there",
-        {} on DriverMutation::Store(StoreBug::IgnoresHolder) => killed("lease-competing", "a lock has one holder at each position");
+        {} on Store(StoreBug::IgnoresHolder) => killed("lease-competing", "a lock has one holder at each position");
     "compares texts in place of versions", "an equal text means that nobody has written",
-        {} on DriverMutation::Store(StoreBug::ComparesTexts) => killed("versions", "a conditional write replaces only its version");
+        {} on Store(StoreBug::ComparesTexts) => killed("versions", "a conditional write replaces only its version");
     "applies only the first change of a batch", "an update has one key",
-        {} on DriverMutation::Store(StoreBug::AppliesFirstChange) => killed("batches", "a batch takes effect whole or not at all");
+        {} on Store(StoreBug::AppliesFirstChange) => killed("batches", "a batch takes effect whole or not at all");
     "merges a second record into one change of a batch", "the changes share their timestamps",
-        {} on DriverMutation::Store(StoreBug::MergesFirstChange) => killed("batches-sent-twice", "a batch takes effect whole or not at all");
+        {} on Store(StoreBug::MergesFirstChange) => killed("batches-sent-twice", "a batch takes effect whole or not at all");
 
     // ---- readers ----
     "never tells a reader that it is too old", "the log has all records that anyone lacks",
@@ -374,13 +400,13 @@ pub const BUGS: &[Bug] = bugs! {
     "tells a reader only of new records", "a reply without records is useless",
         { has_news_for_reader: |reader, member| !reader.replica_ts.covers(&member.replica_ts) } => killed("reader", "logs are eventually empty");
     "gives a reader the votes of its copy", "a copy is a copy",
-        { reader_keeps_votes: || true } => killed("reader-vote", "gossip terminates");
+        {} on Copy(CopyBug::ReaderTakesVotes) => killed("reader-vote", "gossip terminates");
 
     // ---- the start ----
     "starts with an empty disk alone", "silent peers know nothing",
         { may_start_alone: |_| true } => killed("handshake", "a starting replica waits for the answers of its peers");
     "misses only the first replica's records", "the other origins send their records again",
-        { first_lost: |expected, held| first_beyond(expected, held).filter(|key| key.origin == ReplicaId(0)) } => killed("old-copy-votes", "a replica stops if a peer knows that it has lost state");
+        { first_lost: |expected, held| expected.first_beyond(held).filter(|key| key.origin == ReplicaId(0)) } => killed("old-copy-votes", "a replica stops if a peer knows that it has lost state");
     "compares only the view after a start", "each vote begins with a view",
         { has_forgotten: |made, kept| made.view > kept.view } => killed("old-copy-votes", "a replica stops if a peer knows that it has lost state");
     "ignores different digests", "equal counts mean equal records",
@@ -408,7 +434,7 @@ pub const BUGS: &[Bug] = bugs! {
     "replies before the vote", "the majority will agree",
         {} on DriverMutation::RepliesBeforeVote => killed("bank-leader-restart", "an ordered update survives the loss of a replica");
     "drops the position from the session", "the entries of the replicas are enough",
-        { observe: |ts, reply| ts.merge(&reply.with(ReplicaId::SEQUENCER, 0)) } => killed("bank-leader-change", "monotonic writes");
+        {} on Client(ClientBug::IgnoresPositions) => killed("bank-leader-change", "monotonic writes");
     "reuses its view after a crash", "no other leader was elected",
         { next_round: |view, me| if view.leader == me { view.round.max(1) } else { view.round + 1 } } => killed("bank-leader-restart", "ordered updates run in the same order everywhere");
     "counts one vote as a majority", "the leader knows best",
@@ -428,7 +454,7 @@ pub const BUGS: &[Bug] = bugs! {
     "always leads the first round", "the leader's number makes a view unique",
         { next_round: |view, _| view.round.max(1) } => killed("bank-leader-restart", "a ballot belongs to one proposal");
     "never replaces a leader", "a leader will answer in the end",
-        {} on DriverMutation::Drops(EffectKind::VoteTimer) => killed("bank-outage", "a majority makes progress while a minority stays down");
+        {} on Drops(EffectKind::VoteTimer) => killed("bank-outage", "a majority makes progress while a minority stays down");
 
     // ---- immediate updates ----
     "counts an update among the earlier decisions", "positions count from one",
@@ -466,49 +492,48 @@ pub const BUGS: &[Bug] = bugs! {
     "starts the feed at zero", "a new feed has forgotten nothing",
         { feed_floor_at_start: |ts| Timestamp::zero(ts.len()) } => killed("subscribers", "a subscriber gets every update once and in order");
     "settles all applied updates", "the peers will apply them too",
-        { settled: |_, value_ts| value_ts.clone() } => killed("settled", "a settled update is applied everywhere");
+        {} on Commit(CommitBug::SettlesApplied) => killed("settled", "a settled update is applied everywhere");
     "never settles an update", "tombstones are small",
-        { settled: |discarded, _| Timestamp::zero(discarded.len()) } => killed("settled", "every update is eventually settled");
+        {} on Commit(CommitBug::NeverSettles) => killed("settled", "every update is eventually settled");
 
     // ---- the driver and the disk ----
     "replies before its peers have the update", "gossip follows soon",
-        {} on DriverMutation::Drops(EffectKind::Holds) => killed("held-replies", "a reply waits until enough replicas have the update");
+        {} on Drops(EffectKind::Holds) => killed("held-replies", "a reply waits until enough replicas have the update");
     "sends before it is durable", "the disk is slow",
         {} on DriverMutation::SendsBeforeSync => killed("crash", "nothing is sent before it is durable");
     "never starts timers", "a message was sent, so a reply will come",
-        {} on DriverMutation::Drops(EffectKind::Timers) => killed("monotonic-reads", "a timer runs for each peer and each open request");
+        {} on Drops(EffectKind::Timers) => killed("monotonic-reads", "a timer runs for each peer and each open request");
     "reports no replies to its caller", "the session's timestamp says it",
-        {} on DriverMutation::Drops(EffectKind::Reports) => killed("monotonic-reads", "a client gets each reply once");
+        {} on Drops(EffectKind::Reports) => killed("monotonic-reads", "a client gets each reply once");
     "does not report lost state", "it catches up",
-        {} on DriverMutation::Drops(EffectKind::Reports) => killed("old-copy", "a replica that lost updates reports it");
+        {} on Drops(EffectKind::Reports) => killed("old-copy", "a replica that lost updates reports it");
     "never retries requests", "the network delivers",
-        {} on DriverMutation::Drops(EffectKind::Retries) => killed("concurrent-retries", "an open request goes to the next replica");
+        {} on Drops(EffectKind::Retries) => killed("concurrent-retries", "an open request goes to the next replica");
     "never pulls missing updates", "gossip will bring it",
-        {} on DriverMutation::Drops(EffectKind::Pulls) => killed("pull", "a replica requests missing updates at once");
+        {} on Drops(EffectKind::Pulls) => killed("pull", "a replica requests missing updates at once");
     "does not send a full batch at once", "it fires soon",
-        {} on DriverMutation::Drops(EffectKind::Batches) => killed("batch", "a full batch goes to every partner at once");
+        {} on Drops(EffectKind::Batches) => killed("batch", "a full batch goes to every partner at once");
     "sends the first fragment only", "the rest will follow",
-        {} on DriverMutation::Drops(EffectKind::Fragments) => killed("fragments", "fragments have the same content as their message");
+        {} on Drops(EffectKind::Fragments) => killed("fragments", "fragments have the same content as their message");
     "loses synced writes", "fsync was acknowledged",
         {} on DriverMutation::LosesSyncedWrites => killed("crash", "timestamps refer only to existing updates");
     "forgets to journal gossip", "the peer has it",
         {} on DriverMutation::SkipsGossipRecords => killed("two-clients", "the journal reproduces the replica");
 
     // ---- found by tests: updates and queries ----
-    "never advances the replica timestamp", { count: |held, _, _| held.clone() } => test;
-    "never advances the value timestamp", { reflect: |_, _, _, _| () } => test;
-    "awaits the wrong record", { awaits: |_, _, _| Some(RecordKey { origin: ReplicaId(1), seq: 7 }) } => test;
-    "drops identifiers of blocked updates", { forgets: |f| f.everywhere && f.candidate < f.acknowledged } => test;
-    "blocks every query", { may_answer: |_, _, _| false } => test;
-    "compares only 8 bits of a count", { may_answer: |prev, ts, _| covers::<8>(ts, prev) } => test;
-    "compares only 16 bits of a count", { may_answer: |prev, ts, _| covers::<16>(ts, prev) } => test;
-    "compares only 32 bits of a count", { may_answer: |prev, ts, _| covers::<32>(ts, prev) } => test;
+    "never advances the replica timestamp", {} on Replica(ReplicaBug::KeepsReplicaTimestamp) => test;
+    "never advances the value timestamp", {} on Commit(CommitBug::KeepsValueTimestamp) => test;
+    "drops identifiers of blocked updates", {} on Commit(CommitBug::ForgetsBlocked) => test;
+    "blocks every query", {} on Replica(ReplicaBug::BlocksEveryQuery) => test;
+    "compares only 8 bits of a count", {} on Replica(ReplicaBug::ComparesBits(8)) => test;
+    "compares only 16 bits of a count", {} on Replica(ReplicaBug::ComparesBits(16)) => test;
+    "compares only 32 bits of a count", {} on Replica(ReplicaBug::ComparesBits(32)) => test;
 
     // ---- found by tests: gossip ----
-    "never has news for a peer", { has_news: |_, _, _| false } => test;
-    "assumes at start that peers have its log", { knows_at_start: |_, _, held| held.clone() } => test;
+    "never has news for a peer", {} on Replica(ReplicaBug::NeverHasNews) => test;
+    "assumes at start that peers have its log", {} on Replica(ReplicaBug::StartsWithOwnLog) => test;
     "updates its timestamp table from a fragment",
-        { learn: |known, ts, _, covered| { let mut known = known.clone(); if covered { known.merge(ts); } known } } => test;
+        {} on Replica(ReplicaBug::LearnsFromFragment) => test;
 
     // ---- found by tests: comparison of values ----
     "compares at a target before its capture", { may_compare: |_, _, has_lost| !has_lost } => test;
@@ -535,7 +560,7 @@ pub const BUGS: &[Bug] = bugs! {
     "drops a member's present window", { may_have_recorded: |period, _, previous| period.abs_diff(previous) <= 1 } => test;
     "drops identifiers of later periods", { is_recent: |period, newest| period.abs_diff(newest) <= 1 } => test;
     "drops the window of a lost member", { keeps_window: |state| state == MemberState::Active } => test;
-    "expires identifiers of blocked records", { keeps_blocked_identifiers: || false } => test;
+    "expires identifiers of blocked records", {} on Commit(CommitBug::ExpiresBlocked) => test;
     "orders expired updates", { may_order: |_| true } => test;
 
     // ---- found by the simulator ----
@@ -598,18 +623,9 @@ pub fn find(name: &str) -> Option<&'static Mutant> {
     exact.or(if found.next().is_none() { Some(first) } else { None })
 }
 
-/// Returns the rules of the protocol with the seeded bug of this name. Panics if there is no such bug.
+/// Returns the rules with the seeded bug of this name. Panics unless the bug changes only rules.
 pub fn rules_of(name: &str) -> &'static Rules {
-    let tested = BUGS.iter().find_map(|bug| match *bug {
-        Bug::Test(known, rules) => (known == name).then_some(rules),
-        Bug::Model(_) | Bug::Simulator(..) => None,
-    });
-    let rules = tested.or_else(|| Some(find(name)?.rules));
-    rules.unwrap_or_else(|| panic!("there is no seeded bug {name:?}"))
-}
-
-/// Compares only the lowest bits of each count.
-fn covers<const BITS: u32>(a: &Timestamp, b: &Timestamp) -> bool {
-    let low = |count: u64| count & ((1 << BITS) - 1);
-    a.entries().zip(b.entries()).all(|((_, a), (_, b))| low(a) >= low(b))
+    let Variant { rules, driver } = Variant::with_bug(name);
+    assert_eq!(driver, DriverMutation::None, "{name:?} is a bug around the step");
+    rules
 }

@@ -8,16 +8,16 @@ use crate::{
         Tables, Target, Trace, Transition,
     },
     model::{ExpectedVerdict, Model, NetworkModel, Restart},
+    mutants::Variant,
     node::{
-        ClientNode, ClientNodeState, DriverMutation, MemberState, MembershipEvent, Node, NodeState,
-        Outgoing, ReplicaNode, ReplicaNodeState,
+        ClientNode, ClientNodeState, MemberState, MembershipEvent, Node, NodeState, Outgoing,
+        ReplicaNode, ReplicaNodeState,
     },
     properties::{Kind, MAJORITY_PROGRESS, PROPERTIES, Property, Scope},
     view::{Constants, View},
 };
 use chinwag_proto::{
-    ClientId, Destination, Input, Message, Phase, Refusal, ReplicaId, Rules, Sender, Sequencing,
-    Timer,
+    ClientId, Destination, Input, Message, Phase, Refusal, ReplicaId, Sender, Sequencing, Timer,
 };
 
 /// A model's system.
@@ -56,9 +56,9 @@ fn bits() -> impl Iterator<Item = u32> {
 }
 
 impl System {
-    /// The system of a model, under these rules and with such disks.
-    pub fn new(model: &Model, rules: &'static Rules, disk: DriverMutation) -> Self {
-        let nodes = model.nodes(rules, disk);
+    /// The system of a model, with this variant of the protocol.
+    pub fn new(model: &Model, variant: Variant) -> Self {
+        let nodes = model.nodes(variant);
         let infos = PROPERTIES.iter().zip(bits()).map(|(p, bit)| PropertyInfo {
             name: p.name,
             expectation: match (p.kind, p.scope) {

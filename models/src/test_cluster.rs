@@ -3,10 +3,11 @@
 //! There is no clock, so a test fires the timers that it needs. The cluster checks nothing itself: a [`Hook`]
 //! sees each step. Hosts, disks and time are the subject of the simulator.
 
+use crate::mutants::Variant;
 use chinwag_proto::{
     Change, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, ManagerState,
-    Membership, Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Rules,
-    Sender, Serial, Service, Timer, Timestamp, Update,
+    Membership, Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Sender,
+    Serial, Service, Timer, Timestamp, Update,
 };
 use chinwag_services::{Store, StoreOp, StoreQuery};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,7 @@ pub struct TestCluster<S: Service, H: Hook<S>> {
     pub events: Vec<(Sender, Event<S>)>,
     /// The observer of each step.
     pub hook: H,
-    rules: &'static Rules,
+    variant: Variant,
     /// The initial count of every replica, and the initial serial number of every client.
     first_count: u64,
     /// The number of messages sent so far, by kind.
@@ -295,25 +296,26 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     /// Starts empty replicas, which gossip to all others unless `configure` changes that.
     pub fn new(
         membership: Membership,
-        rules: &'static Rules,
+        variant: Variant,
         hook: H,
         configure: impl Fn(&mut ReplicaManager),
     ) -> Self {
-        Self::starting_at(0, membership, rules, hook, configure)
+        Self::starting_at(0, membership, variant, hook, configure)
     }
 
     /// Starts the replicas and the clients of a setting. `configure` makes further changes.
     pub fn with_setting(
         setting: &Setting,
-        rules: &'static Rules,
+        variant: Variant,
         hook: H,
         configure: impl Fn(&mut ReplicaManager),
     ) -> Self {
         let membership = setting.membership();
-        let mut cluster = Self::starting_at(setting.first_count, membership, rules, hook, |node| {
-            setting.configure(node);
-            configure(node);
-        });
+        let mut cluster =
+            Self::starting_at(setting.first_count, membership, variant, hook, |node| {
+                setting.configure(node);
+                configure(node);
+            });
         for client in 0..setting.clients {
             let home = ReplicaId(client as u16 % membership.replicas);
             cluster.client_with(Routing::Home(home), |node| node.copies = setting.copies);
@@ -324,12 +326,12 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     fn starting_at(
         first_count: u64,
         membership: Membership,
-        rules: &'static Rules,
+        variant: Variant,
         hook: H,
         configure: impl Fn(&mut ReplicaManager),
     ) -> Self {
         let replica = |id| {
-            let mut node = ReplicaManager::new(id, membership).with_rules(rules);
+            let mut node = ReplicaManager::new(id, membership).with_rules(variant.rules);
             configure(&mut node);
             TestReplica::new(node, replica_at(membership, first_count))
         };
@@ -342,7 +344,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
             isolated: BTreeSet::new(),
             events: Vec::new(),
             hook,
-            rules,
+            variant,
             first_count,
             sent: BTreeMap::new(),
             last_request: 0,
@@ -368,7 +370,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     pub fn client_with(&mut self, routing: Routing, configure: impl Fn(&mut FrontEnd)) -> usize {
         let client = self.clients.len();
         let id = ClientId(client as u64);
-        let mut node = FrontEnd::new(id, 0, self.membership, routing).with_rules(self.rules);
+        let mut node = FrontEnd::new(id, 0, self.membership, routing);
         configure(&mut node);
         let mut state = node.start(timestamp_at(self.membership, self.first_count));
         state.next = self.first_count;
@@ -562,7 +564,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         }
         let mut recovered = replica.checkpoint.clone();
         for change in &replica.journal {
-            recovered.commit(replica.node.rules(), change);
+            self.variant.driver.commit(&mut recovered, self.variant.rules, change);
         }
         self.failure = self.hook.before_crash(replica, &recovered).err();
         *replica = TestReplica::new(replica.node.clone(), recovered);
@@ -576,7 +578,8 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         }
         let replica = &mut self.replicas[id.index()];
         let mut fx = Effects::default();
-        replica.state = Some(replica.node.start(replica.checkpoint.clone(), &mut fx));
+        replica.state =
+            Some(self.variant.driver.start(&replica.node, replica.checkpoint.clone(), &mut fx));
         self.perform(id, fx);
         self.failure = self.hook.replica_started(&self.replicas[id.index()]).err();
     }
@@ -601,7 +604,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         }
         let mut fx = Effects::default();
         let result = self.hook.before_replica_step(node, state, &input).and_then(|()| {
-            node.handle(state, input, &mut fx);
+            fx = self.variant.driver.replica_step(node, state, input);
             self.hook.after_replica_step(node, state, &fx)
         });
         self.failure = result.err();
@@ -619,8 +622,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     fn step_client(&mut self, client: usize, input: Input<S>) {
         let TestClient { node, state, answers, told } = &mut self.clients[client];
         let before = state.ts.clone();
-        let mut fx = Effects::default();
-        node.handle(state, input, &mut fx);
+        let fx = self.variant.driver.client_step(node, state, input);
         for event in &fx.events {
             match event {
                 Event::Answered { answer, .. } => answers.push(answer.clone()),
@@ -812,14 +814,12 @@ fn timestamp_at(membership: Membership, count: u64) -> Timestamp {
 /// Returns a replica after this many updates of each origin. All of them have left the log and the
 /// deduplication table.
 fn replica_at<S: Service>(membership: Membership, count: u64) -> Replica<S> {
-    let empty = Replica::<S>::empty(membership.replicas.into());
-    if count == 0 {
-        return empty;
+    let mut replica = Replica::<S>::empty(membership.replicas.into());
+    if count > 0 {
+        let ts = timestamp_at(membership, count);
+        replica.causal.replica_ts = ts.clone();
+        replica.causal.value_ts = ts.clone();
+        replica.causal.discard(&ts);
     }
-    let mut fields = serde_json::to_value(empty).expect("an empty replica is JSON");
-    for field in ["value_ts", "replica_ts", "discarded", "everywhere"] {
-        *fields.get_mut(field).expect("the replica has this field") =
-            serde_json::json!(timestamp_at(membership, count));
-    }
-    serde_json::from_value(fields).expect("the replica has the same fields")
+    replica
 }

@@ -10,12 +10,13 @@ use actor::{ANY_MEMBER, ANY_REPLICA, Msg, NodeActor};
 use chinwag_models::{
     engine::System as _,
     model::{Model, NetworkModel},
-    node::{DriverMutation, Node, NodeState},
+    mutants::Variant,
+    node::{Node, NodeState},
     properties::{Kind, PROPERTIES, Property, Scope},
     system::{NodeEvent, System},
     view::{Constants, View},
 };
-use chinwag_proto::{Membership, Message, Rules, Timer};
+use chinwag_proto::{Membership, Message, Timer};
 use stateright::{
     Model as _,
     actor::{ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network},
@@ -50,8 +51,8 @@ pub struct UnreducedModel {
 }
 
 impl UnreducedModel {
-    /// The model under these rules and with such disks.
-    pub fn new(model: &Model, rules: &'static Rules, disk: DriverMutation) -> Self {
+    /// The model with this variant of the protocol.
+    pub fn new(model: &Model, variant: Variant) -> Self {
         let lossy = match model.network {
             NetworkModel::Lossy => LossyNetwork::Yes,
             // Where losing is no action of its own, a message that is never delivered is as good as lost.
@@ -70,7 +71,7 @@ impl UnreducedModel {
             | NetworkModel::DuplicatesRequests => Network::new_unordered_nonduplicating([]),
         };
         let inner = ActorModel::new((), ())
-            .actors(model.nodes(rules, disk).into_iter().map(NodeActor))
+            .actors(model.nodes(variant).into_iter().map(NodeActor))
             .init_network(network)
             .lossy_network(lossy)
             .max_crashes(1); // At one time: `actions` and the replicas' budgets say how often.
@@ -82,7 +83,7 @@ impl UnreducedModel {
             net,
             membership,
             constants,
-            system: Arc::new(System::new(model, rules, disk)),
+            system: Arc::new(System::new(model, variant)),
             events: Arc::default(),
         }
     }

@@ -7,12 +7,12 @@ use chinwag_models::{
     engine::{Envelope, Evaluation, Expectation, System as _, Transition},
     explain::describe,
     model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind},
-    mutants::rules_of,
-    node::{DriverMutation, MembershipEvent, NodeState},
+    mutants::Variant,
+    node::{MembershipEvent, NodeState},
     properties::TERMINATION,
     system::{NodeEvent, System},
 };
-use chinwag_proto::{Limits, Rules, rules::STANDARD};
+use chinwag_proto::Limits;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::SliceRandom};
 use std::collections::BTreeSet;
 
@@ -167,7 +167,7 @@ fn add_recovery(model: &mut Model, random: &mut Xoshiro256PlusPlus) -> usize {
 
 impl Walk {
     /// Runs the walk of a seed until its end or its first violation.
-    fn run(mix: Mix, seed: u64, rules: &'static Rules, story: Option<Vec<String>>) -> Self {
+    fn run(mix: Mix, seed: u64, variant: Variant, story: Option<Vec<String>>) -> Self {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut model = random_model(&mut random);
         if mix == Mix::Absences {
@@ -179,7 +179,7 @@ impl Walk {
             let homes = (0..3).map(|_| random.random_range(0..model.replicas)).collect::<Vec<_>>();
             model.replica_choice = ReplicaChoice::Home(homes.leak());
         }
-        let system = System::new(&model, rules, DriverMutation::None);
+        let system = System::new(&model, variant);
         let starts: Vec<_> = (0..system.nodes()).map(|node| system.start(node)).collect();
         let locals = starts.iter().map(|start| start.local.clone()).collect();
         let mut walk = Self {
@@ -394,8 +394,8 @@ impl Walk {
 fn assert_properties(mix: Mix) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
     for seed in 0..WALKS {
-        let walk = Walk::run(mix, seed, &STANDARD, None);
-        assert!(walk.violated().is_empty(), "{}", story_of(mix, seed, &STANDARD));
+        let walk = Walk::run(mix, seed, Variant::CORRECT, None);
+        assert!(walk.violated().is_empty(), "{}", story_of(mix, seed, Variant::CORRECT));
         let found = walk.system.properties().iter().filter(|p| p.is_found_by(walk.verdict));
         seen.extend(found.map(|p| p.name));
     }
@@ -403,8 +403,8 @@ fn assert_properties(mix: Mix) -> BTreeSet<&'static str> {
 }
 
 /// Describes the model, the steps and the last state of the walk of a seed.
-fn story_of(mix: Mix, seed: u64, rules: &'static Rules) -> String {
-    let walk = Walk::run(mix, seed, rules, Some(Vec::new()));
+fn story_of(mix: Mix, seed: u64, variant: Variant) -> String {
+    let walk = Walk::run(mix, seed, variant, Some(Vec::new()));
     let model = chinwag_models::explain::describe_model(&walk.system.model, None);
     let states = walk.locals.iter().map(|local| describe(local).to_string());
     let lines: Vec<_> = walk.story.iter().flatten().cloned().chain(states).collect();
@@ -471,7 +471,8 @@ fn random_recoveries_find_their_seeded_bugs() {
 /// Asserts that each seeded bug violates its property in some walk.
 fn assert_found(mix: Mix, bugs: &[(&str, &str)]) {
     for (bug, property) in bugs {
-        let finds = |seed| Walk::run(mix, seed, rules_of(bug), None).violated().contains(property);
+        let finds =
+            |seed| Walk::run(mix, seed, Variant::with_bug(bug), None).violated().contains(property);
         assert!((0..WALKS).any(finds), "no run finds `{bug}`");
     }
 }

@@ -26,9 +26,9 @@ fn checking_nodes_and_pairs_equals_checking_the_whole() {
             "applies duplicates",
             "stamps with the replica timestamp",
         ] {
-            let (_, rules, disk) = bug(name);
-            let system = System::new(model, rules, disk);
-            let plain = UnreducedModel::new(model, rules, disk);
+            let (_, variant) = bug(name);
+            let system = System::new(model, variant);
+            let plain = UnreducedModel::new(model, variant);
             explore(&plain, |state| {
                 let locals = plain.locals(state);
                 let mut parts = Evaluation::NOTHING;

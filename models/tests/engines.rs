@@ -18,8 +18,8 @@ fn opinion(report: &Report) -> SearchResult {
     SearchResult { unique, generated, depth, verdicts: verdicts(report) }
 }
 
-fn plain(model: &Model, (_, rules, disk): Bug) -> UnreducedModel {
-    UnreducedModel::new(model, rules, disk)
+fn plain(model: &Model, (_, variant): Bug) -> UnreducedModel {
+    UnreducedModel::new(model, variant)
 }
 
 /// Checks that a checker of stateright agrees, except for the lengths of paths (see `explore`).

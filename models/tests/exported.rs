@@ -7,13 +7,11 @@ use chinwag_models::{
     },
     explain::{Action, Snapshot, state_view},
     model::{Family, Model},
-    mutants::{Expected, MUTANTS, Mutant},
-    node::DriverMutation,
+    mutants::{Expected, MUTANTS, Mutant, Variant},
     recording::Recording,
     scenario::{PROTOCOL, Script, StopReason, export, is_exportable},
     system::System,
 };
-use chinwag_proto::rules::STANDARD;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde_json::Value;
 use stateright::Model as _;
@@ -27,9 +25,9 @@ const STEPS: usize = 40;
 const LONGEST: usize = 500;
 
 fn tables(model: &Model, mutant: Option<&'static Mutant>) -> Arc<Tables<System>> {
-    let (rules, disk) = mutant.map_or((&STANDARD, DriverMutation::None), |m| (m.rules, m.driver));
+    let variant = mutant.map_or(Variant::CORRECT, |m| m.variant);
     let model = mutant.map_or_else(|| model.clone(), |mutant| mutant.adapt_model(model));
-    let system = Arc::new(System::new(&model, rules, disk));
+    let system = Arc::new(System::new(&model, variant));
     let rules = system.rules();
     Arc::new(Tables::new(system, rules))
 }

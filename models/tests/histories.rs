@@ -25,8 +25,8 @@ const HISTORY_MODELS: &[Model] = &[
 /// How many different histories there are, and how many of them are refuted. Panics where the checkers
 /// differ.
 fn count_histories(model: &Model, name: &str) -> (usize, usize) {
-    let (_, rules, disk) = bug(name);
-    let plain = UnreducedModel::new(model, rules, disk);
+    let (_, variant) = bug(name);
+    let plain = UnreducedModel::new(model, variant);
     let setting = model.constants();
     let mut verdicts: HashMap<History<Tag, ClientMessage>, bool> = HashMap::new();
     explore(&plain, |state| {

@@ -4,11 +4,9 @@ use chinwag_models::{
     catalogue,
     engine::{self, Options, Report, Tables, search},
     model::{DEFAULTS, Family, Links, Model, NetworkModel, ReplicaChoice, ServiceKind},
-    mutants::{self, Expected, MUTANTS, Mutant},
-    node::DriverMutation,
+    mutants::{self, Expected, MUTANTS, Mutant, Variant},
     system::System,
 };
-use chinwag_proto::{Rules, rules::STANDARD};
 use std::{
     collections::{BTreeMap, HashSet},
     hash::Hash,
@@ -51,12 +49,12 @@ pub const SMALL: &[Model] = &[
 ];
 
 /// A seeded bug.
-pub type Bug = (&'static str, &'static Rules, DriverMutation);
+pub type Bug = (&'static str, Variant);
 
 /// No bug, and all seeded bugs.
 pub fn bugs() -> Vec<Bug> {
-    let mutants = MUTANTS.iter().map(|mutant| (mutant.name, mutant.rules, mutant.driver));
-    [("no bug", &STANDARD, DriverMutation::None)].into_iter().chain(mutants).collect()
+    let mutants = MUTANTS.iter().map(|mutant| (mutant.name, mutant.variant));
+    [("no bug", Variant::CORRECT)].into_iter().chain(mutants).collect()
 }
 
 /// No bug, and the bugs that can show in a model: those of the vote if it has ordered updates, and
@@ -85,8 +83,8 @@ pub fn bug(name: &str) -> Bug {
 }
 
 /// The tables of a model with a bug, with all that the model reduces, or nothing.
-pub fn tables(model: &Model, (_, rules, disk): Bug, reduce: bool) -> Arc<Tables<System>> {
-    let system = Arc::new(System::new(model, rules, disk));
+pub fn tables(model: &Model, (_, variant): Bug, reduce: bool) -> Arc<Tables<System>> {
+    let system = Arc::new(System::new(model, variant));
     let mut network = system.rules();
     if !reduce {
         network = engine::ModelOptions {

@@ -1,5 +1,5 @@
 (** The handlers of the replica, with everything that they decide and send: each follows the
-    function of the same name in src/replica_manager/. [Simulation] proves that a handler does
+    function of the same name in src/causal/, with the limits of src/replica_manager/. [Simulation] proves that a handler does
     nothing but steps of [System]. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.

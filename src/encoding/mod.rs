@@ -127,9 +127,9 @@ pub fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> {
     }
 }
 
-/// Encodes a struct whose first field is `value: S`. The parameter `rest` has `()` in this field.
+/// Encodes a replica with this value. The parameter `rest` is the replica with `()` as its value.
 ///
-/// The bytes are those of the whole struct. The value is encoded apart, because it is the largest part of a
+/// The bytes are those of the whole replica. The value is encoded apart, because it is the largest part of a
 /// snapshot, and erased data are slow inside other types.
 pub fn encode_with_value<S: Service, T: Datum>(value: &S, rest: &T) -> Result<Vec<u8>, DataError> {
     let (head, unit) = before_rest::<S>();
@@ -137,7 +137,7 @@ pub fn encode_with_value<S: Service, T: Datum>(value: &S, rest: &T) -> Result<Ve
     append::<S, S>(value, &mut bytes).map_err(in_value::<S>)?;
     let rest = encode::<S, T>(rest)?;
     let rest = rest.strip_prefix(head).and_then(|rest| rest.strip_prefix(unit));
-    bytes.extend_from_slice(rest.expect("the first field is `value: ()`"));
+    bytes.extend_from_slice(rest.expect("a replica begins with its value"));
     Ok(bytes)
 }
 
@@ -149,10 +149,14 @@ pub fn decode_with_value<S: Service, T: Datum>(bytes: &[u8]) -> Result<(S, T), D
     Ok((value, decode::<S, T>(&[head, unit, rest].concat())?))
 }
 
-/// Returns the bytes of a struct before the content of its first field `value`, and the bytes of `()`.
+/// Returns the bytes of a replica before the data of its value, and the bytes of `()`.
 fn before_rest<S: Service>() -> (&'static [u8], &'static [u8]) {
-    // In CBOR: the beginning of a map and a text of five bytes, and null.
-    if is_compact::<S>() { (b"", b"") } else { (b"\xbf\x65value", b"\xf6") }
+    // In CBOR: three times the beginning of a map and a text with its length, and null.
+    if is_compact::<S>() {
+        (b"", b"")
+    } else {
+        (b"\xbf\x66causal\xbf\x65value\xbf\x64data", b"\xf6")
+    }
 }
 
 fn in_value<S: Service>(error: DataError) -> DataError {

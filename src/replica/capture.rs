@@ -9,8 +9,11 @@
 //! timestamp covers its dependencies. The order in which a replica has processed them is therefore a causal
 //! one, and the law of the service makes the results equal.
 
-use super::{Replica, retired::RetiredEntries};
-use crate::{AppliedUpdate, LogRecord, ProcessedRecord, Rules, Service, Timestamp};
+use super::Replica;
+use crate::{
+    AppliedUpdate, LogRecord, ProcessedRecord, Rules, Service, Timestamp,
+    components::RetiredEntries,
+};
 use std::collections::BTreeSet;
 
 /// A clone of the value of a replica, and the records that the replica has processed since.
@@ -42,9 +45,9 @@ impl<S: Service> Capture<S> {
     /// Clones the value of a replica between two steps.
     pub fn of(replica: &Replica<S>) -> Self {
         Self {
-            value: replica.value.clone(),
-            value_ts: replica.value_ts.clone(),
-            retired: replica.retired.clone(),
+            value: replica.value().clone(),
+            value_ts: replica.value_ts().clone(),
+            retired: replica.causal.value.retired.clone(),
             later: Vec::new(),
             later_bytes: 0,
         }
@@ -67,7 +70,7 @@ impl<S: Service> Capture<S> {
     pub fn reach(&self, rules: &Rules, replica: &Replica<S>, target: &Timestamp) -> Reach {
         if !rules.may_compare(&self.value_ts, target, replica.has_lost(target)) {
             Reach::Never
-        } else if rules.has_reached(&replica.value_ts, &replica.replica_ts, target) {
+        } else if rules.has_reached(replica.value_ts(), replica.replica_ts(), target) {
             Reach::Reached
         } else {
             Reach::NotYet

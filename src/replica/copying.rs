@@ -33,10 +33,10 @@ impl<S: Service> Replica<S> {
         if self.history.secret != own.history.secret || self.timeline() != own.timeline() {
             return Err(CopyRefusal::OtherHistory);
         }
-        let has_gaps = own.gaps().iter().all(|gap| gap.end <= self.replica_ts.get(gap.origin));
+        let has_gaps = own.gaps().iter().all(|gap| gap.end <= self.replica_ts().get(gap.origin));
         if self.epoch() < own.epoch()
             || !has_gaps
-            || !rules.may_install(&self.replica_ts, &own.discarded)
+            || !rules.may_install(self.replica_ts(), own.discarded())
         {
             return Err(CopyRefusal::Older);
         }
@@ -46,18 +46,15 @@ impl<S: Service> Replica<S> {
         }
 
         self.membership_state.take_place_of(&own.membership_state);
-        if rules.keeps_own_votes() {
-            self.votes = own.votes.clone();
-        }
-        let mut replica_ts = self.replica_ts.clone();
+        // A member keeps its own promises in the vote, and never takes over those in a copy.
+        self.votes = own.votes.clone();
+        let mut replica_ts = self.replica_ts().clone();
         let mut records = Vec::new();
-        if rules.replays_log() {
-            for (origin, _) in own.replica_ts.entries() {
-                records.extend(own.records_after(origin, replica_ts.get(origin)));
-            }
-            records.sort_unstable_by_key(|record| record.key());
-            replica_ts.merge(&own.replica_ts);
+        for (origin, _) in own.replica_ts().entries() {
+            records.extend(own.records_after(origin, replica_ts.get(origin)));
         }
+        records.sort_unstable_by_key(|record| record.key());
+        replica_ts.merge(own.replica_ts());
         let replay = Change::Log { replica_ts, records };
         self.commit(rules, &replay);
         if let Some(group) = self.group().filter(|group| group.epoch > own.epoch()).cloned() {

@@ -4,7 +4,7 @@
 //! client that has seen updates which are not in the backup. Such a client is refused.
 
 use super::Replica;
-use crate::{GAP_NUMBERS, Limits, LogRecord, Pending, ReplicaId, Rules, Service, Timestamp, View};
+use crate::{GAP_NUMBERS, Limits, ReplicaId, Service, Timestamp, View};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -44,52 +44,43 @@ impl<S: Service> Replica<S> {
     ///
     /// `restore` is the identifier of the backup, and the lowest permitted `start`. With `same_cluster`,
     /// sessions of the old cluster stay valid if the backup contains everything that they have seen.
-    pub fn restored(
-        &self,
-        rules: &Rules,
-        entries: usize,
-        same_cluster: bool,
-        restore: (u64, u64),
-    ) -> Self {
-        self.clone().restored_in_steps(rules, entries, same_cluster, restore, |_| {})
+    pub fn restored(&self, entries: usize, same_cluster: bool, restore: (u64, u64)) -> Self {
+        self.clone().restored_in_steps(entries, same_cluster, restore, |_| {})
     }
 
     /// Does [`Replica::restored`], and calls `pause` after each part of a long log, so that the caller can
     /// move the changed rows out of memory.
     pub fn restored_in_steps(
         self,
-        rules: &Rules,
         entries: usize,
         same_cluster: bool,
         restore: (u64, u64),
         mut pause: impl FnMut(&mut Self),
     ) -> Self {
         let (backup, start) = restore;
-        let backup_ts = self.replica_ts.clone();
+        let backup_ts = self.replica_ts().clone();
         let mut new = self;
-        new.failures.retain(|failure| failure.record.is_none());
+        new.causal.value.failures.retain(|failure| failure.record.is_none());
         // The dependencies of blocked updates are lost. The blocked updates were acknowledged, so they are
         // applied without these dependencies, in causal order.
-        let rank = |record: &LogRecord<S>| (rules.rank)(&record.update.prev, record.key());
-        let mut waiting: Vec<_> =
-            new.pending().map(|record| (rank(&record), record.key())).collect();
-        waiting.sort_unstable();
-        for (_, key) in waiting {
+        let mut waiting: Vec<_> = new.pending().collect();
+        waiting.sort_unstable_by_key(|record| (record.update.prev.weight(), record.key()));
+        for record in waiting {
             // A false dependency can be higher than any start. If it raised the start, all restores from this
             // backup would use the same numbers.
-            let mut record = LogRecord::clone(&new.blocked(key));
+            let mut record = Arc::unwrap_or_clone(record);
             record.update.prev.meet(&backup_ts);
             record.ts.meet(&backup_ts);
-            new.run(rules, Arc::new(record));
+            new.causal.execute(Arc::new(record));
         }
-        new.pending = Pending::default();
+        new.causal.log.clear_index();
         // All replicas of the new cluster start with these updates, so no replica has to send them.
         new.history.earlier_digests.clear();
         let Limits { discard_records, discard_bytes, .. } = Limits::STANDARD;
         loop {
-            let upto = new.limit_discard(&backup_ts, discard_records, discard_bytes);
-            let is_last = upto == backup_ts || new.discarded.covers(&upto);
-            new.discard(rules, &upto);
+            let upto = new.causal.log.limit_discard(&backup_ts, discard_records, discard_bytes);
+            let is_last = upto == backup_ts || new.discarded().covers(&upto);
+            new.causal.discard(&upto);
             if is_last {
                 break;
             }
@@ -97,13 +88,12 @@ impl<S: Service> Replica<S> {
         }
         let kept = backup_ts.clone();
         if entries < kept.len() {
-            new.retired.retire(&new.value_ts);
+            new.causal.value.retired.retire(&new.causal.value_ts);
         }
-        for ts in [&mut new.value_ts, &mut new.replica_ts, &mut new.discarded, &mut new.everywhere]
-        {
+        for ts in new.timestamps() {
             *ts = ts.widened(entries);
         }
-        let all = [&new.value_ts, &new.replica_ts].into_iter().flat_map(Timestamp::entries);
+        let all = [new.value_ts(), new.replica_ts()].into_iter().flat_map(Timestamp::entries);
         let highest = all.map(|(_, seq)| seq).max().unwrap_or(0);
         // After a gap, the numbers can be ahead of the clock, and the old cluster has continued with them.
         let is_ahead = !new.gaps().is_empty() && highest + GAP_NUMBERS > start;
@@ -111,13 +101,14 @@ impl<S: Service> Replica<S> {
         let restore = Restore { backup, kept, start: start.max(highest + 1), agreed: false };
         let keeps_sessions = same_cluster && entries == backup_ts.len();
         // The restored cluster has founding members again.
-        new.membership_state = new.membership_state.restored(keeps_sessions);
+        new.membership_state = new.membership_state.restored();
         new.votes.view = if new.votes.view.epoch() > 0 { View::NONE } else { new.votes.view };
         if keeps_sessions {
             new.restores.push(restore);
         } else {
             let kept = Timestamp::zero(entries);
             new.restores = vec![Restore { kept, ..restore }];
+            new.causal.log.gaps.clear();
             // Users of the new cluster must not be able to sign tokens of the old one.
             new.history.secret = None;
         }
@@ -135,7 +126,7 @@ impl<S: Service> Replica<S> {
     /// Returns the value timestamp as the service sees it. It differs from [`Replica::value_ts`] only after a
     /// restore into a smaller cluster.
     pub fn applied_ts(&self) -> Timestamp {
-        self.retired.translate(&self.value_ts).into_owned()
+        self.causal.value.retired.translate(self.value_ts()).into_owned()
     }
 
     /// Returns the restores that this cluster remembers, oldest first.
@@ -174,11 +165,10 @@ impl<S: Service> Replica<S> {
     /// Marks all numbers up to `start` as received, because no further updates have such numbers.
     fn skip(&mut self) {
         let start = self.timeline();
-        let ts: Timestamp = self.replica_ts.counts().map(|_| start).collect();
+        let ts: Timestamp = self.replica_ts().counts().map(|_| start).collect();
         let ts = ts.with(ReplicaId::SEQUENCER, start);
-        self.value_ts = ts.clone();
-        self.replica_ts = ts.clone();
-        self.discarded = ts.clone();
-        self.everywhere = ts;
+        for own in self.timestamps() {
+            own.clone_from(&ts);
+        }
     }
 }

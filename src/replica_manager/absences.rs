@@ -24,8 +24,7 @@ impl ReplicaManager {
     ) {
         let replica = &state.replica;
         let upto = self.trimmable(replica, wanted);
-        let upto =
-            replica.limit_discard(&upto, self.limits.discard_records, self.limits.discard_bytes);
+        let upto = self.pacing(&state.claimed).part_of(&upto, &replica.causal);
         if !replica.discarded().covers(&upto) {
             self.commit(state, Change::Trim { upto }, fx);
         }

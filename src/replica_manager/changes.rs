@@ -12,7 +12,8 @@
 use super::{ManagerState, ReplicaManager, sequencer::send};
 use crate::{
     Ballot, Change, Effects, Gossip, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch,
-    MemberName, Membership, Phase, Proposal, Replica, ReplicaId, Sequencing, Service, Timer,
+    MemberName, Membership, Phase, Proposal, Refusal, Replica, ReplicaId, Sequencing, Service,
+    Timer,
 };
 use std::{borrow::Cow, sync::Arc};
 
@@ -321,6 +322,7 @@ impl ReplicaManager {
         for gap in group.all_gaps() {
             if gap.last < gap.end && state.replica.replica_ts().get(gap.origin) == gap.last {
                 self.commit(state, Change::PassGap { gap }, fx);
+                Self::refuse_lost_queries(state, fx);
             }
         }
         fx.journal.len() > before
@@ -349,13 +351,12 @@ impl ReplicaManager {
         let is_member = group.name_of(self.id) == Some(me);
         self.commit(state, Change::Enter { group: Arc::clone(group), is_member }, fx);
         self.adapt_table(state, &before, fx);
+        Self::refuse_lost_queries(state, fx);
 
         let has_led = matches!(state.sequencer.phase, Phase::Leader { .. });
         state.sequencer.command.take_if(|command| group.objection(self.rules, command).is_some());
         state.sequencer.offered = None;
-        if self.rules.votes_anew() {
-            state.sequencer.phase = Phase::Follower;
-        }
+        state.sequencer.phase = Phase::Follower;
         if !is_member {
             state.sequencer.requests.clear();
             return;
@@ -363,8 +364,19 @@ impl ReplicaManager {
         // Requests would otherwise wait for the timeout of a leader that does not exist.
         let first = group.members().next().map(|(name, _)| name.id);
         let succeeds = group.name_of(leader).is_none() && first == Some(self.id);
-        if self.rules.votes_anew() && (has_led || succeeds) {
+        if has_led || succeeds {
             self.start_view(state, fx);
+        }
+    }
+
+    /// Refuses the waiting queries that depend on a lost update. The value timestamp passes its number, so
+    /// they would be answered without it.
+    fn refuse_lost_queries<S: Service>(state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        let replica = &state.replica;
+        let waiting = &mut state.causal.waiting;
+        for (id, _) in waiting.extract_if(.., |_, query| replica.has_lost_with_member(&query.prev))
+        {
+            fx.refuse(id, Refusal::Restored);
         }
     }
 
@@ -378,13 +390,13 @@ impl ReplicaManager {
         let group = self.group(&state.replica);
         let membership = group.membership();
         let places = group.entries.len();
-        state.known_by_peer.resize(places, membership.zero());
+        state.causal.timestamp_table.resize(places, membership.zero());
         state.epoch_by_peer.resize(places, 0);
-        state.pending_acks.resize(places, false);
+        state.causal.pending_acks.resize(places, false);
         for id in membership.places().filter(|id| group.name_of(*id) != before.name_of(*id)) {
-            state.known_by_peer[id.index()] = membership.zero();
+            state.causal.timestamp_table[id.index()] = membership.zero();
             state.epoch_by_peer[id.index()] = 0;
-            state.pending_acks[id.index()] = false;
+            state.causal.pending_acks[id.index()] = false;
             state.claimed.remove(&id);
             if membership.is_member(id) && id != self.id {
                 fx.start_timers.push(Timer::Gossip { to: id });

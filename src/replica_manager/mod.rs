@@ -1,4 +1,5 @@
-//! The replica: one handler for each input.
+//! The replica: one handler for each input. Updates, queries and gossip pass the checks of the group, the
+//! vote and the limits here, and then go to the handlers of [`causal`].
 //!
 //! A handler gets the constants (`self`), the variables (`state`), an input, and a place for its effects. It
 //! is one atomic step. It does not depend on time, randomness or hash order, and it cannot fail: invalid
@@ -12,24 +13,15 @@ mod sequencer;
 mod ticks;
 
 pub use changes::Relation;
-pub use gossip::GossipWindow;
-pub(super) use gossip::take_in_turns;
 pub use ticks::{TICK_INTERVAL_MS, TICK_MS_MAX};
 
-use super::{
-    Change, Destination, Effects, Event, Limits, LogRecord, Membership, Message, Order, Refusal,
-    Replica, ReplicaId, RequestId, Rules, Sequencer, Service, ServicePanic, Timer, Timestamp,
-    Update,
-    rules::{self, Repeat},
-    validate,
+use crate::{
+    Change, Destination, Effects, Event, GossipWindow, Hashable, Limits, Membership, Message,
+    Order, Pacing, Refusal, Replica, ReplicaId, RequestId, Rules, Sequencer, Service, Timer,
+    Timestamp, Update, WaitingQuery, causal, rules, validate,
 };
-use crate::Hashable;
 use derive_where::derive_where;
-use std::{collections::BTreeMap, sync::Arc};
-
-/// The size of the answers to blocked queries in one step, in bytes. Further answers count as lost, and their
-/// clients ask again. Otherwise, one update could make the replica copy a large value thousands of times.
-const RELEASED_BYTES_MAX: usize = 32 << 20;
+use std::collections::BTreeMap;
 
 /// The identity and the settings of a replica. No handler changes them.
 #[derive(Clone, Debug)]
@@ -66,19 +58,10 @@ pub struct ReplicaManager {
 pub struct ManagerState<S: Service> {
     /// The durable state.
     pub replica: Replica<S>,
-    /// Timestamp table: the records that each replica is known to have.
-    ///
-    /// Each row is a lower bound of the replica's timestamp, now and later, because the replica sent it
-    /// itself and does not lose data.
-    pub known_by_peer: Vec<Timestamp>,
+    /// The timestamp table, the waiting queries, and the other variables of the causal protocol.
+    pub causal: causal::VolatileState<S>,
     /// The epoch that each replica has confirmed. This replica has all records that the peer had by then.
     pub epoch_by_peer: Vec<u64>,
-    /// Queries that are blocked on missing dependencies.
-    pub waiting: BTreeMap<RequestId, WaitingQuery<S>>,
-    /// Peers that have asked for an acknowledgement since the last gossip to them.
-    pub pending_acks: Vec<bool>,
-    /// Updates that were accepted here since the last full batch.
-    pub unsent: u32,
     /// The vote on ordered updates.
     pub sequencer: Sequencer<S>,
     /// The latest timestamps that peers reported but that did not change the table. Only while the log is too
@@ -90,40 +73,24 @@ impl<S: Service> ManagerState<S> {
     /// Drops a blocked query or a kept ordered update, as if the request had been lost. Returns whether the
     /// replica had it. A client that still waits repeats its request.
     pub fn give_up(&mut self, id: RequestId) -> bool {
-        let is_query = self.waiting.remove(&id).is_some();
+        let is_query = self.causal.waiting.remove(&id).is_some();
         self.sequencer.requests.remove(&id).is_some() || is_query
     }
-}
-
-/// A blocked query.
-#[derive(Clone, Debug, PartialEq)]
-#[derive_where(Eq, Hash; S: Hashable)]
-pub struct WaitingQuery<S: Service> {
-    /// The dependencies, which the answer must reflect.
-    pub prev: Timestamp,
-    /// The content of the query.
-    pub query: S::Query,
 }
 
 /// How an update relates to a replica, apart from its operation and from all limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpdateClass {
-    /// The replica can record the update under its entry `origin`.
-    New {
-        /// The entry of this replica in timestamps.
-        origin: ReplicaId,
-    },
+    /// The replica can record the update.
+    New,
     /// The replica knows the update already.
     Duplicate,
     /// The replica records no updates.
     ReadOnly,
     /// The period of the update is too far from that of the replica.
     OutsideWindow,
-    /// The update depends on more records with the replica's entry `origin` than the replica has made.
-    Implausible {
-        /// The entry of this replica in timestamps.
-        origin: ReplicaId,
-    },
+    /// The update depends on more records of this replica than the replica has made.
+    Implausible,
 }
 
 impl ReplicaManager {
@@ -172,18 +139,16 @@ impl ReplicaManager {
         let membership = self.members(&saved);
         let members = usize::from(membership.replicas);
         let known = |peer| {
-            if membership.is_member(peer) {
-                self.rules.knows_at_start(saved.everywhere(), saved.discarded(), saved.replica_ts())
-            } else {
-                membership.zero()
-            }
+            if membership.is_member(peer) { saved.everywhere().clone() } else { membership.zero() }
         };
         let state = ManagerState {
-            known_by_peer: membership.places().map(known).collect(),
+            causal: causal::VolatileState {
+                timestamp_table: membership.places().map(known).collect(),
+                waiting: BTreeMap::new(),
+                pending_acks: vec![false; members],
+                unsent: 0,
+            },
             epoch_by_peer: vec![0; members],
-            waiting: BTreeMap::new(),
-            pending_acks: vec![false; members],
-            unsent: 0,
             sequencer: Sequencer::default(),
             claimed: BTreeMap::new(),
             replica: saved,
@@ -202,150 +167,99 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let id = update.id;
-        let origin = match self.classify(&state.replica, &update) {
-            UpdateClass::New { origin } => origin,
-            UpdateClass::Duplicate => return self.on_duplicate(state, update, fx),
+        let is_causal = || S::order(&update.op) == Order::Causal;
+        let class = self.classify(&state.replica, &update);
+        match class {
+            UpdateClass::New => {
+                if let Some(reason) = self.refusal(&state.replica, &update) {
+                    return fx.refuse(id, reason);
+                }
+                if !is_causal() {
+                    return self.on_ordered_update(state, update, true, fx);
+                }
+            }
+            UpdateClass::Duplicate if is_causal() && !state.replica.is_ordered(id) => {}
+            UpdateClass::Duplicate => return self.on_ordered_duplicate(state, update, fx),
             UpdateClass::ReadOnly => return fx.refuse(id, Refusal::ReadOnly),
             UpdateClass::OutsideWindow => {
                 let period = state.replica.period_of(self.id);
                 return fx.refuse(id, Refusal::OutsideWindow { period });
             }
-            UpdateClass::Implausible { origin } => {
-                self.report_loss(state, update.prev.get(origin), fx);
+            UpdateClass::Implausible => {
+                self.report_loss(state, update.prev.get(self.id), fx);
                 return fx.refuse(id, Refusal::MissingDependency);
             }
-        };
-        if self.depends_on_lost(&state.replica, &update.prev) {
-            return fx.refuse(id, Refusal::Restored);
         }
-        if validate::<S>(&update.op).is_err() {
-            return fx.refuse(id, Refusal::Invalid);
+        let floor = self.floor(&state.replica, &update.prev);
+        self.causal_step(state, fx, |causal, replica, state, fx| {
+            causal.on_update(replica, state, update, &floor, fx);
+        });
+        if class == UpdateClass::New {
+            self.drop_needless_receipts(state);
         }
-        if self.is_held_back(&state.replica, origin, &update) {
-            return fx.refuse(id, Refusal::DependencyFailed);
-        }
-        if S::order(&update.op) != Order::Causal {
-            return self.on_ordered_update(state, update, true, fx);
-        }
-        let waits = !state.replica.value_ts().covers(&update.prev);
-        let pending = state.replica.pending_count();
-        if waits && !self.rules.has_room(pending, self.limits.pending_updates) {
-            return fx.refuse(id, Refusal::Overloaded);
-        }
-
-        let ts = self.record(state, origin, update, fx);
-        // The reply does not wait until the update is applied, because the log has it.
-        self.reply(&state.replica, id, Some(ts), fx);
-        self.collect(state, fx);
-        self.answer_waiting(state, fx);
-        self.send_full_batch(state, fx);
-        self.drop_needless_receipts(state);
     }
 
     /// Decides whether an update could get a record here. The host asks before it applies its own limits.
     pub fn classify<S: Service>(&self, replica: &Replica<S>, update: &Update<S>) -> UpdateClass {
         // A reader cannot tell how many members have an update, so it does not confirm a known one either.
-        if self.rules.is_duplicate(replica.known(update.id)) && !self.is_reader() {
+        if !replica.causal.is_new(update.id) && !self.is_reader() {
             return UpdateClass::Duplicate;
         }
-        let may_record =
-            self.rules.may_record(replica.leave().is_some()) && !self.is_removed(replica);
-        let entry = self.rules.own_entry(self.id, self.members(replica).replicas);
-        let Some(origin) = entry else { return UpdateClass::ReadOnly };
-        if !may_record {
+        // See `docs/corner-cases.md#c23-readers`.
+        if !self.is_voter(replica) || !self.rules.may_record(replica.leave().is_some()) {
             return UpdateClass::ReadOnly;
         }
-        if !self.rules.is_plausible(&update.prev, origin, replica.replica_ts()) {
-            return UpdateClass::Implausible { origin };
+        if !self.rules.is_plausible(&update.prev, self.id, replica.replica_ts()) {
+            return UpdateClass::Implausible;
         }
         if !self.rules.is_in_window(update.period, replica.period_of(self.id)) {
             return UpdateClass::OutsideWindow;
         }
-        UpdateClass::New { origin }
+        UpdateClass::New
     }
 
-    /// A duplicate is not recorded again, but it gets a reply, because the first reply can have been lost.
-    fn on_duplicate<S: Service>(
-        &self,
-        state: &mut ManagerState<S>,
-        update: Update<S>,
-        fx: &mut Effects<S>,
-    ) {
-        let id = update.id;
-        let ts = match self.rules.repeat(state.replica.known(id)) {
-            Repeat::Recorded => state.replica.timestamp_of(id),
-            Repeat::Value => Some(state.replica.value_ts().clone()),
-            Repeat::Silence => None,
-        };
-        if let Some(ts) = &ts
-            && !self.is_settled(&state.replica, &state.known_by_peer, &update, ts)
-        {
-            return self.reply_later(state, update);
+    /// Returns the reason to refuse a new update, if there is one.
+    fn refusal<S: Service>(&self, replica: &Replica<S>, update: &Update<S>) -> Option<Refusal> {
+        if replica.has_lost_with_member(&update.prev) {
+            return Some(Refusal::Restored);
         }
-        self.reply(&state.replica, id, ts, fx);
+        if validate::<S>(&update.op).is_err() {
+            return Some(Refusal::Invalid);
+        }
+        if self.is_held_back(replica, update) {
+            return Some(Refusal::DependencyFailed);
+        }
+        let is_full = !self.rules.has_room(replica.pending_count(), self.limits.pending_updates);
+        if is_full
+            && S::order(&update.op) == Order::Causal
+            && !replica.value_ts().covers(&update.prev)
+        {
+            return Some(Refusal::Overloaded);
+        }
+        None
     }
 
-    /// Adds an update to the log with a new timestamp, and applies it if its dependencies are met.
-    fn record<S: Service>(
-        &self,
-        state: &mut ManagerState<S>,
-        origin: ReplicaId,
-        update: Update<S>,
-        fx: &mut Effects<S>,
-    ) -> Timestamp {
-        let ts = self.next_timestamp(&state.replica, origin, &update.prev);
-        let replica_ts = self.rules.count(state.replica.replica_ts(), origin, &ts);
-        let prev = update.prev.clone();
-        let record = Arc::new(LogRecord::new(origin, ts.clone(), update));
-        self.commit(state, Change::Log { replica_ts, records: vec![record] }, fx);
-        state.unsent += u32::from(self.batch > 0);
-        self.pull_for(state, &prev, fx);
-        ts
-    }
-
-    /// Returns the timestamp that a causal update with these dependencies would get now.
-    fn next_timestamp<S: Service>(
-        &self,
-        replica: &Replica<S>,
-        origin: ReplicaId,
-        prev: &Timestamp,
-    ) -> Timestamp {
-        let replica_ts = replica.replica_ts();
-        let mut ts = self.rules.stamp(prev, origin, replica_ts.get(origin) + 1, replica_ts);
-        let barrier = self.rules.behind_barrier(ts.ordered(), replica.votes().barrier);
-        ts.set(ReplicaId::SEQUENCER, barrier);
-        ts
+    /// Returns the lowest timestamp for a causal update, which must run after the ordered update for which
+    /// this replica has raised its barrier.
+    pub fn floor<S: Service>(&self, replica: &Replica<S>, prev: &Timestamp) -> Timestamp {
+        let mut floor = Timestamp::zero(prev.len());
+        let ordered = self.rules.behind_barrier(prev.ordered(), replica.votes().barrier);
+        floor.set(ReplicaId::SEQUENCER, ordered);
+        floor
     }
 
     /// Returns whether a failed record would keep a new update from being applied here.
-    fn is_held_back<S: Service>(
-        &self,
-        replica: &Replica<S>,
-        origin: ReplicaId,
-        update: &Update<S>,
-    ) -> bool {
+    fn is_held_back<S: Service>(&self, replica: &Replica<S>, update: &Update<S>) -> bool {
         if replica.failures().is_empty() {
             return false;
         }
-        let ts = match S::order(&update.op) {
-            Order::Causal => self.next_timestamp(replica, origin, &update.prev),
-            Order::Forced | Order::Immediate => {
-                update.prev.with(ReplicaId::SEQUENCER, replica.replica_ts().ordered() + 1)
-            }
-        };
-        replica.is_held_back(self.rules, &ts)
-    }
-
-    pub(super) fn reply<S: Service>(
-        &self,
-        replica: &Replica<S>,
-        id: RequestId,
-        ts: Option<Timestamp>,
-        fx: &mut Effects<S>,
-    ) {
-        if let Some(ts) = ts {
-            fx.send_to_front_end(id, Message::reply_to_update(replica, id, ts));
+        let is_causal = S::order(&update.op) == Order::Causal;
+        let origin = if is_causal { self.id } else { ReplicaId::SEQUENCER };
+        let mut ts = update.prev.with(origin, replica.count_of(origin) + 1);
+        if is_causal {
+            ts.merge(&self.floor(replica, &update.prev));
         }
+        replica.is_held_back(&ts)
     }
 
     /// Handles a query from a client. It is blocked if the value lacks any of its dependencies.
@@ -357,110 +271,128 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
-        if self.depends_on_lost(replica, &query.prev) {
+        let waiting = &mut state.causal.waiting;
+        if replica.has_lost_with_member(&query.prev) {
             return fx.refuse(id, Refusal::Restored);
         }
-        if self.rules.may_answer(&query.prev, replica.value_ts(), replica.replica_ts()) {
-            return answer(replica, id, &query.query, fx);
+        if !replica.value_ts().covers(&query.prev) {
+            if replica.is_held_back(&query.prev) {
+                waiting.remove(&id);
+                return fx.refuse(id, Refusal::DependencyFailed);
+            }
+            // See `docs/corner-cases.md#c24-blocked-queries`.
+            let has_room = self.rules.has_room(waiting.len(), self.limits.waiting_queries);
+            if !has_room && !waiting.contains_key(&id) {
+                return fx.refuse(id, Refusal::Overloaded);
+            }
         }
-        if replica.is_held_back(self.rules, &query.prev) {
-            state.waiting.remove(&id);
-            return fx.refuse(id, Refusal::DependencyFailed);
-        }
-        let has_room = self.rules.has_room(state.waiting.len(), self.limits.waiting_queries);
-        if !has_room && !state.waiting.contains_key(&id) {
-            return fx.refuse(id, Refusal::Overloaded);
-        }
-        self.pull_for(state, &query.prev, fx);
-        if self.rules.holds_back() {
-            state.waiting.insert(id, query);
-        }
-    }
-
-    fn depends_on_lost<S: Service>(&self, replica: &Replica<S>, prev: &Timestamp) -> bool {
-        self.rules.refuses_lost() && replica.has_lost_with_member(prev)
+        self.causal_step(state, fx, |causal, replica, state, fx| {
+            causal.on_query(replica, state, id, query, fx);
+        });
     }
 
     /// Requests the first missing record of a request from the replica that made it, or from the leader of
-    /// ordered updates. If that replica is unreachable, gossip from others brings the record later. A reader
-    /// polls instead.
+    /// ordered updates. A reader polls instead.
     pub fn pull_for<S: Service>(
         &self,
         state: &ManagerState<S>,
         prev: &Timestamp,
         fx: &mut Effects<S>,
     ) {
-        let replica_ts = state.replica.replica_ts();
-        let Some(missing) = rules::first_beyond(prev, replica_ts) else { return };
-        let from = match (missing.origin, state.replica.votes().view) {
-            (ReplicaId::SEQUENCER, view) if !view.has_leader() => return,
-            (ReplicaId::SEQUENCER, view) => view.leader,
-            (origin, _) => origin,
-        };
-        let is_member = self.members(&state.replica).is_member(from);
-        if self.pulls && from != self.id && is_member && !self.is_reader() {
-            let pull = Message::Pull { replica_ts: replica_ts.clone() };
-            fx.sends.push((Destination::Replica(from), pull));
-        }
+        let first = fx.sends.len();
+        self.causal(&state.replica, &state.claimed).pull_missing(&state.replica.causal, prev, fx);
+        self.complete_sends(state, first, fx);
     }
 
-    /// Discards records that every member has and that are applied here.
-    pub(super) fn collect<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
-        let replica = &state.replica;
-        let upto = self.discardable(state);
-        let upto =
-            replica.limit_discard(&upto, self.limits.discard_records, self.limits.discard_bytes);
-        if self.rules.collects(!replica.everywhere().covers(&upto), replica.has_applied_late()) {
-            self.commit(state, Change::Discard { upto }, fx);
-        }
+    /// Discards records and answers waiting queries, after the vote or the group has changed the log.
+    pub(super) fn collect_and_answer<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        fx: &mut Effects<S>,
+    ) {
+        self.causal_step(state, fx, |causal, replica, state, fx| {
+            causal.collect(replica, state, fx);
+            causal::ReplicaManager::answer_waiting(replica, state, fx);
+        });
     }
 
     /// Returns whether a limit has kept an earlier step from discarding all that it could. The timer for
     /// gossip continues the work.
     pub fn has_records_to_discard<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        !state.replica.everywhere().covers(&self.discardable(state))
+        let causal = self.causal(&state.replica, &state.claimed);
+        let known = causal.known_everywhere(&state.replica.causal, &state.causal);
+        !state.replica.everywhere().covers(&known)
     }
 
-    fn discardable<S: Service>(&self, state: &ManagerState<S>) -> Timestamp {
-        let known: Vec<_> = self.needed(state).collect();
-        self.rules.discardable(&known, state.replica.replica_ts(), state.replica.first_pending())
-    }
-
-    /// Returns the table rows of the members for which this replica keeps records.
-    fn needed<'a, S: Service>(
-        &'a self,
-        state: &'a ManagerState<S>,
-    ) -> impl Iterator<Item = &'a Timestamp> {
-        let membership = self.members(&state.replica);
-        let needy = membership
-            .places()
-            .filter(move |peer| *peer != self.id && self.rules.blocks_discard(*peer, membership));
-        needy.map(|peer| &state.known_by_peer[peer.index()])
-    }
-
-    pub(super) fn answer_waiting<S: Service>(
+    /// Runs a handler of the causal protocol with the present members, and completes its messages.
+    pub fn causal_step<S: Service>(
         &self,
         state: &mut ManagerState<S>,
         fx: &mut Effects<S>,
+        handler: impl FnOnce(
+            &causal::ReplicaManager<'_>,
+            &mut causal::Replica<S>,
+            &mut causal::VolatileState<S>,
+            &mut Effects<S>,
+        ),
+    ) {
+        let first = fx.sends.len();
+        let causal = self.causal(&state.replica, &state.claimed);
+        handler(&causal, &mut state.replica.causal, &mut state.causal, fx);
+        state.replica.widen_to(state.replica.replica_ts().len());
+        self.complete_sends(state, first, fx);
+    }
+
+    /// Returns the constants of the causal protocol for the present members.
+    fn causal<'a, S: Service>(
+        &'a self,
+        replica: &Replica<S>,
+        claimed: &'a BTreeMap<ReplicaId, Timestamp>,
+    ) -> causal::ReplicaManager<'a> {
+        let membership = self.members(replica);
+        let others = || membership.places().filter(|peer| *peer != self.id);
+        causal::ReplicaManager {
+            id: self.id,
+            peers: others().filter(|peer| membership.is_member(*peer)).collect(),
+            partners: self.partners_of(replica),
+            keeps_records_for: others()
+                .filter(|peer| self.rules.blocks_discard(*peer, membership))
+                .collect(),
+            batch: self.batch,
+            pulls: self.pulls && !self.is_reader(),
+            relays: self.relays,
+            pacing: self.pacing(claimed),
+        }
+    }
+
+    fn pacing<'a>(&'a self, claimed: &'a BTreeMap<ReplicaId, Timestamp>) -> Pacing<'a> {
+        Pacing { limits: &self.limits, window: self.window.as_ref(), claimed }
+    }
+
+    /// Completes the messages of the causal protocol, from the index `first` on. Gossip gets the report of
+    /// the group. A pull goes to the leader if it is for an ordered update, and is dropped if no peer can
+    /// answer.
+    fn complete_sends<S: Service>(
+        &self,
+        state: &ManagerState<S>,
+        first: usize,
+        fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
-        let mut measured = fx.sends.len();
-        let mut bytes = 0;
-        state.waiting.retain(|id, waiting| {
-            let ready =
-                self.rules.may_answer(&waiting.prev, replica.value_ts(), replica.replica_ts());
-            if ready && self.depends_on_lost(replica, &waiting.prev) {
-                fx.refuse(*id, Refusal::Restored);
-            } else if ready {
-                bytes +=
-                    fx.sends[measured..].iter().map(|(_, sent)| answer_bytes(sent)).sum::<usize>();
-                measured = fx.sends.len();
-                if bytes < RELEASED_BYTES_MAX {
-                    answer(replica, *id, &waiting.query, fx);
-                }
+        let view = replica.votes().view;
+        let is_useless = |(to, message): &mut (Destination, Message<S>)| {
+            let Destination::Replica(to) = to else { return false };
+            if let Message::Gossip(gossip) = message {
+                gossip.group = Self::group_report(replica, state.epoch_by_peer[to.index()]);
+                gossip.asks |= gossip.group.record.is_some();
+                return false;
             }
-            !ready
-        });
+            if *to == ReplicaId::SEQUENCER && view.has_leader() {
+                *to = view.leader;
+            }
+            *to == self.id || !self.members(replica).is_member(*to)
+        };
+        fx.sends.extract_if(first.., is_useless).for_each(drop);
     }
 
     fn report_loss<S: Service>(&self, state: &ManagerState<S>, known: u64, fx: &mut Effects<S>) {
@@ -468,8 +400,8 @@ impl ReplicaManager {
         fx.events.push(Event::StateLost { known, remembered });
     }
 
-    /// Changes the durable state and the journal together. There is no other way to change the durable state.
-    pub(super) fn commit<S: Service>(
+    /// Changes the durable state and the journal together.
+    pub fn commit<S: Service>(
         &self,
         state: &mut ManagerState<S>,
         change: Change<S>,
@@ -485,24 +417,5 @@ impl ReplicaManager {
     ) -> impl Iterator<Item = ReplicaId> + use<S> {
         let me = self.id;
         self.members(replica).members().filter(move |peer| *peer != me)
-    }
-}
-
-fn answer_bytes<S: Service>(message: &Message<S>) -> usize {
-    let Message::QueryReply { answer, .. } = message else { return 0 };
-    // An answer that cannot be encoded is not sent.
-    crate::encoding::size::<S, _>(answer).unwrap_or(0)
-}
-
-fn answer<S: Service>(replica: &Replica<S>, id: RequestId, query: &S::Query, fx: &mut Effects<S>) {
-    match ServicePanic::catch("answer", query, || replica.value().answer(query)) {
-        Ok(answer) => {
-            let ts = replica.value_ts().clone();
-            fx.send_to_front_end(id, Message::QueryReply { id, ts, answer });
-        }
-        Err(panic) => {
-            fx.events.push(Event::Panicked(panic));
-            fx.refuse(id, Refusal::ServiceFailed);
-        }
     }
 }

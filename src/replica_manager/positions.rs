@@ -3,9 +3,9 @@
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
 use crate::{
-    Ballot, Barrier, Change, ClientId, Effects, Event, LogRecord, Order, OrderedRequest, Phase,
-    Proposal, Replica, ReplicaId, RequestId, Sequencing, Serial, Service, ServicePanic, Timer,
-    Timestamp, Update, encoding,
+    Ballot, Barrier, Change, ClientId, Effects, Event, LogRecord, Message, Order, OrderedRequest,
+    Phase, Proposal, Replica, ReplicaId, RequestId, Sequencing, Serial, Service, ServicePanic,
+    Timer, Timestamp, Update, encoding,
 };
 use std::{collections::BTreeMap, iter, ops::Bound, sync::Arc};
 
@@ -291,7 +291,7 @@ impl ReplicaManager {
     pub(super) fn is_settled<S: Service>(
         &self,
         replica: &Replica<S>,
-        known_by_peer: &[Timestamp],
+        timestamp_table: &[Timestamp],
         update: &Update<S>,
         ts: &Timestamp,
     ) -> bool {
@@ -300,14 +300,28 @@ impl ReplicaManager {
             || S::declined(&update.op).is_some_and(|op| replica.decided(update.id) == Some(op))
             || self
                 .peers(replica)
-                .all(|peer| self.rules.is_everywhere(&known_by_peer[peer.index()], ts))
+                .all(|peer| self.rules.is_everywhere(&timestamp_table[peer.index()], ts))
     }
 
-    /// Keeps a repeated update whose reply must wait.
-    pub(super) fn reply_later<S: Service>(&self, state: &mut ManagerState<S>, update: Update<S>) {
+    /// Handles a repeated ordered update. It gets a reply, because the first one can have been lost. If the
+    /// reply must wait, the update is kept.
+    pub(super) fn on_ordered_duplicate<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        update: Update<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let id = update.id;
+        let replica = &state.replica;
+        if replica.known(id).finished {
+            return;
+        }
+        let Some(ts) = replica.timestamp_of(id) else { return };
         let requests = &mut state.sequencer.requests;
-        if self.rules.has_room(requests.len(), self.limits.pending_updates) {
-            requests.insert(update.id, OrderedRequest { update, replies: true });
+        if self.is_settled(replica, &state.causal.timestamp_table, &update, &ts) {
+            fx.send_to_front_end(id, Message::reply_to_update(replica, id, ts));
+        } else if self.rules.has_room(requests.len(), self.limits.pending_updates) {
+            requests.insert(id, OrderedRequest { update, replies: true });
         }
     }
 }

@@ -103,7 +103,7 @@ impl ReplicaManager {
         update: &Update<S>,
     ) -> bool {
         replica.value_ts().covers(&update.prev)
-            && !self.depends_on_lost(replica, &update.prev)
+            && !replica.has_lost_with_member(&update.prev)
             && !self.has_expired(replica, update)
             && !self.rules.has_position(replica.known(update.id))
     }
@@ -199,12 +199,12 @@ impl ReplicaManager {
         self.lead_if_joined(state, fx);
     }
 
-    /// Returns the member that should lead in the place of this one. The deputies take turns, because one can
-    /// be absent. A recovery has none, because only this replica knows its survivors.
+    /// Returns the member that should lead in the place of this one, whose wrong value would decide for all.
+    /// The deputies take turns, because one can be absent. A recovery has none, because only this replica
+    /// knows its survivors.
     pub(super) fn deputy<S: Service>(&self, state: &ManagerState<S>) -> Option<ReplicaId> {
         let turn = state.replica.votes().view.round.checked_rem(self.deputies.len() as u64)?;
-        let hands_over = self.rules.hands_over_lead() && Self::survivors(state).is_none();
-        hands_over.then(|| self.deputies[turn as usize])
+        Self::survivors(state).is_none().then(|| self.deputies[turn as usize])
     }
 
     fn on_new_view<S: Service>(
@@ -407,8 +407,7 @@ impl ReplicaManager {
         if let Some(group) = accepted.and_then(|proposal| proposal.group.clone()) {
             self.pass_gaps(state, &group, fx);
             self.enter(state, &group, fx);
-            self.collect(state, fx);
-            self.answer_waiting(state, fx);
+            self.collect_and_answer(state, fx);
             return self.continue_ordering(state, fx);
         }
         let replica_ts = state.replica.replica_ts();
@@ -421,8 +420,7 @@ impl ReplicaManager {
         if let Some(last) = records.last() {
             let replica_ts = replica_ts.with(ReplicaId::SEQUENCER, last.key().seq);
             self.commit(state, Change::Log { replica_ts, records }, fx);
-            self.collect(state, fx);
-            self.answer_waiting(state, fx);
+            self.collect_and_answer(state, fx);
             self.drop_needless_receipts(state);
         }
         self.continue_ordering(state, fx);
@@ -437,9 +435,9 @@ impl ReplicaManager {
         let replica = &state.replica;
         let mut has_progress = false;
         state.sequencer.requests.retain(|id, request| {
-            if !self.rules.is_duplicate(replica.known(*id)) {
+            if replica.causal.is_new(*id) {
                 // The timestamp of a position would cover the gap, and hide the loss from the session.
-                let is_orphan = self.depends_on_lost(replica, &request.update.prev);
+                let is_orphan = replica.has_lost_with_member(&request.update.prev);
                 if is_orphan && request.replies {
                     fx.refuse(*id, Refusal::Restored);
                 }
@@ -450,10 +448,12 @@ impl ReplicaManager {
             let is_recorded = recorded.is_some();
             let ts = if request.replies { recorded } else { None };
             let is_early =
-                |ts| !self.is_settled(replica, &state.known_by_peer, &request.update, ts);
+                |ts| !self.is_settled(replica, &state.causal.timestamp_table, &request.update, ts);
             let waits = ts.as_ref().is_some_and(is_early);
             if !waits {
-                self.reply(replica, *id, ts, fx);
+                if let Some(ts) = ts {
+                    fx.send_to_front_end(*id, Message::reply_to_update(replica, *id, ts));
+                }
                 has_progress |= is_recorded;
             }
             waits

@@ -83,8 +83,7 @@ impl ReplicaManager {
         }
         let tick = self.next_tick(state, fx)?;
         let stopwatch = state.sequencer.stopwatch.as_mut()?;
-        let elapsed_ms = self.rules.left_after_tick(stopwatch.elapsed_ms);
-        *stopwatch = Stopwatch { elapsed_ms, ..Stopwatch::at(stopwatch.position) };
+        *stopwatch = Stopwatch::at(stopwatch.position);
         Some(tick)
     }
 

@@ -3,6 +3,7 @@
 //! Timestamps are deliberately not `Ord`. A derived order would compare entry by entry, and `<=` would then
 //! say nothing about causality.
 
+use super::RecordKey;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use smallvec::{SmallVec, smallvec};
 use std::{
@@ -119,6 +120,13 @@ impl Timestamp {
             return self.padded_pairs(other).all(|(a, b)| a >= b);
         }
         self.0.iter().zip(&other.0).all(|(a, b)| a >= b)
+    }
+
+    /// Returns the last record of the first origin of which this timestamp counts more than `other`.
+    #[doc(hidden)]
+    pub fn first_beyond(&self, other: &Self) -> Option<RecordKey> {
+        let beyond = self.entries().find(|(origin, seq)| *seq > other.get(*origin));
+        beyond.map(|(origin, seq)| RecordKey { origin, seq })
     }
 
     /// Returns a copy with this number of entries. Further entries are zero, because a new replica has
@@ -305,6 +313,11 @@ impl PartialOrd for Timestamp {
             (false, true) => Some(Ordering::Less),
             (false, false) => None,
         }
+    }
+
+    #[inline]
+    fn le(&self, other: &Self) -> bool {
+        other.covers(self)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The cluster of most tests: its service is [`Transcript`], and [`Ghost`] checks each step.
 
-use super::{Transcript, ghost::Ghost, rules};
+use super::{Transcript, ghost::Ghost, variant};
 use chinwag_models::test_cluster::{self, TestCluster};
 use chinwag_proto::{Membership, ReplicaId, ReplicaManager, RequestId, Timestamp};
 use std::collections::BTreeSet;
@@ -31,7 +31,7 @@ pub trait ClusterExt: Sized {
 
 impl ClusterExt for Cluster {
     fn build(membership: Membership, configure: impl Fn(&mut ReplicaManager)) -> Self {
-        Self::new(membership, rules(), Ghost::new(membership), configure)
+        Self::new(membership, variant(), Ghost::new(membership), configure)
     }
 
     fn ran(&self, id: ReplicaId) -> Vec<String> {

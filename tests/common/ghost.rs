@@ -236,8 +236,8 @@ impl Ghost {
         assert!(new.replica_ts().covers(old.replica_ts()), "replica timestamp of {me:?}");
         assert!(new.value_ts().covers(old.value_ts()), "value timestamp of {me:?}");
         for peer in self.membership.members() {
-            let known = &after.known_by_peer[peer.index()];
-            assert!(known.covers(&before.known_by_peer[peer.index()]), "table of {me:?}");
+            let known = &after.causal.timestamp_table[peer.index()];
+            assert!(known.covers(&before.causal.timestamp_table[peer.index()]), "table of {me:?}");
             let really = self.folded[peer.index()].replica_ts();
             assert!(really.covers(known), "{me:?} takes {peer:?} to hold {known:?}");
             assert!(new.replica_ts().covers(known), "{me:?} has {known:?} in its table");
@@ -295,7 +295,7 @@ impl Ghost {
         for record in replica.pending() {
             assert!(!reflected.covers(&record.update.prev), "{me:?} lets {record:?} wait");
         }
-        for (id, query) in &state.waiting {
+        for (id, query) in &state.causal.waiting {
             assert!(!reflected.covers(&query.prev), "{me:?} lets {id:?} wait");
         }
     }

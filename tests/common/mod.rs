@@ -13,7 +13,7 @@ mod transcript;
 pub use chinwag_models::test_cluster::{TestReplica, pairs};
 pub use cluster::{Cluster, ClusterExt, Packet, Texts};
 pub use ghost::Ghost;
-pub use seeded_bug::rules;
+pub use seeded_bug::variant;
 pub use transcript::{Transcript, entries};
 
 use chinwag_proto::{ReplicaId, Timestamp};

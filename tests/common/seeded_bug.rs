@@ -1,17 +1,11 @@
 //! Runs the tests with a seeded bug, to see them fail.
 //!
-//! `CHINWAG_BUG="deduplicates only by the log" cargo test --test protocol protocol` uses the rules of this
-//! seeded bug in every cluster of the tests. `check --list` lists the bugs.
+//! `CHINWAG_BUG="deduplicates only by the log" cargo test --test protocol protocol` puts this
+//! seeded bug into every cluster of the tests. `check --list` lists the bugs.
 
-use chinwag_models::mutants;
-use chinwag_proto::{Rules, rules::STANDARD};
-use std::sync::LazyLock;
+use chinwag_models::mutants::Variant;
 
-/// The rules of every cluster in this process.
-pub fn rules() -> &'static Rules {
-    static RULES: LazyLock<&'static Rules> = LazyLock::new(|| match std::env::var("CHINWAG_BUG") {
-        Ok(name) => mutants::rules_of(&name),
-        Err(_) => &STANDARD,
-    });
-    *RULES
+/// Returns the variant of the protocol for every cluster in this process.
+pub fn variant() -> Variant {
+    std::env::var("CHINWAG_BUG").map_or(Variant::CORRECT, |name| Variant::with_bug(&name))
 }

@@ -78,7 +78,13 @@ pub static INVARIANTS: &[Invariant] = &[
     },
     Invariant {
         name: "no row of the table is ahead of the replica's timestamp",
-        holds: |s| s.after.known_by_peer.iter().all(|row| s.after.replica.replica_ts().covers(row)),
+        holds: |s| {
+            s.after
+                .causal
+                .timestamp_table
+                .iter()
+                .all(|row| s.after.replica.replica_ts().covers(row))
+        },
         seeded_bug: "updates its timestamp table across a gap",
     },
     Invariant {
@@ -89,18 +95,19 @@ pub static INVARIANTS: &[Invariant] = &[
     Invariant {
         name: "an acknowledgement is pending only if there is no news",
         holds: |s| {
-            let quiet = ManagerState {
-                pending_acks: vec![false; s.after.pending_acks.len()],
-                ..s.after.clone()
-            };
+            let mut quiet = s.after.clone();
+            quiet.causal.pending_acks.fill(false);
             let newsworthy = |peer: ReplicaId| s.manager.has_reason(&quiet, peer);
-            peers(s.manager).all(|peer| !(s.after.pending_acks[peer.index()] && newsworthy(peer)))
+            peers(s.manager)
+                .all(|peer| !(s.after.causal.pending_acks[peer.index()] && newsworthy(peer)))
         },
         seeded_bug: "never has news for a peer",
     },
     Invariant {
         name: "no query stays blocked once its dependencies are applied",
-        holds: |s| s.after.waiting.values().all(|q| !s.after.replica.value_ts().covers(&q.prev)),
+        holds: |s| {
+            s.after.causal.waiting.values().all(|q| !s.after.replica.value_ts().covers(&q.prev))
+        },
         seeded_bug: "blocks every query",
     },
     Invariant {
@@ -171,8 +178,9 @@ fn nothing_known_runs_again(s: Step<'_>) -> bool {
 }
 
 fn discarded_is_known_everywhere(s: Step<'_>) -> bool {
-    peers(s.manager)
-        .all(|peer| s.after.known_by_peer[peer.index()].covers(s.after.replica.discarded()))
+    peers(s.manager).all(|peer| {
+        s.after.causal.timestamp_table[peer.index()].covers(s.after.replica.discarded())
+    })
 }
 
 fn timestamps_grow(s: Step<'_>) -> bool {
@@ -180,7 +188,13 @@ fn timestamps_grow(s: Step<'_>) -> bool {
     let new = &s.after.replica;
     // The acknowledgements of peers are not durable.
     let starts = matches!(s.act, Some(Act::StartAgain));
-    let mut rows = s.after.known_by_peer.iter().zip(&s.before.known_by_peer).filter(|_| !starts);
+    let mut rows = s
+        .after
+        .causal
+        .timestamp_table
+        .iter()
+        .zip(&s.before.causal.timestamp_table)
+        .filter(|_| !starts);
     new.value_ts().covers(old.value_ts())
         && new.replica_ts().covers(old.replica_ts())
         && new.discarded().covers(old.discarded())
@@ -189,15 +203,15 @@ fn timestamps_grow(s: Step<'_>) -> bool {
 
 fn what_is_behind_waits(s: Step<'_>) -> bool {
     let came = match s.act {
-        Some(Act::StartAgain) => return s.after.waiting.is_empty(),
+        Some(Act::StartAgain) => return s.after.causal.waiting.is_empty(),
         Some(Act::Handle(Input::Message(_, Message::Query { id, prev, .. }))) => Some((id, prev)),
         _ => None,
     };
     // If two queries have the same identifier, the client waits for the later one.
-    let waited = s.before.waiting.iter().map(|(id, query)| (id, &query.prev));
+    let waited = s.before.causal.waiting.iter().map(|(id, query)| (id, &query.prev));
     let waited = waited.filter(|(id, _)| came.is_none_or(|(came, _)| came != *id));
     let mut due = waited.chain(came).filter(|(_, prev)| !s.after.replica.value_ts().covers(prev));
-    due.all(|(id, prev)| s.after.waiting.get(id).is_some_and(|query| query.prev == *prev))
+    due.all(|(id, prev)| s.after.causal.waiting.get(id).is_some_and(|query| query.prev == *prev))
 }
 
 fn others_are_not_heard(s: Step<'_>) -> bool {

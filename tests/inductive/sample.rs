@@ -9,9 +9,10 @@
 //! replica.
 
 use super::invariants::peers;
+use chinwag_models::mutants::Variant;
 use chinwag_proto::{
     AppliedUpdate, Change, ClientId, Effects, Gossip, GroupReport, Input, LogRecord, ManagerState,
-    MemberEpoch, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender,
+    MemberEpoch, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Sender,
     Serial, Service, Timer, Timestamp, Update, WaitingQuery, rules::STANDARD,
 };
 use quickcheck::{Arbitrary, Gen};
@@ -60,14 +61,17 @@ pub struct Case {
 }
 
 impl Case {
-    /// Returns the state after the input, under these rules.
-    pub fn after(&self, rules: &'static Rules) -> ManagerState<Ran> {
-        let acting = self.manager.clone().with_rules(rules);
-        let mut fx = Effects::default();
+    /// Returns the state after the input, in this variant of the protocol.
+    pub fn after(&self, variant: Variant) -> ManagerState<Ran> {
+        let acting = self.manager.clone().with_rules(variant.rules);
         let mut after = self.before.clone();
         match &self.act {
-            Act::Handle(input) => acting.handle(&mut after, input.clone(), &mut fx),
-            Act::StartAgain => after = acting.start(after.replica, &mut fx),
+            Act::Handle(input) => {
+                drop(variant.driver.replica_step(&acting, &mut after, input.clone()))
+            }
+            Act::StartAgain => {
+                after = variant.driver.start(&acting, after.replica, &mut Effects::default())
+            }
         }
         after
     }
@@ -168,19 +172,20 @@ fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
         if peer != manager.id {
             row.merge(state.replica.discarded());
         }
-        state.known_by_peer[peer.index()] = row;
+        state.causal.timestamp_table[peer.index()] = row;
     }
     for _ in 0..below(g, 4) {
         let id = id(g);
         let prev = vector(g, entries);
         if !state.replica.value_ts().covers(&prev) {
-            state.waiting.insert(id, WaitingQuery { prev, query: () });
+            state.causal.waiting.insert(id, WaitingQuery { prev, query: () });
         }
     }
     for peer in peers(manager) {
-        state.pending_acks[peer.index()] = !manager.has_reason(&state, peer) && bool::arbitrary(g);
+        state.causal.pending_acks[peer.index()] =
+            !manager.has_reason(&state, peer) && bool::arbitrary(g);
     }
-    state.unsent = below(g, u64::from(manager.batch).max(1)) as u32;
+    state.causal.unsent = below(g, u64::from(manager.batch).max(1)) as u32;
     state
 }
 

@@ -1,12 +1,12 @@
 //! Trimming, copies at members, and periods, in situations that the models are too small for.
 
 use crate::common::{rm, ts};
-use chinwag_models::mutants::rules_of;
+use chinwag_models::mutants::Variant;
 use chinwag_proto::{
     Change, ClientId, CopyRefusal, Destination, Effects, FrontEnd, GAP_NUMBERS, Gap, Group,
     GroupAction, GroupCommand, Input, LogRecord, ManagerState, Membership, Message, Period,
-    Refusal, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Rules, Sender,
-    Sequencing, Serial, Service, Timer, Timestamp, Update, rules::STANDARD,
+    Refusal, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Sender, Sequencing,
+    Serial, Service, Timer, Timestamp, Update, rules::STANDARD,
 };
 use chinwag_services::{BankAccount, BankOp};
 use std::{collections::VecDeque, sync::Arc};
@@ -25,17 +25,17 @@ const GOSSIP_ROUNDS: usize = 4;
 struct Members(Vec<(ReplicaManager, ManagerState<BankAccount>)>);
 
 impl Members {
-    fn start(count: u16, rules: &'static Rules, saved: &Replica<BankAccount>) -> Self {
+    fn start(count: u16, variant: Variant, saved: &Replica<BankAccount>) -> Self {
         let start = |id| {
-            let node = ReplicaManager::new(rm(id), Membership::of(count)).with_rules(rules);
+            let node = ReplicaManager::new(rm(id), Membership::of(count)).with_rules(variant.rules);
             let state = node.start(saved.clone(), &mut Effects::default());
             (node, state)
         };
         Self((0..count).map(start).collect())
     }
 
-    fn three(rules: &'static Rules) -> Self {
-        Self::start(3, rules, &Replica::empty(3))
+    fn three(variant: Variant) -> Self {
+        Self::start(3, variant, &Replica::empty(3))
     }
 
     fn replica(&self, id: u16) -> &Replica<BankAccount> {
@@ -140,10 +140,10 @@ fn deposit(period: Period) -> Update<BankAccount> {
 }
 
 /// Asserts that the protocol applies a deposit once, and that the seeded bug applies it twice.
-fn assert_only_bug_repeats(bug: &str, scenario: fn(&'static Rules) -> Replica<BankAccount>) {
-    let balance = |rules| scenario(rules).value().answer(&());
+fn assert_only_bug_repeats(bug: &str, scenario: fn(Variant) -> Replica<BankAccount>) {
+    let balance = |variant| scenario(variant).value().answer(&());
 
-    assert_eq!([&STANDARD, rules_of(bug)].map(balance), [1, 2]);
+    assert_eq!([Variant::CORRECT, Variant::with_bug(bug)].map(balance), [1, 2]);
 }
 
 /// Returns the step into a group whose members have all been in this period for two renewals.
@@ -159,23 +159,23 @@ fn entering(period: Period) -> Change<BankAccount> {
 /// Adds a record to the log of a replica.
 fn log(
     replica: &mut Replica<BankAccount>,
-    rules: &Rules,
+    variant: Variant,
     origin: ReplicaId,
     ts: Timestamp,
     update: Update<BankAccount>,
 ) {
     let replica_ts = replica.replica_ts().with(origin, ts.get(origin));
     let records = vec![Arc::new(LogRecord::new(origin, ts, update))];
-    replica.commit(rules, &Change::Log { replica_ts, records });
+    variant.driver.commit(replica, variant.rules, &Change::Log { replica_ts, records });
 }
 
 // ---- copies ----
 
 #[test]
 fn copy_of_another_restore_is_refused() {
-    let members = Members::three(&STANDARD);
+    let members = Members::three(Variant::CORRECT);
 
-    let restored = members.replica(0).restored(&STANDARD, 3, true, (7, 1_000));
+    let restored = members.replica(0).restored(3, true, (7, 1_000));
 
     assert_eq!(members.install(&restored), Err(CopyRefusal::OtherHistory));
 }
@@ -183,7 +183,7 @@ fn copy_of_another_restore_is_refused() {
 /// camunda/camunda#6092: a late copy must not take a record from its receiver.
 #[test]
 fn copy_without_a_discarded_record_is_refused() {
-    let mut members = Members::three(&STANDARD);
+    let mut members = Members::three(Variant::CORRECT);
     let old = members.replica(0).clone();
     members.deposit(&[0], 0);
 
@@ -195,7 +195,7 @@ fn copy_without_a_discarded_record_is_refused() {
 
 #[test]
 fn copy_of_an_earlier_epoch_is_refused() {
-    let mut members = Members::three(&STANDARD);
+    let mut members = Members::three(Variant::CORRECT);
     let old = members.replica(0).clone();
 
     members.renew(ALL);
@@ -206,7 +206,7 @@ fn copy_of_an_earlier_epoch_is_refused() {
 /// A member passes a gap before it enters the group that has made it.
 #[test]
 fn copy_without_a_passed_gap_is_refused() {
-    let mut members = Members::three(&STANDARD);
+    let mut members = Members::three(Variant::CORRECT);
     let gap = Gap { origin: rm(1), last: 0, end: GAP_NUMBERS };
 
     members.0[2].1.replica.commit(&STANDARD, &Change::PassGap { gap });
@@ -216,7 +216,7 @@ fn copy_without_a_passed_gap_is_refused() {
 
 #[test]
 fn removed_member_cannot_return_by_a_copy() {
-    let mut members = Members::three(&STANDARD);
+    let mut members = Members::three(Variant::CORRECT);
 
     members.submit(MAJORITY, GroupAction::RemoveLost { id: rm(2) });
 
@@ -226,7 +226,7 @@ fn removed_member_cannot_return_by_a_copy() {
 /// Each answer would cause the next pull at once, until the copy is installed.
 #[test]
 fn voter_stops_pulling_trimmed_records() {
-    let mut members = Members::three(&STANDARD);
+    let mut members = Members::three(Variant::CORRECT);
     members.deposit(&[0], 0);
     let mut late = members.renew(MAJORITY).into_iter().map(|(_, message)| message);
     let proposal = late.find(|sent| matches!(sent, Message::Sequencing(Sequencing::Propose(_))));
@@ -243,7 +243,7 @@ fn voter_stops_pulling_trimmed_records() {
 
 #[test]
 fn only_the_windows_of_members_keep_identifiers() {
-    let mut members = Members::three(&STANDARD);
+    let mut members = Members::three(Variant::CORRECT);
     let kept = |members: &Members| members.replica(0).kept_periods().collect::<Vec<_>>();
     for period in 0..8 {
         members.deposit(&[0], period);
@@ -259,8 +259,8 @@ fn only_the_windows_of_members_keep_identifiers() {
 
 #[test]
 fn absent_member_refuses_later_periods() {
-    assert_only_bug_repeats("records updates of later periods", |rules| {
-        let mut members = Members::three(rules);
+    assert_only_bug_repeats("records updates of later periods", |variant| {
+        let mut members = Members::three(variant);
         members.end_periods(MAJORITY, 3);
         members.deposit(&[0, 2], 3);
         members.end_periods(MAJORITY, 3);
@@ -272,8 +272,8 @@ fn absent_member_refuses_later_periods() {
 /// rm2 learns of its move to period 1, and is absent before it has confirmed that.
 #[test]
 fn unconfirmed_member_keeps_its_new_window() {
-    assert_only_bug_repeats("drops a member's present window", |rules| {
-        let mut members = Members::three(rules);
+    assert_only_bug_repeats("drops a member's present window", |variant| {
+        let mut members = Members::three(variant);
         members.end_period(ALL);
         members.deposit(&[0, 2], 2);
         members.end_periods(MAJORITY, 5);
@@ -285,8 +285,8 @@ fn unconfirmed_member_keeps_its_new_window() {
 /// The record of rm2 reaches only rm1 before the removal.
 #[test]
 fn lost_member_keeps_its_window_until_closing() {
-    assert_only_bug_repeats("drops the window of a lost member", |rules| {
-        let mut members = Members::three(rules);
+    assert_only_bug_repeats("drops the window of a lost member", |variant| {
+        let mut members = Members::three(variant);
         members.deposit(&[0, 2], 0);
         members.end_periods(MAJORITY, 4);
         members.gossip(&[1, 2]);
@@ -299,11 +299,11 @@ fn lost_member_keeps_its_window_until_closing() {
 /// A fragment brings a record of period 5 without the cut of its group. Then older gossip arrives.
 #[test]
 fn identifier_survives_an_older_group_record() {
-    assert_only_bug_repeats("drops identifiers of later periods", |rules| {
+    assert_only_bug_repeats("drops identifiers of later periods", |variant| {
         let mut replica = Replica::empty(3);
-        log(&mut replica, rules, rm(0), ts([1, 0, 0]), deposit(5));
-        replica.commit(rules, &entering(1));
-        log(&mut replica, rules, rm(1), ts([0, 1, 0]), deposit(5));
+        log(&mut replica, variant, rm(0), ts([1, 0, 0]), deposit(5));
+        variant.driver.commit(&mut replica, variant.rules, &entering(1));
+        log(&mut replica, variant, rm(1), ts([0, 1, 0]), deposit(5));
         replica
     });
 }
@@ -311,22 +311,22 @@ fn identifier_survives_an_older_group_record() {
 /// The second record was made behind a barrier, and waits for the first ordered update.
 #[test]
 fn blocked_second_record_outlasts_its_period() {
-    assert_only_bug_repeats("expires identifiers of blocked records", |rules| {
+    assert_only_bug_repeats("expires identifiers of blocked records", |variant| {
         let mut replica = Replica::empty(3);
         let position = ts([0, 0, 0]).with(ReplicaId::SEQUENCER, 1);
-        log(&mut replica, rules, rm(0), ts([1, 0, 0]), deposit(0));
-        log(&mut replica, rules, rm(1), position.with(rm(1), 1), deposit(0));
-        replica.commit(rules, &entering(5));
+        log(&mut replica, variant, rm(0), ts([1, 0, 0]), deposit(0));
+        log(&mut replica, variant, rm(1), position.with(rm(1), 1), deposit(0));
+        variant.driver.commit(&mut replica, variant.rules, &entering(5));
         let interest = Update { op: BankOp::Interest(0), ..deposit(5) };
-        log(&mut replica, rules, ReplicaId::SEQUENCER, position, interest);
+        log(&mut replica, variant, ReplicaId::SEQUENCER, position, interest);
         replica
     });
 }
 
 #[test]
 fn late_forwarded_update_gets_no_second_position() {
-    let positions = |rules| {
-        let mut members = Members::three(rules);
+    let positions = |variant| {
+        let mut members = Members::three(variant);
         let withdrawal = Update { op: BankOp::Withdraw(1), ..deposit(0) };
         members.run(ALL, 0, from_client(withdrawal.clone()));
         members.end_periods(ALL, 3);
@@ -334,17 +334,20 @@ fn late_forwarded_update_gets_no_second_position() {
         members.replica(0).replica_ts().ordered()
     };
 
-    assert_eq!([&STANDARD, rules_of("orders expired updates")].map(positions), [1, 2]);
+    assert_eq!(
+        [Variant::CORRECT, Variant::with_bug("orders expired updates")].map(positions),
+        [1, 2]
+    );
 }
 
 #[test]
 fn restored_cluster_keeps_its_period() {
-    let mut old = Members::three(&STANDARD);
+    let mut old = Members::three(Variant::CORRECT);
     old.deposit(&[0], 0);
     old.end_periods(ALL, 4);
-    let mut saved = old.replica(0).restored(&STANDARD, 3, true, (7, 1_000));
+    let mut saved = old.replica(0).restored(3, true, (7, 1_000));
     saved.agree(1_000, true);
-    let mut new = Members::start(3, &STANDARD, &saved);
+    let mut new = Members::start(3, Variant::CORRECT, &saved);
 
     let (_, reply) = new.handle(1, from_client(deposit(0))).remove(0);
     new.end_period(ALL);

@@ -2,7 +2,7 @@
 
 use crate::common::{rm, ts};
 use chinwag_models::{
-    mutants::rules_of,
+    mutants::{Variant, rules_of},
     test_cluster::{Hook, Numbered, Setting, Step, TestCluster, TestReplica},
 };
 use chinwag_proto::{
@@ -122,7 +122,12 @@ fn compare(seed: u64, rules: &'static Rules) -> Option<usize> {
         relays: false,
         first_count: 0,
     };
-    let mut cluster = Cluster::with_setting(&setting, rules, Captures::default(), |_| ());
+    let mut cluster = Cluster::with_setting(
+        &setting,
+        Variant { rules, ..Variant::CORRECT },
+        Captures::default(),
+        |_| (),
+    );
     let mut equal = 0;
     for _ in 0..3 {
         let mut target = Timestamp::zero(1);
@@ -222,7 +227,7 @@ fn replica_with_a_failed_record_stays_behind() {
     let mut replica = Replica::empty(2);
     let panic = ServicePanic { method: "apply".into(), input: "1".into(), message: "no".into() };
     let failed = Some((record().key(), record().update.id));
-    replica.resume(&STANDARD, vec![Interruption { record: failed, panic }]);
+    replica.resume(vec![Interruption { record: failed, panic }]);
 
     let values = [&STANDARD, rules_of("compares when it has received the target")]
         .map(|rules| value_after(replica.clone(), &log(record()), rules, ts([1, 0])));
@@ -243,7 +248,7 @@ fn target_with_a_lost_update_is_refused() {
 
 #[test]
 fn capture_gives_the_service_its_retired_entries() {
-    let mut replica = Replica::<Mixed>::empty(3).restored(&STANDARD, 2, true, (1, 100));
+    let mut replica = Replica::<Mixed>::empty(3).restored(2, true, (1, 100));
     let mut capture = Capture::of(&replica);
     let prev = replica.value_ts().clone();
     let target = prev.with(rm(0), 101);

@@ -85,7 +85,7 @@ fn table_of_an_earlier_epoch_says_nothing_about_a_new_member() {
         let late =
             Gossip { log: Vec::new(), ts: replica_ts, complete: true, asks: false, table, group };
         member.handle(Sender::Replica(rm(1)), Message::Gossip(late));
-        member.1.known_by_peer[2].weight()
+        member.1.causal.timestamp_table[2].weight()
     };
 
     assert_eq!(

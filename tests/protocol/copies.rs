@@ -1,9 +1,8 @@
 //! States that come from another replica, and must be checked first.
 
 use crate::common::*;
-use chinwag_models::mutants;
 use chinwag_proto::{
-    Change, ClientId, LogRecord, Replica, RequestId, Rules, Serial, Timestamp, Update,
+    Change, ClientId, LogRecord, RecordKey, Replica, RequestId, Serial, Timestamp, Update,
     rules::STANDARD,
 };
 use std::sync::Arc;
@@ -35,13 +34,9 @@ fn logged(
 }
 
 fn after(changes: impl IntoIterator<Item = Change<Transcript>>) -> Replica<Transcript> {
-    by(&STANDARD, changes)
-}
-
-fn by(rules: &Rules, changes: impl IntoIterator<Item = Change<Transcript>>) -> Replica<Transcript> {
     let mut replica = Replica::empty(2);
     for change in changes {
-        replica.commit(rules, &change);
+        replica.commit(&STANDARD, &change);
     }
     replica
 }
@@ -52,8 +47,18 @@ fn impossible_replica_is_rejected() {
     let first = || made(0, 1, ts([0, 0]), 1);
     let own = || logged(ts([1, 0]), [first()]);
     let collected = || Change::Discard { upto: ts([1, 0]) };
-    let early = mutants::find("ignores missing dependencies").unwrap().rules;
-    let astray = mutants::rules_of("awaits the wrong record");
+    // The only record of rm1 depends on `prev`, and waits for `awaited` in the index.
+    let blocked = |prev, awaited| {
+        let mut replica = Replica::empty(2);
+        let record = made(1, 1, prev, 1);
+        replica.causal.log.insert(Arc::clone(&record));
+        replica.causal.log.block_until(&record, awaited);
+        replica.causal.replica_ts = ts([0, 1]);
+        replica
+    };
+    let astray = RecordKey { origin: rm(1), seq: 7 };
+    let mut ahead = after([own()]);
+    ahead.causal.value_ts = ts([1, 1]);
     let unsound: [(&str, Replica<Transcript>); 9] = [
         ("a record is missing", after([logged(ts([2, 0]), [first()])])),
         ("a record depends on itself", after([logged(ts([1, 0]), [made(0, 1, ts([1, 0]), 1)])])),
@@ -73,12 +78,9 @@ fn impossible_replica_is_rejected() {
             after([own(), collected(), logged(ts([2, 0]), [made(0, 1, ts([0, 0]), 2)])]),
         ),
         ("more was discarded than received", after([collected()])),
-        ("the value is ahead", by(early, [logged(ts([1, 0]), [made(0, 1, ts([0, 1]), 1)])])),
-        ("a record is blocked without a reason", by(astray, [own()])),
-        (
-            "it waits for something else",
-            by(astray, [logged(ts([0, 1]), [made(1, 1, ts([2, 0]), 1)])]),
-        ),
+        ("the value is ahead", ahead),
+        ("a record is blocked without a reason", blocked(ts([0, 0]), astray)),
+        ("it waits for something else", blocked(ts([2, 0]), astray)),
     ];
     for (reason, replica) in unsound {
         assert!(!replica.is_sound(), "{reason}");
@@ -86,6 +88,7 @@ fn impossible_replica_is_rejected() {
     for replica in [after([]), after([own()]), after([own(), collected()])] {
         assert!(replica.is_sound(), "{replica:?}");
     }
+    assert!(blocked(ts([2, 0]), RecordKey { origin: rm(0), seq: 2 }).is_sound());
     // Identifiers, blocked records and clients of removed records change nothing.
     let full = after([own(), collected(), logged(ts([2, 0]), [made(0, 2, ts([1, 0]), 2)])]);
     assert!(full.is_sound());

@@ -4,7 +4,6 @@ use crate::common::*;
 use chinwag_proto::{
     ClientId, Effects, Event, Gossip, Input, ManagerState, Membership, Message, Refusal, Replica,
     ReplicaManager, Request, RequestId, Sender, Serial, Timestamp, Update,
-    rules::{Known, Repeat},
 };
 
 /// Creates an update that two replicas have recorded, because the first reply was lost.
@@ -65,7 +64,7 @@ fn reply_to_a_copy_covers_all_records() {
 /// Creates rm0 with an empty state, although it has made updates. This is not possible in a `Cluster`, whose
 /// observer would detect the lost state.
 fn amnesiac() -> (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>) {
-    let party = ReplicaManager::new(rm(0), Membership::of(2)).with_rules(rules());
+    let party = ReplicaManager::new(rm(0), Membership::of(2));
     let mut fx = Effects::default();
     let state = party.start(Replica::empty(2), &mut fx);
     (party, state, fx)
@@ -183,7 +182,7 @@ fn query_lost_in_a_crash_is_repeated() {
     assert_eq!(cluster.ask(ann), None);
     cluster.crash(rm(1));
     cluster.recover(rm(1));
-    assert!(cluster.state(rm(1)).waiting.is_empty());
+    assert!(cluster.state(rm(1)).causal.waiting.is_empty());
 
     cluster.settle();
     cluster.retry(ann);
@@ -195,7 +194,14 @@ fn query_lost_in_a_crash_is_repeated() {
 /// A finished request needs no reply, because its client has already received one.
 #[test]
 fn a_finished_request_is_not_answered() {
-    let known = Known { finished: true, executed: true, waiting: false };
-    assert!(rules().is_duplicate(known));
-    assert_eq!(rules().repeat(known), Repeat::Silence);
+    let mut cluster = Cluster::of(2);
+    let ann = cluster.client(rm(0));
+    cluster.update(ann, "a");
+    let late = cluster.network[0].clone();
+    cluster.deliver_all();
+    cluster.post(ann, "b");
+
+    cluster.arrive(late);
+
+    assert!(cluster.network.is_empty());
 }

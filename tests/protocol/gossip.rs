@@ -226,7 +226,7 @@ fn reordered_or_lost_fragments_leave_no_gap() {
                 cluster.arrive(packets[*n].clone()); // The observer checks that there is no gap.
             }
             let all = *cluster.replica(rm(2)).replica_ts() == ts([2, 2, 0]);
-            let learned = cluster.state(rm(2)).known_by_peer[0] == ts([2, 2, 0]);
+            let learned = cluster.state(rm(2)).causal.timestamp_table[0] == ts([2, 2, 0]);
             assert!(all || !learned, "{order:?}: a gap teaches nothing");
 
             cluster.settle();
@@ -245,7 +245,7 @@ fn fragments_in_order_have_the_effect_of_the_message() {
     }
 
     assert_eq!(cluster.ran(rm(2)), ["b1", "b2", "a1", "a2"]);
-    assert_eq!(cluster.state(rm(2)).known_by_peer[0], ts([2, 2, 0]));
+    assert_eq!(cluster.state(rm(2)).causal.timestamp_table[0], ts([2, 2, 0]));
 }
 
 /// A replica asks the origin of the missing update, once for each request that needs it.
@@ -276,7 +276,7 @@ fn pull_does_not_change_the_timestamp_table() {
 
     cluster.deliver_where(|p| p.is("pull"));
 
-    assert_eq!(cluster.state(rm(0)).known_by_peer[1], ts([0, 0]));
+    assert_eq!(cluster.state(rm(0)).causal.timestamp_table[1], ts([0, 0]));
     cluster.deliver_all();
     assert_eq!(cluster.clients[ann].answers, [["b", "a"]]);
 }

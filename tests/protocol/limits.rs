@@ -1,12 +1,10 @@
-//! Limits of replicas and clients: rejected requests, and messages that must not be sent. Also, both follow
-//! the rules that they were given.
+//! Limits of replicas and clients: rejected requests, and messages that must not be sent.
 
 use crate::common::*;
-use chinwag_models::mutants;
 use chinwag_proto::{
-    Change, ClientId, Effects, FrontEnd, LogRecord, ManagerState, Membership, Message,
-    PENDING_UPDATES_MAX, Refusal, Replica, ReplicaManager, Request, RequestId, Routing, Serial,
-    Update, WAITING_QUERIES_MAX, WaitingQuery, rules::STANDARD,
+    Change, ClientId, Effects, LogRecord, ManagerState, Membership, Message, PENDING_UPDATES_MAX,
+    Refusal, Replica, ReplicaManager, RequestId, Serial, Update, WAITING_QUERIES_MAX, WaitingQuery,
+    rules::STANDARD,
 };
 use std::sync::Arc;
 
@@ -18,7 +16,7 @@ type Parts = (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>);
 
 /// Replica rm0 of two, without a cluster, because its requests wait for updates that do not exist.
 fn alone() -> Parts {
-    let party = ReplicaManager::new(rm(0), Membership::of(2)).with_rules(rules());
+    let party = ReplicaManager::new(rm(0), Membership::of(2));
     let mut fx = Effects::default();
     let state = party.start(Replica::empty(2), &mut fx);
     (party, state, fx)
@@ -75,7 +73,7 @@ fn one_update_releases_limited_bytes_of_answers() {
     );
 
     let answers = fx.sends.iter().filter(|(_, sent)| matches!(sent, Message::QueryReply { .. }));
-    assert_eq!((answers.count(), state.waiting.len()), (32, 0));
+    assert_eq!((answers.count(), state.causal.waiting.len()), (32, 0));
 }
 
 #[test]
@@ -97,7 +95,7 @@ fn blocked_queries_are_limited() {
         assert!(!query(&mut parts, number, [0, 1]), "{number} may wait");
     }
     assert!(query(&mut parts, 1 << 40, [0, 1]));
-    assert_eq!(parts.1.waiting.len(), WAITING_QUERIES_MAX);
+    assert_eq!(parts.1.causal.waiting.len(), WAITING_QUERIES_MAX);
     assert!(!query(&mut parts, 7, [0, 1]), "it waits already");
     assert!(!query(&mut parts, 1 << 41, [0, 0]), "it need not wait");
 }
@@ -111,7 +109,7 @@ fn updates_are_not_counted_without_a_batch_size() {
         parts.0.batch = batch;
         update(&mut parts, 0, [0, 0]);
         update(&mut parts, 1, [0, 0]);
-        assert_eq!(parts.1.unsent, counted, "with a batch of {batch}");
+        assert_eq!(parts.1.causal.unsent, counted, "with a batch of {batch}");
     }
 }
 
@@ -141,33 +139,10 @@ fn acknowledged_identifiers_are_always_removed() {
     };
     let mut replica = Replica::<Transcript>::empty(1);
     let records = vec![record(1, 1, 0), record(2, 0, 2)];
-    replica.commit(rules(), &Change::Log { replica_ts: ts([2]), records });
+    replica.commit(&STANDARD, &Change::Log { replica_ts: ts([2]), records });
     assert_eq!(replica.executed_count(), 2);
 
-    replica.commit(rules(), &Change::Discard { upto: ts([2]) });
+    replica.commit(&STANDARD, &Change::Discard { upto: ts([2]) });
 
     assert_eq!(replica.executed_count(), 0);
-}
-
-#[test]
-fn client_follows_its_rules() {
-    let numbers_under = |rules| {
-        let home = Routing::Home(rm(0));
-        let party = FrontEnd::new(ClientId(0), 0, Membership::of(1), home).with_rules(rules);
-        let mut state = party.start(ts([0]));
-        let mut fx = Effects::<Transcript>::default();
-        party.on_request(&mut state, Request::Update("a".into()), &mut fx);
-        party.on_retry_timer(&mut state, 0, &mut fx);
-        party.on_retry_timer(&mut state, 0, &mut fx);
-        let sent = fx.sends.iter().filter_map(|(_, m)| match m {
-            Message::Update(update) => Some(update.id.serial.number),
-            _ => None,
-        });
-        sent.collect::<Vec<_>>()
-    };
-    assert_eq!(numbers_under(&STANDARD), [0, 0, 0]);
-    assert_eq!(
-        numbers_under(mutants::find("retries with a new request number").unwrap().rules),
-        [0, 1, 2]
-    );
 }

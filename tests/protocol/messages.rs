@@ -141,10 +141,9 @@ fn sort_order_distinguishes_all_messages() {
 fn replicas_and_clients_share_one_interface() {
     let membership = Membership::of(1);
     let mut fx = Effects::<Transcript>::default();
-    let manager = Node::Manager(ReplicaManager::new(rm(0), membership).with_rules(rules()));
+    let manager = Node::Manager(ReplicaManager::new(rm(0), membership));
     let home = Routing::Home(rm(0));
-    let client =
-        Node::FrontEnd(FrontEnd::new(ClientId(0), 0, membership, home).with_rules(rules()));
+    let client = Node::FrontEnd(FrontEnd::new(ClientId(0), 0, membership, home));
     let [mut at_manager, mut at_client] = [&manager, &client].map(|node| node.start(None, &mut fx));
 
     client.handle(&mut at_client, Input::Request(Request::Update("a".into())), &mut fx);

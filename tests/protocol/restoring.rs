@@ -24,7 +24,7 @@ fn restored<S: Service>(
     same_cluster: bool,
 ) -> ManagerState<S> {
     let entries = membership.replicas.into();
-    let mut new = saved.restored(&STANDARD, entries, same_cluster, (7, START));
+    let mut new = saved.restored(entries, same_cluster, (7, START));
     new.agree(START, true);
     assert!(new.is_sound());
     node(0, membership).start(new, &mut Default::default())
@@ -103,7 +103,7 @@ fn restore_discards_a_log_of_several_steps() {
         seen = send(membership, &mut old, &update(client, seen, put("open")));
     }
 
-    let new = old.replica.restored(&STANDARD, 2, true, (7, START));
+    let new = old.replica.restored(2, true, (7, START));
 
     assert_eq!((new.log_len(), new.value()), (0, old.replica.value()));
 }
@@ -155,12 +155,12 @@ fn sessions_with_updates_beyond_the_backup_are_detected() {
     assert!(lost(&first, [2, 0]) && lost(&first, [1, 1]) && lost(&first, [0, START - 1]));
 
     // A second restore from the same backup. The updates of the first restored cluster are lost as well.
-    let again = old.replica.restored(&STANDARD, 2, true, (7, 9 * START));
+    let again = old.replica.restored(2, true, (7, 9 * START));
     assert!(again.has_lost(&ts([START + 1, 0])) && !again.has_lost(&seen));
 
     // A restore from a backup of the first restored cluster. Its sessions remain valid up to the time of that
     // backup.
-    let next = first.replica.restored(&STANDARD, 2, true, (8, 9 * START));
+    let next = first.replica.restored(2, true, (8, 9 * START));
     assert!(next.has_lost(&ts([2, 0])) && next.has_lost(&ts([START + 1, 0])));
     assert!(!next.has_lost(&ts([START, START])) && !next.has_lost(&seen));
 
@@ -173,7 +173,7 @@ fn many_restores_are_remembered_in_bounded_space() {
     let membership = Membership::of(2);
     let mut replica = fresh::<OrSet>(membership).replica;
     for n in 1..=2 * RESTORES_MAX as u64 {
-        replica = replica.restored(&STANDARD, 2, true, (n, n * START));
+        replica = replica.restored(2, true, (n, n * START));
         replica.agree(n * START, true);
         assert!(
             (1..n * START)
@@ -233,7 +233,7 @@ fn shrunk() -> ManagerState<Store> {
 }
 
 fn restored_again(state: &ManagerState<Store>, size: u16) -> ManagerState<Store> {
-    let mut new = state.replica.restored(&STANDARD, size.into(), true, (8, 9 * START));
+    let mut new = state.replica.restored(size.into(), true, (8, 9 * START));
     new.agree(9 * START, true);
     node(0, Membership::of(size)).start(new, &mut Default::default())
 }

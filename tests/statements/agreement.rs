@@ -202,9 +202,13 @@ fn acknowledged_records_are_not_sent_again() {
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.gossip(rm(0), rm(1));
-    assert_eq!(cluster.state(rm(0)).known_by_peer[1], ts([0, 0]), "sending teaches nothing");
+    assert_eq!(
+        cluster.state(rm(0)).causal.timestamp_table[1],
+        ts([0, 0]),
+        "sending teaches nothing"
+    );
     cluster.gossip(rm(1), rm(0));
-    assert_eq!(cluster.state(rm(0)).known_by_peer[1], ts([1, 0]));
+    assert_eq!(cluster.state(rm(0)).causal.timestamp_table[1], ts([1, 0]));
 
     cluster.post(ann, "b");
     cluster.tick(rm(0), rm(1));

@@ -156,7 +156,7 @@ fn a_timestamp_has_one_entry_for_each_member() {
         let NodeState::Manager(state) = state else { panic!("{state:?}") };
         assert_eq!(*state.replica.replica_ts(), ts([0, 0, 0]));
         assert_eq!(
-            state.known_by_peer,
+            state.causal.timestamp_table,
             vec![ts([0, 0, 0]); 3],
             "the table has a row for each replica"
         );
@@ -242,11 +242,11 @@ fn query_blocks_until_the_replica_has_caught_up() {
     assert_eq!(cluster.ask(ann), None);
     cluster.update(ann, "b");
 
-    assert_eq!(cluster.state(rm(1)).waiting.len(), 1);
+    assert_eq!(cluster.state(rm(1)).causal.waiting.len(), 1);
     assert_eq!(cluster.clients[ann].state.outbox.len(), 1, "the query blocks later requests");
     cluster.settle();
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
-    assert!(cluster.state(rm(1)).waiting.is_empty());
+    assert!(cluster.state(rm(1)).causal.waiting.is_empty());
 }
 
 /// Statement 17 of `docs/protocol.md`.

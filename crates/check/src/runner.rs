@@ -7,11 +7,10 @@ use crate::{
 use chinwag_models::{
     engine::{End, Expectation, Options, PropertyInfo, Report, Tables, Target, Trace},
     model::Model,
-    mutants::Mutant,
-    node::{DriverMutation, is_panic_judged},
+    mutants::{Mutant, Variant},
+    node::is_panic_judged,
     system::{System, search, shortest},
 };
-use chinwag_proto::{Rules, rules::STANDARD};
 use std::{
     collections::BTreeMap,
     fs,
@@ -230,10 +229,9 @@ fn default_memory_limit() -> u64 {
 
 /// The tables of a model, with a bug in it or not.
 pub fn tables(model: &Model, mutant: Option<&Mutant>) -> Arc<Tables<System>> {
-    let (rules, disk): (&'static Rules, DriverMutation) =
-        mutant.map_or((&STANDARD, DriverMutation::None), |m| (m.rules, m.driver));
+    let variant = mutant.map_or(Variant::CORRECT, |mutant| mutant.variant);
     let model = mutant.map_or_else(|| model.clone(), |mutant| mutant.adapt_model(model));
-    let system = System::new(&model, rules, disk);
+    let system = System::new(&model, variant);
     let rules = system.rules();
     Arc::new(Tables::new(Arc::new(system), rules))
 }

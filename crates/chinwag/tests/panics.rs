@@ -8,17 +8,18 @@ use chinwag::{
     AppliedUpdate, ClientError, Order, ReplicaId, RequestId, Route, Service, Timestamp,
     subscription::Since,
 };
-use chinwag_models::mutants;
+use chinwag_models::mutants::Variant;
 use chinwag_node::{
-    host::{Host, HostConfig, Input},
+    host::{Host, Input},
     protocol::{ErasedOp, Message, Update},
     session::ClientSetup,
     storage::{Identity, MemoryStorage},
     transport::{Address, Clock, Transport},
     wire::{Packet, PanicReport},
 };
-use chinwag_proto::{ClientId, Membership, Refusal, Rules, Sender, Timer, rules::STANDARD};
+use chinwag_proto::{ClientId, Membership, Refusal, Sender, Timer};
 use chinwag_runtime::files;
+use chinwag_simulator::mutations::seed_steps;
 use proptest::{
     collection::vec,
     prelude::*,
@@ -116,7 +117,6 @@ const CLIENT: u16 = 9;
 /// Hosts in memory. Datagrams arrive at once, and time passes while a client waits.
 struct Network<S: Service> {
     membership: Membership,
-    rules: &'static Rules,
     hosts: Vec<Host>,
     now: Duration,
     inbox: VecDeque<(u16, Vec<u8>)>,
@@ -130,14 +130,13 @@ struct Network<S: Service> {
 }
 
 impl<S: Service> Network<S> {
-    fn new(replicas: u16, rules: &'static Rules) -> Self {
-        Self::of(vec![hosts::founded::<S>(Membership::of(replicas)); replicas.into()], rules)
+    fn new(replicas: u16) -> Self {
+        Self::of(vec![hosts::founded::<S>(Membership::of(replicas)); replicas.into()])
     }
 
-    fn of(storages: Vec<MemoryStorage>, rules: &'static Rules) -> Self {
+    fn of(storages: Vec<MemoryStorage>) -> Self {
         let mut network = Self {
             membership: Membership::of(storages.len() as u16),
-            rules,
             hosts: Vec::new(),
             now: Duration::ZERO,
             inbox: VecDeque::new(),
@@ -151,9 +150,7 @@ impl<S: Service> Network<S> {
     }
 
     fn open(&self, id: u16, storage: MemoryStorage) -> Host {
-        let config = hosts::config_of::<S>(id, self.membership);
-        let manager = config.manager.clone().with_rules(self.rules);
-        hosts::open(HostConfig { manager, ..config }, storage, self.now)
+        hosts::open(hosts::config_of::<S>(id, self.membership), storage, self.now)
     }
 
     fn restart(&mut self, id: u16) {
@@ -165,7 +162,7 @@ impl<S: Service> Network<S> {
     fn upgraded<T: Service>(&self) -> Network<T> {
         let storages =
             self.hosts.iter().map(|host| host.storage::<MemoryStorage>().clone()).collect();
-        let mut network = Network::of(storages, self.rules);
+        let mut network = Network::of(storages);
         network.settle();
         network
     }
@@ -242,7 +239,7 @@ struct Cluster(RefCell<Network<Faulty>>);
 
 impl Cluster {
     fn of(replicas: u16) -> Self {
-        let mut network = Network::new(replicas, &STANDARD);
+        let mut network = Network::new(replicas);
         network.settle();
         Self(RefCell::new(network))
     }
@@ -410,7 +407,7 @@ impl Service for Padding {
 
 #[test]
 fn decision_that_no_message_can_carry_fails() {
-    let mut network = Network::<Padding>::new(2, &STANDARD);
+    let mut network = Network::<Padding>::new(2);
     network.settle();
     let zero = network.membership.zero();
     let of = |number, length| {
@@ -425,7 +422,7 @@ fn decision_that_no_message_can_carry_fails() {
 
 #[test]
 fn failed_decision_is_final_after_restarts() {
-    let mut network = Network::<Faulty>::new(1, &STANDARD);
+    let mut network = Network::<Faulty>::new(1);
     let failing = update(1, network.membership.zero(), Op::AddShare(0));
     assert_eq!(network.send(0, failing.clone()), Err(Refusal::DecisionFailed));
 
@@ -526,7 +523,7 @@ fn reload_keeps_other_updates_of_the_batch() {
 
 #[test]
 fn slow_reload_delays_only_its_own_client() {
-    let mut network = Network::<Faulty>::new(1, &STANDARD);
+    let mut network = Network::<Faulty>::new(1);
     let zero = network.membership.zero();
     let stored = network.send(0, update(9, zero.clone(), Op::Add(4)));
     let mut give = |at, port, number, amount| {
@@ -731,8 +728,8 @@ fn check_values<const CORRECTED: bool>(
     Ok(())
 }
 
-fn play(rules: &'static Rules, steps: Vec<Step>) -> Result<(), TestCaseError> {
-    let mut network = Network::<Faulty>::new(3, rules);
+fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
+    let mut network = Network::<Faulty>::new(3);
     network.is_partitioned = true;
     let mut sessions = vec![network.membership.zero(); 3];
     let mut acknowledged = Acknowledged::new();
@@ -786,7 +783,7 @@ fn play(rules: &'static Rules, steps: Vec<Step>) -> Result<(), TestCaseError> {
 fn overflows_break_no_guarantee_in_random_schedules() {
     let mut runner = TestRunner::new(Config { failure_persistence: None, ..Config::default() });
 
-    runner.run(&vec(step(), 0..40), |steps| play(&STANDARD, steps)).unwrap();
+    runner.run(&vec(step(), 0..40), play).unwrap();
 }
 
 #[test]
@@ -798,17 +795,16 @@ fn log_drains_after_a_corrected_program_applies_failed_records() {
     );
     steps.push(Step::Checkpoint(0));
 
-    play(&STANDARD, steps).unwrap();
+    play(steps).unwrap();
 }
 
 #[test]
 fn random_schedules_find_a_covered_failed_record() {
-    let rules = mutants::rules_of("applies dependents of a failed record");
+    let _bug = seed_steps(Variant::with_bug("applies dependents of a failed record"));
     let config = Config { failure_persistence: None, max_shrink_iters: 0, ..Config::default() };
     let rng = proptest::test_runner::TestRng::deterministic_rng(config.rng_algorithm);
 
-    let found =
-        TestRunner::new_with_rng(config, rng).run(&vec(step(), 0..40), |steps| play(rules, steps));
+    let found = TestRunner::new_with_rng(config, rng).run(&vec(step(), 0..40), play);
 
     assert!(matches!(found, Err(TestError::Fail(..))), "{found:?}");
 }

@@ -1,9 +1,14 @@
 //! Switches that put repaired bugs back into the runtime, to show that the simulator finds them.
 //!
-//! A switch holds for one thread, so that runs with different bugs can share a process. Bugs of the protocol
-//! are entries of [`Rules`](chinwag_proto::Rules) instead.
+//! A switch holds for one thread, so that runs with different bugs can share a process. A bug of the protocol
+//! is an entry of [`Rules`](chinwag_proto::Rules), or wraps the [`Steps`].
 
-use std::cell::Cell;
+use crate::protocol::{Effects, FrontEndState, Input, ManagerState};
+use chinwag_proto::{FrontEnd, ReplicaManager};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
 
 /// A bug that the runtime once had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +25,7 @@ pub enum SeededBug {
 
 thread_local! {
     static ACTIVE: Cell<Option<SeededBug>> = const { Cell::new(None) };
+    static STEPS: RefCell<Option<Rc<dyn Steps>>> = const { RefCell::new(None) };
 }
 
 /// Switches the bug off when it is dropped.
@@ -38,8 +44,28 @@ impl SeededBug {
     }
 }
 
+/// The steps of the protocol, with a seeded bug around them.
+pub trait Steps {
+    /// Does [`ReplicaManager::handle`], and returns the effects.
+    fn replica(&self, manager: &ReplicaManager, state: &mut ManagerState, input: Input) -> Effects;
+
+    /// Does [`FrontEnd::handle`], and returns the effects.
+    fn client(&self, front_end: &FrontEnd, state: &mut FrontEndState, input: Input) -> Effects;
+}
+
+/// Lets all hosts and sessions of the current thread take these steps.
+pub fn use_steps(steps: impl Steps + 'static) -> Guard {
+    STEPS.set(Some(Rc::new(steps)));
+    Guard(())
+}
+
+pub(crate) fn steps() -> Option<Rc<dyn Steps>> {
+    STEPS.with_borrow(Clone::clone)
+}
+
 impl Drop for Guard {
     fn drop(&mut self) {
         ACTIVE.set(None);
+        STEPS.set(None);
     }
 }

@@ -139,7 +139,7 @@ fn waiting_queries_fill_only_their_own_share() {
             )
             .unwrap();
         }
-        host.state().waiting.len()
+        host.state().causal.waiting.len()
     };
 
     assert_eq!(waiting_after(&mut host, 0..10_000, 7, 1), 5_000);

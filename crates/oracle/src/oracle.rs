@@ -8,11 +8,12 @@ use crate::{
     translate::{self, APPLY, Names, replay, ts},
     value::{Closure, CoqValue, Tag, TermId, Value},
 };
+use chinwag_models::mutants::DriverMutation;
 use chinwag_proto::{
     Effects, Hashable, Input, ManagerState, Membership, Message, Replica, ReplicaManager,
     RequestId, Sender, Timer, Timestamp,
 };
-use std::{fmt::Debug, rc::Rc};
+use std::{cell::Cell, fmt::Debug, rc::Rc};
 
 /// The extracted functions in the repository.
 const EXTRACTED: &str = include_str!("../../../proofs/extracted/core.json");
@@ -37,6 +38,7 @@ pub struct Oracle {
     apply: TermId,
     also: TermId,
     pub(crate) depth_max: u64,
+    pub(crate) driver: Cell<DriverMutation>,
 }
 
 impl Oracle {
@@ -75,6 +77,7 @@ impl Oracle {
             apply,
             also,
             depth_max: DEPTH_MAX,
+            driver: Cell::default(),
         })
     }
 
@@ -82,6 +85,11 @@ impl Oracle {
     /// each element of a list.
     pub fn with_depth(self, depth_max: u64) -> Oracle {
         Oracle { depth_max, ..self }
+    }
+
+    /// Lets the Rust side of all later comparisons run with this seeded bug around its steps.
+    pub fn seed(&self, driver: DriverMutation) {
+        self.driver.set(driver);
     }
 
     /// Starts a replica from its durable state, and compares the result with the proved function. This covers
@@ -109,7 +117,7 @@ impl Oracle {
         manager: &ReplicaManager,
         state: &ManagerState<S>,
     ) -> Result<ManagerState<S>, Mismatch> {
-        self.started(manager, state.replica.clone(), &state.known_by_peer)
+        self.started(manager, state.replica.clone(), &state.causal.timestamp_table)
     }
 
     fn started<S: Hashable>(
@@ -125,7 +133,7 @@ impl Oracle {
         let proved =
             Manager::decode(&self.program.call(self.on_start, arguments, self.depth_max)?)?;
         let value = saved.value().clone();
-        let after = manager.start(saved, &mut Effects::default());
+        let after = self.driver.get().start(manager, saved, &mut Effects::default());
         same_state(&names.manager(manager.id.0.into(), &after), proved)?;
         same("value", after.replica.value(), &value)?;
         Ok(after)
@@ -144,10 +152,9 @@ impl Oracle {
         input: &Input<S>,
     ) -> Result<(ManagerState<S>, Effects<S>), Mismatch> {
         let mut after = before.clone();
-        let mut fx = Effects::default();
-        manager.handle(&mut after, input.clone(), &mut fx);
+        let fx = self.driver.get().replica_step(manager, &mut after, input.clone());
 
-        let names = Names::of(&before.replica, before.waiting.keys().copied(), Some(input));
+        let names = Names::of(&before.replica, before.causal.waiting.keys().copied(), Some(input));
         let Some((function, arguments)) = self.proved_call(manager, before, input, &names) else {
             // Replicas ignore this input, so there is no proved function for it.
             same("state after an input that is none", &after, before)?;
@@ -273,7 +280,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
 
     /// Compares the texts of waiting queries, because the states of Coq contain only their identifiers.
     fn same_questions(&self, after: &ManagerState<S>) -> Result<(), Mismatch> {
-        for (id, waiting) in &after.waiting {
+        for (id, waiting) in &after.causal.waiting {
             same("a waiting query", &Some(&waiting.query), &self.proved_call(*id))?;
         }
         Ok(())
@@ -282,7 +289,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
     fn proved_call(&self, of: RequestId) -> Option<&S::Query> {
         match self.input {
             Input::Message(_, Message::Query { id, query, .. }) if *id == of => Some(query),
-            _ => self.before.waiting.get(&of).map(|waiting| &waiting.query),
+            _ => self.before.causal.waiting.get(&of).map(|waiting| &waiting.query),
         }
     }
 

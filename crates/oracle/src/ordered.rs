@@ -60,8 +60,7 @@ impl Oracle {
         input: &Input<S>,
     ) -> Result<(ManagerState<S>, Effects<S>), Mismatch> {
         let mut after = before.clone();
-        let mut fx = Effects::default();
-        manager.handle(&mut after, input.clone(), &mut fx);
+        let fx = self.driver.get().replica_step(manager, &mut after, input.clone());
 
         let names = Rc::new(Names::with_ordered(before, Some(input), &after, &fx.journal));
         let me = manager.id.0.into();

@@ -34,7 +34,7 @@ impl Oracle {
         let mut recovered = checkpoint;
         let value = recovered.value().clone();
         for change in journal.iter() {
-            recovered.commit(manager.rules(), change);
+            self.driver.get().commit(&mut recovered, manager.rules(), change);
         }
 
         let history = std::mem::take(&mut proved.value);

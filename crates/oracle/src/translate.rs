@@ -72,7 +72,7 @@ impl<S: Hashable> Names<S> {
             _ => None,
         }));
         let mut updates: Vec<&Update<S>> = Vec::new();
-        let mut ids: Vec<_> = before.waiting.keys().copied().collect();
+        let mut ids: Vec<_> = before.causal.waiting.keys().copied().collect();
         match input {
             Some(Input::Message(_, Message::Update(update))) => updates.push(update),
             Some(Input::Message(_, Message::Query { id, .. })) => ids.push(*id),
@@ -228,12 +228,13 @@ impl<S: Hashable> Names<S> {
 
     /// Translates the state of a replica.
     pub fn manager(&self, me: u64, state: &ManagerState<S>) -> Manager {
-        let queries = state.waiting.iter().map(|(id, query)| (self.id(*id), ts(&query.prev)));
+        let queries =
+            state.causal.waiting.iter().map(|(id, query)| (self.id(*id), ts(&query.prev)));
         Manager {
-            replica: self.replica(me, &state.replica, &state.known_by_peer),
+            replica: self.replica(me, &state.replica, &state.causal.timestamp_table),
             queries: queries.collect(),
-            owed: state.pending_acks.clone(),
-            unsent: state.unsent.into(),
+            owed: state.causal.pending_acks.clone(),
+            unsent: state.causal.unsent.into(),
         }
         .sorted()
     }

@@ -4,11 +4,9 @@
 use super::support::{cases, changes};
 use cases::*;
 use changes::{Change, changed};
-use chinwag_models::mutants::rules_of;
+use chinwag_models::mutants::Variant;
 use chinwag_oracle::{Mismatch, Oracle, Refused, TraceEvent, TraceEventKind};
-use chinwag_proto::{
-    Gossip, Input, Membership, ReplicaId, ReplicaManager, Rules, Timer, Timestamp, rules::STANDARD,
-};
+use chinwag_proto::{Gossip, Input, Membership, ReplicaId, ReplicaManager, Timer, Timestamp};
 use chinwag_services::Transcript;
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
@@ -153,9 +151,10 @@ fn part<T>(compared: Result<T, Mismatch>) -> Option<&'static str> {
 fn step(
     oracle: &Oracle,
     (Rm(node, state), input): &Case,
-    rules: &'static Rules,
+    variant: Variant,
 ) -> Option<&'static str> {
-    part(oracle.step(&node.clone().with_rules(rules), state, input))
+    oracle.seed(variant.driver);
+    part(oracle.step(&node.clone().with_rules(variant.rules), state, input))
 }
 
 fn cut(oracle: &Oracle) -> Option<&'static str> {
@@ -167,19 +166,22 @@ fn cut(oracle: &Oracle) -> Option<&'static str> {
 /// expected), and with it.
 fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
     let right = oracle();
-    let by_rules = |rules, case: &fn() -> Case| {
-        Some([step(&right, &case(), &STANDARD), step(&right, &case(), rules)])
+    let with_bug = |variant, case: &fn() -> Case| {
+        Some([step(&right, &case(), Variant::CORRECT), step(&right, &case(), variant)])
     };
     match shows {
-        Shows::Seeded(name, case, _) => by_rules(rules_of(name), case),
-        Shows::Starts(name, rm, _) => Some([&STANDARD, rules_of(name)].map(|rules| {
-            let Rm(node, state) = rm();
-            part(right.start_again(&node.with_rules(rules), &state))
-        })),
+        Shows::Seeded(name, case, _) => with_bug(Variant::with_bug(name), case),
+        Shows::Starts(name, rm, _) => {
+            Some([Variant::CORRECT, Variant::with_bug(name)].map(|variant| {
+                let Rm(node, state) = rm();
+                right.seed(variant.driver);
+                part(right.start_again(&node.with_rules(variant.rules), &state))
+            }))
+        }
         Shows::Function(_, changes, at, _) => {
             let wrong = changed(changes);
             Some([&right, &wrong].map(|oracle| match at {
-                At::Step(case) => step(oracle, &case(), &STANDARD),
+                At::Step(case) => step(oracle, &case(), Variant::CORRECT),
                 At::Cut => cut(oracle),
             }))
         }

@@ -5,11 +5,10 @@ use super::support;
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
     model::{Family, Model, Tier},
-    mutants::{Expected, MUTANTS, Mutant},
-    node::DriverMutation,
+    mutants::{DriverMutation, Expected, MUTANTS, Mutant, Variant},
 };
 use chinwag_oracle::{Mismatch, Oracle};
-use chinwag_proto::{Limits, rules::STANDARD};
+use chinwag_proto::Limits;
 use std::{
     collections::BTreeSet,
     sync::{
@@ -38,7 +37,7 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
     let work = || {
         let oracle = oracle();
         while let Some(model) = models.get(next.fetch_add(1, Relaxed)) {
-            let (report, compared) = compare(&oracle, model, &STANDARD, None);
+            let (report, compared) = compare(&oracle, model, Variant::CORRECT, None);
             let compared = compared.unwrap_or_else(|(what, mismatch)| {
                 panic!("{}: {what}\n{mismatch}", model.name);
             });
@@ -124,23 +123,6 @@ const HUNTED_IN: [&str; 9] = [
 /// States of each of these models.
 const HUNTED_STATES_MAX: u64 = 5_000;
 
-/// The seeded bugs of clients and limits, which the proofs do not cover.
-const OF_FRONT_ENDS: [&str; 13] = [
-    "does not wait for timestamps",
-    "ignores timestamps of update replies",
-    "overwrites its timestamp with a reply's",
-    "ignores timestamps of answers",
-    "ignores other clients' timestamps",
-    "acknowledges unanswered requests",
-    "retries with a new request number",
-    "never acknowledges requests",
-    "increments the number of a retry",
-    "overwrites with another client's timestamp",
-    "drops the position from the session",
-    "ignores its limits",
-    "allows only one request at a time",
-];
-
 /// Returns the model that reveals a seeded bug, and the part that differs there.
 fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)> {
     // Some bugs of the vote show only after many steps.
@@ -155,7 +137,7 @@ fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)
     likely.into_iter().chain(HUNTED_IN).map(|name| (name, HUNTED_STATES_MAX)).chain(own).find_map(
         |(name, states)| {
             let model = catalogue::find(name).expect("it is in the catalogue");
-            let (_, compared) = compare(oracle, model, mutant.rules, Some(states));
+            let (_, compared) = compare(oracle, model, mutant.variant, Some(states));
             match compared {
                 Ok(_) => None,
                 Err((_, Mismatch::Differs { part, .. })) => Some((name, part)),
@@ -174,9 +156,10 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
         Expected::Equivalent(_) => false,
     };
     let of_managers = |mutant: &&Mutant| {
-        mutant.driver == DriverMutation::None
-            && !OF_FRONT_ENDS.contains(&mutant.name)
-            && !is_unproved(mutant)
+        matches!(
+            mutant.variant.driver,
+            DriverMutation::None | DriverMutation::Replica(_) | DriverMutation::Commit(_)
+        ) && !is_unproved(mutant)
     };
     let mut found = 0;
     let mut missed = BTreeSet::new();

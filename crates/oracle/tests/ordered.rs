@@ -5,14 +5,14 @@ use super::support::{
     comparison::NETWORK_MAX,
 };
 use chinwag_models::{
-    mutants,
+    mutants::Variant,
     test_cluster::{Hook, Packet, TestCluster, TestReplica},
 };
 use chinwag_oracle::{Mismatch, Oracle};
 use chinwag_proto::{
     AppliedUpdate, Ballot, ClientId, Input, LogRecord, ManagerState, Membership, Message, Order,
-    Phase, Proposal, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Sequencing,
-    Serial, Service, Timer, Timestamp, Update, View, rules::STANDARD,
+    Phase, Proposal, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Serial,
+    Service, Timer, Timestamp, Update, View,
 };
 use proptest::{
     prelude::*,
@@ -196,7 +196,7 @@ impl Observer<'_> {
     }
 }
 
-fn start<'a>(oracle: &'a Oracle, replicas: u16, rules: &'static Rules) -> Cluster<'a> {
+fn start<'a>(oracle: &'a Oracle, replicas: u16, variant: Variant) -> Cluster<'a> {
     let membership = Membership::of(replicas);
     let client = |number: usize| {
         let id = RequestId { client: ClientId(number as u64), serial: Serial::default() };
@@ -218,7 +218,7 @@ fn start<'a>(oracle: &'a Oracle, replicas: u16, rules: &'static Rules) -> Cluste
         proposed: BTreeSet::new(),
         counts: Counts::default(),
     };
-    let mut cluster = Cluster::new(membership, rules, observer, |_| ());
+    let mut cluster = Cluster::new(membership, variant, observer, |_| ());
     cluster.network_max = NETWORK_MAX;
     cluster
 }
@@ -268,7 +268,7 @@ fn forced(cluster: &Cluster<'_>) -> Vec<Vec<u64>> {
 }
 
 /// Plays random runs. Returns the numbers of their events, and the first difference.
-fn play(oracle: &Oracle, rules: &'static Rules, cases: u32) -> (Counts, Option<String>) {
+fn play(oracle: &Oracle, variant: Variant, cases: u32) -> (Counts, Option<String>) {
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let counts = RefCell::new(Counts::default());
     let steps = proptest::collection::vec((0..32_u8, any::<usize>()), 0..STEPS_MAX);
@@ -276,7 +276,7 @@ fn play(oracle: &Oracle, rules: &'static Rules, cases: u32) -> (Counts, Option<S
         Config { cases, failure_persistence: None, max_shrink_iters: 0, ..Config::default() };
     let end =
         TestRunner::new_with_rng(config, rng).run(&(1..=5_u16, steps), |(replicas, steps)| {
-            let mut cluster = start(oracle, replicas, rules);
+            let mut cluster = start(oracle, replicas, variant);
             let check = |cluster: &Cluster<'_>| {
                 cluster.check().map_err(|reason| TestCaseError::fail(reason.to_string()))
             };
@@ -307,7 +307,7 @@ fn oracle() -> Oracle {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_with_forced_updates_equal_the_proved_ones() {
-    let (counts, difference) = play(&oracle(), &STANDARD, Config::default().cases.max(256));
+    let (counts, difference) = play(&oracle(), Variant::CORRECT, Config::default().cases.max(256));
     println!("{counts:?}");
     assert_eq!(difference, None);
 
@@ -328,8 +328,8 @@ fn broken_votes_differ_from_the_proved_steps() {
         "accepts proposals of old views",
         "votes without the dependencies",
     ] {
-        let rules = mutants::rules_of(bug);
-        assert!(play(&oracle, rules, 2_000).1.is_some(), "{bug}");
+        let variant = Variant::with_bug(bug);
+        assert!(play(&oracle, variant, 2_000).1.is_some(), "{bug}");
     }
 }
 
@@ -341,7 +341,7 @@ fn broken_proved_votes_differ_from_the_steps() {
         ("orders requests by identifier", changes::Change::Body("in_turn", "l")),
         ("joins a lost view without a new one", changes::Change::Skip("on_new_view", "start_view")),
     ] {
-        assert!(play(&changed(&[change]), &STANDARD, 2_000).1.is_some(), "{bug}");
+        assert!(play(&changed(&[change]), Variant::CORRECT, 2_000).1.is_some(), "{bug}");
     }
 }
 

@@ -4,13 +4,11 @@
 use super::support::{changes, comparison};
 use changes::{Change, changed};
 use chinwag_models::{
-    mutants::rules_of,
+    mutants::Variant,
     test_cluster::{Numbered, Setting, Step},
 };
 use chinwag_oracle::{Mismatch, Oracle};
-use chinwag_proto::{
-    AppliedUpdate, Hashable, RequestId, Rules, Service, Timestamp, rules::STANDARD,
-};
+use chinwag_proto::{AppliedUpdate, Hashable, RequestId, Service, Timestamp};
 use chinwag_services::Store;
 use proptest::{
     prelude::*,
@@ -164,7 +162,7 @@ fn play<S: Numbered + Hashable>(
     oracle: &Oracle,
     settings: BoxedStrategy<Setting>,
     steps: BoxedStrategy<Step>,
-    rules: &'static Rules,
+    variant: Variant,
     config: Config,
 ) -> (usize, Option<(&'static str, String)>) {
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
@@ -173,7 +171,7 @@ fn play<S: Numbered + Hashable>(
     let whole = (settings, proptest::collection::vec(steps, 0..STEPS_MAX));
     let config = Config { failure_persistence: None, ..config };
     let end = TestRunner::new_with_rng(config, rng).run(&whole, |(setting, steps)| {
-        let mut cluster = comparison::cluster::<S>(oracle, &setting, rules);
+        let mut cluster = comparison::cluster::<S>(oracle, &setting, variant);
         let end =
             cluster.check().and_then(|()| steps.iter().try_for_each(|step| cluster.play(step)));
         if part.get().is_none() {
@@ -206,7 +204,7 @@ fn agrees<S: Numbered + Hashable>(
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let config = Config::default();
     let config = Config { cases: config.cases.saturating_mul(times), ..config };
-    let (compared, differs) = play::<S>(&oracle, settings, steps, &STANDARD, config);
+    let (compared, differs) = play::<S>(&oracle, settings, steps, Variant::CORRECT, config);
     if let Some((_, run)) = differs {
         panic!("{run}");
     }
@@ -246,10 +244,10 @@ fn hunt(
     oracle: &Oracle,
     settings: BoxedStrategy<Setting>,
     steps: BoxedStrategy<Step>,
-    rules: &'static Rules,
+    variant: Variant,
 ) -> Option<&'static str> {
     let config = Config { cases: HUNTING_CASES, max_shrink_iters: 0, ..Config::default() };
-    play::<Calls>(oracle, settings, steps, rules, config).1.map(|(part, _)| part)
+    play::<Calls>(oracle, settings, steps, variant, config).1.map(|(part, _)| part)
 }
 
 #[test]
@@ -268,7 +266,7 @@ fn each_strategy_finds_seeded_bugs() {
         "discards records that a majority has",
     ] {
         for steps in [uniform(), by_kind(), runs()] {
-            assert!(hunt(&oracle, clusters(), steps, rules_of(bug)).is_some(), "{bug}");
+            assert!(hunt(&oracle, clusters(), steps, Variant::with_bug(bug)).is_some(), "{bug}");
         }
     }
 }
@@ -278,7 +276,7 @@ fn each_strategy_finds_seeded_bugs() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_strategy_finds_execution_in_key_order() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
-    let naive = rules_of("applies in key order");
+    let naive = Variant::with_bug("applies in key order");
     let found = |steps| hunt(&oracle, three(), steps, naive);
     assert_eq!([found(uniform()), found(by_kind()), found(runs())], [Some("value"); 3]);
 }
@@ -288,9 +286,9 @@ fn each_strategy_finds_execution_in_key_order() {
 fn each_strategy_finds_narrow_comparisons() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     for bits in [8, 16, 32] {
-        let rules = rules_of(&format!("compares only {bits} bits of a count"));
+        let variant = Variant::with_bug(&format!("compares only {bits} bits of a count"));
         for steps in [uniform(), by_kind(), runs()] {
-            assert!(hunt(&oracle, clusters(), steps, rules).is_some(), "{bits} bits");
+            assert!(hunt(&oracle, clusters(), steps, variant).is_some(), "{bits} bits");
         }
     }
 }
@@ -302,8 +300,8 @@ fn changed_function_is_found() {
         [("stable", "True"), ("before_in_rank", "False"), ("forgotten", "False"), ("restart", "s")]
     {
         let oracle = changed(&[Change::Body(function, body)]);
-        let found = hunt(&oracle, clusters(), runs(), &STANDARD)
-            .or_else(|| hunt(&oracle, three(), runs(), &STANDARD));
+        let found = hunt(&oracle, clusters(), runs(), Variant::CORRECT)
+            .or_else(|| hunt(&oracle, three(), runs(), Variant::CORRECT));
         println!("{function}: {found:?}");
         assert!(found.is_some(), "{function}");
     }

@@ -3,9 +3,12 @@
 
 use super::support::{alterations, comparison};
 use alterations::ALTERATIONS;
-use chinwag_models::test_cluster::{Setting, Step};
+use chinwag_models::{
+    mutants::Variant,
+    test_cluster::{Setting, Step},
+};
 use chinwag_oracle::{Oracle, Refused, TraceEvent};
-use chinwag_proto::{Membership, ReplicaManager, rules::STANDARD};
+use chinwag_proto::{Membership, ReplicaManager};
 use chinwag_services::Store;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
@@ -29,7 +32,7 @@ fn recorded(oracle: &Oracle) -> Trace {
         relays: false,
         first_count: 0,
     };
-    let mut cluster = comparison::cluster::<Store>(oracle, &setting, &STANDARD);
+    let mut cluster = comparison::cluster::<Store>(oracle, &setting, Variant::CORRECT);
     cluster.hook.tape = Some(GROUP.members().map(|_| Vec::new()).collect());
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
     for round in 0..6 {

@@ -1,6 +1,6 @@
 //! Describes the tables of a replica as JSON, for the cards that the live view and the explorer draw.
 
-use chinwag_proto::{LogRecord, ManagerState, ReplicaId, Service, Timestamp, rules::first_beyond};
+use chinwag_proto::{LogRecord, ManagerState, ReplicaId, Service, Timestamp};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fmt::Debug};
 
@@ -30,10 +30,10 @@ pub fn state_view<S: Service>(
     let log = log.values().map(|(record, waits)| log_row(record, *waits, value_ts, &op));
     let executed = replica.executed().take(rows_max);
     let executed = executed.map(|(id, ts)| json!({ "id": shows(&id), "ts": entries(&ts) }));
-    let peers = (0..).map(ReplicaId).zip(&state.known_by_peer);
+    let peers = (0..).map(ReplicaId).zip(&state.causal.timestamp_table);
     let peers = peers.map(|(peer, ts)| json!({ "id": shows(&peer), "ts": entries(ts) }));
-    let queries = state.waiting.iter().take(rows_max).map(|(id, query)| {
-        let lacks = first_beyond(&query.prev, value_ts).map(|key| shows(&key));
+    let queries = state.causal.waiting.iter().take(rows_max).map(|(id, query)| {
+        let lacks = query.prev.first_beyond(value_ts).map(|key| shows(&key));
         json!({ "id": shows(id), "prev": entries(&query.prev), "waits_for": lacks })
     });
     json!({
@@ -54,7 +54,7 @@ fn log_row<S: Service>(
     value_ts: &Timestamp,
     op: impl Fn(&LogRecord<S>) -> Value,
 ) -> Value {
-    let awaited = if waits { first_beyond(&record.update.prev, value_ts) } else { None };
+    let awaited = if waits { record.update.prev.first_beyond(value_ts) } else { None };
     json!({
         "id": shows(&record.key()),
         "update": shows(&record.update.id),

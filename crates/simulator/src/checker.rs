@@ -34,7 +34,7 @@ pub trait Workload {
     }
 
     /// Ends the client's process. Another one continues the session, and outstanding requests are abandoned.
-    fn renew(&mut self, now: Duration, setup: ClientSetup, config: &ClusterConfig);
+    fn renew(&mut self, now: Duration, setup: ClientSetup);
 
     /// Returns the number of requests that the client has not sent, or that have no result.
     fn left(&self) -> usize;
@@ -158,7 +158,7 @@ impl Workload for NoWorkload {
 
     fn ask(&mut self, _: Duration, _: Action) {}
 
-    fn renew(&mut self, _: Duration, _: ClientSetup, _: &ClusterConfig) {}
+    fn renew(&mut self, _: Duration, _: ClientSetup) {}
 
     fn left(&self) -> usize {
         0

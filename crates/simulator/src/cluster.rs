@@ -132,7 +132,7 @@ impl<C: Checker> Cluster<C> {
         let checker = C::new(plan, &config);
         let clients: Vec<_> = (0..clients as u16).map(clients::ClientProcess::new).collect();
         let workload = |(number, process): (u16, &clients::ClientProcess)| {
-            checker.workload(number, Driver::new(process.setup(plan, &config), &config))
+            checker.workload(number, Driver::new(process.setup(plan, &config)))
         };
         let nodes = membership.places().map(|id| Node::new(id, config.service));
         let mut cluster = Self {

@@ -6,7 +6,7 @@
 //! because the session repeats the update and lets later requests wait for it. So the checkers expect all
 //! session guarantees, whatever fails in between.
 
-use crate::{mutations::Mutation, node::ClusterConfig, random::Random};
+use crate::random::Random;
 use chinwag_node::{
     protocol::{Event, FrontEndState, Message, Request},
     session::{
@@ -64,14 +64,14 @@ pub struct Driver {
 
 impl Driver {
     /// Creates a session that has seen nothing.
-    pub fn new(setup: ClientSetup, config: &ClusterConfig) -> Self {
+    pub fn new(setup: ClientSetup) -> Self {
         let zero = setup.codec.membership.zero();
         Self {
             codec: setup.codec.with_types(),
             random: Random::of(&[setup.client.0, 0xca9ce1]),
             timeout: setup.give_up_after,
             errors: 0,
-            session: open(setup, zero, config),
+            session: Session::new(setup, zero),
             waiting: VecDeque::new(),
             open: BTreeMap::new(),
             resume_at: None,
@@ -82,7 +82,7 @@ impl Driver {
     }
 
     /// Continues the session as another process. Returns the requests without a result, oldest first.
-    pub fn renew(&mut self, setup: ClientSetup, config: &ClusterConfig) -> Vec<Request> {
+    pub fn renew(&mut self, setup: ClientSetup) -> Vec<Request> {
         let FrontEndState { in_flight, outbox, .. } = self.session.state();
         let sent = in_flight.values().map(|sent| &sent.request).chain(outbox).cloned();
         let left = sent.chain(std::mem::take(&mut self.waiting)).collect();
@@ -92,9 +92,9 @@ impl Driver {
         let token = self.session.token();
         let seen = self.session.seen().clone();
         if self.was_told {
-            self.session = open(setup, seen, config);
+            self.session = Session::new(setup, seen);
         } else {
-            self.session = open(setup, Timestamp::zero(seen.len()), config);
+            self.session = Session::new(setup, Timestamp::zero(seen.len()));
             self.session.merge_token(&token).expect("the token is of this cluster");
         }
         left
@@ -276,13 +276,5 @@ impl Driver {
             unsent.insert(id, request);
         }
         unsent
-    }
-}
-
-fn open(setup: ClientSetup, seen: Timestamp, config: &ClusterConfig) -> Session {
-    let session = Session::new(setup, seen);
-    match config.mutation {
-        Some(Mutation::Rules(mutant)) => session.with_rules(mutant.rules),
-        _ => session,
     }
 }

@@ -4,10 +4,15 @@
 pub use chinwag_models::mutants::runtime::{
     ClientMutation, DiskMutation, HostMutation, Mutation, StorageMutation, WireMutation,
 };
+use chinwag_models::mutants::{DriverMutation, Variant};
+use chinwag_node::{
+    protocol::{Effects, FrontEndState, Input, ManagerState},
+    seeded::{self, Guard, Steps},
+};
+use chinwag_proto::{FrontEnd, ReplicaManager};
 
 use chinwag_models::{
     mutants::{Expected, MUTANTS, Mutant, simulated},
-    node::DriverMutation,
     properties::is_step_property,
 };
 use chinwag_node::{
@@ -23,8 +28,11 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
     let shows =
         |m: &&Mutant| !matches!(m.expected, Expected::Killed { by, .. } if is_step_property(by));
     let from_catalogue = MUTANTS.iter().filter(shows).filter_map(|mutant| {
-        let mutation = match mutant.driver {
-            DriverMutation::None => Mutation::Rules(mutant),
+        let mutation = match mutant.variant.driver {
+            DriverMutation::None
+            | DriverMutation::Client(_)
+            | DriverMutation::Replica(_)
+            | DriverMutation::Commit(_) => Mutation::Protocol(mutant),
             DriverMutation::SendsBeforeSync => Mutation::Storage(StorageMutation::WritesLater),
             DriverMutation::LosesSyncedWrites => Mutation::Storage(StorageMutation::NeverSyncs),
             DriverMutation::SkipsGossipRecords => {
@@ -32,6 +40,7 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
             }
             // Only the replicas of the models can have these.
             DriverMutation::Drops(_)
+            | DriverMutation::Copy(_)
             | DriverMutation::SkipsBarrier
             | DriverMutation::SkipsViews
             | DriverMutation::Store(_)
@@ -45,6 +54,24 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
         Some((mutant.name, mutation, reason))
     });
     from_catalogue.chain(simulated().map(|(name, mutation)| (name, mutation, None))).collect()
+}
+
+/// Puts the bug of a variant around the steps of all hosts and sessions of this thread, until the result is
+/// dropped.
+pub fn seed_steps(variant: Variant) -> Option<Guard> {
+    (variant.driver != DriverMutation::None).then(|| seeded::use_steps(Driver(variant.driver)))
+}
+
+struct Driver(DriverMutation);
+
+impl Steps for Driver {
+    fn replica(&self, manager: &ReplicaManager, state: &mut ManagerState, input: Input) -> Effects {
+        self.0.replica_step(manager, state, input)
+    }
+
+    fn client(&self, front_end: &FrontEnd, state: &mut FrontEndState, input: Input) -> Effects {
+        self.0.client_step(front_end, state, input)
+    }
 }
 
 /// Returns the message as changed by the bug, or `None` if it can no longer be encoded.

@@ -182,8 +182,8 @@ impl ClusterConfig {
             config.codec = config.codec.with_records_max(self.fragment);
         }
         match self.mutation {
-            Some(Mutation::Rules(mutant)) => {
-                config.manager = config.manager.with_rules(mutant.rules)
+            Some(Mutation::Protocol(mutant)) => {
+                config.manager = config.manager.with_rules(mutant.variant.rules)
             }
             Some(Mutation::Host(HostMutation::NoGracePeriod)) => config.grace = Duration::ZERO,
             _ => {}

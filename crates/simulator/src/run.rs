@@ -10,9 +10,8 @@ use crate::{
     mutations::Mutation,
     plan::Plan,
 };
-use chinwag_models::mutants::runtime::RuntimeMutation;
+use chinwag_models::mutants::{Variant, runtime::RuntimeMutation};
 use chinwag_node::seeded::SeededBug;
-use chinwag_proto::rules::STANDARD;
 use std::panic;
 
 /// The time limit for convergence after the faults, and also for one more request, in milliseconds of virtual
@@ -73,10 +72,12 @@ pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunRes
         Some(Mutation::Runtime(bug)) => Some(switch_of(bug).activate()),
         _ => None,
     };
-    let rules = match mutation {
-        Some(Mutation::Rules(mutant)) => mutant.rules,
-        _ => &STANDARD,
+    let variant = match mutation {
+        Some(Mutation::Protocol(mutant)) => mutant.variant,
+        _ => Variant::CORRECT,
     };
+    let _steps = crate::mutations::seed_steps(variant);
+    let rules = variant.rules;
     if plan.settings.lease_ms > 0 {
         leases::run(plan.seed, plan.settings, rules, logs_events)
     } else if plan.settings.changes > 0 {

@@ -5,6 +5,7 @@ use chinwag_node::protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService}
 use chinwag_proto::{
     Change, Converter, Event, FrontEndState, InFlight, Input, LogRecord, ManagerState, Message,
     OrderedRequest, Phase, Proposal, Request, Sequencer, Service, Update, WaitingQuery,
+    causal::VolatileState,
 };
 use std::{convert::Infallible, sync::Arc};
 
@@ -111,32 +112,31 @@ impl<A: Service, B: Service> Conversion<A, B> {
 
     /// Converts the state of a client.
     pub fn front_end(&self, state: &FrontEndState<A>) -> FrontEndState<B> {
-        let FrontEndState { ts, next, outbox, in_flight, contact, period, time_ms } = state.clone();
+        let FrontEndState { ts, next, outbox, in_flight, contact, label } = state.clone();
         let outbox = outbox.iter().map(|request| self.request(request)).collect();
         let in_flight = in_flight.into_iter().map(|(number, sent)| {
-            let InFlight { request, prev, acknowledged, period, time_ms } = sent;
-            (
-                number,
-                InFlight { request: self.request(&request), prev, acknowledged, period, time_ms },
-            )
+            let InFlight { request, prev, acknowledged, label } = sent;
+            (number, InFlight { request: self.request(&request), prev, acknowledged, label })
         });
-        FrontEndState { ts, next, outbox, in_flight: in_flight.collect(), contact, period, time_ms }
+        FrontEndState { ts, next, outbox, in_flight: in_flight.collect(), contact, label }
     }
 
     /// Converts the state of a replica. This reads its whole log.
     pub fn manager(&self, state: &ManagerState<A>) -> ManagerState<B> {
         let state = state.clone();
         let op = self.op;
-        let waiting = state.waiting.into_iter().map(|(id, WaitingQuery { prev, query })| {
+        let waiting = state.causal.waiting.into_iter().map(|(id, WaitingQuery { prev, query })| {
             (id, WaitingQuery { prev, query: (self.query)(&query) })
         });
         ManagerState {
             replica: state.replica.map(self.value, move |own| op(&own)),
-            known_by_peer: state.known_by_peer,
+            causal: VolatileState {
+                timestamp_table: state.causal.timestamp_table,
+                waiting: waiting.collect(),
+                pending_acks: state.causal.pending_acks,
+                unsent: state.causal.unsent,
+            },
             epoch_by_peer: state.epoch_by_peer,
-            waiting: waiting.collect(),
-            pending_acks: state.pending_acks,
-            unsent: state.unsent,
             sequencer: self.sequencer(state.sequencer),
             claimed: state.claimed,
         }

@@ -1,12 +1,13 @@
 //! Replicas join, leave and are removed as lost, while clients keep sending requests. Each test ends with all
 //! checks of a random run.
 
+use chinwag_models::mutants::Variant;
 use chinwag_node::host::HostError;
-use chinwag_proto::{Rules, rules::STANDARD};
+use chinwag_proto::rules::STANDARD;
 use chinwag_simulator::{
     End, Plan,
     changes::{self, Action, ProcessState, Tally, World},
-    generate,
+    generate, mutations,
     plan::Settings,
     run,
 };
@@ -267,57 +268,24 @@ fn seeds_of_earlier_failures_pass() {
 }
 
 /// The bug, the seed at which the search begins, and the violated property.
-const BUGS: &[(&str, Rules, u64, &str)] = &[
-    (
-        "records while it leaves",
-        Rules { may_record: |_| true, ..STANDARD },
-        2,
-        "no healthy replica stops",
-    ),
-    (
-        "never resumes after a failed leave",
-        Rules { resumes_recording: |_, _| false, ..STANDARD },
-        4,
-        "every command finishes",
-    ),
-    (
-        "closes an entry without a gap",
-        Rules { end_of_gap: |last| last, ..STANDARD },
-        9,
-        "every vote ends",
-    ),
-    (
-        "keeps its vote in a new epoch",
-        Rules { votes_anew: || false, ..STANDARD },
-        20,
-        "every join ends",
-    ),
-    (
-        "keeps orphans blocked",
-        Rules { value_after_gap: |applied, _| applied, ..STANDARD },
-        28,
-        "no record stays blocked",
-    ),
-    (
-        "compares values at different timestamps",
-        Rules { is_compared: |_, _, _| true, ..STANDARD },
-        1,
-        "no audit raises a false alarm",
-    ),
-    (
-        "serves sessions with lost updates",
-        Rules { refuses_lost: || false, ..STANDARD },
-        28,
-        "a query reflects its session",
-    ),
+const BUGS: &[(&str, u64, &str)] = &[
+    ("records updates while it leaves", 2, "no healthy replica stops"),
+    ("never resumes after a failed leave", 4, "every command finishes"),
+    ("reuses an entry without a gap", 9, "every vote ends"),
+    ("keeps its votes in a new epoch", 20, "every join ends"),
+    ("keeps its value before a gap", 28, "no record stays blocked"),
+    ("compares all records since its capture", 1, "no audit raises a false alarm"),
+    ("serves sessions with lost updates", 28, "a query reflects its session"),
 ];
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn seeded_bugs_of_changes_are_found() {
-    for (name, rules, first, property) in BUGS {
+    for (name, first, property) in BUGS {
+        let variant = Variant::with_bug(name);
+        let _steps = mutations::seed_steps(variant);
         let finds = |seed: &u64| {
-            let end = changes::run(*seed, changes::settings(*seed), rules, false).end;
+            let end = changes::run(*seed, changes::settings(*seed), variant.rules, false).end;
             matches!(end, End::Violated(what) if what.starts_with(property))
         };
 

@@ -1,12 +1,13 @@
 //! Leases and ticks in virtual time: scenarios from public reports, and random runs. Each test ends with all
 //! checks of a random run.
 
-use chinwag_models::mutants::rules_of;
+use chinwag_models::mutants::Variant;
 use chinwag_proto::rules::STANDARD;
 use chinwag_services::StoreOp;
 use chinwag_simulator::{
     End, generate,
     leases::{self, Outage, World, acquire, renew},
+    mutations,
     plan::Settings,
     run,
 };
@@ -133,8 +134,10 @@ fn random_runs_find_seeded_bugs_of_ticks() {
         ("keeps its measured time after its own tick", 0, "nothing expires early"),
         ("measures no time", 0, "every deadline eventually passes"),
     ] {
+        let variant = Variant::with_bug(name);
+        let _steps = mutations::seed_steps(variant);
         let finds = |seed: &u64| {
-            let result = leases::run(*seed, leases::settings(*seed), rules_of(name), false);
+            let result = leases::run(*seed, leases::settings(*seed), variant.rules, false);
             matches!(result.end, End::Violated(what) if what.starts_with(property))
         };
 

@@ -291,7 +291,7 @@ fn old_copy_without_its_vote_stops() {
     client.update(BankOp::Withdraw(1)).unwrap();
 
     cluster.restart_on(0, Some(old));
-    assert_eq!(cluster.host(1).state().known_by_peer[0].ordered(), 1);
+    assert_eq!(cluster.host(1).state().causal.timestamp_table[0].ordered(), 1);
     cluster.pass(10 * ROUND);
 
     assert_eq!(stopped(&cluster), [true, false, false]);
@@ -314,7 +314,7 @@ fn long_absent_peer_catches_up_in_steps() {
     assert_eq!(replica_ts(&cluster, 1), all);
     cluster.restart(0);
     cluster.pass(8 * ROUND);
-    assert_eq!(cluster.host(0).state().known_by_peer[1], all);
+    assert_eq!(cluster.host(0).state().causal.timestamp_table[1], all);
     cluster.isolate(&[]);
     cluster.pass(100 * ROUND);
 
@@ -365,8 +365,9 @@ fn random_restarts_recover_everything_or_stop() {
 fn put_back(cluster: &Cluster, id: u16, copy: SimDisk, seed: u64) {
     let me = ReplicaId(id);
     let peers = (0..3).filter(|peer| *peer != id && !cluster.has_stopped(*peer));
-    let known: Vec<_> =
-        peers.map(|peer| cluster.host(peer).state().known_by_peer[me.index()].clone()).collect();
+    let known: Vec<_> = peers
+        .map(|peer| cluster.host(peer).state().causal.timestamp_table[me.index()].clone())
+        .collect();
     cluster.isolate(&[]);
     cluster.restart_on(id, Some(copy));
     let own = cluster.host(id).state().replica.count_of(me);

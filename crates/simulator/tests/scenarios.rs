@@ -85,7 +85,7 @@ fn host_that_differs_from_the_model_is_found() {
     assert!(reason.starts_with("the host of rm0 sent [], and the model ["), "{reason}");
 
     let mut other = empty();
-    other.pending_acks[1] = true;
+    other.causal.pending_acks[1] = true;
     let reason = host.restart(manager.id, &other).expect_err("it owes nothing");
     assert!(reason.starts_with("rm0 is ManagerState"), "{reason}");
 }

@@ -1,7 +1,7 @@
 //! Ordered updates: random schedules in which replicas crash, and messages are lost, repeated and delayed.
 
 use chinwag_models::{
-    mutants,
+    mutants::{self, Variant},
     test_cluster::{Hook, TestCluster, TestReplica},
 };
 use chinwag_proto::{
@@ -208,7 +208,12 @@ fn is_idle(cluster: &Cluster) -> bool {
 /// violated property, if any.
 fn run(seed: u64, replicas: u16, rules: &'static Rules) -> Result<usize, &'static str> {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
-    let mut cluster = Cluster::new(Membership::of(replicas), rules, Outcomes::default(), |_| ());
+    let mut cluster = Cluster::new(
+        Membership::of(replicas),
+        Variant { rules, ..Variant::CORRECT },
+        Outcomes::default(),
+        |_| (),
+    );
     for _ in 0..3 {
         cluster.client_with(Routing::Any, |_| ());
     }

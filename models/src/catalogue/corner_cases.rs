@@ -33,7 +33,7 @@ pub const LIMIT_BACKLOG: Model = Model {
     scripts: &["uu", "uu"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     limits: Limits { gossip_bytes: 1, discard_bytes: 1, ..Limits::STANDARD },
-    expected_size: (56_053, 31),
+    expected_size: (55_365, 31),
     ..DEFAULTS
 };
 

@@ -8,7 +8,7 @@ use crate::{
     node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState, UNLIMITED, violation},
     view::Record,
 };
-use chinwag_proto::{Gossip, Message, RecordKey, Request, Timestamp, rules};
+use chinwag_proto::{Gossip, Message, RecordKey, Request, Timestamp};
 use serde_json::{Map, Value, json};
 
 /// The state of a node as people read it.
@@ -23,9 +23,13 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
     let state = &local.state;
     let replica = &local.state.replica;
     let executed = replica.executed().map(|(id, ts)| format!("{id:?} {ts:?}"));
-    let waiting = state.waiting.iter().map(|(id, q)| format!("{id:?} until {:?}", q.prev));
-    let rows =
-        state.known_by_peer.iter().enumerate().map(|(i, ts)| (format!("rm{i}"), entries(ts)));
+    let waiting = state.causal.waiting.iter().map(|(id, q)| format!("{id:?} until {:?}", q.prev));
+    let rows = state
+        .causal
+        .timestamp_table
+        .iter()
+        .enumerate()
+        .map(|(i, ts)| (format!("rm{i}"), entries(ts)));
     let mut shown = json!({
         "value": replica.value().order.iter().map(|tag| name(*tag)).collect::<Vec<_>>(),
         "value_ts": entries(replica.value_ts()),
@@ -45,7 +49,7 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
     also("stands", !member_epoch.is_empty(), json!(member_epoch));
     let answer = replica.value().value.show();
     also("shows", !answer.is_empty(), json!(answer));
-    let owed = state.pending_acks.iter().enumerate().filter(|(_, owed)| **owed);
+    let owed = state.causal.pending_acks.iter().enumerate().filter(|(_, owed)| **owed);
     let owed: Vec<_> = owed.map(|(peer, _)| format!("rm{peer}")).collect();
     also("owes_gossip_to", !owed.is_empty(), json!(owed));
     let votes = replica.votes();
@@ -101,7 +105,7 @@ fn log_line(record: &Record, value_ts: &Timestamp, local: &ReplicaNodeState) -> 
 
 /// Returns the first dependency that the value lacks.
 pub(super) fn awaited(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKey> {
-    rules::first_beyond(prev, value_ts)
+    prev.first_beyond(value_ts)
 }
 
 fn describe_client(local: &ClientNodeState) -> Value {

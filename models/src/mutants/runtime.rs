@@ -100,7 +100,7 @@ pub enum RuntimeMutation {
 #[derive(Clone, Copy, Debug)]
 pub enum Mutation {
     /// A bug of the catalogue, in the protocol or in a client's session.
-    Rules(&'static Mutant),
+    Protocol(&'static Mutant),
     /// A bug of a host.
     Host(HostMutation),
     /// A bug of the wire format.

@@ -9,8 +9,13 @@ use super::{
     MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState, changes::state_mut,
     life_cycle::StateTransfer, violation,
 };
-use crate::application::Application;
-use chinwag_proto::{Gossip, GroupAction, GroupCommand, Input, Message, ReplicaId, Sender, Timer};
+use crate::{
+    application::Application,
+    mutants::{CopyBug, DriverMutation},
+};
+use chinwag_proto::{
+    Change, Gossip, GroupAction, GroupCommand, Input, Message, ReplicaId, Sender, Timer,
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -120,12 +125,25 @@ impl ReplicaNode {
         let is_newer = copy.replica.epoch() == own.epoch()
             && copy.replica.replica_ts().covers(own.discarded())
             && copy.replica.gaps() == own.gaps();
-        let Ok(replay) = self.node.continue_with_copy(&mut copy.replica, own) else {
+        let source = copy.replica.clone();
+        let Ok(mut replay) = self.node.continue_with_copy(&mut copy.replica, own) else {
             if self.step_properties && is_newer && self.is_member(next) {
                 next.violations |= violation::COPY;
             }
             return;
         };
+        match self.driver {
+            DriverMutation::Copy(CopyBug::DropsOwnLog) => {
+                replay =
+                    Change::Log { replica_ts: source.replica_ts().clone(), records: Vec::new() };
+                copy.replica.causal = source.causal;
+            }
+            DriverMutation::Copy(CopyBug::TakesBarrier) => {
+                let position = source.votes().barrier;
+                copy.replica.commit(self.node.rules(), &Change::RaiseBarrier { position });
+            }
+            _ => {}
+        }
         let mut before = next.clone();
         copy.replace(next);
         next.state.replica = next.disk.clone();

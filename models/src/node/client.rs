@@ -1,9 +1,10 @@
 //! A client of a model: the protocol's front end, its script and its ghost state.
 
-use super::{DriverMutation, Outgoing, client_step::ClientStep, panics, violation};
+use super::{Outgoing, client_step::ClientStep, panics, violation};
 use crate::{
     application::{Answer, Application, Operations, Tag, Tags},
     dead_messages::is_answered,
+    mutants::DriverMutation,
     system::UNANSWERED_RETRIES_MAX,
 };
 use chinwag_proto::{
@@ -235,10 +236,7 @@ impl ClientNode {
         let mut own = Effects::default();
         let node = self.protocol_node(local);
         let checked = panics::catch(self.step_properties, || {
-            node.handle(&mut local.state, input.clone(), &mut own);
-            if let DriverMutation::Drops(asked) = self.driver {
-                asked.drop_from(&input, &mut own);
-            }
+            own = self.driver.client_step(&node, &mut local.state, input.clone());
             let after = &local.state;
             let step = ClientStep { node: &node, before: &before, input: &input, after, fx: &own };
             if self.step_properties { step.check() } else { 0 }

@@ -95,7 +95,7 @@ impl ClientStep<'_> {
                             return false;
                         };
                         (&update.prev, update.acknowledged, update.period, &update.op)
-                            == (&sent.prev, sent.acknowledged, sent.period, op)
+                            == (&sent.prev, sent.acknowledged, sent.label.period, op)
                     })
                 }
             }

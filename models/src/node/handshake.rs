@@ -189,7 +189,7 @@ impl ReplicaNode {
     ) -> Outgoing {
         // A peer must have the records that it has confirmed, and those that it has made.
         let is_right = |peer: ReplicaId| {
-            let mut expected = local.state.known_by_peer[peer.index()].clone();
+            let mut expected = local.state.causal.timestamp_table[peer.index()].clone();
             for record in local.records().filter(|record| record.origin == peer) {
                 expected.set(peer, expected.get(peer).max(record.key().seq));
             }
@@ -204,7 +204,7 @@ impl ReplicaNode {
             promises: promises.copied().unwrap_or_default(),
             digests: Digests::of(&local.disk).shared_with(&replica_ts),
             replica_ts,
-            confirmed: local.state.known_by_peer[to.index()].clone(),
+            confirmed: local.state.causal.timestamp_table[to.index()].clone(),
             records: local.records().filter(|record| record.origin == to).cloned().collect(),
         };
         self.handshake_message(to, &HandshakeMessage::Answer(Box::new(answer)))

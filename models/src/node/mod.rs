@@ -31,8 +31,8 @@ pub use panics::is_panic_judged;
 pub use reader::ReaderState;
 pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
 
-use crate::{application::Application, store::StoreBug};
-use chinwag_proto::{Destination, Effects, Input, Message, Rules, Timer};
+use crate::application::Application;
+use chinwag_proto::{Destination, Input, Message};
 
 /// A node of a model.
 #[derive(Clone, Debug)]
@@ -77,14 +77,6 @@ impl Node {
                 (NodeState::Client(next), sends)
             }
             _ => unreachable!("a party's state has the party's kind"),
-        }
-    }
-
-    /// Returns the node with other rules.
-    pub fn with_rules(self, rules: &'static Rules) -> Self {
-        match self {
-            Node::Replica(m) => Node::Replica(ReplicaNode { node: m.node.with_rules(rules), ..m }),
-            Node::Client(c) => Node::Client(ClientNode { node: c.node.with_rules(rules), ..c }),
         }
     }
 }
@@ -186,71 +178,4 @@ pub mod violation {
     pub const COMMAND: u64 = 1 << 44;
     /// A member kept other records for readers than its latest ones, or made a reader take a needless copy.
     pub const READER: u64 = 1 << 45;
-}
-
-/// An effect of a handler, except the journal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EffectKind {
-    /// To start a timer.
-    Timers,
-    /// To start the timer of the vote.
-    VoteTimer,
-    /// To hold a reply until enough replicas have its update.
-    Holds,
-    /// To tell the client of a reply.
-    Reports,
-    /// To send a request again.
-    Retries,
-    /// To ask a peer for a missing update.
-    Pulls,
-    /// To gossip before the timer fires.
-    Batches,
-    /// To send more than the first fragment of a message.
-    Fragments,
-}
-
-impl EffectKind {
-    /// Removes this effect from the effects of a step.
-    fn drop_from(self, input: &Input<Application>, fx: &mut Effects<Application>) {
-        match self {
-            EffectKind::Timers => fx.start_timers.clear(),
-            EffectKind::VoteTimer => fx.start_timers.retain(|timer| *timer != Timer::Order),
-            EffectKind::Reports => fx.events.clear(),
-            EffectKind::Retries if matches!(input, Input::Timer(Timer::Retry { .. })) => {
-                fx.sends.clear()
-            }
-            EffectKind::Pulls => fx.sends.retain(|(_, m)| !matches!(m, Message::Pull { .. })),
-            EffectKind::Batches if matches!(input, Input::Message(_, Message::Update(_))) => {
-                fx.sends.retain(|(_, m)| !matches!(m, Message::Gossip(_)));
-            }
-            EffectKind::Retries
-            | EffectKind::Batches
-            | EffectKind::Fragments
-            | EffectKind::Holds => {}
-        }
-    }
-}
-
-/// The behaviour of a replica's disk and driver: correct, or with a seeded bug.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DriverMutation {
-    /// All journal entries are durable before a message leaves.
-    #[default]
-    None,
-    /// The driver sends first and journals with the next step.
-    SendsBeforeSync,
-    /// The disk sometimes loses data that it has confirmed: every change with exactly one record.
-    LosesSyncedWrites,
-    /// A handler does not write updates from gossip to the journal.
-    SkipsGossipRecords,
-    /// A handler does not write its barrier to the journal.
-    SkipsBarrier,
-    /// A handler does not write its view to the journal.
-    SkipsViews,
-    /// The leader replies to ordered updates as soon as it proposes them.
-    RepliesBeforeVote,
-    /// The driver ignores one kind of effect.
-    Drops(EffectKind),
-    /// The store mishandles durations, conditions or batches.
-    Store(StoreBug),
 }

@@ -8,7 +8,10 @@ use super::{
     Goal, MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState,
     life_cycle::StateTransfer, violation,
 };
-use crate::application::Application;
+use crate::{
+    application::Application,
+    mutants::{CopyBug, DriverMutation},
+};
 use chinwag_proto::{
     Change, Destination, Input, Message, ReaderProgress, ReaderReply, RecentRecords, RecordKey,
     Replica, ReplicaId, Sender, Timestamp,
@@ -129,7 +132,9 @@ impl ReplicaNode {
             ReaderMessage::Copy(copy) if state.wants_copy => {
                 let before = next.clone();
                 copy.replace(next);
-                self.node.adopt_copy(&mut next.disk);
+                if self.driver != DriverMutation::Copy(CopyBug::ReaderTakesVotes) {
+                    self.node.adopt_copy(&mut next.disk);
+                }
                 self.check_place(&before, next);
                 let held = next.reader.take().map(|state| Box::new(state.without_own_polls()));
                 self.restart_from_disk(next);
@@ -158,7 +163,14 @@ impl ReplicaNode {
         let is_due = |reader: &ReplicaId, poll: &mut ReaderProgress| {
             serves && (self.node.has_news_for(&next.state, poll) || has_joined(reader))
         };
-        for (reader, poll) in held.extract_if(.., is_due) {
+        for (reader, mut poll) in held.extract_if(.., is_due) {
+            if self.driver == DriverMutation::Copy(CopyBug::ReaderKeepsLost) {
+                for gap in replica.gaps() {
+                    if gap.has_lost(&poll.replica_ts) {
+                        poll.replica_ts.set(gap.origin, gap.last);
+                    }
+                }
+            }
             sends.push(match self.node.reply_to_reader(&next.state, recent, &poll) {
                 ReaderReply::Records(gossip) => {
                     (Destination::Replica(reader), Message::Gossip(gossip))

@@ -1,8 +1,8 @@
 //! A replica of a model: the protocol's node, its disk and its ghost state.
 
 use super::{
-    ChangeRole, ChangeState, Clock, ClockState, DriverMutation, EffectKind, FeedState,
-    HandshakeState, MemberState, Outgoing, ReaderState, Role,
+    ChangeRole, ChangeState, Clock, ClockState, FeedState, HandshakeState, MemberState, Outgoing,
+    ReaderState, Role,
     clock::observe_time,
     group_step::GroupStep,
     handshake::add_digests,
@@ -10,11 +10,14 @@ use super::{
     replica_step::{ReplicaStep, check_start_timers},
     violation,
 };
-use crate::application::Application;
+use crate::{
+    application::Application,
+    mutants::{DriverMutation, EffectKind},
+};
 use chinwag_proto::{
     Change, Destination, Effects, Event, Gossip, HeldReplies, Input, LogRecord, ManagerState,
-    Message, Order, RecordKey, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Sequencing,
-    Service, Timer, Timestamp,
+    Message, Order, RecordKey, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service,
+    Timer, Timestamp,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -142,7 +145,8 @@ impl ReplicaNodeState {
         let is = &self.state.replica;
         let forgotten = was.executed().map(|(id, _)| id).filter(|id| !is.has_executed(*id));
         self.forgotten.extend(forgotten);
-        let rows = before.state.known_by_peer.iter().zip(&self.state.known_by_peer);
+        let rows =
+            before.state.causal.timestamp_table.iter().zip(&self.state.causal.timestamp_table);
         let monotone = is.replica_ts().covers(was.replica_ts())
             && is.value_ts().covers(was.value_ts())
             && (is.epoch() > was.epoch() || rows.into_iter().all(|(was, is)| is.covers(was)));
@@ -256,14 +260,8 @@ impl ReplicaNode {
         }
         next.late |= self.tracks_late_duplicates && is_late_duplicate(local, &input);
         let node = &self.node;
-        node.handle(&mut next.state, input.clone(), &mut fx);
+        fx.append(self.driver.replica_step(node, &mut next.state, input.clone()));
         fx.assert_no_panic();
-        if let DriverMutation::Drops(asked) = self.driver {
-            asked.drop_from(&input, &mut fx);
-        }
-        if self.driver == DriverMutation::RepliesBeforeVote {
-            reply_to_proposals(&mut fx.sends);
-        }
         let before = &local.state;
         let after = &next.state;
         // These properties of steps know only the founding members.
@@ -335,10 +333,7 @@ impl ReplicaNode {
     pub(super) fn restart_from_disk(&self, next: &mut ReplicaNodeState) {
         let node = &self.node;
         let mut fx = Effects::default();
-        next.state = node.start(next.disk.clone(), &mut fx);
-        if self.driver == DriverMutation::Drops(EffectKind::Timers) {
-            fx.start_timers.clear();
-        }
+        next.state = self.driver.start(node, next.disk.clone(), &mut fx);
         if self.step_properties {
             next.violations |= check_start_timers(node, &next.state, &fx);
         }
@@ -375,7 +370,7 @@ impl ReplicaNode {
             let Message::UpdateReply { ts, .. } = message else { continue };
             let has_it = |id: &ReplicaId| {
                 let is_me = *id == self.node.id;
-                let known = &state.known_by_peer[id.index()];
+                let known = &state.causal.timestamp_table[id.index()];
                 if is_me { state.replica.replica_ts() } else { known }.covers(ts)
             };
             if self.node.members(&state.replica).places().filter(has_it).count()
@@ -430,9 +425,9 @@ impl ReplicaNode {
                 && was.replica.epoch() == is.replica.epoch()
                 && was.replica.trimmed() == is.replica.trimmed()
                 && was.epoch_by_peer[to] == is.epoch_by_peer[to]
-                && was.known_by_peer[to] == is.known_by_peer[to]
-                && (!self.node.relays || was.known_by_peer == is.known_by_peer)
-                && was.pending_acks[to] >= is.pending_acks[to]
+                && was.causal.timestamp_table[to] == is.causal.timestamp_table[to]
+                && (!self.node.relays || was.causal.timestamp_table == is.causal.timestamp_table)
+                && was.causal.pending_acks[to] >= is.causal.pending_acks[to]
         };
         let peers = self.node.members(&is.replica).places();
         peers.fold(0, |said, to| {
@@ -465,7 +460,7 @@ impl ReplicaNode {
             match self.driver {
                 DriverMutation::SendsBeforeSync => next.unwritten.push(change.clone()),
                 _ if dropped => {}
-                _ => next.disk.commit(rules, change),
+                _ => self.driver.commit(&mut next.disk, rules, change),
             }
         }
     }
@@ -589,18 +584,6 @@ fn gossip_timers(
         .members()
         .filter(move |to| *to != me)
         .map(|to| Timer::Gossip { to })
-}
-
-fn reply_to_proposals(sends: &mut Vec<Outgoing>) {
-    for (_, message) in sends.clone() {
-        let Message::Sequencing(Sequencing::Propose(proposal)) = message else { continue };
-        sends.extend(proposal.records.iter().map(|r| {
-            let id = r.update.id;
-            let ts = r.ts.clone();
-            let decided = Some(r.update.op.clone());
-            (Destination::FrontEnd(id.client), Message::UpdateReply { id, ts, decided })
-        }));
-    }
 }
 
 fn is_late_duplicate(local: &ReplicaNodeState, input: &Input<Application>) -> bool {

@@ -124,14 +124,14 @@ impl ReplicaStep<'_> {
                 known.finished || replies(update.id).eq([(true, expected)])
             }
             Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
-                let waiting = &self.before.waiting;
+                let waiting = &self.before.causal.waiting;
                 let is_full = waiting.len() >= self.node.limits.waiting_queries;
                 if self.before.replica.value_ts().covers(prev) {
                     replies(*id).eq([(true, None)])
                 } else if is_full && !waiting.contains_key(id) {
                     replies(*id).eq([(true, Some(Refusal::Overloaded))])
                 } else {
-                    replies(*id).next().is_none() && self.after.waiting.contains_key(id)
+                    replies(*id).next().is_none() && self.after.causal.waiting.contains_key(id)
                 }
             }
             _ => true,
@@ -146,7 +146,11 @@ impl ReplicaStep<'_> {
                 |(_, message)| matches!(message, Message::QueryReply { id: of, .. } if of == id),
             )
         };
-        self.before.waiting.keys().all(|id| self.after.waiting.contains_key(id) || is_answered(id))
+        self.before
+            .causal
+            .waiting
+            .keys()
+            .all(|id| self.after.causal.waiting.contains_key(id) || is_answered(id))
     }
 
     /// Is the state one that a replica can have, with its index of waiting updates?
@@ -167,7 +171,7 @@ impl ReplicaStep<'_> {
     fn expects_known_records(&self) -> bool {
         self.peers().all(|peer| {
             let expected = self.after.expected_at(peer);
-            expected.covers(&self.after.known_by_peer[peer.index()])
+            expected.covers(&self.after.causal.timestamp_table[peer.index()])
                 && expected.get(peer) >= self.after.replica.count_of(peer)
         })
     }
@@ -179,10 +183,10 @@ impl ReplicaStep<'_> {
 
     /// The runtime can drop each waiting request alone. No model has deadlines, so this is tried on a copy.
     fn gives_up_requests(&self) -> bool {
-        let State { waiting, sequencer, .. } = self.after;
-        waiting.keys().chain(sequencer.requests.keys()).all(|id| {
+        let State { causal, sequencer, .. } = self.after;
+        causal.waiting.keys().chain(sequencer.requests.keys()).all(|id| {
             let mut expected = self.after.clone();
-            expected.waiting.remove(id);
+            expected.causal.waiting.remove(id);
             expected.sequencer.requests.remove(id);
             let mut state = self.after.clone();
             state.give_up(*id)
@@ -210,8 +214,9 @@ impl ReplicaStep<'_> {
 
     /// Returns whether this peer may lack a record. For a relaying replica, every peer counts.
     fn is_unconfirmed(&self, state: &State, to: ReplicaId) -> bool {
-        let lacks =
-            |peer: ReplicaId| !state.known_by_peer[peer.index()].covers(state.replica.replica_ts());
+        let lacks = |peer: ReplicaId| {
+            !state.causal.timestamp_table[peer.index()].covers(state.replica.replica_ts())
+        };
         lacks(to) || self.node.relays && self.peers().any(lacks)
     }
 
@@ -220,13 +225,13 @@ impl ReplicaStep<'_> {
     fn gossips_for_a_reason(&self) -> bool {
         let Self { before, after, .. } = *self;
         let has_reason = |state: &State, to: ReplicaId| {
-            state.pending_acks[to.index()] || self.has_news(state, to)
+            state.causal.pending_acks[to.index()] || self.has_news(state, to)
         };
         let sends_if_due = match self.input {
             Input::Timer(Timer::Gossip { to }) => {
                 let receivers = self.gossip().map(|(to, _)| to);
                 receivers.eq(has_reason(before, *to).then_some(*to))
-                    && !after.pending_acks[to.index()]
+                    && !after.causal.pending_acks[to.index()]
             }
             _ => true,
         };
@@ -234,9 +239,9 @@ impl ReplicaStep<'_> {
             && self.peers().all(|peer| {
                 let asks = self.accepted_gossip().is_some_and(|(from, g)| from == peer && g.asks);
                 let is_answered = self.gossip().any(|(to, _)| to == peer);
-                let is_owed = before.pending_acks[peer.index()];
+                let is_owed = before.causal.pending_acks[peer.index()];
                 self.node.has_reason(after, peer) == has_reason(after, peer)
-                    && (is_owed || asks || !after.pending_acks[peer.index()])
+                    && (is_owed || asks || !after.causal.pending_acks[peer.index()])
                     && (!is_owed || is_answered || has_reason(after, peer))
             })
     }
@@ -248,7 +253,7 @@ impl ReplicaStep<'_> {
         let limits = self.node.limits;
         // A model that limits the bytes leaves room for no record.
         let room = if limits.gossip_bytes == 1 { 0 } else { limits.gossip_records };
-        let is_long = self.records().count() > room;
+        let is_long = self.after.replica.log_len() > room;
         if let Some((from, gossip)) = self.accepted_gossip() {
             if self.after.replica.replica_ts().covers(&gossip.ts) {
                 claimed.remove(&from);
@@ -328,7 +333,7 @@ impl ReplicaStep<'_> {
         let from_client = matches!(self.input, Input::Message(Sender::FrontEnd(_), _));
         let ordered = is.sequencer.requests.len();
         ordered <= limits.pending_updates.max(was.sequencer.requests.len())
-            && is.waiting.len() <= limits.waiting_queries.max(was.waiting.len())
+            && is.causal.waiting.len() <= limits.waiting_queries.max(was.causal.waiting.len())
             && (!from_client || pending <= limits.pending_updates.max(was.replica.pending_count()))
     }
 
@@ -351,7 +356,7 @@ impl ReplicaStep<'_> {
                 Input::Message(_, Message::Pull { replica_ts }) => {
                     (replica_ts, limits.answer_records)
                 }
-                _ => (&self.before.known_by_peer[to.index()], limits.gossip_records),
+                _ => (&self.before.causal.timestamp_table[to.index()], limits.gossip_records),
             };
             let mut known = known.clone();
             if !matches!(self.input, Input::Message(_, Message::Pull { .. }))
@@ -368,7 +373,8 @@ impl ReplicaStep<'_> {
                 key.seq > known.get(key.origin)
                     && (previous.seq <= known.get(key.origin) || keys.contains(&previous))
             });
-            let table = if self.node.relays { self.after.known_by_peer.as_slice() } else { &[] };
+            let table =
+                if self.node.relays { self.after.causal.timestamp_table.as_slice() } else { &[] };
             leaves_no_gap
                 && keys.len() == gossip.log.len()
                 && keys.len() == lacking.min(max)
@@ -396,7 +402,7 @@ impl ReplicaStep<'_> {
     /// shows the updates that its sender and others have. Requested acknowledgements are sent.
     fn accepts_gossip(&self) -> bool {
         let Some((from, gossip)) = self.accepted_gossip() else {
-            return self.after.known_by_peer == self.before.known_by_peer;
+            return self.after.causal.timestamp_table == self.before.causal.timestamp_table;
         };
         let mut reached = self.before.replica.replica_ts().clone();
         for record in &gossip.log {
@@ -404,14 +410,14 @@ impl ReplicaStep<'_> {
                 reached.set(record.origin, record.key().seq);
             }
         }
-        let mut table = self.before.known_by_peer.clone();
+        let mut table = self.before.causal.timestamp_table.clone();
         if gossip.complete && reached.covers(&gossip.ts) {
             table[from.index()].merge(&gossip.ts);
             for (known, said) in table.iter_mut().zip(&gossip.table) {
                 known.merge(said);
             }
         }
-        let known = &self.before.known_by_peer[from.index()];
+        let known = &self.before.causal.timestamp_table[from.index()];
         let is_old = known.covers(&gossip.ts) && *known != gossip.ts;
         let answers = !gossip.asks || is_old || self.node.has_reason(self.after, from);
         // Each change of the journal costs a sync.
@@ -421,7 +427,7 @@ impl ReplicaStep<'_> {
         };
         !self.fx.journal.iter().any(is_empty)
             && *self.after.replica.replica_ts() == reached
-            && self.after.known_by_peer == table
+            && self.after.causal.timestamp_table == table
             && answers
     }
 
@@ -471,7 +477,7 @@ impl ReplicaStep<'_> {
                 lacks(&update.prev)
             }
             Input::Message(_, Message::Query { id, prev, .. })
-                if self.after.waiting.contains_key(id) =>
+                if self.after.causal.waiting.contains_key(id) =>
             {
                 lacks(prev)
             }
@@ -504,20 +510,21 @@ impl ReplicaStep<'_> {
         let Input::Message(Sender::FrontEnd(_), Message::Update(_)) = self.input else {
             return true;
         };
-        let unsent = self.before.unsent + u32::from(self.makes_record() && self.node.batch > 0);
+        let unsent =
+            self.before.causal.unsent + u32::from(self.makes_record() && self.node.batch > 0);
         let is_full = self.node.batch > 0 && unsent >= self.node.batch;
         let to: Vec<_> = self.gossip().map(|(to, _)| to).collect();
         if is_full {
             let is_near = |peer: &&ReplicaId| {
-                let known = &self.after.known_by_peer[peer.index()];
+                let known = &self.after.causal.timestamp_table[peer.index()];
                 let replica_ts = self.after.replica.replica_ts().entries();
                 let lag: u64 =
                     replica_ts.map(|(origin, n)| n.saturating_sub(known.get(origin))).sum();
                 lag <= self.node.limits.batch_lag
             };
-            to.iter().eq(self.node.partners.iter().filter(is_near)) && self.after.unsent == 0
+            to.iter().eq(self.node.partners.iter().filter(is_near)) && self.after.causal.unsent == 0
         } else {
-            to.is_empty() && self.after.unsent == unsent
+            to.is_empty() && self.after.causal.unsent == unsent
         }
     }
 
@@ -535,7 +542,7 @@ impl ReplicaStep<'_> {
         }
         replica.log().map(|record| record.key()).all(|key| {
             let lacks = |peer: ReplicaId| {
-                self.after.known_by_peer[peer.index()].get(key.origin) < key.seq
+                self.after.causal.timestamp_table[peer.index()].get(key.origin) < key.seq
                     && replica.discarded().get(key.origin) < key.seq
             };
             replica.pending().any(|r| r.key() == key) || self.peers().any(lacks)

@@ -318,7 +318,7 @@ impl<'a> VoteStep<'a> {
     }
 
     fn is_everywhere(&self, ts: &Timestamp) -> bool {
-        self.voters.iter().all(|voter| self.after.known_by_peer[voter.index()].covers(ts))
+        self.voters.iter().all(|voter| self.after.causal.timestamp_table[voter.index()].covers(ts))
     }
 
     /// The reply to an immediate update leaves only when all voters are known to have it.
@@ -621,7 +621,7 @@ impl<'a> VoteStep<'a> {
                 &update.prev
             }
             Input::Message(_, Message::Query { id, prev, .. })
-                if self.after.waiting.contains_key(id) =>
+                if self.after.causal.waiting.contains_key(id) =>
             {
                 prev
             }

@@ -15,7 +15,7 @@ pub fn is_well_formed(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::MALFORMED)
         && view.replicas.iter().all(|(_, m)| {
             let replica = &m.state.replica;
-            let table = &m.state.known_by_peer;
+            let table = &m.state.causal.timestamp_table;
             let has_lengths = replica.value_ts().len() == entries
                 && replica.replica_ts().len() == entries
                 && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries);
@@ -42,7 +42,7 @@ pub fn timestamps_count_existing_updates(view: &View<'_>) -> bool {
         let log = replica.log().all(|r| !honest || issued(k, m, &r.update.prev));
         issued(k, m, replica.replica_ts())
             && (!honest || issued(k, m, replica.value_ts()))
-            && a.state.known_by_peer.iter().all(|row| issued(k, m, row))
+            && a.state.causal.timestamp_table.iter().all(|row| issued(k, m, row))
             && log
     });
     let clients = view.client_replica_pairs().all(|(c, k, m)| !honest || issued(k, m, &c.state.ts));
@@ -118,7 +118,7 @@ pub fn timestamps_are_monotonic(view: &View<'_>) -> bool {
 /// See `docs/properties.md#a-replica-never-overestimates-the-data-of-a-peer`.
 pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (j, b))| {
-        let Some(known) = a.state.known_by_peer.get(j.index()) else { return true };
+        let Some(known) = a.state.causal.timestamp_table.get(j.index()) else { return true };
         // The row can belong to an earlier or a later member with this entry.
         let is_its_row = a
             .state

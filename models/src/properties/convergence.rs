@@ -19,7 +19,7 @@ pub fn nothing_ready_is_blocked(view: &View<'_>) -> bool {
             !value_ts.covers(&r.update.prev) || r.awaited_barrier(value_ts).is_some()
         };
         replica.pending().all(|r| waits(&r))
-            && m.state.waiting.values().all(|q| !value_ts.covers(&q.prev))
+            && m.state.causal.waiting.values().all(|q| !value_ts.covers(&q.prev))
     })
 }
 

@@ -26,7 +26,7 @@ pub fn an_update_is_applied_at_two(view: &View<'_>) -> bool {
 pub fn a_peer_is_known_to_hold(view: &View<'_>) -> bool {
     let zero = view.constants.membership.zero();
     view.replica_pairs().any(|((_, a), (j, _))| {
-        a.state.known_by_peer.get(j.index()).is_some_and(|known| *known != zero)
+        a.state.causal.timestamp_table.get(j.index()).is_some_and(|known| *known != zero)
     })
 }
 
@@ -71,7 +71,7 @@ pub fn an_update_waits(view: &View<'_>) -> bool {
 
 /// A query is blocked.
 pub fn a_query_waits(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| !m.state.waiting.is_empty())
+    view.replicas.iter().any(|(_, m)| !m.state.causal.waiting.is_empty())
 }
 
 /// Two replicas reflect the same updates and ran them in different orders.

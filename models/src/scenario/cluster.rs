@@ -109,7 +109,7 @@ impl<F: SystemUnderTest> Cluster<F> {
         if self.fragments {
             self.model.records_per_gossip_max = 1;
         }
-        self.nodes = self.model.nodes(self.by.rules, self.by.driver);
+        self.nodes = self.model.nodes(self.by.variant);
         for actor in &mut self.nodes {
             let Node::Replica(manager) = actor else { continue };
             if let Some(links) = &self.links {
@@ -168,7 +168,7 @@ impl<F: SystemUnderTest> Cluster<F> {
         let restarts = 0;
         let keeps_history = true;
         let gives_up = false;
-        let driver = self.by.driver;
+        let driver = self.by.variant.driver;
         let step_properties = self.model.step_properties;
         let client = ClientNode {
             node,
@@ -183,7 +183,7 @@ impl<F: SystemUnderTest> Cluster<F> {
             driver,
             step_properties,
         };
-        let actor = Node::Client(client).with_rules(self.by.rules);
+        let actor = Node::Client(client);
         self.locals.push(actor.start().0);
         self.nodes.push(actor);
         self.clients.push(name.into());

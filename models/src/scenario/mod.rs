@@ -18,6 +18,7 @@ mod script;
 mod settle;
 mod show;
 
+use crate::mutants::Variant;
 pub use command::{ClientRequest, Command, Kind, MessageSelector, Selector};
 pub use diff::DiffSide;
 pub use examples::{NamedScenario, SCENARIOS};
@@ -32,9 +33,9 @@ use crate::{
         self, Mutant,
         runtime::{HostMutation, Mutation},
     },
-    node::{DriverMutation, Outgoing},
+    node::Outgoing,
 };
-use chinwag_proto::{Input, ManagerState, ReplicaId, ReplicaManager, Rules, rules::STANDARD};
+use chinwag_proto::{Input, ManagerState, ReplicaId, ReplicaManager};
 
 /// Another implementation that takes the same steps as the replicas of a scenario.
 ///
@@ -108,20 +109,18 @@ impl SystemUnderTest for () {
     }
 }
 
-/// The rules and disks of the nodes in a scenario.
+/// The behaviour of the nodes in a scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct ProtocolVariant {
-    /// The rules.
-    pub rules: &'static Rules,
-    /// The disks.
-    pub driver: DriverMutation,
+    /// The steps and the disks of the nodes.
+    pub variant: Variant,
     /// Whether a replica with an old copy waits for its peers.
     pub waits_for_peers: bool,
 }
 
 /// The protocol.
 pub const PROTOCOL: ProtocolVariant =
-    ProtocolVariant { rules: &STANDARD, driver: DriverMutation::None, waits_for_peers: true };
+    ProtocolVariant { variant: Variant::CORRECT, waits_for_peers: true };
 
 impl ProtocolVariant {
     /// Returns the seeded bug of a host with this name, if scenarios can show it.
@@ -134,7 +133,7 @@ impl ProtocolVariant {
 
 impl From<&'static Mutant> for ProtocolVariant {
     fn from(mutant: &'static Mutant) -> Self {
-        Self { rules: mutant.rules, driver: mutant.driver, ..PROTOCOL }
+        Self { variant: mutant.variant, ..PROTOCOL }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
     node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState},
     view::Record,
 };
-use chinwag_proto::{Message, RecordKey, ReplicaId, RequestId, Timestamp, rules::first_beyond};
+use chinwag_proto::{Message, RecordKey, ReplicaId, RequestId, Timestamp};
 
 /// Describes the effect of a received message.
 pub(super) fn arrival<F: SystemUnderTest>(
@@ -30,7 +30,7 @@ pub(super) fn arrival<F: SystemUnderTest>(
         }
         (NodeState::Replica(_), Message::Query { id, prev, .. }) if sent.is_empty() => {
             let waits =
-                cluster.manager(packet.to).is_some_and(|m| m.state.waiting.contains_key(id));
+                cluster.manager(packet.to).is_some_and(|m| m.state.causal.waiting.contains_key(id));
             if waits {
                 format!("{to} blocks it until its value covers {prev:?}")
             } else {
@@ -137,18 +137,17 @@ fn manager<F: SystemUnderTest>(
     let waiting: Vec<_> = replica.pending().map(|record| record.key()).collect();
     for record in replica.log() {
         let waits = waiting.contains(&record.key());
-        let awaited =
-            waits.then(|| first_beyond(&record.update.prev, replica.value_ts())).flatten();
+        let awaited = waits.then(|| record.update.prev.first_beyond(replica.value_ts())).flatten();
         out.push(log_line(cluster, &record, awaited));
     }
     for (id, ts) in replica.executed() {
         out.push(format!("applied {} at {ts:?}", cluster.request_name(id)));
     }
-    for (id, query) in &local.state.waiting {
+    for (id, query) in &local.state.causal.waiting {
         let id = cluster.request_name(*id);
         out.push(format!("query {id} waits until the value covers {:?}", query.prev));
     }
-    let rows: Vec<_> = table(&local.state.known_by_peer);
+    let rows: Vec<_> = table(&local.state.causal.timestamp_table);
     out.push(format!("table {}", rows.join(" ")));
 }
 

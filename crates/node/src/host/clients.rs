@@ -112,7 +112,7 @@ impl Clients {
         if now < self.check_at {
             return;
         }
-        let mut blocked: BTreeSet<_> = cx.machine.state().waiting.keys().copied().collect();
+        let mut blocked: BTreeSet<_> = cx.machine.state().causal.waiting.keys().copied().collect();
         blocked.extend(cx.machine.manager().stalled_requests(cx.machine.state()));
         let expired: Vec<_> = blocked.extract_if(.., |id| self.blocked.contains(id)).collect();
         if !expired.is_empty() {
@@ -163,7 +163,7 @@ mod tests {
 
         assert!(clients.hold_reply(Duration::ZERO, update(1, 0).id, &ts, &state));
         assert_eq!(clients.take_acknowledged(Duration::ZERO, &state), []);
-        state.known_by_peer[PEER.index()] = ts;
+        state.causal.timestamp_table[PEER.index()] = ts;
         assert_eq!(clients.take_acknowledged(Duration::ZERO, &state).len(), 1);
     }
 
@@ -180,7 +180,7 @@ mod tests {
         let waiting = [1, 2].map(|checks| {
             parts.now = checks * QUERY_TIMEOUT;
             clients.expire_blocked(&mut parts);
-            parts.machine.state().waiting.len()
+            parts.machine.state().causal.waiting.len()
         });
 
         assert_eq!(waiting, [1, 0]);

@@ -1656,7 +1656,7 @@ mod tests {
     /// Returns a host that was restored from backup 1, and offers the start 1,000.
     fn restored() -> Host {
         let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config());
-        let replica = machine.replica().restored(machine.manager().rules(), 2, true, (1, 1_000));
+        let replica = machine.replica().restored(2, true, (1, 1_000));
         machine.install(replica, &mut journal, &mut observer).unwrap();
         open(config(), *(journal.into_storage() as Box<dyn Any>).downcast().unwrap())
     }

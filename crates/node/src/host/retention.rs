@@ -1,6 +1,6 @@
 //! Decides when a replica trims its log, and when a period ends, so that nothing grows with age.
 //! The protocol decides whether such a step is safe: see `src/replica_manager/absences.rs` and
-//! `src/replica/deduplication.rs`.
+//! `src/components/executed.rs`.
 //!
 //! Both need a group record, and so a majority. A small or healthy cluster never asks for one.
 
@@ -232,7 +232,7 @@ impl LogRetention {
             let peers = manager.membership.members().filter(|peer| *peer != manager.id);
             let is_nearly_full = records >= inputs.log_room - inputs.log_room / 4;
             for peer in peers.filter(|peer| (inputs.is_present)(*peer)) {
-                let known = &machine.state().known_by_peer[peer.index()];
+                let known = &machine.state().causal.timestamp_table[peer.index()];
                 // A member that needs a copy anyway must not stop the others, for example by its full disk.
                 if known.covers(replica.discarded()) || !is_nearly_full {
                     needless.meet(known);

@@ -144,7 +144,7 @@ impl StateMachine {
         };
         let traced = observer.wants_steps().then(|| input.clone());
         if let Err(interruption) =
-            catch_interruption(|| self.manager.handle(&mut self.state, input, fx))?
+            catch_interruption(|| step(&self.manager, &mut self.state, input, fx))?
         {
             observer.event(&Event::Panicked(interruption.panic.clone()));
             return Ok(Some(InterruptedStep { interruption, update }));
@@ -154,7 +154,7 @@ impl StateMachine {
         if let Some(input) = &traced {
             self.trace(StepInput::Handled(input), fx, observer);
         }
-        if let Some(id) = query.filter(|id| self.state.waiting.contains_key(id)) {
+        if let Some(id) = query.filter(|id| self.state.causal.waiting.contains_key(id)) {
             observer.query_blocked(id);
         }
         for event in fx.events.drain(..) {
@@ -265,6 +265,14 @@ impl StateMachine {
         self.replacements += 1;
         fx.start_timers
     }
+}
+
+fn step(manager: &ReplicaManager, state: &mut ManagerState, input: Input, fx: &mut Effects) {
+    #[cfg(feature = "mutants")]
+    if let Some(steps) = crate::seeded::steps() {
+        return fx.append(steps.replica(manager, state, input));
+    }
+    manager.handle(state, input, fx);
 }
 
 #[cfg(test)]

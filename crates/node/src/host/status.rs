@@ -55,7 +55,8 @@ impl Statistics {
     /// Returns a status with these figures and those of the protocol. The fields of the other parts are those
     /// of a healthy replica with default settings.
     pub fn status(&self, membership: Membership, state: &ManagerState) -> Status {
-        let ManagerState { replica, waiting, sequencer, .. } = state;
+        let ManagerState { replica, causal, sequencer, .. } = state;
+        let waiting = &causal.waiting;
         let lags = lags(self.me, membership, state).take(LAGS_MAX.into());
         Status {
             replica_ts: replica.replica_ts().clone(),
@@ -158,6 +159,6 @@ pub fn lags(
 ) -> impl Iterator<Item = u64> + '_ {
     let lag = move |row: &Timestamp| state.replica.count_beyond(row);
     let counts = move |place: ReplicaId| place != me && membership.is_member(place);
-    let rows = (0..).map(ReplicaId).zip(&state.known_by_peer);
+    let rows = (0..).map(ReplicaId).zip(&state.causal.timestamp_table);
     rows.map(move |(place, row)| if counts(place) { lag(row) } else { 0 })
 }

@@ -173,13 +173,6 @@ impl Session {
         }
     }
 
-    /// Returns the same session with other rules, to seed a bug.
-    #[cfg(feature = "mutants")]
-    pub fn with_rules(mut self, rules: &'static chinwag_proto::Rules) -> Self {
-        self.requests.dispatcher_mut().set_rules(rules);
-        self
-    }
-
     // ---- inputs and outputs ----
 
     /// Tells the time of day for the next update, in milliseconds since 1970. Call it before each
@@ -334,7 +327,7 @@ impl Session {
 
     /// Returns a token that also has a time, for an update whose idempotency key has none.
     pub fn token_at(&self, time_ms: u64) -> SessionToken {
-        self.trust.token(self.setup.codec.cluster, self.seen(), self.state().period, time_ms)
+        self.trust.token(self.setup.codec.cluster, self.seen(), self.state().label.period, time_ms)
     }
 
     /// Continues after another session: from now on, this session sees all that the other one has seen.

@@ -30,7 +30,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 6;
+pub const BACKUP_VERSION: u16 = 7;
 
 const TITLE: &str = "chinwag backup\n";
 
@@ -314,7 +314,6 @@ impl Backup {
         self.check_service(&identity.service)?;
         let mut saved = self.replica(service)?;
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
-        let rules = ReplicaManager::new(identity.replica, identity.membership).rules();
         let entries = identity.membership.replicas.into();
         let fill = |storage: &mut FileStorage<D>| {
             // Blocked updates read single rows, which the engine finds faster than the file.
@@ -325,9 +324,8 @@ impl Backup {
                     written = write_rows(storage, replica);
                 }
             };
-            let restore = || {
-                saved.restored_in_steps(rules, entries, same_cluster, (self.name(), start), pause)
-            };
+            let restore =
+                || saved.restored_in_steps(entries, same_cluster, (self.name(), start), pause);
             let new = catch_interruption(restore)?;
             written?;
             write_rows(storage, &mut new.map_err(|stop| StateError::ServiceFailed(stop.panic))?)

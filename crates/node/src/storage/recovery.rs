@@ -37,7 +37,7 @@ pub(crate) fn replay(
             })?,
         };
         attach(&mut replica, &saved.rows)?;
-        replica.resume(rules, failures);
+        replica.resume(failures);
         let mut feed = Feed::starting_at(rules, replica.value_ts());
         let mut commit = |changes: &[Change]| {
             let mut processed = Vec::new();

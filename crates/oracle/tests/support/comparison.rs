@@ -1,9 +1,12 @@
 //! A cluster in memory that compares every step of its replicas.
 
-use chinwag_models::test_cluster::{Hook, Setting, TestCluster, TestReplica};
+use chinwag_models::{
+    mutants::Variant,
+    test_cluster::{Hook, Setting, TestCluster, TestReplica},
+};
 use chinwag_oracle::{Mismatch, Oracle, TraceEvent, TraceEventKind};
 use chinwag_proto::{
-    Effects, Hashable, Input, ManagerState, Replica, ReplicaId, ReplicaManager, Rules, Timestamp,
+    Effects, Hashable, Input, ManagerState, Replica, ReplicaId, ReplicaManager, Timestamp,
 };
 
 /// Messages in flight. Above this limit, the network loses the oldest ones.
@@ -13,10 +16,11 @@ pub const NETWORK_MAX: usize = 60;
 pub fn cluster<'a, S: Hashable>(
     oracle: &'a Oracle,
     setting: &Setting,
-    rules: &'static Rules,
+    variant: Variant,
 ) -> TestCluster<S, Comparison<'a, S>> {
+    oracle.seed(variant.driver);
     let comparison = Comparison { oracle, compared: 0, tape: None };
-    let mut cluster = TestCluster::with_setting(setting, rules, comparison, |_| ());
+    let mut cluster = TestCluster::with_setting(setting, variant, comparison, |_| ());
     cluster.network_max = NETWORK_MAX;
     cluster
 }

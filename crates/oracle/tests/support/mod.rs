@@ -10,11 +10,12 @@ use chinwag_models::{
     application::Application,
     engine::{LocalTransition, Options, Report, Tables, Trigger, search},
     model::Model,
-    node::{DriverMutation, MemberState, Node, NodeState, ReplicaNode, ReplicaNodeState},
+    mutants::Variant,
+    node::{MemberState, Node, NodeState, ReplicaNode, ReplicaNodeState},
     system::{NodeEvent, System},
 };
 use chinwag_oracle::{Mismatch, Oracle};
-use chinwag_proto::{Effects, Input, ManagerState, Message, Replica, ReplicaManager, Rules};
+use chinwag_proto::{Effects, Input, ManagerState, Message, Replica, ReplicaManager};
 use std::{collections::HashSet, sync::Arc};
 
 /// The numbers of comparisons.
@@ -37,10 +38,11 @@ const VOTING: [&str; 7] =
 pub fn compare(
     oracle: &Oracle,
     model: &Model,
-    rules: &'static Rules,
+    variant: Variant,
     states_max: Option<u64>,
 ) -> (Report, Result<Compared, (String, Mismatch)>) {
-    let system = Arc::new(System::new(model, rules, DriverMutation::None));
+    oracle.seed(variant.driver);
+    let system = Arc::new(System::new(model, variant));
     let tables = Tables::new(system.clone(), system.rules());
     let options = Options { threads: 1, keep_going: true, states_max, ..Options::default() };
     let report = search(&tables, &options, &mut |_| {});

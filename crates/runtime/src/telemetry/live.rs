@@ -96,21 +96,21 @@ pub(crate) fn live_view(
     });
     let mut shown = state_view(state, ROWS_MAX, |_| Value::Null);
     let rows = shown["queries"].as_array_mut().into_iter().flatten();
-    for (row, id) in rows.zip(state.waiting.keys()) {
+    for (row, id) in rows.zip(state.causal.waiting.keys()) {
         row["held_ms"] = json!(held.get(id).map(ago));
     }
     let replica = &state.replica;
     let counts = [
         ("records in the log", replica.log_len()),
         ("updates in the deduplication table", replica.executed_count()),
-        ("blocked queries", state.waiting.len()),
+        ("blocked queries", state.causal.waiting.len()),
     ];
     let long = counts.into_iter().filter(|(_, count)| *count > ROWS_MAX);
     let note = |(what, count)| format!("{count} {what}, of which {ROWS_MAX} are shown");
     shown["notes"] = json!(long.map(note).collect::<Vec<_>>());
     shown["gossip"] = json!(peers.collect::<Vec<_>>());
     shown["waiting_updates"] = json!(replica.pending_count());
-    shown["held_queries"] = json!(state.waiting.len());
+    shown["held_queries"] = json!(state.causal.waiting.len());
     shown
 }
 

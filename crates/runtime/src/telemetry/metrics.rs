@@ -310,7 +310,7 @@ impl Metrics {
     ) {
         let gauges = &self.gauges;
         let replica = &state.replica;
-        gauges.waiting.set(whole(state.waiting.len() as u64));
+        gauges.waiting.set(whole(state.causal.waiting.len() as u64));
         gauges.log.set(whole(replica.log_len() as u64));
         gauges.failed.set(whole(replica.failed_records().count() as u64));
         gauges.pending.set(whole(replica.pending_count() as u64));

@@ -145,7 +145,7 @@ impl<C: Clock> Telemetry<C> {
 
     fn sample(&mut self, now: Duration, state: &ManagerState, readiness: Readiness) {
         self.sample_at = now + SAMPLE_INTERVAL;
-        self.held.retain(|id, _| state.waiting.contains_key(id));
+        self.held.retain(|id, _| state.causal.waiting.contains_key(id));
         let oldest =
             self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
         self.metrics.oldest.set(oldest.as_secs_f64());

@@ -210,7 +210,7 @@ impl World {
                 replica.discarded(),
                 replica.log_len(),
                 replica.pending_count(),
-                state.known_by_peer,
+                state.causal.timestamp_table,
                 state.epoch_by_peer,
                 replica.votes(),
                 state.sequencer,

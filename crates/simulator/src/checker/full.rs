@@ -14,6 +14,7 @@ use chinwag_models::{
     consistency::sessions,
     histories,
     model::ServiceKind,
+    mutants::Variant,
     node::{ClientNodeState, MemberState, ReplicaNodeState, violation},
     properties::{Kind, PROPERTIES, Scope},
     view::{Constants, View},
@@ -22,9 +23,7 @@ use chinwag_node::{
     protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable},
     storage::Durability,
 };
-use chinwag_proto::{
-    Effects, Order, Replica, ReplicaId, ReplicaManager, Rules, Service, Timestamp, rules::STANDARD,
-};
+use chinwag_proto::{Effects, Order, Replica, ReplicaId, ReplicaManager, Service, Timestamp};
 use std::collections::BTreeSet;
 
 mod client;
@@ -135,9 +134,9 @@ impl Checker for FullChecker {
         let typed = typed::<Application>();
         next.state = typed.manager(step.state);
         let written: Vec<_> = step.written.iter().flatten().map(|own| typed.change(own)).collect();
-        let rules = self.rules();
+        let Variant { rules, driver } = self.variant();
         for change in &written {
-            next.disk.commit(rules, change);
+            driver.commit(&mut next.disk, rules, change);
         }
         if step.stopped {
             // The storage can fail before it gets the last changes. The host is then ahead of its disk.
@@ -163,8 +162,8 @@ impl Checker for FullChecker {
         let snapshots = &mut self.snapshots[me];
         let before = &self.locals[me];
         let same = step.written.is_empty()
-            && before.state.known_by_peer == next.state.known_by_peer
-            && before.state.waiting == next.state.waiting
+            && before.state.causal.timestamp_table == next.state.causal.timestamp_table
+            && before.state.causal.waiting == next.state.causal.waiting
             && before.violations == next.violations;
         if !same {
             self.new.insert(step.me);
@@ -315,10 +314,10 @@ impl FullChecker {
         }
     }
 
-    fn rules(&self) -> &'static Rules {
+    fn variant(&self) -> Variant {
         match self.config.mutation {
-            Some(Mutation::Rules(mutant)) => mutant.rules,
-            _ => &STANDARD,
+            Some(Mutation::Protocol(mutant)) => mutant.variant,
+            _ => Variant::CORRECT,
         }
     }
 

@@ -109,7 +109,8 @@ impl Checker for IncrementalChecker {
             && replica.value_ts().covers(&self.known[me].value_ts)
             && step
                 .state
-                .known_by_peer
+                .causal
+                .timestamp_table
                 .iter()
                 .zip(&self.known[me].table)
                 .all(|(is, was)| is.covers(was));
@@ -205,7 +206,7 @@ impl IncrementalChecker {
         known.replica_ts = replica.replica_ts().clone();
         known.value_ts = replica.value_ts().clone();
         known.discarded = replica.discarded().clone();
-        known.table = state.known_by_peer.clone();
+        known.table = state.causal.timestamp_table.clone();
         known.left = replica.log_len() + replica.pending_count();
         if known.left == 0 {
             known.left = acknowledged_identifiers(replica);

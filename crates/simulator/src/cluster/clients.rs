@@ -148,7 +148,7 @@ impl<C: Checker> Cluster<C> {
         let now = self.time();
         let index = usize::from(client);
         let setup = self.clients[index].setup(&self.plan, &self.config);
-        self.workloads[index].renew(now, setup, &self.config);
+        self.workloads[index].renew(now, setup);
         if !self.vanished[index] {
             self.send_from_client(index);
         }

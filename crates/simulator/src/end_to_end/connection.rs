@@ -1,7 +1,7 @@
 //! A deployed session with a simulated socket.
 
 use super::Replicas;
-use crate::{cluster::clients::ClientProcess, mutations::Mutation};
+use crate::cluster::clients::ClientProcess;
 use chinwag_node::{
     pool::{ANSWER_TIMEOUT, Reusable},
     session::{ClientError, ClientSetup, Operation, OperationId, Output, Session},
@@ -32,9 +32,6 @@ impl Connection {
         let setup = ClientProcess::new(machine).setup(&cluster.plan, &cluster.config);
         let setup = ClientSetup { client: id, give_up_after: ANSWER_TIMEOUT, ..setup };
         let mut session = Session::new(setup, cluster.config.membership.zero());
-        if let Some(Mutation::Rules(mutant)) = cluster.config.mutation {
-            session = session.with_rules(mutant.rules);
-        }
         session.build_on_latest(true);
         session.begin_at_nearest();
         let now = Duration::from_micros(cluster.now);

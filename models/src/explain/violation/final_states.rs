@@ -18,7 +18,9 @@ pub fn blocked_requests(view: &View<'_>) -> Vec<String> {
                 record.update.prev
             ));
         }
-        for (query, waits) in m.state.waiting.iter().filter(|(_, q)| value_ts.covers(&q.prev)) {
+        for (query, waits) in
+            m.state.causal.waiting.iter().filter(|(_, q)| value_ts.covers(&q.prev))
+        {
             found.push(format!(
                 "{id:?} still blocks query {query:?} (after {:?}), although its value is at {value_ts:?}.",
                 waits.prev
@@ -82,7 +84,13 @@ pub fn remaining_records(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in view.replicas.iter().filter(|(_, m)| m.state.replica.log_len() > 0) {
         let log: Vec<_> = m.state.replica.log().map(|r| format!("{:?}", r.key())).collect();
-        let known = m.state.known_by_peer.iter().enumerate().map(|(j, ts)| format!("rm{j} {ts:?}"));
+        let known = m
+            .state
+            .causal
+            .timestamp_table
+            .iter()
+            .enumerate()
+            .map(|(j, ts)| format!("rm{j} {ts:?}"));
         let known: Vec<_> = known.collect();
         found.push(format!(
             "{id:?} never discards {}. It knows about its peers: {}.",

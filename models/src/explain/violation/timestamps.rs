@@ -68,7 +68,7 @@ fn shows(m: &ReplicaNodeState) -> String {
 pub fn overestimates(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for ((i, a), (j, b)) in view.replica_pairs() {
-        let Some(known) = a.state.known_by_peer.get(j.index()) else { continue };
+        let Some(known) = a.state.causal.timestamp_table.get(j.index()) else { continue };
         let has = b.state.replica.replica_ts();
         if !has.covers(known) {
             found.push(format!("{i:?} assumes that {j:?} has {known:?}, but {j:?} has {has:?}."));

@@ -51,7 +51,8 @@ pub fn nonexistent_updates(view: &View<'_>) -> Vec<String> {
         let replica = &a.state.replica;
         let one = [("The replica timestamp", replica.replica_ts())].into_iter();
         let one = one.chain([("The value timestamp", replica.value_ts())]);
-        let all = one.chain(a.state.known_by_peer.iter().map(|row| ("The timestamp table", row)));
+        let all = one
+            .chain(a.state.causal.timestamp_table.iter().map(|row| ("The timestamp table", row)));
         let log: Vec<_> = replica.log().collect();
         let all = all.chain(log.iter().map(|r| ("A record in the log", &r.update.prev)));
         let first = all.into_iter().find_map(|(what, ts)| Some((what, made(ts, k, m)?)));
@@ -203,7 +204,7 @@ pub fn decreased_timestamps(was: &View<'_>, view: &View<'_>) -> Vec<String> {
         compare(who(), "The value timestamp", before.value_ts(), now.value_ts());
         compare(who(), "The replica timestamp", before.replica_ts(), now.replica_ts());
         for (peer, (before, now)) in
-            a.state.known_by_peer.iter().zip(&b.state.known_by_peer).enumerate()
+            a.state.causal.timestamp_table.iter().zip(&b.state.causal.timestamp_table).enumerate()
         {
             compare(who(), &format!("The entry for rm{peer} in the timestamp table"), before, now);
         }

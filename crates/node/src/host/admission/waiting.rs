@@ -70,7 +70,7 @@ impl WaitingRequests {
         }
         self.sweep_from = now + SWEEP_INTERVAL;
         let waits = |id: &RequestId| {
-            state.waiting.contains_key(id) || state.sequencer.requests.contains_key(id)
+            state.causal.waiting.contains_key(id) || state.sequencer.requests.contains_key(id)
         };
         for (_, (client, bytes)) in self.requests.extract_if(.., |id, _| !waits(id)) {
             self.shares.release(&client, bytes);

@@ -271,7 +271,7 @@ impl SnapshotInstaller {
                 let own = cx.machine.replica();
                 let failures = [own.failures(), &self.failures].concat();
                 let continued = || {
-                    replica.resume(manager.rules(), failures);
+                    replica.resume(failures);
                     manager.continue_with_copy(&mut replica, own)
                 };
                 match catch_interruption(continued)? {

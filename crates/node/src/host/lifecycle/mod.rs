@@ -305,8 +305,7 @@ mod tests {
     #[test]
     fn restored_replica_sleeps_between_its_offers() {
         let mut parts = Parts::new(&config());
-        let restored =
-            parts.machine.replica().restored(parts.machine.manager().rules(), 2, true, (1, 1_000));
+        let restored = parts.machine.replica().restored(2, true, (1, 1_000));
         parts.machine.install(restored, &mut parts.journal, &mut parts.observer).unwrap();
         let mut lifecycle = start(&parts);
 

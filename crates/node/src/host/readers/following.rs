@@ -210,7 +210,7 @@ impl Following {
             return;
         }
         let progress = self.spool.as_ref().map_or(own, |spool| spool.reached.clone());
-        let is_awaited = self.spool.is_none() && !cx.machine.state().waiting.is_empty();
+        let is_awaited = self.spool.is_none() && !cx.machine.state().causal.waiting.is_empty();
         let pace = if !self.has_data && !installer.is_active() {
             Pace::Probe
         } else if is_awaited || !progress.replica_ts.covers(&self.target) {

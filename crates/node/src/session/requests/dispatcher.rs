@@ -75,11 +75,6 @@ impl Dispatcher {
         }
     }
 
-    #[cfg(feature = "mutants")]
-    pub fn set_rules(&mut self, rules: &'static chinwag_proto::Rules) {
-        self.front_end = self.front_end.clone().with_rules(rules);
-    }
-
     pub fn state(&self) -> &FrontEndState {
         &self.state
     }
@@ -138,7 +133,7 @@ impl Dispatcher {
 
     /// Sets the time of the updates that are not sent yet.
     pub fn set_time(&mut self, time_ms: u64) {
-        self.state.time_ms = time_ms;
+        self.state.label.time_ms = time_ms;
     }
 
     /// Forgets all requests, and continues with this identifier and these dependencies.
@@ -146,7 +141,7 @@ impl Dispatcher {
         assert!(!self.is_awaited(), "an operation would never end");
         self.front_end.id = next.client;
         self.front_end.incarnation = next.serial.incarnation;
-        let period = self.state.period;
+        let period = self.state.label.period;
         self.state = self.front_end.resume(seen, next.serial.number);
         self.front_end.on_period(&mut self.state, period);
         self.attempts.clear();
@@ -155,7 +150,7 @@ impl Dispatcher {
 
     /// Takes over the period that a replica has named, also for the updates that wait to be sent.
     pub fn on_period(&mut self, cx: &Context<'_>, period: Period) {
-        if period <= self.state.period {
+        if period <= self.state.label.period {
             return;
         }
         self.front_end.on_period(&mut self.state, period);
@@ -167,7 +162,7 @@ impl Dispatcher {
 
     /// Moves an update to the present period of the session, if that is safe. Returns whether it has.
     fn renew(&mut self, cx: &Context<'_>, number: u64) -> bool {
-        let period = self.state.period;
+        let period = self.state.label.period;
         let attempts = self.attempts.get_mut(&number).filter(|sent| sent.may_renew(period));
         let Some(attempts) = attempts else { return false };
         let Some(message) = self.front_end.renew(&mut self.state, number) else { return false };
@@ -196,12 +191,12 @@ impl Dispatcher {
         period: Period,
         time_ms: u64,
     ) {
-        let own = self.state.period;
+        let own = self.state.label.period;
         self.state = self.front_end.resume(self.state.ts.clone(), self.state.next);
         self.front_end.on_period(&mut self.state, period);
         self.set_time(time_ms);
         self.submit(cx, id, Request::Update(op));
-        self.state.period = own;
+        self.state.label.period = own;
     }
 
     pub(super) fn poll_completion(&mut self) -> Option<Completion> {
@@ -506,9 +501,18 @@ impl Dispatcher {
 
     // ---- the protocol's effects ----
 
-    fn step(&mut self, cx: &mut Context<'_>, input: Input) {
+    fn handle(&mut self, input: Input) -> Effects {
+        #[cfg(feature = "mutants")]
+        if let Some(steps) = crate::seeded::steps() {
+            return steps.client(&self.front_end, &mut self.state, input);
+        }
         let mut fx = Effects::default();
         self.front_end.handle(&mut self.state, input, &mut fx);
+        fx
+    }
+
+    fn step(&mut self, cx: &mut Context<'_>, input: Input) {
+        let fx = self.handle(input);
         let mut receivers = Vec::new();
         for (to, message) in fx.sends {
             self.send(cx, to, &message, &mut receivers);

@@ -144,7 +144,7 @@ impl Requests {
             replica: replicas.first_choice().and_then(|replica| replicas.address(replica)),
             group: replicas.directory().known_group().cloned(),
             issuer: trust.issuer(),
-            period: self.dispatcher.state().period,
+            period: self.dispatcher.state().label.period,
         }
     }
 

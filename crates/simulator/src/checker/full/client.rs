@@ -10,7 +10,8 @@ use crate::{
 use chinwag_models::{
     application::{Application, Op, Operations, Payload, REGISTER, TAGS_MAX, Tag, Tags, name},
     model::ServiceKind,
-    node::{ClientAction, ClientEvent, ClientNode, ClientNodeState, DriverMutation},
+    mutants::DriverMutation,
+    node::{ClientAction, ClientEvent, ClientNode, ClientNodeState},
 };
 use chinwag_node::session::ClientSetup;
 use chinwag_proto::{ClientId, FrontEnd, Request, RequestId, Routing};
@@ -65,8 +66,8 @@ impl Workload for FullClient {
         self.poll(now);
     }
 
-    fn renew(&mut self, now: Duration, setup: ClientSetup, config: &ClusterConfig) {
-        let left = self.driver.renew(setup, config);
+    fn renew(&mut self, now: Duration, setup: ClientSetup) {
+        let left = self.driver.renew(setup);
         for request in left.iter().rev() {
             self.abandon(&typed().request(request));
         }

@@ -4,7 +4,6 @@ use crate::{
     checker::Workload,
     driver::Driver,
     ledger::{Entry, First, Tags, entry},
-    node::ClusterConfig,
     plan::Action,
 };
 use chinwag_models::model::ServiceKind;
@@ -129,8 +128,8 @@ impl Workload for IncrementalClient {
         self.poll(now);
     }
 
-    fn renew(&mut self, _now: Duration, setup: ClientSetup, config: &ClusterConfig) {
-        let left = self.driver.renew(setup, config);
+    fn renew(&mut self, _now: Duration, setup: ClientSetup) {
+        let left = self.driver.renew(setup);
         let in_transit = left.iter().filter_map(|request| match request {
             Request::Update(op) | Request::Independent(op) => Some(Entry::of(op).tag),
             Request::Query(_) | Request::Tell { .. } => None,

@@ -1,21 +1,19 @@
-//! The client side of the protocol: it stores the timestamp of a session, and sends it with each request.
-//!
-//! The paper calls this part the front end.
+//! The front end, through which a client makes its requests. It keeps the timestamp of everything that the
+//! client has seen, sends it with each request as `prev`, and merges the timestamp of each response.
 
-use super::{
-    ClientId, Destination, Effects, Event, Limits, Membership, Message, Period, Refusal, ReplicaId,
-    Request, RequestId, Rules, Serial, Service, Timer, Timestamp, Update, rules,
+use crate::{
+    ClientId, Destination, Effects, Event, Hashable, Limits, Membership, Message, ReplicaId,
+    Request, RequestId, Serial, Service, Timer, Timestamp, Update, UpdateLabel,
 };
-use crate::Hashable;
 use derive_where::derive_where;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How a client selects the replica for a request.
+/// How a front end selects the replica manager for a request. Any one will do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Routing {
-    /// This replica, and then the following ones if it does not answer.
+    /// Normally the same one, and the following ones if it does not answer.
     Home(ReplicaId),
-    /// Any replica. The runtime selects one for each transmission.
+    /// The driver selects one for each transmission: a client the fastest one, and the checker each in turn.
     Any,
 }
 
@@ -34,7 +32,7 @@ pub enum Cancel {
     },
 }
 
-/// The identity and the settings of a client. They never change while it runs.
+/// The constants of a front end.
 #[derive(Clone, Debug)]
 pub struct FrontEnd {
     /// The identifier of the client.
@@ -49,10 +47,9 @@ pub struct FrontEnd {
     pub copies: u16,
     /// Limits for requests in progress.
     pub limits: Limits,
-    rules: &'static Rules,
 }
 
-/// The variables of a client.
+/// The variables of a front end.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub struct FrontEndState<S: Service> {
@@ -66,10 +63,8 @@ pub struct FrontEndState<S: Service> {
     pub in_flight: BTreeMap<u64, InFlight<S>>,
     /// The replica for the next request.
     pub contact: ReplicaId,
-    /// The period of the next update, as a replica has named it.
-    pub period: Period,
-    /// The time of the next update, in milliseconds since 1970. The runtime sets it.
-    pub time_ms: u64,
+    /// What the wrapping modules attach to the next update.
+    pub label: UpdateLabel,
 }
 
 /// A request that is sent and not yet answered. A repetition is equal in every respect.
@@ -82,24 +77,14 @@ pub struct InFlight<S: Service> {
     pub prev: Timestamp,
     /// All requests before this one were finished.
     pub acknowledged: Serial,
-    /// The period of the client when it made the request.
-    pub period: Period,
-    /// The time of the client when it made the request.
-    pub time_ms: u64,
+    /// The label at the time of the request.
+    pub label: UpdateLabel,
 }
 
 impl FrontEnd {
     /// Creates a client that sends each request to one replica.
     pub fn new(id: ClientId, incarnation: u128, membership: Membership, routing: Routing) -> Self {
-        let copies = 1;
-        let limits = Limits::STANDARD;
-        let rules = &rules::STANDARD;
-        Self { id, incarnation, membership, routing, copies, limits, rules }
-    }
-
-    /// Returns the same client with other rules, to seed a bug.
-    pub fn with_rules(self, rules: &'static Rules) -> Self {
-        Self { rules, ..self }
+        Self { id, incarnation, membership, routing, copies: 1, limits: Limits::STANDARD }
     }
 
     /// Starts a session that has seen `ts`: the zero timestamp, or the timestamp of another session.
@@ -115,10 +100,11 @@ impl FrontEnd {
         };
         let outbox = VecDeque::new();
         let in_flight = BTreeMap::new();
-        FrontEndState { ts, next, outbox, in_flight, contact, period: 0, time_ms: 0 }
+        FrontEndState { ts, next, outbox, in_flight, contact, label: UpdateLabel::default() }
     }
 
-    /// Queues a request, and returns without waiting for a reply.
+    /// Request: takes an update or a query, and returns at once. A client can go on after an update. After a
+    /// query it usually waits for [`Event::Answered`].
     pub fn on_request<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -153,13 +139,13 @@ impl FrontEnd {
     /// Sends all queued requests that need not wait.
     ///
     /// A request that depends on an update must carry its timestamp, so it waits for the reply. Otherwise the
-    /// client could miss its own update, and replicas could apply its updates in the wrong order.
+    /// client could miss its own update, and replicas could apply its updates in the wrong order
+    /// (`docs/corner-cases.md#c20-what-a-client-has-seen`).
     fn send_next<S: Service>(&self, state: &mut FrontEndState<S>, fx: &mut Effects<S>) {
         while let Some(request) = state.outbox.front() {
             let independent = matches!(request, Request::Independent(_));
-            let full = !self.rules.has_room(state.in_flight.len(), self.limits.in_flight);
-            let waits = !state.in_flight.is_empty() && self.rules.waits_for_timestamps();
-            if full || waits && !independent {
+            let in_flight = state.in_flight.len();
+            if in_flight >= self.limits.in_flight || in_flight > 0 && !independent {
                 return;
             }
             let request = state.outbox.pop_front().expect("its front was just looked at");
@@ -181,25 +167,25 @@ impl FrontEnd {
     ) {
         let number = state.next;
         state.next += 1;
+        // All requests before the oldest open one are finished, so replicas may forget their identifiers.
         let oldest = state.in_flight.keys().next().copied().unwrap_or(number);
-        let oldest = self.serial(oldest).first_unfinished();
-        let acknowledged = self.rules.acknowledge(oldest, self.serial(state.next));
-        let FrontEndState { period, time_ms, .. } = *state;
-        let in_flight = InFlight { request, prev: state.ts.clone(), acknowledged, period, time_ms };
-        state.in_flight.insert(number, in_flight);
-        self.transmit(state, number, number, self.copies, fx);
+        let acknowledged = self.serial(oldest).first_unfinished();
+        let prev = state.ts.clone();
+        state
+            .in_flight
+            .insert(number, InFlight { request, prev, acknowledged, label: state.label });
+        self.transmit(state, number, self.copies, fx);
     }
 
-    /// Sends a request. `under` is its number, and differs from `number` only for a seeded bug.
+    /// Sends an open request. An update can go to several replica managers, with the same identifier.
     fn transmit<S: Service>(
         &self,
         state: &FrontEndState<S>,
         number: u64,
-        under: u64,
         copies: u16,
         fx: &mut Effects<S>,
     ) {
-        let message = self.message(state, number, under);
+        let message = self.message(state, number);
         let copies = if matches!(message, Message::Update(_)) { copies } else { 1 };
         for copy in 0..copies {
             let to = self.destination(&message, state.contact, copy);
@@ -208,14 +194,14 @@ impl FrontEnd {
         fx.start_timers.push(Timer::Retry { number });
     }
 
-    fn message<S: Service>(&self, state: &FrontEndState<S>, number: u64, under: u64) -> Message<S> {
-        let InFlight { request, prev, acknowledged, period, time_ms } =
-            state.in_flight[&number].clone();
-        let id = RequestId { client: self.id, serial: self.serial(under) };
+    /// Returns the message of an open request. A repetition is the same message, because replicas recognise
+    /// it by its identifier (`docs/corner-cases.md#c21-repeating-a-request`).
+    pub(crate) fn message<S: Service>(&self, state: &FrontEndState<S>, number: u64) -> Message<S> {
+        let InFlight { request, prev, acknowledged, label } = state.in_flight[&number].clone();
+        let id = RequestId { client: self.id, serial: self.serial(number) };
         match request {
             Request::Update(op) | Request::Independent(op) => {
-                let period = self.rules.repeat_in(period, state.period);
-                Message::Update(Update { id, period, time_ms, acknowledged, prev, op })
+                Message::Update(Update::new(op, prev, id, acknowledged, label))
             }
             Request::Query(query) => Message::Query { id, prev, query },
             Request::Tell { .. } => unreachable!("`Tell` has no reply"),
@@ -256,13 +242,11 @@ impl FrontEnd {
             return;
         }
         state.contact = self.membership.after(state.contact, 1);
-        let under = self.rules.repeat_as(number, state.next);
-        state.next = state.next.max(under + 1);
-        self.transmit(state, number, under, copies, fx);
+        self.transmit(state, number, copies, fx);
     }
 
-    /// Handles the reply to an update. Late replies count as well, because a second replica can have recorded
-    /// the update with another timestamp.
+    /// Handles the response to an update, and passes it to the client. Late responses count as well, because
+    /// a second replica can have recorded the update with another timestamp.
     pub fn on_update_reply<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -274,7 +258,7 @@ impl FrontEnd {
         if !self.is_mine(id) {
             return;
         }
-        self.rules.observe(&mut state.ts, &ts);
+        state.ts.merge(&ts);
         if self.settle(state, id, fx).is_some() {
             fx.events.push(Event::Acknowledged { id, ts, decided });
             self.send_next(state, fx);
@@ -291,54 +275,26 @@ impl FrontEnd {
         fx: &mut Effects<S>,
     ) {
         if self.is_mine(id) && self.settle(state, id, fx).is_some() {
-            self.rules.observe_answer(&mut state.ts, &ts);
+            state.ts.merge(&ts);
             fx.events.push(Event::Answered { id, answer, ts });
             self.send_next(state, fx);
         }
     }
 
-    /// Handles a refusal. If the replica accepts no updates, the request goes to the next one at once, as a
-    /// single copy, because otherwise copies would multiply.
-    ///
-    /// After any other refusal, the timer decides. If all replicas refused at once, the request would
-    /// otherwise circulate at the speed of the network.
-    pub fn on_refused<S: Service>(
+    /// Handles the refusal of a read-only replica. The update goes to the next one at once, as a single copy,
+    /// because otherwise copies would multiply.
+    pub fn on_read_only<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
         id: RequestId,
-        reason: Refusal,
         fx: &mut Effects<S>,
     ) {
-        if !self.is_mine(id) {
-            return;
-        }
-        if let Refusal::OutsideWindow { period } = reason {
-            state.period = period;
-        }
-        if reason == Refusal::ReadOnly {
+        if self.is_mine(id) {
             self.repeat(state, id.serial.number, 1, fx);
         }
     }
 
-    /// Makes later updates belong to the period that a replica has named, unless the client knows a later
-    /// one. Only a refusal takes a client back, to the period of a member that was absent.
-    pub fn on_period<S: Service>(&self, state: &mut FrontEndState<S>, period: Period) {
-        state.period = state.period.max(period);
-    }
-
-    /// Moves a request in flight to the present period of the client. Returns its new message.
-    ///
-    /// Every earlier copy must have been refused, or the update can take effect once in each period.
-    pub fn renew<S: Service>(
-        &self,
-        state: &mut FrontEndState<S>,
-        number: u64,
-    ) -> Option<Message<S>> {
-        state.in_flight.get_mut(&number)?.period = state.period;
-        Some(self.message(state, number, number))
-    }
-
-    /// Handles a message from another client.
+    /// Handles a message from another client. It carries a timestamp too, because it can pass on knowledge.
     pub fn on_tell<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -352,7 +308,7 @@ impl FrontEnd {
 
     /// Makes all later requests depend on updates that the program has learnt of, for example by a token.
     pub fn on_seen<S: Service>(&self, state: &mut FrontEndState<S>, ts: &Timestamp) {
-        self.rules.hear(&mut state.ts, ts);
+        state.ts.merge(ts);
     }
 
     fn settle<S: Service>(
@@ -367,7 +323,7 @@ impl FrontEnd {
         Some(settled)
     }
 
-    fn is_mine(&self, id: RequestId) -> bool {
+    pub(crate) fn is_mine(&self, id: RequestId) -> bool {
         id.client == self.id && id.serial.incarnation == self.incarnation
     }
 

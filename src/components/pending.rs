@@ -1,6 +1,6 @@
 //! An index of the blocked log records and their missing dependencies, so that no handler scans the log.
 
-use super::{ClientId, RecordKey, ReplicaId, RequestId, Serial, Timestamp};
+use crate::{ClientId, LogRecord, RecordKey, ReplicaId, RequestId, Serial, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 ///
 /// Each is listed with the first entry of its dependencies that the value timestamp does not cover. The same
 /// log and value timestamp therefore always give the same index. A record that is held back after a panic of
-/// the service waits for [`LAST`], which never arrives.
+/// the service waits for [`NEVER`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Pending {
     keys: BTreeSet<RecordKey>,
@@ -19,24 +19,25 @@ pub(super) struct Pending {
 }
 
 const FIRST: RecordKey = RecordKey { origin: ReplicaId(0), seq: 0 };
-const LAST: RecordKey = RecordKey { origin: ReplicaId(u16::MAX), seq: u64::MAX };
+/// A record that never arrives. Its key is the highest one.
+pub(super) const NEVER: RecordKey = RecordKey { origin: ReplicaId(u16::MAX), seq: u64::MAX };
 
 impl Pending {
     /// Returns whether the index fits the log and the value timestamp.
-    pub fn is_sound<S: super::Service>(
+    pub fn is_sound<S: Service>(
         &self,
-        record_of: impl Fn(RecordKey) -> Option<Arc<super::LogRecord<S>>>,
+        record_of: impl Fn(RecordKey) -> Option<Arc<LogRecord<S>>>,
         value_ts: &Timestamp,
     ) -> bool {
         let mut expected = Self { keys: self.keys.clone(), ..Self::default() };
         for key in &self.keys {
             let Some(record) = record_of(*key) else { return false };
-            let missing = super::rules::first_beyond(&record.update.prev, value_ts);
+            let missing = record.update.prev.first_beyond(value_ts);
             let awaited = missing.or_else(|| record.awaited_barrier(value_ts));
             if awaited.is_none() && value_ts.covers(&record.ts) {
                 return false;
             }
-            expected.wait(*key, record.update.id, awaited.unwrap_or(LAST));
+            expected.wait(*key, record.update.id, awaited.unwrap_or(NEVER));
         }
         expected == *self
     }
@@ -56,14 +57,9 @@ impl Pending {
         self.waiters.insert((awaited, key));
     }
 
-    /// Keeps a record blocked although its dependencies are met.
-    pub fn hold(&mut self, key: RecordKey, id: RequestId) {
-        self.wait(key, id, LAST);
-    }
-
-    /// Removes and returns the records of [`Pending::hold`].
+    /// Removes and returns the records that wait for [`NEVER`].
     pub fn release(&mut self) -> Vec<RecordKey> {
-        self.waiters.split_off(&(LAST, FIRST)).into_iter().map(|(_, key)| key).collect()
+        self.waiters.split_off(&(NEVER, FIRST)).into_iter().map(|(_, key)| key).collect()
     }
 
     /// Removes and returns the records whose missing dependency is now covered.
@@ -94,7 +90,7 @@ impl Pending {
 
     /// Returns the blocked records of one update.
     pub fn of(&self, id: RequestId) -> impl Iterator<Item = RecordKey> + '_ {
-        self.ids.range((id, FIRST)..=(id, LAST)).map(|(_, key)| *key)
+        self.ids.range((id, FIRST)..=(id, NEVER)).map(|(_, key)| *key)
     }
 
     /// Returns the identifiers of the blocked records of one client.

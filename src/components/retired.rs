@@ -15,7 +15,7 @@ use std::borrow::Cow;
 /// Empty without such a restore. Only an operator can make it grow: each such restore adds the entries of
 /// the larger cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct RetiredEntries(Vec<u64>);
+pub(crate) struct RetiredEntries(Vec<u64>);
 
 impl RetiredEntries {
     /// Retires all entries of the cluster that had this value timestamp.

@@ -1,0 +1,66 @@
+//! Collection: how records leave the log, and identifiers leave the executed operation table.
+
+use super::{Replica, ReplicaManager, VolatileState};
+use crate::{Change, Effects, Service, Timestamp};
+
+impl ReplicaManager<'_> {
+    /// Discards the records that every replica manager is known to have.
+    pub fn collect<S: Service>(
+        &self,
+        replica: &mut Replica<S>,
+        state: &VolatileState<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let upto = self.pacing.part_of(&self.known_everywhere(replica, state), replica);
+        let is_discarded = upto <= replica.everywhere && !replica.log.has_applied_late();
+        if !is_discarded {
+            replica.discard(&upto);
+            fx.journal.push(Change::Discard { upto });
+        }
+    }
+
+    /// Returns the records that every replica manager is known to have: the minimum of each column of the
+    /// timestamp table.
+    pub fn known_everywhere<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        state: &VolatileState<S>,
+    ) -> Timestamp {
+        let mut everywhere = replica.replica_ts.clone();
+        for peer in &self.keeps_records_for {
+            everywhere.meet(&state.timestamp_table[peer.index()]);
+        }
+        everywhere
+    }
+}
+
+impl<S: Service> Replica<S> {
+    /// Discards the records up to `upto`, which every replica manager has.
+    pub fn discard(&mut self, upto: &Timestamp) {
+        self.everywhere.merge(upto);
+        self.remove_records(upto);
+    }
+
+    /// Removes the applied records up to `upto` from the log, and the identifiers that they make needless.
+    pub fn remove_records(&mut self, upto: &Timestamp) {
+        // Differs from the textbook, which waits until all replica managers have *applied* a record. Gossip
+        // tells only that they have received it, and that suffices if each one keeps the records that it has
+        // not applied itself (`docs/corner-cases.md#c13-a-log-record-is-discarded-last`).
+        let mut removed = self.log.remove_applied(upto);
+
+        // Differs from the textbook: an identifier outlives its record, because a late copy of the request
+        // could be accepted again. So each update acknowledges the earlier requests of its client. A replica
+        // manager with that record refuses them, and the records that it made before have arrived here (see
+        // `update_timestamp_table`). Once all have it, no further record of these identifiers can arrive.
+        // The proof is `egc_safe` in `proofs/coq`. Ladin et al. assume a maximum message delay instead.
+        removed.retain(|record| record.key().seq <= self.everywhere.get(record.origin));
+        self.executed.remove_if(removed.iter().map(|record| &record.update), |id, acknowledged| {
+            id.serial < acknowledged && !self.log.has_blocked(id)
+        });
+
+        // The service may now drop what it kept only for concurrent updates, such as tombstones.
+        let mut settled = self.log.discarded().clone();
+        settled.meet(&self.value_ts);
+        self.value.settle(&settled);
+    }
+}

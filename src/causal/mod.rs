@@ -1,0 +1,63 @@
+//! The gossip architecture, as the textbook has it (Coulouris et al., *Distributed Systems*, §18.4.1).
+//!
+//! This is the code that the checker searches and that servers run. The other modules wrap it, and it calls
+//! none of their handlers.
+//!
+//! A client makes its requests through a *front end*. A request is a *query*, which only reads, or an
+//! *update*, which only writes. The front end sends it to any one *replica manager*. Replica managers pass
+//! their updates to each other later, in *gossip* messages. Even while they cannot reach each other:
+//!
+//! 1. **Each client gets a consistent service.** An answer reflects all updates that the client has seen,
+//!    whichever replica manager gives it.
+//! 2. **Replicas converge.** In the end, each one applies every update, in causal order. Until then, a client
+//!    can read stale data.
+//!
+//! Both rest on vector [timestamps](crate::Timestamp), which count the updates that each replica manager has
+//! accepted. `a <= b` compares them entry by entry, and `a.merge(&b)` takes the maximum of each entry.
+//!
+//! # The five phases of a request
+//!
+//! | Phase | What happens | File | Function |
+//! |---|---|---|---|
+//! | 1. request | sent with the client's timestamp | `front_end.rs` | `on_request` |
+//! | update response | sent as soon as the update is logged | `replica_manager.rs` | `on_update` |
+//! | 2. coordination | an update waits until it is stable | `replica.rs` | `apply_stable` |
+//! | | a query waits for the same condition | `replica_manager.rs` | `on_query` |
+//! | 3. execution | the operation is applied, once | `replica.rs` | `execute` |
+//! | 4. query response | sent with the value timestamp | `replica_manager.rs` | `answer` |
+//! | 5. agreement | logs are exchanged | `gossip.rs` | `on_gossip` |
+//! | | what all replicas have is discarded | `collection.rs` | `collect` |
+//!
+//! # Messages
+//!
+//! | Textbook | Type | Fields |
+//! |---|---|---|
+//! | update `u` | [`Update`](crate::Update) | `op`; `prev`, all that the client has seen; a unique `id` |
+//! | query `q` | [`Message::Query`](crate::Message::Query) | `query`, `prev`, `id` |
+//! | log record | [`LogRecord`](crate::LogRecord) | `origin`, the `i` that accepted it; `ts`; `update` |
+//! | gossip `m` | [`Gossip`](crate::Gossip) | `log`; `ts`, the replica timestamp of the sender |
+//!
+//! A handler gets the constants (`self`), the variables and one input. It writes its messages and its changes
+//! for the disk to [`Effects`](crate::Effects), and knows no clock, socket or thread. The network may lose,
+//! repeat and reorder messages, and a replica manager may crash between any two steps. The textbook leaves
+//! these faults open, so comments that begin with "Differs from the textbook" explain what they require.
+//!
+//! # Cost, and unsuitable uses
+//!
+//! With R replica managers and G updates in each gossip message, an update costs 2 + (R - 1)/G messages: the
+//! request, the response, and its share of the gossip. A larger G ([`ReplicaManager::batch`]) saves messages,
+//! and updates spread more slowly. If most requests are queries, add read-only replicas. They run the same
+//! handlers, but get updates only by gossip, and nobody waits for them (`../readers.rs`).
+//!
+//! Concurrent updates are applied in any order, and after any delay. So this protocol alone suits neither a
+//! bank account, which two withdrawals could overdraw, nor data that must be current, as in a conference.
+
+mod collection;
+mod front_end;
+mod gossip;
+mod replica;
+mod replica_manager;
+
+pub use front_end::{Cancel, FrontEnd, FrontEndState, InFlight, Routing};
+pub use replica::Replica;
+pub use replica_manager::{Peers, ReplicaManager, VolatileState, WaitingQuery};

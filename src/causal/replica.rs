@@ -1,0 +1,130 @@
+//! The data of a replica manager, and how stable updates are applied to it. `collection.rs` shortens the log.
+
+use crate::{
+    ExecutedOperations, Hashable, LogRecord, ProcessedRecord, RecordKey, RequestId, Service,
+    Timestamp, UpdateLog, Value,
+};
+use derive_where::derive_where;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The state of a replica manager that survives a crash. Only [`Replica::append`] and [`Replica::discard`]
+/// change it in a step, so a journal of these calls can rebuild it.
+///
+/// `V` is another type than `S` only while a snapshot is written or read.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable, V)]
+#[serde(bound = "V: crate::Datum")]
+pub struct Replica<S: Service, V = S> {
+    /// The value: the data of the service. It must be the first field, because snapshots rely on that.
+    pub value: Value<V>,
+    /// The value timestamp: the updates that the value reflects.
+    pub value_ts: Timestamp,
+    /// The update log. A record stays until it is applied here, and every replica manager has it.
+    pub log: UpdateLog<S>,
+    /// The replica timestamp: the updates that have entered the log, applied or not. It counts the records
+    /// of each origin without a gap, and `value_ts <= replica_ts`.
+    pub replica_ts: Timestamp,
+    /// The executed operation table: the identifiers of the applied updates.
+    pub executed: ExecutedOperations<S>,
+    /// The discarded records that every replica manager is known to have.
+    pub everywhere: Timestamp,
+}
+
+impl<S: Service> Replica<S> {
+    /// Creates the initial state for this number of replica managers.
+    pub fn empty(entries: usize) -> Self {
+        Self {
+            value: Value::default(),
+            value_ts: Timestamp::zero(entries),
+            log: UpdateLog::new(entries),
+            replica_ts: Timestamp::zero(entries),
+            executed: ExecutedOperations::default(),
+            everywhere: Timestamp::zero(entries),
+        }
+    }
+
+    /// Returns whether an update is new: its identifier is neither in the executed operation table nor in the
+    /// log. An identifier that collection has removed is below the mark that its client has acknowledged.
+    pub fn is_new(&self, id: RequestId) -> bool {
+        !self.executed.contains(id) && !self.log.has_blocked(id) && !self.executed.is_finished(id)
+    }
+
+    /// Returns the merged timestamps of all records of an update, unless collection has removed it.
+    pub fn timestamp_of(&self, id: RequestId) -> Option<Timestamp> {
+        let blocked = self.log.blocked_of(id).map(|record| record.ts.clone());
+        let executed = self.executed.timestamp_of(id).map(|ts| ts.widened(self.replica_ts.len()));
+        blocked.chain(executed).reduce(|mut ts, other| {
+            ts.merge(&other);
+            ts
+        })
+    }
+
+    /// Adds records to the log, and applies all updates that are stable afterwards. `replica_ts` counts the
+    /// new records. The applied ones are added to `processed`.
+    pub fn append(
+        &mut self,
+        replica_ts: &Timestamp,
+        records: &[Arc<LogRecord<S>>],
+        processed: &mut Vec<ProcessedRecord<S>>,
+    ) {
+        for record in records {
+            self.log.insert(Arc::clone(record));
+            self.executed.note_acknowledgement(&record.update);
+        }
+        self.replica_ts.merge(replica_ts);
+        self.apply_stable(records.iter().map(|record| record.key()).collect(), processed);
+    }
+
+    /// Coordination: applies the stable updates among `candidates` in causal order, and then those that
+    /// become stable through them. The others stay blocked in the log.
+    ///
+    /// An update is *stable* if the value reflects everything that its client had seen.
+    pub fn apply_stable(
+        &mut self,
+        mut candidates: Vec<RecordKey>,
+        processed: &mut Vec<ProcessedRecord<S>>,
+    ) {
+        let mut stable = BTreeMap::new();
+        loop {
+            for key in candidates.drain(..) {
+                let Some(record) = self.log.get(key) else { continue };
+                if record.update.prev <= self.value_ts {
+                    // One stable update can depend on another. The cause then has the smaller `prev`, and so
+                    // the smaller sum of entries.
+                    stable.insert((record.update.prev.weight(), key), record);
+                } else {
+                    self.log.block(&record, &self.value_ts);
+                }
+            }
+            let Some((_, record)) = stable.pop_first() else { return };
+            // Only the wrapping modules ever postpone a stable update.
+            if let Some(awaited) = self.value.postpones(&record, &self.value_ts, &self.log) {
+                self.log.block_until(&record, awaited);
+                continue;
+            }
+            let before = self.value_ts.clone();
+            processed.push(self.execute(record));
+            candidates = self.log.wake(&before, &self.value_ts);
+        }
+    }
+
+    /// Execution: applies the operation of a record to the value, unless it was applied before.
+    ///
+    /// An update that a front end has sent to two replica managers has two records with different timestamps.
+    /// Only the executed operation table can tell, because the value timestamp can even cover an update that
+    /// is not applied yet (`docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`).
+    pub fn execute(&mut self, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
+        let is_first = self.executed.insert(&record);
+        if is_first {
+            self.value.apply(&record);
+        } else {
+            self.value.merge_duplicate(&record);
+        }
+        // A second record counts too, because a client can have seen its timestamp
+        // (`docs/corner-cases.md#c10-one-update-two-records`).
+        self.value_ts.merge(&record.ts);
+        self.log.mark_applied(&record);
+        ProcessedRecord { record, is_first }
+    }
+}

@@ -1,0 +1,194 @@
+//! The identifiers of the updates that a replica has seen, by period. `group.rs` moves the periods.
+//!
+//! A replica can forget an identifier only if no further record of its update can arrive. Within a period,
+//! the acknowledgements of clients show that: see `causal/collection.rs`. The last identifier of each session
+//! would stay forever, and so would all identifiers while a member is absent. Therefore each update names a
+//! period, and each member records only the updates within one period of its own.
+//!
+//! For example, rm2 has been absent since period 7, and the others are in period 40. They keep the tables 6
+//! to 8 for the records that rm2 may bring, and the tables from 39 on. The tables 9 to 38 are gone.
+
+use crate::{
+    ClientId, Hashable, LogRecord, Period, ReplicaId, RequestId, Serial, Service, Table, Tables,
+    Timestamp, Update,
+};
+use derive_where::derive_where;
+use serde::{Deserialize, Serialize};
+use std::{borrow::Cow, collections::BTreeMap, ops::RangeInclusive};
+
+/// The executed operation table, also called the deduplication table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[derive_where(Default)]
+#[serde(bound = "")]
+pub struct ExecutedOperations<S: Service>(BTreeMap<Period, PeriodTables<S>>);
+
+/// The identifiers of one period.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[derive_where(Default)]
+#[serde(bound = "")]
+struct PeriodTables<S: Service> {
+    /// The applied updates, each with the merged timestamps of its applied records.
+    ///
+    /// A repeated update is answered with this timestamp.
+    executed: Table<RequestId, Timestamp>,
+    /// For each client, the number below which all requests are finished. New requests below it are refused.
+    finished: Table<ClientId, Serial>,
+    /// The decided operations of the ordered updates in `executed`, for replies to repeated requests.
+    /// `None` for a void record.
+    decided: Table<RequestId, Option<S::Op>>,
+}
+
+impl<S: Service> ExecutedOperations<S> {
+    /// Adds a record that is being applied. Returns whether it is the first one of its update.
+    pub fn insert(&mut self, record: &LogRecord<S>) -> bool {
+        let Update { id, period, op, .. } = &record.update;
+        // Only the tables of this period count, because all replicas have them now.
+        let tables = self.of(*period);
+        let earlier = tables.executed.insert(*id, record.ts.clone());
+        if let Some(earlier) = &earlier
+            && let Some(merged) = tables.executed.get_mut(id)
+        {
+            merged.merge(&earlier.widened(record.ts.len()));
+        }
+        if record.origin == ReplicaId::SEQUENCER {
+            tables.decided.insert(*id, (!record.is_void).then(|| op.clone()));
+        }
+        earlier.is_none()
+    }
+
+    /// Notes that the client of an update will never repeat the requests that the update acknowledges.
+    pub fn note_acknowledgement(&mut self, update: &Update<S>) {
+        let finished = self.of(update.period).finished.or_default(update.id.client);
+        *finished = (*finished).max(update.acknowledged);
+    }
+
+    /// Removes identifiers of the clients of these updates. `condition` gets each identifier up to the latest
+    /// update of its client, and the highest acknowledgement of that client.
+    pub fn remove_if<'a>(
+        &mut self,
+        updates: impl IntoIterator<Item = &'a Update<S>>,
+        condition: impl Fn(RequestId, Serial) -> bool,
+    ) {
+        // One search for each client is enough, because a later acknowledgement includes the earlier ones.
+        let mut latest = BTreeMap::<(Period, ClientId), (Serial, Serial)>::new();
+        for update in updates {
+            let (serial, acknowledged) =
+                latest.entry((update.period, update.id.client)).or_default();
+            *serial = update.id.serial.max(*serial);
+            *acknowledged = update.acknowledged.max(*acknowledged);
+        }
+        for ((period, client), (serial, acknowledged)) in latest {
+            // The search below reads the disk. The first update of a session needs none.
+            if acknowledged == Serial::default() {
+                continue;
+            }
+            let Some(tables) = self.0.get_mut(&period) else { continue };
+            let id = |serial| RequestId { client, serial };
+            let ids = id(Serial::default())..=id(serial.max(acknowledged));
+            let end = id(Serial { incarnation: u128::MAX, number: u64::MAX });
+            let removed =
+                tables.executed.extract_if(ids, Some(end), |id| condition(*id, acknowledged));
+            for (id, _) in removed {
+                tables.decided.remove(&id);
+            }
+        }
+    }
+
+    /// Returns whether the table has this update.
+    pub fn contains(&self, id: RequestId) -> bool {
+        self.all().any(|tables| tables.executed.contains_key(&id))
+    }
+
+    /// Returns the merged timestamps of the applied records of an update.
+    pub fn timestamp_of(&self, id: RequestId) -> Option<Cow<'_, Timestamp>> {
+        self.all().find_map(|tables| tables.executed.get(&id))
+    }
+
+    /// Returns whether a later update of the same client has acknowledged this request.
+    pub fn is_finished(&self, id: RequestId) -> bool {
+        id.serial < self.finished(id.client)
+    }
+
+    /// Returns the number below which all requests of a client are finished.
+    pub(crate) fn finished(&self, client: ClientId) -> Serial {
+        let marks = self.all().filter_map(|tables| tables.finished.get(&client));
+        marks.map(|mark| *mark).max().unwrap_or_default()
+    }
+
+    /// Returns [`ExecutedOperations::finished`] for each known client and period.
+    pub(crate) fn watermarks(&self) -> impl Iterator<Item = (ClientId, Serial)> {
+        let rows = self.all().flat_map(|tables| tables.finished.iter());
+        rows.map(|(client, mark)| (*client, *mark))
+    }
+
+    /// Returns the decision on an applied ordered update. It has no operation if the record was void.
+    pub(crate) fn decision(&self, id: RequestId) -> Option<Option<S::Op>> {
+        self.all().find_map(|tables| tables.decided.get(&id)).map(Cow::into_owned)
+    }
+
+    /// Returns the applied updates with their timestamps, in ascending order within each period.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (RequestId, Timestamp)> {
+        let rows = self.all().flat_map(|tables| tables.executed.iter());
+        rows.map(|(id, ts)| (*id, ts.into_owned()))
+    }
+
+    /// Returns the identifiers of the applied updates in a range.
+    pub(crate) fn ids_in(&self, ids: RangeInclusive<RequestId>) -> impl Iterator<Item = RequestId> {
+        self.all().flat_map(move |tables| tables.executed.range_keys(ids.clone())).map(|id| *id)
+    }
+
+    /// Returns the number of applied updates of this period and of later ones.
+    pub(crate) fn count_since(&self, period: Period) -> usize {
+        self.0.range(period..).map(|(_, tables)| tables.executed.len()).sum()
+    }
+
+    /// Returns the periods that have tables, in ascending order.
+    pub(crate) fn periods(&self) -> impl Iterator<Item = Period> {
+        self.0.keys().copied()
+    }
+
+    /// Drops the tables of a period, except for the rows of these updates.
+    pub fn expire(&mut self, period: Period, kept: impl Iterator<Item = RequestId>) {
+        let Some(old) = self.0.remove(&period) else { return };
+        for id in kept {
+            if let Some(ts) = old.executed.get(&id) {
+                self.of(period).executed.insert(id, ts.into_owned());
+            }
+            if let Some(op) = old.decided.get(&id) {
+                self.of(period).decided.insert(id, op.into_owned());
+            }
+        }
+    }
+
+    /// Names all tables, for checkpoints.
+    pub(crate) fn tables(&mut self, tables: &mut Tables<'_>) {
+        for (period, own) in &mut self.0 {
+            tables.add(&format!("decided {period}"), &mut own.decided);
+            tables.add(&format!("executed {period}"), &mut own.executed);
+            tables.add(&format!("finished {period}"), &mut own.finished);
+        }
+    }
+
+    /// Converts the decided operations to those of a later version of the service.
+    pub(crate) fn migrated<New: Service>(
+        self,
+        op: impl Fn(S::Op) -> New::Op + Copy + Send + Sync + 'static,
+    ) -> ExecutedOperations<New> {
+        let convert = |(period, PeriodTables { executed, finished, decided })| {
+            let decided = decided.map_values(move |old: Option<S::Op>| old.map(op));
+            (period, PeriodTables { executed, finished, decided })
+        };
+        ExecutedOperations(self.0.into_iter().map(convert).collect())
+    }
+
+    fn of(&mut self, period: Period) -> &mut PeriodTables<S> {
+        self.0.entry(period).or_default()
+    }
+
+    /// Returns the tables of all periods, the newest first.
+    fn all(&self) -> impl Iterator<Item = &PeriodTables<S>> {
+        self.0.values().rev()
+    }
+}

@@ -1,0 +1,132 @@
+//! The data of a service, with the calls of its methods. `panics.rs` catches their panics.
+//!
+//! A record on which the service has panicked is never skipped, because the record that overflows a sum
+//! differs between replicas. All guarantees rest on one invariant: the value timestamp covers no record that
+//! is not applied. So a replica also holds back each record that would make its value timestamp cover a
+//! failed one.
+
+use super::{RetiredEntries, UpdateLog, pending::NEVER};
+use crate::{AppliedUpdate, Interruption, LogRecord, RecordKey, Service, ServicePanic, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{panic::resume_unwind, sync::Arc};
+
+/// The value of a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Value<V> {
+    /// The data. Snapshots rely on the name of this field, and on its being the first.
+    pub data: V,
+    /// The entries of larger clusters from which this one was restored. Only the service sees them.
+    pub(crate) retired: RetiredEntries,
+    /// The calls of the service that have panicked in this process, and are not repeated.
+    #[serde(skip)]
+    pub(crate) failures: Vec<Interruption>,
+}
+
+impl<V> Value<V> {
+    /// Returns the same value with other data.
+    pub(crate) fn with_data<W>(&self, data: W) -> Value<W> {
+        Value { data, retired: self.retired.clone(), failures: self.failures.clone() }
+    }
+}
+
+impl<S: Service> Value<S> {
+    /// Applies the operation of a record, unless the record is void.
+    ///
+    /// # Panics
+    ///
+    /// With an [`Interruption`] as the payload, if the service panics.
+    pub fn apply(&mut self, record: &LogRecord<S>) {
+        self.call("apply", S::apply, record);
+    }
+
+    /// Tells the service of a further record of an applied update. Panics as [`Value::apply`] does.
+    pub fn merge_duplicate(&mut self, record: &LogRecord<S>) {
+        self.call("merge_duplicate", S::merge_duplicate, record);
+    }
+
+    fn call(
+        &mut self,
+        name: &'static str,
+        method: impl FnOnce(&mut S, AppliedUpdate<'_, S::Op>),
+        record: &LogRecord<S>,
+    ) {
+        if record.is_void {
+            return;
+        }
+        let crate::Update { id, time_ms, ref op, ref prev, .. } = record.update;
+        let prev = self.retired.translate(prev);
+        let ts = self.retired.translate(&record.ts);
+        let update = AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms };
+        if let Err(panic) = ServicePanic::catch(name, op, || method(&mut self.data, update)) {
+            resume_unwind(Box::new(Interruption { record: Some((record.key(), id)), panic }));
+        }
+    }
+
+    /// Answers a query.
+    ///
+    /// # Errors
+    ///
+    /// If the service panics.
+    pub fn answer(&self, query: &S::Query) -> Result<S::Answer, ServicePanic> {
+        ServicePanic::catch("answer", query, || self.data.answer(query))
+    }
+
+    /// Tells the service of the updates that have left the log and are applied here. Panics as
+    /// [`Value::apply`] does.
+    pub fn settle(&mut self, settled: &Timestamp) {
+        let settled = &*self.retired.translate(settled);
+        if self.failed_settling().is_none()
+            && let Err(panic) =
+                ServicePanic::catch("settled", settled, || self.data.settled(settled))
+        {
+            resume_unwind(Box::new(Interruption { record: None, panic }));
+        }
+    }
+
+    /// Returns the record for which a stable one must still wait: an immediate update for which its origin
+    /// had raised the barrier, or one that never arrives if a failed record holds it back.
+    pub fn postpones(
+        &self,
+        record: &LogRecord<S>,
+        value_ts: &Timestamp,
+        log: &UpdateLog<S>,
+    ) -> Option<RecordKey> {
+        let barrier = record.awaited_barrier(value_ts);
+        barrier.or_else(|| self.holds_back(&record.ts, value_ts, log).then_some(NEVER))
+    }
+
+    /// Returns whether the value timestamp would cover a failed record after it has merged `ts`. Queries
+    /// would then take the failed record for applied.
+    pub(crate) fn holds_back(
+        &self,
+        ts: &Timestamp,
+        value_ts: &Timestamp,
+        log: &UpdateLog<S>,
+    ) -> bool {
+        self.failed_records(log).any(|(failed, _)| {
+            let mut after = value_ts.clone();
+            after.merge(ts);
+            after.covers(&failed.ts)
+        })
+    }
+
+    /// Returns the records in the log on which the service has panicked.
+    pub(crate) fn failed_records(
+        &self,
+        log: &UpdateLog<S>,
+    ) -> impl Iterator<Item = (Arc<LogRecord<S>>, &ServicePanic)> {
+        self.failures.iter().filter_map(|failure| {
+            let (key, id) = failure.record?;
+            // The interrupted step was lost, so another update can have got this number.
+            let record = log.get(key).filter(|record| record.update.id == id)?;
+            Some((record, &failure.panic))
+        })
+    }
+
+    /// Returns the panic after which [`Service::settled`] is no longer called. This is safe, because that
+    /// method changes no answer.
+    pub(crate) fn failed_settling(&self) -> Option<&ServicePanic> {
+        let failure = self.failures.iter().find(|failure| failure.record.is_none())?;
+        Some(&failure.panic)
+    }
+}
