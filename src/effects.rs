@@ -7,6 +7,7 @@ use super::{
 use crate::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// The receiver of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -31,7 +32,7 @@ pub enum Sender {
 }
 
 /// A timer of a node. The protocol knows no durations, so the runtime sets them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Timer {
     /// Time to send gossip to a peer, if there is a reason.
     Gossip {
@@ -46,6 +47,17 @@ pub enum Timer {
         /// The request's number.
         number: u64,
     },
+}
+
+/// `gossip to rm1`, `vote` or `retry #3`.
+impl fmt::Debug for Timer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Gossip { to } => write!(f, "gossip to {to:?}"),
+            Self::Order => f.write_str("vote"),
+            Self::Retry { number } => write!(f, "retry #{number}"),
+        }
+    }
 }
 
 /// Information for the program that uses a client, or for the operator of a replica.

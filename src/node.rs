@@ -45,6 +45,49 @@ pub enum Input<S: Service> {
     Clock(u64),
 }
 
+/// The steps of replicas and clients, for a driver whose user can wrap them.
+pub trait Steps<S: Service> {
+    /// Does [`ReplicaManager::start`].
+    fn start(
+        &self,
+        manager: &ReplicaManager,
+        saved: Replica<S>,
+        fx: &mut Effects<S>,
+    ) -> ManagerState<S> {
+        manager.start(saved, fx)
+    }
+
+    /// Does [`ReplicaManager::handle`], and returns the effects.
+    fn replica(
+        &self,
+        manager: &ReplicaManager,
+        state: &mut ManagerState<S>,
+        input: Input<S>,
+    ) -> Effects<S> {
+        let mut fx = Effects::default();
+        manager.handle(state, input, &mut fx);
+        fx
+    }
+
+    /// Does [`FrontEnd::handle`], and returns the effects.
+    fn client(
+        &self,
+        front_end: &FrontEnd,
+        state: &mut FrontEndState<S>,
+        input: Input<S>,
+    ) -> Effects<S> {
+        let mut fx = Effects::default();
+        front_end.handle(state, input, &mut fx);
+        fx
+    }
+}
+
+/// The handlers of the protocol, with nothing around them.
+#[derive(Clone, Copy, Debug)]
+pub struct Handlers;
+
+impl<S: Service> Steps<S> for Handlers {}
+
 impl Node {
     /// Returns the first state, or the state after a crash. A client starts without its old state.
     pub fn start<S: Service>(

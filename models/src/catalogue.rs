@@ -24,14 +24,14 @@ pub const CATALOGUE: &[Model] = &[
         name: "two-clients",
         purpose: "reordering and delay: two clients that can use any replica for each request",
         scripts: &["uq", "uq"],
-        expected_size: (9_253, 18),
+        expected_size: (43_353, 22),
         ..DEFAULTS
     },
     Model {
         name: "monotonic-reads",
         purpose: "a client that reads from one replica and then from another",
         scripts: &["u", "qq"],
-        expected_size: (291, 10),
+        expected_size: (395, 12),
         ..DEFAULTS
     },
     Model {
@@ -39,21 +39,21 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "three clients and two replicas",
         scripts: &["u", "u", "uq"],
         eager: true,
-        expected_size: (25_593, 19),
+        expected_size: (88_611, 26),
         ..DEFAULTS
     },
     Model {
         name: "independent-updates",
         purpose: "several updates of one client in flight at once",
         scripts: &["iiq", "q"],
-        expected_size: (15_636, 18),
+        expected_size: (39_936, 22),
         ..DEFAULTS
     },
     Model {
         name: "client-messages",
         purpose: "clients that communicate with each other",
         scripts: &["ut1q", "wuq"],
-        expected_size: (4_059, 19),
+        expected_size: (40_807, 25),
         ..DEFAULTS
     },
     Model {
@@ -61,6 +61,8 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "any message can be lost, gossip is repeated, clients time out",
         scripts: &["uuq", "u"],
         network: NetworkModel::Lossy,
+        pulls: false,
+        relays: false,
         expected_size: (456_044, 25),
         ..DEFAULTS
     },
@@ -70,6 +72,8 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["uq", "uq"],
         replica_choice: ReplicaChoice::Home(&[0, 1]),
         retries: 1,
+        pulls: false,
+        relays: false,
         expected_size: (1_390_196, 34),
         ..DEFAULTS
     },
@@ -79,6 +83,8 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["uq", "u"],
         replica_choice: ReplicaChoice::Home(&[0, 1]),
         copies: 2,
+        pulls: false,
+        relays: false,
         expected_size: (277_987, 30),
         ..DEFAULTS
     },
@@ -88,6 +94,8 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["uu"],
         network: NetworkModel::DuplicatesRequests,
         tracks_late_duplicates: true,
+        pulls: false,
+        relays: false,
         expected_size: (166_479, 31),
         ..DEFAULTS
     },
@@ -96,6 +104,8 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "every message can arrive any number of times, in any order, or never",
         scripts: &["u", "u"],
         network: NetworkModel::DuplicatesAll,
+        pulls: false,
+        relays: false,
         expected_size: (379_065, 30),
         ..DEFAULTS
     },
@@ -104,6 +114,8 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "the same with a session that reads",
         scripts: &["uq", "q"],
         network: NetworkModel::DuplicatesAll,
+        pulls: false,
+        relays: false,
         expected_size: (207_493, 24),
         ..DEFAULTS
     },
@@ -112,6 +124,8 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "any replica can crash at any point, any number of times",
         scripts: &["uuq", "q"],
         crashes: &[UNLIMITED, UNLIMITED],
+        pulls: false,
+        relays: false,
         expected_size: (163_282, 26),
         ..DEFAULTS
     },
@@ -123,7 +137,8 @@ pub const CATALOGUE: &[Model] = &[
         retries: 1,
         crashes: &[UNLIMITED, UNLIMITED],
         network: NetworkModel::Lossy,
-        expected_size: (37_613, 23),
+        relays: false,
+        expected_size: (55_498, 23),
         ..DEFAULTS
     },
     Model {
@@ -131,7 +146,8 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "gossip in fragments of one record, in any order",
         scripts: &["uu", "u"],
         records_per_gossip_max: 1,
-        expected_size: (55_285, 24),
+        relays: false,
+        expected_size: (85_901, 24),
         ..DEFAULTS
     },
     Model {
@@ -141,6 +157,8 @@ pub const CATALOGUE: &[Model] = &[
         records_per_gossip_max: 1,
         network: NetworkModel::DuplicatesRequests,
         tracks_late_duplicates: true,
+        pulls: false,
+        relays: false,
         expected_size: (546_469, 32),
         ..DEFAULTS
     },
@@ -149,15 +167,26 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "gossip after every second update",
         scripts: &["uuq", "u"],
         batch: 2,
+        pulls: false,
+        relays: false,
         expected_size: (45_185, 22),
         ..DEFAULTS
     },
     Model {
-        name: "pull",
-        purpose: "replicas request records that a client needs",
+        name: "three-replicas",
+        purpose: "a mesh of three with every setting of a server",
+        replicas: 3,
+        scripts: &["uq"],
+        expected_size: (1_094_008, 32),
+        ..DEFAULTS
+    },
+    Model {
+        name: "no-pulls",
+        purpose: "gossip by timers alone, as in the textbook",
         scripts: &["uq", "uq"],
-        pulls: true,
-        expected_size: (27_969, 20),
+        pulls: false,
+        relays: false,
+        expected_size: (9_253, 18),
         ..DEFAULTS
     },
     Model {
@@ -166,7 +195,7 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["u", "u"],
         replica_choice: ReplicaChoice::Home(&[0, 0]),
         forges_dependencies: true,
-        expected_size: (138, 14),
+        expected_size: (150, 14),
         ..DEFAULTS
     },
     Model {
@@ -175,7 +204,7 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["u", "u"],
         replica_choice: ReplicaChoice::Home(&[0, 1]),
         forges_dependencies: true,
-        expected_size: (181, 14),
+        expected_size: (727, 18),
         ..DEFAULTS
     },
     Model {
@@ -185,7 +214,7 @@ pub const CATALOGUE: &[Model] = &[
         replica_choice: ReplicaChoice::Home(&[1, 1]),
         forges_dependencies: true,
         crashes: &[1, 1],
-        expected_size: (46_718, 24),
+        expected_size: (88_446, 29),
         ..DEFAULTS
     },
     Model {
@@ -205,6 +234,7 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["uuu", "u"],
         links: Links::Only(&[(0, 1), (2, 1)]),
         eager: true,
+        pulls: false,
         expected_size: (525_329, 33),
         ..DEFAULTS
     },
@@ -218,6 +248,7 @@ pub const CATALOGUE: &[Model] = &[
         records_per_gossip_max: 1,
         network: NetworkModel::DuplicatesAll,
         fixed_tier: Some(Tier::All),
+        pulls: false,
         expected_size: (7_264_279, 41),
         ..DEFAULTS
     },
@@ -228,6 +259,8 @@ pub const CATALOGUE: &[Model] = &[
         network: NetworkModel::DuplicatesRequests,
         crashes: &[0, 1],
         records_per_gossip_max: 1,
+        pulls: false,
+        relays: false,
         expected_size: (1_117_690, 33),
         ..DEFAULTS
     },
@@ -236,7 +269,7 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "judged only by the answers that clients saw, without timestamps",
         scripts: &["uq", "qu"],
         histories: true,
-        expected_size: (5_046, 18),
+        expected_size: (16_490, 24),
         ..DEFAULTS
     },
     Model {
@@ -245,6 +278,8 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["uq", "qu"],
         histories: true,
         crashes: &[UNLIMITED, UNLIMITED],
+        pulls: false,
+        relays: false,
         expected_size: (115_024, 26),
         ..DEFAULTS
     },
@@ -313,6 +348,8 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "the counter service",
         scripts: &["u", "uuq"],
         service: ServiceKind::Counter,
+        pulls: false,
+        relays: false,
         expected_size: (51_195, 23),
         ..DEFAULTS
     },
@@ -322,7 +359,7 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["uu", "u"],
         service: ServiceKind::Set,
         eager: true,
-        expected_size: (4_419, 18),
+        expected_size: (16_159, 25),
         ..DEFAULTS
     },
     Model {
@@ -332,7 +369,7 @@ pub const CATALOGUE: &[Model] = &[
         replica_choice: ReplicaChoice::Home(&[0]),
         copies: 2,
         service: ServiceKind::Registers,
-        expected_size: (17_197, 27),
+        expected_size: (87_590, 36),
         ..DEFAULTS
     },
     Model {
@@ -340,7 +377,7 @@ pub const CATALOGUE: &[Model] = &[
         purpose: "the bulletin board: a reply never appears without its post",
         scripts: &["ut1", "wuq", "q"],
         service: ServiceKind::Board,
-        expected_size: (5_984, 19),
+        expected_size: (37_776, 24),
         ..DEFAULTS
     },
     ordered::BANK,
@@ -390,6 +427,8 @@ pub const CATALOGUE: &[Model] = &[
         replicas: 3,
         scripts: &["u", "u"],
         eager: true,
+        pulls: false,
+        relays: false,
         expected_size: (7_562_041, 34),
         ..DEFAULTS
     },
@@ -401,6 +440,8 @@ pub const CATALOGUE: &[Model] = &[
         network: NetworkModel::DuplicatesToSameReplica,
         crashes: &[1],
         fixed_tier: Some(Tier::All),
+        pulls: false,
+        relays: false,
         expected_size: (13_987_666, 27),
         ..DEFAULTS
     },
@@ -412,6 +453,8 @@ pub const CATALOGUE: &[Model] = &[
         network: NetworkModel::DuplicatesToSameReplica,
         tracks_late_duplicates: true,
         fixed_tier: Some(Tier::All),
+        pulls: false,
+        relays: false,
         expected_size: (16_621_753, 37),
         ..DEFAULTS
     },
@@ -423,6 +466,8 @@ pub const CATALOGUE: &[Model] = &[
         network: NetworkModel::CountsCopies,
         copies: 2,
         fixed_tier: Some(Tier::All),
+        pulls: false,
+        relays: false,
         expected_size: (112_473_569, 38),
         ..DEFAULTS
     },
@@ -435,6 +480,8 @@ pub const CATALOGUE: &[Model] = &[
         copies: 2,
         crashes: &[1],
         fixed_tier: Some(Tier::All),
+        pulls: false,
+        relays: false,
         expected_size: (184_003_774, 43),
         ..DEFAULTS
     },

@@ -1,5 +1,6 @@
 //! Models, properties and seeded bugs of the protocol in `chinwag-proto`, and the tools that check them.
 
+pub mod actors;
 pub mod application;
 pub mod catalogue;
 pub mod changes;

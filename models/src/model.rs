@@ -211,8 +211,11 @@ pub struct Model {
     pub links: Links,
     /// The number of updates after which gossip is sent at once (`G` in the paper), or 0.
     pub batch: u32,
-    /// Whether replicas request missing updates.
+    /// Whether replicas request missing updates, as servers do. A model departs from that only to stay small.
     pub pulls: bool,
+    /// Whether gossip carries timestamp tables, as that of servers does. A model departs from that only to
+    /// stay small: see also [`Model::has_relays`].
+    pub relays: bool,
     /// Records that fit in one message.
     pub records_per_gossip_max: usize,
     /// The limits for blocked requests and message sizes.
@@ -243,7 +246,7 @@ pub struct Model {
     pub expected_size: (u64, usize),
 }
 
-/// The defaults of the catalogue: two replicas, no faults.
+/// The defaults of the catalogue: two replicas with the settings of a server, and no faults.
 pub const DEFAULTS: Model = Model {
     name: "",
     purpose: "",
@@ -272,7 +275,8 @@ pub const DEFAULTS: Model = Model {
     network: NetworkModel::Reorders,
     links: Links::Mesh,
     batch: 0,
-    pulls: false,
+    pulls: true,
+    relays: true,
     records_per_gossip_max: usize::MAX,
     limits: Limits::STANDARD,
     service: ServiceKind::Transcript,
@@ -297,6 +301,14 @@ impl Model {
     /// Returns whether the model is expected to have at most [`SMALL_STATES_MAX`] states.
     pub fn is_small(&self) -> bool {
         self.expected_size.0 <= SMALL_STATES_MAX
+    }
+
+    /// Returns whether the replicas relay their timestamp tables. A ring needs that. It is off if a replica
+    /// stays cut off or down, because a relaying replica repeats its gossip until all have its records, and
+    /// the run would have no end.
+    pub fn has_relays(&self) -> bool {
+        let is_cut_off = matches!(self.links, Links::Only(_)) || !self.outage.is_empty();
+        self.links == Links::Ring || self.relays && !is_cut_off
     }
 
     /// Returns the family of the model.
@@ -443,7 +455,6 @@ impl Model {
                 .with_rules(variant.rules);
         if self.links == Links::Ring && !is_reader {
             node.partners = vec![ReplicaId((id.0 + 1) % self.replicas)];
-            node.relays = true;
         }
         if let Links::Only(links) = self.links {
             let own = links.iter().filter(|(from, _)| *from == id.0);
@@ -456,7 +467,8 @@ impl Model {
             // waits for the barrier of a stopped replica, before it has asked a second time.
             node.limits.barrier_tries = 1;
         }
-        node.pulls = self.pulls;
+        node.pulls &= self.pulls;
+        node.relays &= self.has_relays();
         ReplicaNode {
             node,
             crashes: self.crashes.get(id.index()).copied().unwrap_or(0),

@@ -510,7 +510,7 @@ pub const BUGS: &[Bug] = bugs! {
     "never retries requests", "the network delivers",
         {} on Drops(EffectKind::Retries) => killed("concurrent-retries", "an open request goes to the next replica");
     "never pulls missing updates", "gossip will bring it",
-        {} on Drops(EffectKind::Pulls) => killed("pull", "a replica requests missing updates at once");
+        {} on Drops(EffectKind::Pulls) => killed("two-clients", "a replica requests missing updates at once");
     "does not send a full batch at once", "it fires soon",
         {} on Drops(EffectKind::Batches) => killed("batch", "a full batch goes to every partner at once");
     "sends the first fragment only", "the rest will follow",

@@ -90,7 +90,7 @@ pub const FEATURES: &[Feature] = &[
     setting("forged", &["u", "u"], |m| { m.forges_dependencies = true; m.gives_up = true }),
     setting("takeover", &["f"], |m| { m.views = 2; m.takeovers = true }),
     setting("batch", &["uu"], |m| m.batch = 1),
-    setting("pull", &["uq"], |m| m.pulls = true),
+    setting("no-pulls", &["uq"], |m| { m.pulls = false; m.relays = false }),
     setting("fragments", &["uu"], |m| m.records_per_gossip_max = 1),
     setting("subscribers", &["uu"], |m| m.subscribers = true),
     setting("settled", &["uu"], |m| m.service = ServiceKind::Settling("c")),

@@ -7,7 +7,7 @@ use crate::mutants::Variant;
 use chinwag_proto::{
     Change, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, ManagerState,
     Membership, Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Sender,
-    Serial, Service, Timer, Timestamp, Update,
+    Serial, Service, Steps, Timer, Timestamp, Update,
 };
 use chinwag_services::{Store, StoreOp, StoreQuery};
 use std::collections::{BTreeMap, BTreeSet};
@@ -604,7 +604,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         }
         let mut fx = Effects::default();
         let result = self.hook.before_replica_step(node, state, &input).and_then(|()| {
-            fx = self.variant.driver.replica_step(node, state, input);
+            fx = self.variant.driver.replica(node, state, input);
             self.hook.after_replica_step(node, state, &fx)
         });
         self.failure = result.err();
@@ -622,7 +622,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     fn step_client(&mut self, client: usize, input: Input<S>) {
         let TestClient { node, state, answers, told } = &mut self.clients[client];
         let before = state.ts.clone();
-        let fx = self.variant.driver.client_step(node, state, input);
+        let fx = self.variant.driver.client(node, state, input);
         for event in &fx.events {
             match event {
                 Event::Answered { answer, .. } => answers.push(answer.clone()),

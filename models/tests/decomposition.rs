@@ -1,6 +1,6 @@
 //! Checking nodes and pairs one by one gives the same result as checking the whole state.
 
-use super::{actor_model::UnreducedModel, small};
+use super::{small, unreduced::UnreducedModel};
 use chinwag_models::{
     engine::{Evaluation, System as _},
     system::System,

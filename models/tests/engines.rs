@@ -1,8 +1,8 @@
-//! Compares all engines on the same small models: a plain stateright `ActorModel`, the interned model, both
+//! Compares all engines on the same small models: a model with whole states, the interned model, both
 //! under stateright's own checkers and under a textbook search, and the packed search. Without reductions
 //! they agree on every count, every verdict and every shortest path.
 
-use super::{actor_model::UnreducedModel, small};
+use super::{small, unreduced::UnreducedModel};
 use chinwag_models::{
     engine::{Interned, Report},
     model::Model,

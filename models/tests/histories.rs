@@ -1,12 +1,12 @@
 //! The history checkers see only the observations of clients: they accept every history of the protocol, and
 //! each of them rejects a violated session guarantee.
 
-use super::{actor_model::UnreducedModel, small};
+use super::{small, unreduced::UnreducedModel};
 use chinwag_models::{
     application::Tag,
     consistency::sessions::{self, History},
     histories::{ClientMessage, histories_are_causal, history, is_explained},
-    model::{DEFAULTS, Model, ReplicaChoice},
+    model::{Model, ReplicaChoice},
     view::View,
 };
 use small::{bug, explore};
@@ -14,12 +14,12 @@ use std::collections::HashMap;
 
 #[rustfmt::skip]
 const HISTORY_MODELS: &[Model] = &[
-    Model { name: "writes", scripts: &["uq", "uq"], histories: true, replica_choice: ReplicaChoice::Home(&[0, 1]), ..DEFAULTS },
-    Model { name: "reads", scripts: &["u", "qq"], histories: true, ..DEFAULTS },
-    Model { name: "roams", scripts: &["uuq"], histories: true, ..DEFAULTS },
-    Model { name: "client-messages", scripts: &["ut1", "wqq"], histories: true, ..DEFAULTS },
-    Model { name: "told twice", scripts: &["ut1t1", "wqu"], histories: true, ..DEFAULTS },
-    Model { name: "retries", scripts: &["uq"], retries: 1, histories: true, ..DEFAULTS },
+    Model { name: "writes", scripts: &["uq", "uq"], histories: true, replica_choice: ReplicaChoice::Home(&[0, 1]), ..super::small::PLAIN },
+    Model { name: "reads", scripts: &["u", "qq"], histories: true, ..super::small::PLAIN },
+    Model { name: "roams", scripts: &["uuq"], histories: true, ..super::small::PLAIN },
+    Model { name: "client-messages", scripts: &["ut1", "wqq"], histories: true, ..super::small::PLAIN },
+    Model { name: "told twice", scripts: &["ut1t1", "wqu"], histories: true, ..super::small::PLAIN },
+    Model { name: "retries", scripts: &["uq"], retries: 1, histories: true, ..super::small::PLAIN },
 ];
 
 /// How many different histories there are, and how many of them are refuted. Panics where the checkers

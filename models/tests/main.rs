@@ -1,8 +1,8 @@
 //! Tests of the models and their properties.
 
-mod actor_model;
 mod small;
 mod support;
+mod unreduced;
 
 mod agreement;
 mod brute_force;

@@ -12,6 +12,7 @@ impl ReplicaManager<'_> {
         fx: &mut Effects<S>,
     ) {
         let upto = self.pacing.part_of(&self.known_everywhere(replica, state), replica);
+        // A record that was still blocked when all had it leaves as soon as it is applied.
         let is_discarded = upto <= replica.everywhere && !replica.log.has_applied_late();
         if !is_discarded {
             replica.discard(&upto);
@@ -48,17 +49,22 @@ impl<S: Service> Replica<S> {
         // not applied itself (`docs/corner-cases.md#c13-a-log-record-is-discarded-last`).
         let mut removed = self.log.remove_applied(upto);
 
-        // Differs from the textbook: an identifier outlives its record, because a late copy of the request
-        // could be accepted again. So each update acknowledges the earlier requests of its client. A replica
-        // manager with that record refuses them, and the records that it made before have arrived here (see
-        // `update_timestamp_table`). Once all have it, no further record of these identifiers can arrive.
+        // Differs from the textbook: an identifier outlives its record. Otherwise a late copy of request 1
+        // would look new, and be applied twice. So request 2 says "my earlier requests are finished"
+        // (`acknowledged`), and identifier 1 leaves with the record of request 2. This is safe for two
+        // reasons:
+        //
+        // - Every replica manager has record 2, and so ignores request 1 from now on (`is_new`).
+        // - If one had recorded request 1 before, that record has arrived here (`update_timestamp_table`).
+        //
         // The proof is `egc_safe` in `proofs/coq`. Ladin et al. assume a maximum message delay instead.
         removed.retain(|record| record.key().seq <= self.everywhere.get(record.origin));
         self.executed.remove_if(removed.iter().map(|record| &record.update), |id, acknowledged| {
             id.serial < acknowledged && !self.log.has_blocked(id)
         });
 
-        // The service may now drop what it kept only for concurrent updates, such as tombstones.
+        // The service may now drop what it kept only for concurrent updates, such as the marks of deleted
+        // keys.
         let mut settled = self.log.discarded().clone();
         settled.meet(&self.value_ts);
         self.value.settle(&settled);

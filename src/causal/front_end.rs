@@ -104,7 +104,7 @@ impl FrontEnd {
     }
 
     /// Request: takes an update or a query, and returns at once. A client can go on after an update. After a
-    /// query it usually waits for [`Event::Answered`].
+    /// query it is usually blocked until [`Event::Answered`].
     pub fn on_request<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -130,7 +130,11 @@ impl FrontEnd {
                 state.outbox.remove(index);
             }
             Cancel::InFlight { number } => {
-                self.settle(state, RequestId { client: self.id, serial: self.serial(number) }, fx);
+                self.complete(
+                    state,
+                    RequestId { client: self.id, serial: self.serial(number) },
+                    fx,
+                );
             }
         }
         self.send_next(state, fx);
@@ -143,6 +147,7 @@ impl FrontEnd {
     /// (`docs/corner-cases.md#c20-what-a-client-has-seen`).
     fn send_next<S: Service>(&self, state: &mut FrontEndState<S>, fx: &mut Effects<S>) {
         while let Some(request) = state.outbox.front() {
+            // The client can say that an update does not depend on its open requests.
             let independent = matches!(request, Request::Independent(_));
             let in_flight = state.in_flight.len();
             if in_flight >= self.limits.in_flight || in_flight > 0 && !independent {
@@ -245,7 +250,10 @@ impl FrontEnd {
         self.transmit(state, number, copies, fx);
     }
 
-    /// Handles the response to an update, and passes it to the client. Late responses count as well, because
+    /// Handles the response to an update, and passes it to the client. `decided` is `None` unless a wrapping
+    /// module has ordered the update.
+    ///
+    /// Late responses count as well, because
     /// a second replica can have recorded the update with another timestamp.
     pub fn on_update_reply<S: Service>(
         &self,
@@ -259,7 +267,7 @@ impl FrontEnd {
             return;
         }
         state.ts.merge(&ts);
-        if self.settle(state, id, fx).is_some() {
+        if self.complete(state, id, fx).is_some() {
             fx.events.push(Event::Acknowledged { id, ts, decided });
             self.send_next(state, fx);
         }
@@ -274,7 +282,7 @@ impl FrontEnd {
         answer: S::Answer,
         fx: &mut Effects<S>,
     ) {
-        if self.is_mine(id) && self.settle(state, id, fx).is_some() {
+        if self.is_mine(id) && self.complete(state, id, fx).is_some() {
             state.ts.merge(&ts);
             fx.events.push(Event::Answered { id, answer, ts });
             self.send_next(state, fx);
@@ -311,16 +319,16 @@ impl FrontEnd {
         state.ts.merge(ts);
     }
 
-    fn settle<S: Service>(
+    fn complete<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
         id: RequestId,
         fx: &mut Effects<S>,
     ) -> Option<InFlight<S>> {
         let number = id.serial.number;
-        let settled = state.in_flight.remove(&number)?;
+        let request = state.in_flight.remove(&number)?;
         fx.cancel_timers.push(Timer::Retry { number });
-        Some(settled)
+        Some(request)
     }
 
     pub(crate) fn is_mine(&self, id: RequestId) -> bool {

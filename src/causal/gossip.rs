@@ -1,7 +1,8 @@
 //! Agreement: how replica managers update each other.
 //!
-//! Gossip leaves when a timer fires, when a batch of updates is full, and when a peer asks for a missing
-//! update. It ends by itself when every replica manager knows that its partners have all of its records.
+//! Gossip leaves when a periodic timer fires, when a batch of updates is full, and when a peer asks for a
+//! missing update. It ends by itself when every replica manager knows that its partners have all of its
+//! records.
 
 use super::{Replica, ReplicaManager, VolatileState};
 use crate::{
@@ -65,9 +66,11 @@ impl ReplicaManager<'_> {
         gossip: &Gossip<S>,
     ) {
         if gossip.asks {
+            // An old message needs no acknowledgement, because a newer one of its sender has arrived.
             let is_overtaken = gossip.ts < state.timestamp_table[from.index()];
             state.pending_acks[from.index()] |= !is_overtaken;
         }
+        // `complete` marks the last fragment, and only that one has the replica timestamp of the sender.
         // A row must also prove that all earlier records of its sender have arrived here, because collection
         // relies on that (`docs/corner-cases.md#c6-a-gap-in-the-records`).
         if gossip.complete && gossip.ts <= replica.replica_ts {

@@ -1,7 +1,12 @@
 //! The gossip architecture, as the textbook has it (Coulouris et al., *Distributed Systems*, §18.4.1).
 //!
-//! This is the code that the checker searches and that servers run. The other modules wrap it, and it calls
-//! none of their handlers.
+//! This is the code that the model checker searches and that servers run. The *wrapping modules* beside this
+//! folder add limits, a total order for chosen updates, and changes of the members. You need none of them
+//! here.
+//!
+//! The aim is a highly available service. Its data are replicated close to the clients, and one reachable
+//! replica is enough for a client to work. A [`Service`](crate::Service) defines the data and their
+//! operations.
 //!
 //! A client makes its requests through a *front end*. A request is a *query*, which only reads, or an
 //! *update*, which only writes. The front end sends it to any one *replica manager*. Replica managers pass
@@ -38,14 +43,16 @@
 //! | gossip `m` | [`Gossip`](crate::Gossip) | `log`; `ts`, the replica timestamp of the sender |
 //!
 //! A handler gets the constants (`self`), the variables and one input. It writes its messages and its changes
-//! for the disk to [`Effects`](crate::Effects), and knows no clock, socket or thread. The network may lose,
+//! for the disk to [`Effects`](crate::Effects), and knows no clock, socket or thread. A *driver* has those:
+//! it fires the timers periodically, and picks a replica manager that responds quickly. The network may lose,
 //! repeat and reorder messages, and a replica manager may crash between any two steps. The textbook leaves
 //! these faults open, so comments that begin with "Differs from the textbook" explain what they require.
 //!
 //! # Cost, and unsuitable uses
 //!
 //! With R replica managers and G updates in each gossip message, an update costs 2 + (R - 1)/G messages: the
-//! request, the response, and its share of the gossip. A larger G ([`ReplicaManager::batch`]) saves messages,
+//! request, the response, and its share of the gossip. Acknowledgements, pulls and repetitions come on top of
+//! that if no other gossip does their work. A larger G ([`ReplicaManager::batch`]) saves messages,
 //! and updates spread more slowly. If most requests are queries, add read-only replicas. They run the same
 //! handlers, but get updates only by gossip, and nobody waits for them (`../readers.rs`).
 //!

@@ -45,7 +45,10 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns whether an update is new: its identifier is neither in the executed operation table nor in the
-    /// log. An identifier that collection has removed is below the mark that its client has acknowledged.
+    /// log. An applied record is in the table, so only the blocked ones of the log need a search.
+    ///
+    /// Differs from the textbook: a request is not new either if it is *finished*, which means that a later
+    /// update of its client has said so. Collection removes only such identifiers.
     pub fn is_new(&self, id: RequestId) -> bool {
         !self.executed.contains(id) && !self.log.has_blocked(id) && !self.executed.is_finished(id)
     }
@@ -79,7 +82,9 @@ impl<S: Service> Replica<S> {
     /// Coordination: applies the stable updates among `candidates` in causal order, and then those that
     /// become stable through them. The others stay blocked in the log.
     ///
-    /// An update is *stable* if the value reflects everything that its client had seen.
+    /// An update is *stable* if the value reflects everything that its client had seen. A value timestamp can
+    /// cover a blocked record for a moment, when its last dependency has just been applied. But this function
+    /// returns only when no stable record is left, so no query and no new update sees such a state.
     pub fn apply_stable(
         &mut self,
         mut candidates: Vec<RecordKey>,
@@ -98,7 +103,8 @@ impl<S: Service> Replica<S> {
                 }
             }
             let Some((_, record)) = stable.pop_first() else { return };
-            // Only the wrapping modules ever postpone a stable update.
+            // Never without the wrapping modules: they can let a stable update wait for one in their total
+            // order.
             if let Some(awaited) = self.value.postpones(&record, &self.value_ts, &self.log) {
                 self.log.block_until(&record, awaited);
                 continue;
@@ -112,13 +118,14 @@ impl<S: Service> Replica<S> {
     /// Execution: applies the operation of a record to the value, unless it was applied before.
     ///
     /// An update that a front end has sent to two replica managers has two records with different timestamps.
-    /// Only the executed operation table can tell, because the value timestamp can even cover an update that
+    /// Only the executed operation table can tell, because the value timestamp can cover a record that
     /// is not applied yet (`docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`).
     pub fn execute(&mut self, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
         let is_first = self.executed.insert(&record);
         if is_first {
             self.value.apply(&record);
         } else {
+            // The operation does not run again. A service that stores timestamps learns the second one.
             self.value.merge_duplicate(&record);
         }
         // A second record counts too, because a client can have seen its timestamp

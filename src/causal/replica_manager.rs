@@ -24,9 +24,10 @@ pub struct ReplicaManager<'a> {
     pub id: ReplicaId,
     /// The other replica managers.
     pub peers: Peers,
-    /// The peers that get gossip without asking for it. Normally, these are all.
+    /// The peers that get gossip without asking for it. These are all, unless the replicas form a ring.
     pub partners: Peers,
-    /// The replica managers that must have a record before it is discarded. Normally, these are the peers.
+    /// The replica managers that must have a record before it is discarded. These are the peers, and one that
+    /// is just being removed.
     pub keeps_records_for: Peers,
     /// G: gossip leaves at once when this many updates have been collected. With zero, only timers send it.
     pub batch: u32,
@@ -81,7 +82,8 @@ impl ReplicaManager<'_> {
             && let Some(ts) = replica.timestamp_of(update.id)
         {
             // Differs from the textbook: a repeated update gets a response too, because the first one can
-            // have been lost (`docs/corner-cases.md#c12-duplicates-get-a-reply`).
+            // have been lost (`docs/corner-cases.md#c12-duplicates-get-a-reply`). The client of a finished
+            // one has had its response.
             fx.reply_to_update(update.id, ts);
         }
     }

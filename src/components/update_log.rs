@@ -53,6 +53,10 @@ impl<S: Service> UpdateLog<S> {
 
     /// Adds a record. The caller must apply or block it next.
     pub fn insert(&mut self, record: Arc<LogRecord<S>>) {
+        // The first record of a new member makes all timestamps longer, before any record is applied.
+        if self.discarded.len() < record.ts.len() {
+            self.discarded = self.discarded.widened(record.ts.len());
+        }
         self.bytes += record.op_bytes();
         self.pending.add(record.key());
         self.records.insert(record.key(), record);

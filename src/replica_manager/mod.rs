@@ -39,8 +39,8 @@ pub struct ReplicaManager {
     pub batch: u32,
     /// Whether it requests missing records that a client's request depends on.
     pub pulls: bool,
-    /// Whether it forwards its timestamp table. This is necessary if not every replica sends gossip to every
-    /// other.
+    /// Whether it forwards its timestamp table, because two replicas may reach each other only through a
+    /// third. A host omits the table while all is well.
     pub relays: bool,
     /// Limits for blocked requests and for messages.
     pub limits: Limits,
@@ -94,7 +94,8 @@ pub enum UpdateClass {
 }
 
 impl ReplicaManager {
-    /// Creates a replica that sends gossip to all others, one message for each peer and interval.
+    /// Creates a replica with the settings of a server: it sends gossip to all others when a timer fires,
+    /// with its timestamp table, and it pulls missing records.
     ///
     /// A reader sends no gossip, because it has no updates of its own.
     pub fn new(id: ReplicaId, membership: Membership) -> Self {
@@ -112,7 +113,7 @@ impl ReplicaManager {
             partners,
             batch: 0,
             pulls: true,
-            relays: false,
+            relays: true,
             limits,
             window: None,
             deputies: Vec::new(),

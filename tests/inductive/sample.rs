@@ -13,7 +13,7 @@ use chinwag_models::mutants::Variant;
 use chinwag_proto::{
     AppliedUpdate, Change, ClientId, Effects, Gossip, GroupReport, Input, LogRecord, ManagerState,
     MemberEpoch, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Sender,
-    Serial, Service, Timer, Timestamp, Update, WaitingQuery, rules::STANDARD,
+    Serial, Service, Steps, Timer, Timestamp, Update, WaitingQuery, rules::STANDARD,
 };
 use quickcheck::{Arbitrary, Gen};
 use std::sync::Arc;
@@ -66,9 +66,7 @@ impl Case {
         let acting = self.manager.clone().with_rules(variant.rules);
         let mut after = self.before.clone();
         match &self.act {
-            Act::Handle(input) => {
-                drop(variant.driver.replica_step(&acting, &mut after, input.clone()))
-            }
+            Act::Handle(input) => drop(variant.driver.replica(&acting, &mut after, input.clone())),
             Act::StartAgain => {
                 after = variant.driver.start(&acting, after.replica, &mut Effects::default())
             }

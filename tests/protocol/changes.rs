@@ -3,12 +3,14 @@
 use crate::common::{rm, ts};
 use chinwag_models::mutants::rules_of;
 use chinwag_proto::{
-    Change, ChangeRefusal, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group,
-    GroupAction, GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState,
-    MemberName, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender,
-    Sequencing, Serial, Update, rules::STANDARD,
+    Change, ChangeRefusal, ClientId, Destination, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip,
+    Group, GroupAction, GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState,
+    Member, MemberName, MemberState, Membership, Message, Refusal, Replica, ReplicaId,
+    ReplicaManager, RequestId, Rules, Sender, Sequencing, Serial, Timestamp, Update, UpdateLabel,
+    rules::STANDARD,
 };
 use chinwag_services::{BankAccount, BankOp};
+use std::sync::Arc;
 
 /// A replica with its state.
 struct Played(ReplicaManager, ManagerState<BankAccount>);
@@ -191,4 +193,108 @@ fn member_that_has_left_ends_after_a_later_change() {
         [1, 2].map(|changes| leaving.0.is_superseded(&leaving.1.replica, changes)),
         [false, true]
     );
+}
+
+#[test]
+fn gaps_with_a_record_between_them_are_not_merged() {
+    let mut replica = Replica::<BankAccount>::empty(2);
+    let mut last = 0;
+
+    for _ in 0..=GAPS_MAX {
+        let gap = Gap { origin: rm(1), last, end: last + GAP_NUMBERS };
+        last = gap.end + 1;
+        replica.commit(&STANDARD, &Change::PassGap { gap });
+        let records = vec![record(rm(1), last, deposit(ts([0, 0])))];
+        replica.commit(&STANDARD, &Change::Log { replica_ts: ts([0, last]), records });
+    }
+
+    assert!(replica.is_sound());
+}
+
+const REQUEST: RequestId =
+    RequestId { client: ClientId(1), serial: Serial { incarnation: 0, number: 0 } };
+const CLIENT: Sender = Sender::FrontEnd(REQUEST.client);
+
+fn deposit(prev: Timestamp) -> Update<BankAccount> {
+    Update::new(BankOp::Deposit(1), prev, REQUEST, REQUEST.serial, UpdateLabel::default())
+}
+
+fn record(origin: ReplicaId, seq: u64, update: Update<BankAccount>) -> Arc<LogRecord<BankAccount>> {
+    Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
+}
+
+impl Played {
+    fn founder_of(founders: u16) -> Self {
+        Self::start(rm(0), founders, &STANDARD, Replica::empty(founders.into()))
+    }
+
+    /// Handles gossip of the last founder, which has this group.
+    fn hear(
+        &mut self,
+        mut gossip: Gossip<BankAccount>,
+        group: Option<&Group>,
+    ) -> Effects<BankAccount> {
+        gossip.group.sender.epoch = group.map_or(0, |group| group.epoch);
+        gossip.group.record = group.cloned().map(Arc::new);
+        self.handle(Sender::Replica(rm(self.0.membership.replicas - 1)), Message::Gossip(gossip))
+    }
+}
+
+/// rm0 has missed that rm1 was replaced and rm4 has joined. It takes the record of rm4 first, and that of rm1
+/// after the gap.
+#[test]
+fn second_record_keeps_the_entry_of_a_new_member() {
+    let mut absent = Played::founder_of(4);
+    let mut group = Group { epoch: 1, changes: 1, ..Group::founding(Membership::of(4), &[]) };
+    group.entries[1].state = MemberState::Lost;
+    absent.hear(Gossip::new(Vec::new(), ts([0; 4])), Some(&group));
+    let gap = Gap { origin: rm(1), last: 0, end: GAP_NUMBERS };
+    group = Group { epoch: 4, changes: 3, gaps: vec![gap], cut: ts([0, gap.end, 0, 0]), ..group };
+    group.entries[1] = Member { generation: 1, directory: 7, ..group.entries[0].clone() };
+    group.entries.push(Member { directory: 8, ..group.entries[0].clone() });
+    let update = deposit(ts([0; 4]));
+    let log = vec![record(rm(1), gap.end + 1, update.clone()), record(rm(4), 1, update)];
+    let both = ts([0, gap.end + 1, 0, 0, 1]);
+
+    absent.hear(Gossip::new(log, both.clone()), Some(&group));
+
+    assert_eq!(absent.1.replica.timestamp_of(REQUEST), Some(both));
+}
+
+#[test]
+fn blocked_record_of_a_new_member_widens_all_timestamps() {
+    let mut member = Played::founder_of(2);
+
+    member.hear(Gossip::new(vec![record(rm(2), 1, deposit(ts([0, 1])))], ts([0, 0, 1])), None);
+
+    assert_eq!(member.1.replica.value_ts().len(), 3);
+}
+
+#[test]
+fn waiting_query_is_refused_when_its_entry_is_lost() {
+    let mut member = Played::founder_of(2);
+    let query = Message::Query { id: REQUEST, prev: ts([0, 0, 1]), query: () };
+    assert!(member.handle(CLIENT, query).sends.is_empty(), "rm2 is no member, so nobody is asked");
+    let recovered =
+        Group { epoch: 1, changes: 1, floor: 1_000, ..Group::founding(Membership::of(2), &[]) };
+
+    let fx = member.hear(Gossip::new(Vec::new(), ts([0, 0])), Some(&recovered));
+
+    let refusal = Message::Refused { id: REQUEST, reason: Refusal::Restored };
+    assert_eq!(fx.sends, [(Destination::FrontEnd(REQUEST.client), refusal)]);
+}
+
+#[test]
+fn identifier_of_an_ordered_update_keeps_its_decision() {
+    let mut member = Played::founder_of(2);
+    let ordered =
+        record(ReplicaId::SEQUENCER, 1, Update { op: BankOp::Withdraw(0), ..deposit(ts([0, 0])) });
+    member.hear(Gossip::new(vec![Arc::clone(&ordered)], ordered.ts.clone()), None);
+
+    let fx = member.handle(CLIENT, Message::Update(deposit(ts([0, 0]))));
+
+    assert!(matches!(
+        fx.sends[..],
+        [(_, Message::UpdateReply { decided: Some(BankOp::Withdraw(0)), .. })]
+    ));
 }

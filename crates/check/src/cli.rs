@@ -10,6 +10,7 @@ use clap::{
 };
 use std::{
     ffi::OsString,
+    net::SocketAddrV4,
     path::{Path, PathBuf},
 };
 
@@ -81,7 +82,7 @@ pub struct Cli {
 pub enum Engine {
     /// The packed search of `chinwag-engine`.
     Chinwag,
-    /// The breadth-first checker of stateright. It judges no ends of runs.
+    /// The breadth-first checker of stateright.
     Stateright,
 }
 
@@ -190,6 +191,9 @@ pub enum Command {
     /// Click through the states of a model or a run in a browser
     #[command(allow_negative_numbers = true)]
     Explore(ExploreArgs),
+    /// Run one of the actors that stateright checks as a process, over UDP
+    #[command(allow_negative_numbers = true)]
+    Spawn(SpawnArgs),
 }
 
 impl Command {
@@ -203,6 +207,7 @@ impl Command {
             Command::Merge { .. } => "merge",
             Command::Random(_) => "random",
             Command::Explore(_) => "explore",
+            Command::Spawn(_) => "spawn",
         }
     }
 }
@@ -222,7 +227,8 @@ pub struct ScenarioArgs {
 /// Options of `check explore`.
 #[derive(Args, Debug)]
 pub struct ExploreArgs {
-    /// A model, a file of `--trace-dir` or a scenario (NAME.txt); otherwise the model `two-clients`
+    /// A model, a file of `--trace-dir` or a scenario (NAME.txt); otherwise the model `two-clients`. The
+    /// model `actors` opens stateright's explorer on the plain actors
     #[arg(value_name = "MODEL | FILE")]
     pub what: Option<String>,
     /// Enable this seeded bug
@@ -231,6 +237,29 @@ pub struct ExploreArgs {
     /// The port on 127.0.0.1; 0: any
     #[arg(long, default_value_t = 3000, value_parser = parse_number::<u16>)]
     pub port: u16,
+}
+
+/// Options of `check spawn`.
+#[derive(Args, Debug)]
+pub struct SpawnArgs {
+    /// A replica manager, such as rm0, or a front end, such as fe0
+    pub actor: String,
+    /// The requests of a front end, such as write:7@rm0 read@rm2
+    pub requests: Vec<String>,
+    /// The number of replicas
+    #[arg(long, default_value_t = 3, value_name = "N", value_parser = parse_positive::<u16>)]
+    pub replicas: u16,
+    /// The addresses of all replicas, and then of all front ends
+    #[arg(
+        long,
+        value_name = "IP:PORT",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:3010,127.0.0.1:3011,127.0.0.1:3012,127.0.0.1:3013,127.0.0.1:3014"
+    )]
+    pub addresses: Vec<SocketAddrV4>,
+    /// The directory in which a replica keeps its state
+    #[arg(long, default_value = "chinwag-actors")]
+    pub dir: PathBuf,
 }
 
 /// Options of `check history`.
@@ -287,12 +316,16 @@ pub struct WalkArgs {
 }
 
 /// Common options without an effect on a command: its help leaves them out, and the program rejects them.
-const IGNORED: [(&str, &[&str]); 6] = [
+const IGNORED: [(&str, &[&str]); 7] = [
     ("mutants", &[]),
     ("show", &["report"]),
     ("history", &["threads", "timeout", "memory_limit", "report", "ascii", "width"]),
     ("scenario", &["threads", "timeout", "memory_limit", "report"]),
     ("merge", &["threads", "timeout", "memory_limit", "report", "trace_dir", "ascii", "width"]),
+    (
+        "spawn",
+        &["threads", "memory_limit", "json", "trace_dir", "report", "quiet", "ascii", "width"],
+    ),
     ("random", &["threads", "memory_limit", "report"]),
 ];
 
@@ -312,7 +345,12 @@ impl Cli {
     /// the mistake.
     pub fn read(words: impl IntoIterator<Item = OsString>) -> Self {
         // `--help` is as short as `-h`, so that it fits on one screen.
-        let help = clap::Arg::new("help").short('h').long("help").global(true).help("Print help");
+        let help = clap::Arg::new("help")
+            .short('h')
+            .long("help")
+            .global(true)
+            .help("Print help")
+            .help_heading(None);
         let mut command = Cli::command()
             .bin_name("check")
             .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"))

@@ -4,6 +4,7 @@
 //! and reports them. `check --help` lists the exit codes.
 
 mod actions;
+mod actors;
 mod cli;
 mod console;
 mod custom;
@@ -22,6 +23,7 @@ mod report;
 mod runner;
 mod scenario;
 mod show;
+mod spawn;
 mod summary;
 mod table;
 mod vacuity;
@@ -124,5 +126,6 @@ fn command(cli: &Cli, console: &Console) -> CommandResult {
             None => verify::verify(cli, args.mutant.as_deref(), console),
         },
         Some(Command::Explore(args)) => explore::explore(args, common, console),
+        Some(Command::Spawn(args)) => spawn::spawn(args, common.timeout),
     }
 }

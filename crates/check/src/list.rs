@@ -7,6 +7,7 @@ use crate::{
     names,
 };
 use chinwag_models::{
+    actors::CLUSTERS,
     explain,
     model::{ExpectedVerdict, Family, Tier},
     mutants::{BUGS, Bug, Expected, Mutant},
@@ -18,6 +19,13 @@ use std::collections::BTreeMap;
 
 /// Models with their bounds, properties with their sources, mutants with their expected results.
 pub fn list(console: &Console, _: &Common) -> CommandResult {
+    console.print_line(
+        &console.style(Style::Bold, "Models of the plain actors, which stateright searches"),
+    );
+    for cluster in CLUSTERS {
+        console.print_line(&format!("  {}: {}", cluster.name, cluster.purpose));
+    }
+    console.print_line("");
     console.print_line(&console.style(Style::Bold, "Models"));
     for model in names::models().filter(|model| model.family() != Family::Pairs) {
         let option = match model.tier() {

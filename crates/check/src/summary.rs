@@ -305,20 +305,32 @@ fn as_expected(all: &[ModelResult]) -> String {
         sentences.push(format!("The expected counterexample was found in {models}."));
     }
     sentences.push(
-        "From each state, one run without further faults was followed to its end, and judged there. \
-         Requests, retries and crashes are limited, so this says nothing about larger clusters or more \
-         requests."
+        "From each state, one run without further faults was judged at its end. Requests, retries and \
+         crashes are few, so this says nothing about larger clusters or more requests."
             .to_owned(),
     );
+    sentences.join(" ")
+}
+
+/// Names the bounds that only some of these models have.
+pub fn further_bounds(all: &[ModelResult]) -> Option<String> {
     let bounds = FURTHER_BOUNDS.iter().filter_map(|bound| {
         let models = all.iter().filter(|one| (bound.applies)(one.model)).count();
         (models > 0).then(|| format!("in {}, {}", plural(models, "model"), bound.words))
     });
     let bounds: Vec<_> = bounds.collect();
-    if !bounds.is_empty() {
-        sentences.push(format!("Further bounds (check --list): {}.", bounds.join("; ")));
-    }
-    sentences.join(" ")
+    (!bounds.is_empty()).then(|| format!("Further bounds (check --list): {}.", bounds.join("; ")))
+}
+
+/// Says in one sentence what [`further_bounds`] and [`left_out`] list.
+pub fn brief_limits(all: &[ModelResult]) -> String {
+    let is_bounded =
+        |one: &&ModelResult| FURTHER_BOUNDS.iter().any(|bound| (bound.applies)(one.model));
+    format!(
+        "{} of the models have further bounds, and {} larger ones are left out: --verbose names them.",
+        all.iter().filter(is_bounded).count(),
+        crate::names::models().count() - all.len()
+    )
 }
 
 /// A bound or a reduction that only some models have.
@@ -327,7 +339,12 @@ struct Bound {
     words: &'static str,
 }
 
-const FURTHER_BOUNDS: [Bound; 5] = [
+const FURTHER_BOUNDS: [Bound; 7] = [
+    Bound { applies: |model| !model.pulls, words: "replicas do not pull, unlike servers" },
+    Bound {
+        applies: |model| !model.has_relays(),
+        words: "replicas relay no tables, unlike servers",
+    },
     Bound {
         applies: |model| !model.constants().connected,
         words: "a replica stays cut off or down, so convergence is not judged",

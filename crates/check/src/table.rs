@@ -23,7 +23,7 @@ pub fn heading(
     is_brief: bool,
 ) {
     console.print_line(&format!(
-        "chinwag {}: {}, {}{}",
+        "The engine of chinwag {} searches {}, on {}{}",
         env!("CARGO_PKG_VERSION"),
         plural(models.len(), "model"),
         plural(threads, "thread"),

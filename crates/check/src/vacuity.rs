@@ -57,7 +57,6 @@ fn allowed(model: &Model) -> Vec<&'static str> {
         ("tell", says(|line| matches!(line, ClientAction::Tell(_)))),
         ("gossip timer", gossips),
         ("gossip", gossips),
-        ("pull", model.pulls),
         ("retry", model.retries > 0),
         ("crash", model.restarts > 0 || model.crashes.iter().any(|times| *times > 0)),
         ("lose", model.network == NetworkModel::Lossy),
@@ -80,8 +79,8 @@ mod tests {
 
     #[test]
     fn allowed_event_that_never_occurs_is_reported() {
-        let idle = Model { retries: 1, pulls: true, scripts: &[""], ..DEFAULTS };
-        assert_eq!(unused_in(&idle), ["pull", "retry"]);
+        let idle = Model { retries: 1, scripts: &[""], ..DEFAULTS };
+        assert_eq!(unused_in(&idle), ["retry"]);
     }
 
     #[test]

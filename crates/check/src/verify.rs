@@ -1,7 +1,7 @@
 //! Verifies the models in the catalogue, and compares the results with the expected ones.
 
 use crate::{
-    CliError, CommandResult, Exit,
+    CliError, CommandResult, Exit, actors,
     cli::{Cli, Custom, Engine},
     console::{Console, Style, plural},
     custom, json, names, report,
@@ -11,6 +11,7 @@ use crate::{
     table, with_stateright,
 };
 use chinwag_models::{
+    actors::{CLUSTERS, Cluster},
     engine::{End, Finding, Report},
     model::{ExpectedVerdict, Family, Model, Tier},
     mutants::Mutant,
@@ -67,6 +68,16 @@ impl ModelResult {
 pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResult {
     let chosen = chosen(cli)?;
     let mutant = names::optional_mutant(mutant)?;
+    let runner = SearchRunner::new(&cli.common);
+    let clusters = clusters(cli, mutant);
+    let mut of_actors = Exit::AsExpected;
+    if !clusters.is_empty() {
+        of_actors = actors::verify(&clusters, mutant, &runner, console);
+        if chosen.is_empty() || matches!(of_actors, Exit::Violation | Exit::Internal) {
+            return Ok(of_actors);
+        }
+        console.print_line("");
+    }
     let work = work(&chosen, mutant);
     let shard = cli.shard.unwrap_or(Shard::ALL);
     let models = (0..).zip(chosen).filter(|(place, _)| shard.contains(*place));
@@ -74,7 +85,6 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
     if cli.engine == Some(Engine::Stateright) {
         return with_stateright::verify(&models, mutant, cli, console);
     }
-    let runner = SearchRunner::new(&cli.common);
     let is_whole = cli.tier().is_some();
     let is_brief = is_whole && !cli.verbose;
     table::heading(console, &models, mutant, runner.threads(), is_brief);
@@ -112,15 +122,21 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
     let must_reach = has_large_models && mutant.is_none();
     let vacuous =
         if must_reach && shard == Shard::ALL { Vacuous::find(&all) } else { Vacuous::default() };
-    let exit = overall(&all, &vacuous);
+    let exit = match overall(&all, &vacuous) {
+        Exit::AsExpected => of_actors,
+        other => other,
+    };
     let mut verdict = summary::verdict(&all, &vacuous, mutant, exit);
-    if let Some(tier) = cli.tier()
-        && exit == Exit::AsExpected
-    {
-        if tier == Tier::Default && shard == Shard::ALL && mutant.is_none() {
+    if exit == Exit::AsExpected {
+        if cli.tier() == Some(Tier::Default) && shard == Shard::ALL && mutant.is_none() {
             verdict.paragraphs.extend(summary::not_exercised(&all));
         }
-        verdict.paragraphs.extend(summary::left_out(tier));
+        if is_brief && cli.tier() != Some(Tier::Sampled) {
+            verdict.paragraphs.push(summary::brief_limits(&all));
+        } else {
+            verdict.paragraphs.extend(summary::further_bounds(&all));
+            verdict.paragraphs.extend(cli.tier().and_then(summary::left_out));
+        }
     }
     summary::summary(console, &runner, &all, &vacuous, cli, is_brief, &verdict);
     if cli.print_expected {
@@ -154,6 +170,17 @@ fn fingerprint(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
+/// Returns the models of the plain actors that the command line selects. They come first in a whole run.
+fn clusters(cli: &Cli, mutant: Option<&Mutant>) -> Vec<&'static Cluster> {
+    let is_whole = cli.tier().is_some_and(|tier| tier != Tier::Sampled)
+        && mutant.is_none()
+        && cli.shard.is_none_or(|shard| shard.contains(0));
+    CLUSTERS
+        .iter()
+        .filter(|cluster| is_whole || cli.models.iter().any(|name| name == cluster.name))
+        .collect()
+}
+
 fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
     if cli.custom != Custom::default() {
         return Ok(vec![custom::model(&cli.custom)?]);
@@ -161,6 +188,7 @@ fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
     let Some(tier) = cli.tier() else {
         let named =
             cli.models.iter().enumerate().filter(|(at, name)| !cli.models[..*at].contains(name));
+        let named = named.filter(|(_, name)| Cluster::find(name).is_none());
         return named.map(|(_, name)| names::model(name)).collect();
     };
     let is_chosen = |model: &&Model| match tier {

@@ -5,11 +5,12 @@ use crate::{
     CliError, CommandResult, Exit,
     cli::Cli,
     console::{Console, Style, count, plural, seconds},
+    names,
     runner::{self, Panicked, SearchLimits, SearchRunner},
     summary::Conclusion,
 };
 use chinwag_models::{
-    engine::{Expectation, Interned, Report},
+    engine::{Interned, Report},
     model::{Family, Model},
     mutants::Mutant,
 };
@@ -27,8 +28,8 @@ pub fn verify(
     console: &Console,
 ) -> CommandResult {
     let outputs = [&cli.common.json, &cli.common.report, &cli.common.trace_dir];
-    if mutant.is_some() || outputs.iter().any(|path| path.is_some()) {
-        let reason = "--engine stateright has no --mutant, --json, --report or --trace-dir";
+    if outputs.iter().any(|path| path.is_some()) {
+        let reason = "--engine stateright has no --json, --report or --trace-dir";
         return Err(CliError(reason.into()));
     }
     let is_small =
@@ -39,10 +40,11 @@ pub fn verify(
     for model in models.iter().filter(|model| !cli.models.is_empty() || is_small(model)) {
         // The engine does not count the states before an immediate reply, and stateright would.
         let model = Model { eager: false, final_invariants: false, ..(*model).clone() };
-        let limits = SearchLimits { keep_going: true, states_max: None };
-        let report = runner.search(&runner::tables(&model, None), model.name, limits);
+        // A seeded bug can make a model endless.
+        let limits = SearchLimits { keep_going: true, states_max: mutant.map(|_| 10 * STATES_MAX) };
+        let report = runner.search(&runner::tables(&model, mutant), model.name, limits);
         let (exit, style, words) = match &report {
-            Ok(report) if report.is_exhaustive() => compare(&model, report),
+            Ok(report) if report.is_exhaustive() => compare(&model, mutant, report),
             Ok(_) => (Exit::CutOff, Style::Warn, "CUT OFF".into()),
             Err(Panicked(text)) => (Exit::Internal, Style::Bad, text.clone()),
         };
@@ -60,8 +62,8 @@ pub fn verify(
     let agreed = exits.iter().filter(|exit| **exit == Exit::AsExpected).count();
     let words = format!(
         "In {agreed} of {}, stateright found the same number of states, the same violations and the \
-         same situations as chinwag's engine ({}). If votes arrive at once, the numbers of states are not \
-         compared. Stateright judges no properties of the end of a run.",
+         same situations as chinwag's engine ({}). It judged every property, also convergence. \
+         Where votes arrive at once, the numbers of states are not compared.",
         plural(exits.len(), "model"),
         seconds(runner.seconds())
     );
@@ -70,11 +72,13 @@ pub fn verify(
     Ok(worst.unwrap_or(Exit::AsExpected))
 }
 
-fn compare(model: &Model, report: &Report) -> (Exit, Style, String) {
-    let checker = Interned::over(runner::tables(model, None)).checker().spawn_bfs().join();
+fn compare(model: &Model, mutant: Option<&Mutant>, report: &Report) -> (Exit, Style, String) {
+    let tables = runner::tables(model, mutant);
+    let properties = names::properties(tables.system());
+    let checker = Interned::over(tables).judging(properties).checker().spawn_bfs().join();
     let theirs: BTreeSet<_> = checker.discoveries().into_keys().collect();
-    let judged = report.findings.iter().filter(|f| f.property.expectation != Expectation::Finally);
-    let ours: BTreeSet<_> = judged.filter(|f| f.depth.is_some()).map(|f| f.property.name).collect();
+    let found = report.findings.iter().filter(|finding| finding.depth.is_some());
+    let ours: BTreeSet<_> = found.map(|finding| finding.property.name).collect();
     let unique = checker.unique_state_count() as u64;
     // Stateright also counts the states before a prompt vote, and without this bound the model is too large.
     let is_counted = !model.changes.prompt_votes;

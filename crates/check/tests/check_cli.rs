@@ -146,7 +146,7 @@ fn stateright_agrees_on_an_ordered_model() {
     let output = check(&["--engine", "stateright", "--model", "interest-retry"]);
 
     assert_exit(&output, 0);
-    assert!(stdout(&output).contains("368  holds in both"), "{}", stdout(&output));
+    assert!(stdout(&output).contains("530  holds in both"), "{}", stdout(&output));
 }
 
 #[test]
@@ -551,4 +551,26 @@ fn invalid_scenario_file_is_rejected_with_advice() {
     let marked = dir.join("marked.txt");
     fs::write(&marked, format!("\u{feff}{DIFFERS}")).expect("it can be written");
     assert_exit(&check(&["scenario", &marked.to_string_lossy()]), 1);
+}
+
+#[test]
+fn pictures_of_the_tutorial_are_current() {
+    let pictures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/pictures");
+    for (picture, command) in [
+        ("1-timestamps.svg", ["mutants", "does not wait for timestamps"]),
+        ("2-waiting.svg", ["mutants", "answers too early"]),
+        ("3-gossip.svg", ["mutants", "counts records that gossip omitted"]),
+        ("4-once.svg", ["mutants", "drops an identifier with its record"]),
+        ("5-crash.svg", ["mutants", "sends before it is durable"]),
+        ("6-bank.svg", ["show", "bank-naive"]),
+    ] {
+        let dir = directory(picture);
+
+        check(&[&command[..], &["--quiet", "--trace-dir", &dir.to_string_lossy()]].concat());
+
+        let mut files = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
+        let written = files.find(|path| path.extension().is_some_and(|end| end == "svg")).unwrap();
+        let is_current = fs::read(&written).unwrap() == fs::read(pictures.join(picture)).unwrap();
+        assert!(is_current, "copy {} to docs/pictures/{picture}", written.display());
+    }
 }

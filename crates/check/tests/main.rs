@@ -5,4 +5,5 @@ mod explorer;
 mod merge;
 mod mistyped;
 mod report;
+mod stateright;
 mod words;

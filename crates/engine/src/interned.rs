@@ -2,16 +2,17 @@
 //!
 //! The states are the packed search's, with one difference: with [`super::ModelOptions::eager`] an eager
 //! delivery is the only step of a state, so that the explorer shows it. Counts agree when that reduction is
-//! off, verdicts always. Fair continuations are not checked: properties that are expected `Finally` are left
-//! out.
+//! off, verdicts always. "The fair continuation of this state ends well" is a property of each state, so
+//! stateright can judge the ends of runs too: see [`Interned::judging`].
 
 use super::{
     cursor::{Changed, Cursor, GlobalStep},
     options::ModelOptions,
     packed::PackedState,
-    system::{ALWAYS_BITS, Evaluation, Expectation, System},
+    system::{Evaluation, Expectation, PropertyInfo, System, TERMINATION},
     tables::Tables,
     trace::{Action, Snapshot, action_of, snapshot},
+    visited::Visited,
     worker::Evaluator,
 };
 use stateright::{Model, Property};
@@ -24,11 +25,16 @@ use std::{
 /// A system and its tables as a model.
 pub struct Interned<S: System> {
     tables: Arc<Tables<S>>,
+    /// The properties that stateright gets.
+    properties: Vec<PropertyInfo>,
+    /// The states on the fair continuations that were followed. Each end is reported only once.
+    followed: Visited,
 }
 
+/// A clone follows all continuations again, so that a second search finds the same violations.
 impl<S: System> Clone for Interned<S> {
     fn clone(&self) -> Self {
-        Interned { tables: self.tables.clone() }
+        Interned::over(self.tables.clone()).judging(self.properties.clone())
     }
 }
 
@@ -38,9 +44,22 @@ impl<S: System> Interned<S> {
         Interned::over(Arc::new(Tables::new(system, rules)))
     }
 
-    /// The model over tables that may be in use elsewhere.
+    /// The model over tables that may be in use elsewhere. It has the properties that need no fair
+    /// continuation.
     pub fn over(tables: Arc<Tables<S>>) -> Self {
-        Interned { tables }
+        let mut properties = tables.system().properties().to_vec();
+        properties.retain(|property| property.expectation != Expectation::Finally);
+        Interned { tables, properties, followed: Visited::new() }
+    }
+
+    /// Returns the model with exactly these properties, which can be about the ends of runs.
+    pub fn judging(self, properties: Vec<PropertyInfo>) -> Self {
+        Interned { properties, ..self }
+    }
+
+    /// Returns the properties that stateright gets.
+    pub fn judged(&self) -> impl Iterator<Item = PropertyInfo> {
+        self.properties.iter().copied()
     }
 
     /// The tables.
@@ -60,8 +79,22 @@ impl<S: System> Interned<S> {
         *state.verdict.get_or_init(|| examine().verdict)
     }
 
+    /// Checks the ends of the fair continuations of a state, unless an earlier call has reached them.
+    fn check_end(&self, state: &InternedState<S>) -> Evaluation {
+        let examine = || {
+            let mut evaluator = Evaluator::new(Cursor::with_small_caches(&self.tables));
+            evaluator.follow(&state.packed, &self.followed)
+        };
+        *state.end.get_or_init(examine)
+    }
+
     fn state(&self, packed: PackedState) -> InternedState<S> {
-        InternedState { packed, tables: self.tables.clone(), verdict: OnceLock::new() }
+        InternedState {
+            packed,
+            tables: self.tables.clone(),
+            verdict: OnceLock::new(),
+            end: OnceLock::new(),
+        }
     }
 }
 
@@ -74,6 +107,7 @@ pub struct InternedState<S: System> {
     tables: Arc<Tables<S>>,
     /// Computed when first asked for: stateright asks once for each property.
     verdict: OnceLock<Evaluation>,
+    end: OnceLock<Evaluation>,
 }
 
 impl<S: System> InternedState<S> {
@@ -93,7 +127,7 @@ impl<S: System> Clone for InternedState<S> {
         let packed = self.packed.clone();
         let tables = self.tables.clone();
         let verdict = self.verdict.clone();
-        InternedState { packed, tables, verdict }
+        InternedState { packed, tables, verdict, end: self.end.clone() }
     }
 }
 
@@ -192,43 +226,67 @@ impl<S: System> Model for Interned<S> {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let properties = self.tables.system().properties().iter();
-        let known = properties.filter_map(|property| {
-            let bit = property.bit as usize;
-            match property.expectation {
-                Expectation::Always => Some(Property::always(property.name, Self::HOLDS[bit])),
-                Expectation::Sometimes => Some(Property::sometimes(property.name, Self::SEEN[bit])),
-                Expectation::Finally => None,
-            }
-        });
-        known.collect()
+        stateright_properties(self.judged())
     }
 }
 
-type Condition<S> = fn(&Interned<S>, &InternedState<S>) -> bool;
-
-/// stateright's conditions capture nothing: the bit has to be part of the function.
-fn holds<S: System, const BIT: u32>(model: &Interned<S>, state: &InternedState<S>) -> bool {
-    model.check(state).violated >> BIT & 1 == 0
+impl<S: System> Judge for Interned<S> {
+    fn is_found(&self, state: &InternedState<S>, is_witness: bool, bit: u32) -> bool {
+        if is_witness {
+            return self.check(state).seen >> bit & 1 == 1;
+        }
+        let is_of_end = |property: &PropertyInfo| {
+            property.bit == bit && property.expectation == Expectation::Finally
+        };
+        let verdict = if self.properties.iter().any(is_of_end) {
+            self.check_end(state)
+        } else {
+            self.check(state)
+        };
+        verdict.violated >> bit & 1 == 1
+    }
 }
 
-fn seen<S: System, const BIT: u32>(model: &Interned<S>, state: &InternedState<S>) -> bool {
-    model.check(state).seen >> BIT & 1 == 1
+/// A stateright model whose properties are the bits of an [`Evaluation`].
+pub trait Judge: Model {
+    /// Returns whether a state shows the witness with this bit, or else violates the property with this bit.
+    fn is_found(&self, state: &Self::State, is_witness: bool, bit: u32) -> bool;
 }
 
-/// `function::<S, 0>` to `function::<S, 63>`, and further ones.
-macro_rules! for_each_bit {
-    ($function:ident: $($bit:literal)*) => { [$($function::<S, $bit>),*] };
-    ($function:ident, and $($more:literal)*) => {
-        for_each_bit!($function:
-            0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31
-            32 33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60
-            61 62 63 $($more)*)
+/// Returns the same properties for stateright.
+pub fn stateright_properties<M: Judge>(
+    properties: impl Iterator<Item = PropertyInfo>,
+) -> Vec<Property<M>> {
+    // Stateright's conditions capture nothing, so each bit needs a function of its own. The lengths of the
+    // arrays ensure that none is missing.
+    macro_rules! for_each_bit {
+        ($function:ident, $($high:literal)*) => {
+            [$([
+                $function::<M, { $high * 8 }>, $function::<M, { $high * 8 + 1 }>,
+                $function::<M, { $high * 8 + 2 }>, $function::<M, { $high * 8 + 3 }>,
+                $function::<M, { $high * 8 + 4 }>, $function::<M, { $high * 8 + 5 }>,
+                $function::<M, { $high * 8 + 6 }>, $function::<M, { $high * 8 + 7 }>,
+            ]),*]
+        };
+    }
+    let holds: [[Condition<M>; 8]; (TERMINATION as usize + 1) / 8] =
+        for_each_bit!(holds, 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
+    let seen: [[Condition<M>; 8]; u64::BITS as usize / 8] = for_each_bit!(seen, 0 1 2 3 4 5 6 7);
+    let convert = |PropertyInfo { name, expectation, bit }| match expectation {
+        Expectation::Always | Expectation::Finally => {
+            Property::always(name, holds.as_flattened()[bit as usize])
+        }
+        Expectation::Sometimes => Property::sometimes(name, seen.as_flattened()[bit as usize]),
     };
+    properties.map(convert).collect()
 }
 
-impl<S: System> Interned<S> {
-    const HOLDS: [Condition<S>; ALWAYS_BITS as usize] = for_each_bit!(holds, and
-        64 65 66 67 68 69 70 71 72 73 74 75 76 77 78 79 80 81 82 83 84 85 86 87);
-    const SEEN: [Condition<S>; 64] = for_each_bit!(seen, and);
+type Condition<M> = fn(&M, &<M as Model>::State) -> bool;
+
+fn holds<M: Judge, const BIT: u32>(model: &M, state: &M::State) -> bool {
+    !model.is_found(state, false, BIT)
+}
+
+fn seen<M: Judge, const BIT: u32>(model: &M, state: &M::State) -> bool {
+    model.is_found(state, true, BIT)
 }

@@ -41,7 +41,7 @@ mod worker;
 
 pub use dead_messages::{Checked, DeadMessageError, DeadReason, check_dead};
 pub use fair::FAIR_STEPS_MAX;
-pub use interned::{Interned, InternedState, Move};
+pub use interned::{Interned, InternedState, Judge, Move, stateright_properties};
 pub use local_transitions::{LocalTransition, Trigger};
 pub use options::{ModelOptions, Network, Options};
 pub use replay::{replay, replay_to};

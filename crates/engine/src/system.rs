@@ -8,9 +8,6 @@ pub const NODES_MAX: usize = 16;
 /// The bit of [`Evaluation::violated`] that is the engine's own: "gossip terminates".
 pub const TERMINATION: u32 = 127;
 
-/// The number of bits for properties of all states. Stateright needs a function for each of them.
-pub(crate) const ALWAYS_BITS: u32 = 88;
-
 /// A system of communicating nodes: their behaviour and their properties.
 ///
 /// All methods must be pure functions. The engine calls each at most a few times for the same arguments and
@@ -236,7 +233,7 @@ pub struct PropertyInfo {
     /// The expectation.
     pub expectation: Expectation,
     /// The bit of `violated` for `Always` and `Finally`, of `seen` for `Sometimes`. It is below 64 for
-    /// `Sometimes`, below 88 for `Always`, and below [`TERMINATION`] for `Finally`.
+    /// `Sometimes`, and below [`TERMINATION`] otherwise.
     pub bit: u32,
 }
 
@@ -259,6 +256,6 @@ pub enum Expectation {
     /// The property holds in at least one state.
     Sometimes,
     /// No end of a fair continuation violates it: only `check_final` sets its bit, so it is checked only with
-    /// [`super::Options::liveness`], and never by [`super::Interned`].
+    /// [`super::Options::liveness`] or [`super::Interned::judging`].
     Finally,
 }

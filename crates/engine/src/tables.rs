@@ -6,8 +6,7 @@ use super::{
     arena::{Arena, Fingerprinted, Interner},
     options::{ModelOptions, Network},
     system::{
-        ALWAYS_BITS, Envelope, Evaluation, Expectation, NODES_MAX, Receivers, System, TERMINATION,
-        Transition,
+        Envelope, Evaluation, Expectation, NODES_MAX, Receivers, System, TERMINATION, Transition,
     },
 };
 use ahash::RandomState;
@@ -124,8 +123,7 @@ impl<S: System> Tables<S> {
         for property in system.properties() {
             let end = match property.expectation {
                 Expectation::Sometimes => u64::BITS,
-                Expectation::Always => ALWAYS_BITS,
-                Expectation::Finally => TERMINATION,
+                Expectation::Always | Expectation::Finally => TERMINATION,
             };
             assert!(property.bit < end, "{}: its bit must be below {end}", property.name);
         }

@@ -83,14 +83,18 @@ impl<'t, S: System> Evaluator<'t, S> {
             verdict = verdict.and(self.cursor.tables.system.check_idle(&locals));
         }
         if let Some(known) = known {
-            let fair_runner = &mut self.fair_runner;
-            let cursor = &mut self.cursor;
-            verdict = verdict.and(fair_runner.follow(cursor, state, known));
-            if self.may_lose {
-                verdict = verdict.and(fair_runner.follow_without_messages(cursor, state, known));
-            }
+            verdict = verdict.and(self.follow(state, known));
         }
         StateEvaluation { verdict, is_idle }
+    }
+
+    /// Follows the fair continuations of a state: with its messages, and without them if they can be lost.
+    pub fn follow(&mut self, state: &PackedState, known: &Visited) -> Evaluation {
+        let verdict = self.fair_runner.follow(&mut self.cursor, state, known);
+        if !self.may_lose {
+            return verdict;
+        }
+        verdict.and(self.fair_runner.follow_without_messages(&mut self.cursor, state, known))
     }
 }
 

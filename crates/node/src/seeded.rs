@@ -3,8 +3,8 @@
 //! A switch holds for one thread, so that runs with different bugs can share a process. A bug of the protocol
 //! is an entry of [`Rules`](chinwag_proto::Rules), or wraps the [`Steps`].
 
-use crate::protocol::{Effects, FrontEndState, Input, ManagerState};
-use chinwag_proto::{FrontEnd, ReplicaManager};
+use crate::protocol::ErasedService;
+use chinwag_proto::Steps;
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -25,7 +25,7 @@ pub enum SeededBug {
 
 thread_local! {
     static ACTIVE: Cell<Option<SeededBug>> = const { Cell::new(None) };
-    static STEPS: RefCell<Option<Rc<dyn Steps>>> = const { RefCell::new(None) };
+    static STEPS: RefCell<Option<Rc<dyn Steps<ErasedService>>>> = const { RefCell::new(None) };
 }
 
 /// Switches the bug off when it is dropped.
@@ -44,22 +44,13 @@ impl SeededBug {
     }
 }
 
-/// The steps of the protocol, with a seeded bug around them.
-pub trait Steps {
-    /// Does [`ReplicaManager::handle`], and returns the effects.
-    fn replica(&self, manager: &ReplicaManager, state: &mut ManagerState, input: Input) -> Effects;
-
-    /// Does [`FrontEnd::handle`], and returns the effects.
-    fn client(&self, front_end: &FrontEnd, state: &mut FrontEndState, input: Input) -> Effects;
-}
-
 /// Lets all hosts and sessions of the current thread take these steps.
-pub fn use_steps(steps: impl Steps + 'static) -> Guard {
+pub fn use_steps(steps: impl Steps<ErasedService> + 'static) -> Guard {
     STEPS.set(Some(Rc::new(steps)));
     Guard(())
 }
 
-pub(crate) fn steps() -> Option<Rc<dyn Steps>> {
+pub(crate) fn steps() -> Option<Rc<dyn Steps<ErasedService>>> {
     STEPS.with_borrow(Clone::clone)
 }
 

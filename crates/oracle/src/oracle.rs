@@ -11,7 +11,7 @@ use crate::{
 use chinwag_models::mutants::DriverMutation;
 use chinwag_proto::{
     Effects, Hashable, Input, ManagerState, Membership, Message, Replica, ReplicaManager,
-    RequestId, Sender, Timer, Timestamp,
+    RequestId, Sender, Steps, Timer, Timestamp,
 };
 use std::{cell::Cell, fmt::Debug, rc::Rc};
 
@@ -152,7 +152,7 @@ impl Oracle {
         input: &Input<S>,
     ) -> Result<(ManagerState<S>, Effects<S>), Mismatch> {
         let mut after = before.clone();
-        let fx = self.driver.get().replica_step(manager, &mut after, input.clone());
+        let fx = self.driver.get().replica(manager, &mut after, input.clone());
 
         let names = Names::of(&before.replica, before.causal.waiting.keys().copied(), Some(input));
         let Some((function, arguments)) = self.proved_call(manager, before, input, &names) else {

@@ -13,7 +13,7 @@ use crate::{
 };
 use chinwag_proto::{
     Change, Destination, Effects, Hashable, Input, ManagerState, Membership, Message, Order, Phase,
-    Replica, ReplicaManager, Sender, Sequencing, Timer,
+    Replica, ReplicaManager, Sender, Sequencing, Steps, Timer,
 };
 use std::{rc::Rc, sync::Arc};
 
@@ -60,7 +60,7 @@ impl Oracle {
         input: &Input<S>,
     ) -> Result<(ManagerState<S>, Effects<S>), Mismatch> {
         let mut after = before.clone();
-        let fx = self.driver.get().replica_step(manager, &mut after, input.clone());
+        let fx = self.driver.get().replica(manager, &mut after, input.clone());
 
         let names = Rc::new(Names::with_ordered(before, Some(input), &after, &fx.journal));
         let me = manager.id.0.into();

@@ -112,7 +112,7 @@ const HUNTED_IN: [&str; 9] = [
     "forged-timestamp",
     "forged-peer-entry",
     "monotonic-reads",
-    "pull",
+    "no-pulls",
     "client-messages",
     "set",
     "fragments",

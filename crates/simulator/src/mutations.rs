@@ -5,11 +5,7 @@ pub use chinwag_models::mutants::runtime::{
     ClientMutation, DiskMutation, HostMutation, Mutation, StorageMutation, WireMutation,
 };
 use chinwag_models::mutants::{DriverMutation, Variant};
-use chinwag_node::{
-    protocol::{Effects, FrontEndState, Input, ManagerState},
-    seeded::{self, Guard, Steps},
-};
-use chinwag_proto::{FrontEnd, ReplicaManager};
+use chinwag_node::seeded::{self, Guard};
 
 use chinwag_models::{
     mutants::{Expected, MUTANTS, Mutant, simulated},
@@ -59,19 +55,7 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
 /// Puts the bug of a variant around the steps of all hosts and sessions of this thread, until the result is
 /// dropped.
 pub fn seed_steps(variant: Variant) -> Option<Guard> {
-    (variant.driver != DriverMutation::None).then(|| seeded::use_steps(Driver(variant.driver)))
-}
-
-struct Driver(DriverMutation);
-
-impl Steps for Driver {
-    fn replica(&self, manager: &ReplicaManager, state: &mut ManagerState, input: Input) -> Effects {
-        self.0.replica_step(manager, state, input)
-    }
-
-    fn client(&self, front_end: &FrontEnd, state: &mut FrontEndState, input: Input) -> Effects {
-        self.0.client_step(front_end, state, input)
-    }
+    (variant.driver != DriverMutation::None).then(|| seeded::use_steps(variant.driver))
 }
 
 /// Returns the message as changed by the bug, or `None` if it can no longer be encoded.

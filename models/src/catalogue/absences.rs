@@ -27,6 +27,8 @@ pub const TRIM_DUPLICATES: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
     changes: Changes::of(&[Renew.at(0)]).with_trims(&[0]).with_gossip(&[(1, 0)]),
+    pulls: false,
+    relays: false,
     expected_size: (62_408, 25),
     ..DEFAULTS
 };
@@ -43,7 +45,7 @@ pub const ABSENCE: Model = Model {
         .with_trims(&[0, 1])
         .with_gossip(&[(0, 2)])
         .with_prompt_votes(),
-    expected_size: (7_336, 19),
+    expected_size: (7_296, 19),
     ..DEFAULTS
 };
 
@@ -54,6 +56,7 @@ pub const REPAIR: Model = Model {
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     changes: Changes::of(&[Renew.at(0)]).with_repairs(&[(1, 0)]),
+    relays: false,
     expected_size: (62_599, 29),
     ..DEFAULTS
 };
@@ -66,7 +69,7 @@ pub const REPAIR_IMMEDIATE: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("id"),
     changes: Changes::of(&[Renew.at(0)]).with_repairs(&[(1, 0)]).with_gossip(&[]),
-    expected_size: (5_075, 26),
+    expected_size: (5_069, 26),
     ..DEFAULTS
 };
 
@@ -103,7 +106,7 @@ pub const PERIODS_DUPLICATES: Model = Model {
     changes: Changes::of(&[EndPeriod.at(0), EndPeriod.at(0), EndPeriod.at(0)])
         .with_gossip(&[(1, 0)])
         .with_prompt_votes(),
-    expected_size: (6_180, 18),
+    expected_size: (8_887, 18),
     ..DEFAULTS
 };
 
@@ -115,7 +118,7 @@ pub const PERIODS_FORCED: Model = Model {
     copies: 1,
     retries: 1,
     service: ServiceKind::Bank("w"),
-    expected_size: (4_440, 16),
+    expected_size: (5_806, 17),
     ..PERIODS_DUPLICATES
 };
 
@@ -127,6 +130,6 @@ pub const OUTVOTED: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("w"),
     changes: Changes::of(&[Renew.at(0)]).with_outvoted(0).with_gossip(&[]),
-    expected_size: (38_180, 33),
+    expected_size: (68_872, 36),
     ..DEFAULTS
 };

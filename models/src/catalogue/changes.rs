@@ -16,7 +16,7 @@ pub const JOIN: Model = Model {
     scripts: &["uq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1]]),
     changes: Changes::of(&[Join.at(0)]),
-    expected_size: (22_762, 31),
+    expected_size: (41_352, 35),
     ..DEFAULTS
 };
 
@@ -27,6 +27,7 @@ pub const JOIN_TWO: Model = Model {
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[1]),
     changes: Changes::of(&[Join.at(0)]).with_gossip(&[(1, 0), (0, 1), (0, 2)]).with_prompt_votes(),
+    relays: false,
     expected_size: (66_947, 35),
     ..DEFAULTS
 };
@@ -40,7 +41,8 @@ pub const JOIN_DUPLICATES: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
     changes: Changes::of(&[Join.at(0)]).with_gossip(&[(0, 1)]),
-    expected_size: (50_203, 33),
+    relays: false,
+    expected_size: (89_479, 33),
     ..DEFAULTS
 };
 
@@ -53,7 +55,7 @@ pub const JOIN_IMMEDIATE: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("id"),
     changes: Changes::of(&[Join.at(0)]).with_gossip(&[(0, 1)]),
-    expected_size: (2_834, 27),
+    expected_size: (2_865, 27),
     ..DEFAULTS
 };
 
@@ -76,7 +78,7 @@ pub const LEAVE: Model = Model {
     scripts: &["uq"],
     crashes: &[1, 1],
     changes: Changes::of(&[Leave(0).at(0)]).with_early_end(),
-    expected_size: (23_992, 20),
+    expected_size: (44_230, 23),
     ..DEFAULTS
 };
 
@@ -86,7 +88,7 @@ pub const LEAVE_BOTH: Model = Model {
     purpose: "the last two members, which both want to leave",
     scripts: &["u"],
     changes: Changes::of(&[Leave(0).at(0), Leave(1).at(1)]),
-    expected_size: (2_947, 16),
+    expected_size: (3_327, 18),
     ..DEFAULTS
 };
 
@@ -109,7 +111,7 @@ pub const LEAVE_FORCED: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("w"),
     changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
-    expected_size: (3_637, 21),
+    expected_size: (3_693, 21),
     ..DEFAULTS
 };
 
@@ -150,7 +152,7 @@ pub const LEAVE_ONLY_COPY: Model = Model {
     changes: Changes::of(&[Renew.at(2), Leave(1).at(1), Expel(0).at(2).after(1)])
         .with_gossip(&[(0, 1)])
         .with_prompt_votes(),
-    expected_size: (78, 8),
+    expected_size: (73, 8),
     ..DEFAULTS
 };
 
@@ -161,7 +163,7 @@ pub const REMOVE: Model = Model {
     scripts: &["uuq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1, 1]]),
     changes: Changes::of(&[Expel(0).at(1)]),
-    expected_size: (3_002, 21),
+    expected_size: (27_616, 30),
     ..DEFAULTS
 };
 
@@ -184,7 +186,7 @@ pub const REMOVE_THREE: Model = Model {
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     changes: Changes::of(&[Lose(0).at(1)]).with_gossip(&[(0, 2), (2, 1)]),
-    expected_size: (3_488, 26),
+    expected_size: (3_642, 26),
     ..DEFAULTS
 };
 
@@ -196,7 +198,7 @@ pub const REMOVE_FOUR: Model = Model {
     changes: Changes::of(&[Expel(0).at(1)])
         .with_gossip(&[(0, 3), (3, 1), (2, 1)])
         .with_prompt_votes(),
-    expected_size: (230, 17),
+    expected_size: (258, 17),
     ..REMOVE_THREE
 };
 
@@ -206,7 +208,7 @@ pub const REMOVE_FRAGMENTS: Model = Model {
     purpose: "the same with two records, which travel in fragments",
     scripts: &["uu"],
     records_per_gossip_max: 1,
-    expected_size: (4_097, 28),
+    expected_size: (64_190, 38),
     ..REMOVE_FOUR
 };
 
@@ -218,6 +220,8 @@ pub const REMOVE_DUPLICATES: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
     changes: Changes::of(&[Expel(0).at(1)]).with_prompt_votes(),
+    pulls: false,
+    relays: false,
     expected_size: (60_141, 25),
     ..DEFAULTS
 };
@@ -232,7 +236,7 @@ pub const REMOVE_IMMEDIATE: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("di"),
     changes: Changes::of(&[Expel(0).at(1)]).with_gossip(&[(0, 3), (1, 3)]).with_prompt_votes(),
-    expected_size: (1_771, 19),
+    expected_size: (1_892, 20),
     ..DEFAULTS
 };
 
@@ -268,7 +272,7 @@ pub const RECOVER: Model = Model {
     name: "recover",
     purpose: "one of two members continues alone, while a session uses both",
     changes: Changes::of(&[Recover(&[1]).at(1)]),
-    expected_size: (1_433, 18),
+    expected_size: (5_956, 27),
     ..REMOVE
 };
 
@@ -280,7 +284,7 @@ pub const RECOVER_FOUR: Model = Model {
     changes: Changes::of(&[Recover(&[2, 3]).at(2), Recover(&[2, 3]).at(3)])
         .with_gossip(&[(0, 3), (3, 2)])
         .with_prompt_votes(),
-    expected_size: (302, 12),
+    expected_size: (384, 13),
     ..REMOVE_THREE
 };
 
@@ -289,7 +293,7 @@ pub const RECOVER_SPLIT: Model = Model {
     name: "recover-split",
     purpose: "one of three members continues alone, while the others renew their group",
     changes: Changes::of(&[Renew.at(0), Recover(&[2]).at(2)]).with_gossip(&[(0, 2)]),
-    expected_size: (23_791, 21),
+    expected_size: (23_529, 21),
     ..REMOVE_THREE
 };
 
@@ -298,7 +302,7 @@ pub const RECOVER_FORCED: Model = Model {
     name: "recover-forced",
     purpose: "one of two members continues alone, during withdrawals at both",
     changes: Changes::of(&[Recover(&[1]).at(1)]).with_gossip(&[(0, 1)]),
-    expected_size: (3_351, 20),
+    expected_size: (4_095, 22),
     ..LEAVE_FORCED
 };
 

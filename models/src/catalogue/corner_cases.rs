@@ -22,6 +22,8 @@ pub const LIMIT_UPDATES: Model = Model {
     scripts: &["uu", "uu"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[0, 1]]),
     limits: LOW_LIMITS,
+    pulls: false,
+    relays: false,
     expected_size: (47_245, 31),
     ..DEFAULTS
 };
@@ -33,6 +35,7 @@ pub const LIMIT_BACKLOG: Model = Model {
     scripts: &["uu", "uu"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     limits: Limits { gossip_bytes: 1, discard_bytes: 1, ..Limits::STANDARD },
+    relays: false,
     expected_size: (55_365, 31),
     ..DEFAULTS
 };
@@ -45,7 +48,7 @@ pub const LIMIT_LAG: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     batch: 1,
     limits: Limits { batch_lag: 1, discard_records: 1, ..Limits::STANDARD },
-    expected_size: (447, 20),
+    expected_size: (559, 22),
     ..DEFAULTS
 };
 
@@ -57,7 +60,7 @@ pub const LIMIT_QUERIES: Model = Model {
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[0, 1]]),
     limits: LOW_LIMITS,
     retries: 1,
-    pulls: true,
+    relays: false,
     expected_size: (119_988, 26),
     ..DEFAULTS
 };
@@ -69,6 +72,7 @@ pub const LIMIT_IN_FLIGHT: Model = Model {
     scripts: &["aiii"],
     replica_choice: ReplicaChoice::Home(&[0]),
     limits: LOW_LIMITS,
+    relays: false,
     expected_size: (97_321, 25),
     ..DEFAULTS
 };
@@ -80,7 +84,7 @@ pub const CONCURRENT_RETRIES: Model = Model {
     scripts: &["ii"],
     replica_choice: ReplicaChoice::Home(&[0]),
     retries: 2,
-    expected_size: (32_865, 23),
+    expected_size: (55_209, 29),
     ..DEFAULTS
 };
 
@@ -93,7 +97,7 @@ pub const LONG_TIMESTAMPS: Model = Model {
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
-    expected_size: (17_197, 27),
+    expected_size: (87_590, 36),
     ..DEFAULTS
 };
 
@@ -106,7 +110,6 @@ pub const GOSSIP_FAN_OUT: Model = Model {
     replica_choice: ReplicaChoice::Route(&[&[2, 0]]),
     links: Links::Only(&[(0, 1), (0, 2), (2, 0)]),
     batch: 1,
-    pulls: true,
     expected_size: (4_797, 22),
     ..DEFAULTS
 };
@@ -140,7 +143,7 @@ pub const BLOCKED_UPDATE: Model = Model {
     scripts: &["u", "u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1, 1]),
     forges_dependencies: true,
-    expected_size: (5_791, 21),
+    expected_size: (29_553, 28),
     ..DEFAULTS
 };
 
@@ -162,7 +165,7 @@ pub const RESTARTED_CLIENT: Model = Model {
     scripts: &["uuq"],
     replica_choice: ReplicaChoice::Home(&[0]),
     restarts: 1,
-    expected_size: (500, 16),
+    expected_size: (542, 16),
     ..DEFAULTS
 };
 
@@ -171,7 +174,7 @@ pub const CLIENT_MESSAGE_RACE: Model = Model {
     name: "client-message-race",
     purpose: "a client is told about an update while its own requests are in progress",
     scripts: &["ut1", "au"],
-    expected_size: (2_568, 17),
+    expected_size: (4_796, 21),
     ..DEFAULTS
 };
 
@@ -184,6 +187,7 @@ pub const TWO_BLOCKED_RECORDS: Model = Model {
     copies: 2,
     network: NetworkModel::CountsCopies,
     links: Links::Only(&[(1, 2)]),
+    pulls: false,
     expected_size: (6_579, 22),
     ..DEFAULTS
 };

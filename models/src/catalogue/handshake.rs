@@ -9,7 +9,7 @@ pub const CRASH: Model = Model {
     scripts: &["uq"],
     crashes: &[1, 1],
     restart: Restart::Handshake,
-    expected_size: (10_392, 18),
+    expected_size: (17_502, 21),
     ..DEFAULTS
 };
 
@@ -33,7 +33,7 @@ pub const OLD_VOTES: Model = Model {
     scripts: &["u"],
     service: ServiceKind::Bank("i"),
     restart: Restart::OldCopy,
-    expected_size: (3_129, 20),
+    expected_size: (4_661, 22),
     ..DEFAULTS
 };
 
@@ -47,6 +47,7 @@ pub const TWO_PEERS: Model = Model {
     replica_choice: ReplicaChoice::Home(&[1]),
     crashes: &[1],
     late_gossip: true,
+    relays: true,
     expected_size: (21_111, 18),
     ..CRASH
 };

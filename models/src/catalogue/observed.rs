@@ -10,7 +10,7 @@ pub const SUBSCRIBERS: Model = Model {
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
     crashes: &[1],
     subscribers: true,
-    expected_size: (18_140, 23),
+    expected_size: (77_968, 29),
     ..DEFAULTS
 };
 
@@ -22,7 +22,8 @@ pub const SUBSCRIBERS_SENT_TWICE: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
     subscribers: true,
-    expected_size: (26_613, 27),
+    relays: false,
+    expected_size: (59_045, 28),
     ..DEFAULTS
 };
 
@@ -45,7 +46,7 @@ pub const SETTLED: Model = Model {
     scripts: &["uu", "u"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
     service: ServiceKind::Settling("c"),
-    expected_size: (2_639, 21),
+    expected_size: (13_133, 28),
     ..DEFAULTS
 };
 
@@ -58,6 +59,7 @@ pub const HELD_REPLIES: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     ack_replicas: 2,
     crashes: &[1],
+    relays: false,
     expected_size: (13_259, 23),
     ..DEFAULTS
 };
@@ -68,6 +70,7 @@ pub const HELD_REPLIES_ALL: Model = Model {
     purpose: "a reply that waits until all three replicas have the update",
     ack_replicas: 3,
     crashes: &[],
-    expected_size: (601, 16),
+    relays: true,
+    expected_size: (26_075, 27),
     ..HELD_REPLIES
 };

@@ -11,6 +11,8 @@ pub const BANK: Model = Model {
     purpose: "a bank account whose withdrawals have one order",
     scripts: &["uu", "u"],
     service: ServiceKind::Bank("dww"),
+    pulls: false,
+    relays: false,
     expected_size: (1_148_497, 35),
     ..DEFAULTS
 };
@@ -22,6 +24,7 @@ pub const CRASH: Model = Model {
     scripts: &["u", "u"],
     views: 2,
     crashes: &[1, 1],
+    pulls: true,
     expected_size: (154_704, 25),
     ..BANK
 };
@@ -34,6 +37,7 @@ pub const THREE_REPLICAS: Model = Model {
     scripts: &["u", "u"],
     links: Links::Only(&[]),
     views: 2,
+    pulls: true,
     expected_size: (18_055, 24),
     ..BANK
 };
@@ -44,6 +48,7 @@ pub const INTEREST: Model = Model {
     purpose: "interest, which has one place among all updates",
     scripts: &["u", "uu"],
     service: ServiceKind::Bank("did"),
+    pulls: true,
     expected_size: (34_125, 29),
     ..BANK
 };
@@ -59,6 +64,8 @@ pub const LEADER_CHANGE: Model = Model {
     eager: true,
     // The model is large, but takes only a few seconds.
     fixed_tier: Some(Tier::Default),
+    pulls: false,
+    relays: false,
     expected_size: (1_060_328, 37),
     ..DEFAULTS
 };
@@ -84,6 +91,7 @@ pub const LEADER_RESTART: Model = Model {
     service: ServiceKind::Bank("w"),
     replica_choice: ReplicaChoice::Home(&[0, 0]),
     crashes: &[1],
+    relays: false,
     expected_size: (54_376, 28),
     ..DEFAULTS
 };
@@ -107,7 +115,8 @@ pub const INTEREST_CRASH: Model = Model {
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[1, 0]),
     crashes: &[0, 1],
-    expected_size: (6_588, 26),
+    relays: true,
+    expected_size: (12_752, 31),
     ..INTEREST
 };
 
@@ -121,7 +130,7 @@ pub const INTEREST_TAKEOVER: Model = Model {
     takeovers: true,
     views: 2,
     crashes: &[1],
-    expected_size: (24_858, 34),
+    expected_size: (99_577, 40),
     ..DEFAULTS
 };
 
@@ -146,6 +155,8 @@ pub const INTEREST_TWICE: Model = Model {
     service: ServiceKind::Bank("iwid"),
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     eager: true,
+    pulls: false,
+    relays: false,
     expected_size: (268_364, 42),
     ..DEFAULTS
 };
@@ -158,7 +169,7 @@ pub const INTEREST_RETRY: Model = Model {
     service: ServiceKind::Bank("i"),
     replica_choice: ReplicaChoice::Home(&[0]),
     retries: 1,
-    expected_size: (368, 18),
+    expected_size: (530, 20),
     ..DEFAULTS
 };
 
@@ -172,6 +183,7 @@ pub const COMPETING: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 2]),
     links: Links::Only(&[]),
     eager: true,
+    pulls: false,
     expected_size: (244_645, 31),
     ..DEFAULTS
 };
@@ -207,6 +219,7 @@ pub const FOUR_REPLICAS: Model = Model {
     replicas: 4,
     replica_choice: ReplicaChoice::Home(&[0, 3]),
     broken_links: &[(0, 3), (3, 0)],
+    pulls: true,
     expected_size: (9_348, 36),
     ..COMPETING
 };
@@ -275,6 +288,8 @@ pub const INTEREST_BLOCKED: Model = Model {
     replica_choice: ReplicaChoice::Route(&[&[0], &[1, 0]]),
     limits: Limits { barrier_tries: 1, ..Limits::STANDARD },
     eager: true,
+    pulls: false,
+    relays: false,
     expected_size: (78_773, 31),
     ..DEFAULTS
 };
@@ -310,6 +325,6 @@ pub const NAIVE_BANK: Model = Model {
     scripts: &["ut1u", "wu"],
     service: ServiceKind::NaiveBank,
     expected: ExpectedVerdict::Violated("replicas with equal updates give equal answers"),
-    expected_size: (11_703, 22),
+    expected_size: (75_475, 29),
     ..DEFAULTS
 };

@@ -13,6 +13,8 @@ pub const ANY_MEMBER: Model = Model {
     has_reader: true,
     scripts: &["uuq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1, 2]]),
+    pulls: false,
+    relays: false,
     expected_size: (31_597, 27),
     ..DEFAULTS
 };
@@ -26,7 +28,7 @@ pub const SENT_TWICE: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
     limits: Limits { reader_records: 1, ..Limits::STANDARD },
-    expected_size: (25_853, 25),
+    expected_size: (36_149, 27),
     ..DEFAULTS
 };
 
@@ -53,6 +55,7 @@ pub const CRASH: Model = Model {
     scripts: &["uuq"],
     crashes: &[UNLIMITED, UNLIMITED],
     network: NetworkModel::Lossy,
+    relays: false,
     expected_size: (133_768, 48),
     ..DEFAULTS
 };
@@ -65,6 +68,7 @@ pub const OPEN_VOTE: Model = Model {
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
     service: ServiceKind::Bank("dw"),
+    relays: false,
     expected_size: (150_309, 34),
     ..DEFAULTS
 };

@@ -78,7 +78,7 @@ pub const LEASE_LEADER_CHANGE: Model = Model {
     elapsed_ms: &[2_000],
     views: 2,
     eager: true,
-    expected_size: (14_268, 27),
+    expected_size: (14_343, 27),
     ..EXPIRY
 };
 
@@ -118,7 +118,7 @@ pub const BATCHES: Model = Model {
     service: ServiceKind::Store("wdW"),
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     eager: true,
-    expected_size: (4_110, 24),
+    expected_size: (9_932, 30),
     ..DEFAULTS
 };
 
@@ -130,6 +130,6 @@ pub const BATCHES_SENT_TWICE: Model = Model {
     service: ServiceKind::Store("wd"),
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
-    expected_size: (17_197, 27),
+    expected_size: (87_590, 36),
     ..DEFAULTS
 };

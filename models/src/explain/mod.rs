@@ -262,6 +262,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     match model.links {
         Links::Mesh => {}
         Links::Ring => also(true, "gossip along a ring".to_owned()),
+        Links::Only([]) => also(true, "no gossip without a request".to_owned()),
         Links::Only(links) => {
             let links: Vec<_> = links.iter().map(|(a, b)| format!("rm{a} to rm{b}")).collect();
             also(true, format!("gossip only from {}", links.join(", ")));
@@ -275,7 +276,8 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     also(model.ack_replicas > 1, format!("replies wait for {} replicas", model.ack_replicas));
     also(model.subscribers, "subscribers at every position".to_owned());
     also(model.batch > 0, format!("gossip after {} updates", model.batch));
-    also(model.pulls, "replicas request missing records".to_owned());
+    also(!model.pulls, "unlike servers, no pulls".to_owned());
+    also(!model.has_relays(), "unlike servers, no relayed tables".to_owned());
     let fragments = model.records_per_gossip_max;
     let records = if fragments == 1 { "one record" } else { "few records" };
     also(fragments < usize::MAX, format!("{records} per message"));

@@ -5,7 +5,7 @@ use super::{ClientBug, CommitBug, ReplicaBug, replica::Step};
 use crate::store::StoreBug;
 use chinwag_proto::{
     Change, Destination, Effects, FrontEnd, FrontEndState, Input, ManagerState, Message, Replica,
-    ReplicaManager, Rules, Sequencing, Service, Timer, causal,
+    ReplicaManager, Rules, Sequencing, Service, Steps, Timer, causal,
 };
 
 /// The behaviour of a node's driver and disk: correct, or with a seeded bug.
@@ -96,16 +96,15 @@ impl EffectKind {
     }
 }
 
-impl DriverMutation {
-    /// Does [`ReplicaManager::start`].
-    pub fn start<S: Service>(
-        self,
+impl<S: Service> Steps<S> for DriverMutation {
+    fn start(
+        &self,
         manager: &ReplicaManager,
         saved: Replica<S>,
         fx: &mut Effects<S>,
     ) -> ManagerState<S> {
         let mut state = manager.start(saved, fx);
-        match self {
+        match *self {
             Self::Replica(bug) => bug.after_start(&mut state),
             Self::Drops(EffectKind::Timers) => fx.start_timers.clear(),
             _ => {}
@@ -113,15 +112,14 @@ impl DriverMutation {
         state
     }
 
-    /// Does [`ReplicaManager::handle`], and returns the effects.
-    pub fn replica_step<S: Service>(
-        self,
+    fn replica(
+        &self,
         manager: &ReplicaManager,
         state: &mut ManagerState<S>,
         input: Input<S>,
     ) -> Effects<S> {
         let mut fx = Effects::default();
-        match self {
+        match *self {
             Self::Replica(bug) => {
                 let before = state.clone();
                 bug.step(&mut Step { manager: manager.clone(), before, state, fx: &mut fx }, input);
@@ -150,15 +148,14 @@ impl DriverMutation {
         fx
     }
 
-    /// Does [`FrontEnd::handle`], and returns the effects.
-    pub fn client_step<S: Service>(
-        self,
+    fn client(
+        &self,
         front_end: &FrontEnd,
         state: &mut FrontEndState<S>,
         input: Input<S>,
     ) -> Effects<S> {
         let mut fx = Effects::default();
-        match self {
+        match *self {
             Self::Client(bug) => bug.step(front_end, state, input, &mut fx),
             Self::Drops(kind) => {
                 front_end.handle(state, input.clone(), &mut fx);
@@ -168,7 +165,9 @@ impl DriverMutation {
         }
         fx
     }
+}
 
+impl DriverMutation {
     /// Does [`Replica::commit`], to replay a journal.
     pub fn commit<S: Service>(self, replica: &mut Replica<S>, rules: &Rules, change: &Change<S>) {
         match self {

@@ -9,7 +9,7 @@ use crate::{
 };
 use chinwag_proto::{
     Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message,
-    Refusal, ReplicaId, Request, RequestId, Sender, Timestamp,
+    Refusal, ReplicaId, Request, RequestId, Sender, Steps, Timestamp,
 };
 
 /// The next action of a client.
@@ -236,7 +236,7 @@ impl ClientNode {
         let mut own = Effects::default();
         let node = self.protocol_node(local);
         let checked = panics::catch(self.step_properties, || {
-            own = self.driver.client_step(&node, &mut local.state, input.clone());
+            own = self.driver.client(&node, &mut local.state, input.clone());
             let after = &local.state;
             let step = ClientStep { node: &node, before: &before, input: &input, after, fx: &own };
             if self.step_properties { step.check() } else { 0 }

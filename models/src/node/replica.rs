@@ -17,7 +17,7 @@ use crate::{
 use chinwag_proto::{
     Change, Destination, Effects, Event, Gossip, HeldReplies, Input, LogRecord, ManagerState,
     Message, Order, RecordKey, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service,
-    Timer, Timestamp,
+    Steps, Timer, Timestamp,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -260,7 +260,7 @@ impl ReplicaNode {
         }
         next.late |= self.tracks_late_duplicates && is_late_duplicate(local, &input);
         let node = &self.node;
-        fx.append(self.driver.replica_step(node, &mut next.state, input.clone()));
+        fx.append(self.driver.replica(node, &mut next.state, input.clone()));
         fx.assert_no_panic();
         let before = &local.state;
         let after = &next.state;

@@ -172,6 +172,7 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Pair "an update is applied at two replicas"                                           => witnesses::an_update_is_applied_at_two;
     Sometimes Pair "an ordered update is applied at two replicas"                                   => witnesses::an_ordered_update_is_applied_at_two;
     Sometimes Pair "an immediate update is applied at two replicas"                                 => witnesses::an_immediate_update_is_applied_at_two;
+    Sometimes Node "a bank has money"                                                               => ordered::a_bank_has_money;
     Sometimes Pair "a replica knows that a peer has an update"                                      => witnesses::a_peer_is_known_to_hold;
     Sometimes Node "a client reads its own write"                                                   => witnesses::reads_own_write;
     Sometimes Node "a client reads twice"                                                           => witnesses::reads_again;

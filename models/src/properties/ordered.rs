@@ -44,6 +44,12 @@ pub fn no_overdraft(view: &View<'_>) -> bool {
     !values.any(|value| matches!(value, Value::Bank(account) if account.answer(&()) < 0))
 }
 
+/// The service is the bank, and a withdrawal could be granted.
+pub fn a_bank_has_money(view: &View<'_>) -> bool {
+    let mut values = view.replicas.iter().map(|(_, m)| &m.state.replica.value().value);
+    values.any(|value| matches!(value, Value::Bank(account) if account.answer(&()) > 0))
+}
+
 /// Each position of the total order has one update, with one decision, and replicas apply them in this order.
 /// See `docs/properties.md#ordered-updates-run-in-the-same-order-everywhere`.
 pub fn same_order(view: &View<'_>) -> bool {

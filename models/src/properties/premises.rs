@@ -45,10 +45,10 @@ const PREMISES: &[(Premise, &[&str])] = &[
             "ordered updates run in the same order everywhere",
             "an ordered update has one outcome",
             "an ordered update survives the loss of a replica",
-            "no balance is ever negative",
             "the vote takes each step that is due",
         ],
     ),
+    (Premise::Witness("a bank has money"), &["no balance is ever negative"]),
     (
         Premise::Witness("two proposals compete for one position"),
         &[

@@ -78,6 +78,8 @@ impl<F: SystemUnderTest> Cluster<F> {
             crashes: &[UNLIMITED; 16],
             tracks_late_duplicates: true,
             step_properties: false,
+            pulls: false,
+            relays: false,
             ..DEFAULTS
         };
         Self {

@@ -18,6 +18,8 @@ pub enum Command {
     Fragments,
     /// Replicas request missing updates.
     Pulls,
+    /// Gossip carries timestamp tables.
+    Relays,
     /// Each replica gossips to the next only.
     Ring,
     /// Adds a gossip link. Replicas then send gossip only along the listed links.
@@ -210,6 +212,7 @@ impl Command {
             ["replicas", n] => Self::Replicas(some(n, "replica")?),
             ["fragments"] => Self::Fragments,
             ["pulls"] => Self::Pulls,
+            ["relays"] => Self::Relays,
             ["ring"] => Self::Ring,
             ["no", "links"] => Self::NoLinks,
             ["link", from, "->", to] => Self::Link(number(from)?, number(to)?),

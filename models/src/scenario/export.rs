@@ -111,6 +111,7 @@ fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) 
     }
     also(model.batch > 0, format!("batch {}", model.batch));
     also(model.pulls, "pulls".into());
+    also(model.has_relays() && model.links != Links::Ring, "relays".into());
     also(model.records_per_gossip_max == 1, "fragments".into());
     also(mutant.is_some(), format!("bug {}", mutant.map_or("", |mutant| mutant.name)));
     also(claim.is_some(), format!("claim {}", claim.map_or("", |claim| claim.name)));

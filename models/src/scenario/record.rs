@@ -16,7 +16,7 @@ use crate::{
 impl<F: SystemUnderTest> Cluster<F> {
     /// The cluster in one line.
     pub(super) fn summary(&self) -> String {
-        let Model { replicas, links, batch, pulls, .. } = &self.model;
+        let Model { replicas, links, batch, pulls, relays, .. } = &self.model;
         let mut parts = vec![format!("{replicas} replicas")];
         let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
         also(*links == Links::Ring, "gossip along a ring".into());
@@ -25,6 +25,7 @@ impl<F: SystemUnderTest> Cluster<F> {
         also(!links.is_empty(), format!("gossip only from {}", links.join(", ")));
         also(*batch > 0, format!("gossip after {batch} updates"));
         also(*pulls, "replicas request missing records".into());
+        also(*relays, "gossip carries timestamp tables".into());
         also(self.fragments, "one record per message".into());
         parts.extend(self.bug.map(|bug| format!("seeded bug \"{}\"", bug.name)));
         parts.join("; ")

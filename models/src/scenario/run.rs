@@ -56,6 +56,7 @@ impl<F: SystemUnderTest> Run<F> {
             Command::Replicas(n) => cluster.set_up(|s| s.model.replicas = *n),
             Command::Fragments => cluster.set_up(|s| s.fragments = true),
             Command::Pulls => cluster.set_up(|s| s.model.pulls = true),
+            Command::Relays => cluster.set_up(|s| s.model.relays = true),
             Command::Ring => cluster.set_up(Cluster::set_ring),
             Command::Link(from, to) => {
                 cluster.set_up(|s| s.links.get_or_insert_default().push((*from, *to)))

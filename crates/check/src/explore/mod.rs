@@ -16,7 +16,7 @@ mod stateright;
 mod view;
 
 use crate::{
-    CliError, CommandResult,
+    CliError, CommandResult, Exit,
     cli::{Common, ExploreArgs},
     console::Console,
     input::STANDARD_INPUT,
@@ -24,7 +24,12 @@ use crate::{
     show::SCENARIO,
 };
 use chinwag_models::{
-    explain, model::Model, mutants::Mutant, render::FORMATS, scenario::ProtocolVariant,
+    actors::Cluster,
+    explain,
+    model::Model,
+    mutants::{Mutant, Variant},
+    render::FORMATS,
+    scenario::ProtocolVariant,
 };
 use explorer::Explorer;
 use location::Location;
@@ -65,15 +70,26 @@ impl StartPage {
     }
 }
 
-/// Serves both explorers until interrupted.
+/// Serves both explorers until interrupted. A model of the actors has only that of stateright.
 pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> CommandResult {
-    let explorer = Explorer::new(common);
-    let start_page = start_page(args)?;
     let unusable = |error: io::Error| {
         CliError(format!("port {} cannot be used: {error}; try --port", args.port))
     };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).map_err(unusable)?;
     let port = listener.local_addr().map_err(unusable)?.port();
+    if let Some(cluster) = args.what.as_deref().and_then(Cluster::find) {
+        let variant = names::optional_mutant(args.mutant.as_deref())?.map(|mutant| mutant.variant);
+        console.print_line(&format!("{}: {}", cluster.name, cluster.purpose));
+        console.print_line(&format!(
+            "http://127.0.0.1:{port}/  stateright's explorer (Ctrl-C to stop)"
+        ));
+        progress::end_on_interrupt();
+        drop(listener);
+        cluster.explore(variant.unwrap_or(Variant::CORRECT), (Ipv4Addr::LOCALHOST, port).into());
+        return Ok(Exit::AsExpected);
+    }
+    let explorer = Explorer::new(common);
+    let start_page = start_page(args)?;
     let stateright_port = next_port(port)?;
     console.print_line(&start_page.about);
     console.print_line(&format!("http://127.0.0.1:{port}/{}  (Ctrl-C to stop)", start_page.hash));

@@ -1,12 +1,16 @@
 //! stateright's explorer over a model of the catalogue, with states and diagrams for people.
 
-use crate::{actions, runner};
+use crate::{actions, names, runner, vacuity};
 use chinwag_models::{
-    engine::{Interned, InternedState, Move, PathStep, Stage, System as _, Trace},
+    engine::{
+        Interned, InternedState, Judge, Move, Options, PathStep, PropertyInfo, Stage, System as _,
+        Trace, stateright_properties,
+    },
     explain::{self, Action, Context},
     model::Model,
     mutants::Mutant,
-    render,
+    properties::is_step_property,
+    render, system,
     system::System,
 };
 use serde_json::Value;
@@ -18,10 +22,41 @@ use std::{
     sync::Arc,
 };
 
+/// The search for the properties that apply ends after this number of states.
+const STATES_MAX: u64 = 2_000_000;
+
 /// Serves the explorer on this port of the loopback until the process ends.
 pub fn serve(model: &Model, mutant: Option<&'static Mutant>, port: u16, threads: usize) {
-    let explored = ExplorerModel { inner: Interned::over(runner::tables(model, mutant)), mutant };
-    explored.checker().threads(threads).serve((Ipv4Addr::LOCALHOST, port));
+    ExplorerModel::new(model, mutant).checker().threads(threads).serve((Ipv4Addr::LOCALHOST, port));
+}
+
+/// Returns the properties that apply to a model: a property whose situation occurs there, with or without the
+/// seeded bug, or that the bug violates. If the model is too large to tell, all of them apply.
+fn applicable(model: &Model, mutant: Option<&Mutant>) -> Vec<PropertyInfo> {
+    let search = |mutant: Option<&Mutant>| {
+        let options = Options {
+            liveness: true,
+            keep_going: mutant.is_none(),
+            states_max: Some(STATES_MAX),
+            ..Options::default()
+        };
+        system::search(&runner::tables(model, mutant), &options, &mut |_| {})
+    };
+    let mut reports = vec![search(None)];
+    reports.extend(mutant.map(|mutant| search(Some(mutant))));
+    let mut properties = names::properties(runner::tables(model, None).system());
+    if reports[0].is_exhaustive() {
+        // Such a model does not look at single steps, so these properties could not fail there.
+        let has_steps = mutant.is_none_or(|mutant| mutant.adapt_model(model).step_properties);
+        properties.retain(|property| {
+            reports.iter().any(|report| {
+                report.finding(property.name).is_some_and(|finding| finding.depth.is_some())
+                    || vacuity::is_premise_met(report, property.name)
+                        && (has_steps || !is_step_property(property.name))
+            })
+        });
+    }
+    properties
 }
 
 /// The model that the explorer shows. Its name stands on the page.
@@ -66,6 +101,12 @@ fn is_empty(value: &Value) -> bool {
 }
 
 impl ExplorerModel {
+    fn new(model: &Model, mutant: Option<&'static Mutant>) -> Self {
+        let inner =
+            Interned::over(runner::tables(model, mutant)).judging(applicable(model, mutant));
+        Self { inner, mutant }
+    }
+
     fn system(&self) -> &System {
         self.inner.tables().system()
     }
@@ -135,31 +176,12 @@ impl stateright::Model for ExplorerModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let all = self.inner.properties().into_iter().zip(CONDITIONS);
-        let lifted = |(p, condition): (Property<Interned<System>>, Condition)| Property {
-            expectation: p.expectation,
-            name: p.name,
-            condition,
-        };
-        all.map(lifted).collect()
+        stateright_properties(self.inner.judged())
     }
 }
 
-type Condition = fn(&ExplorerModel, &Readable) -> bool;
-
-/// The `INDEX`-th property; stateright's conditions capture nothing, so it has to be part of the function.
-fn condition<const INDEX: usize>(model: &ExplorerModel, state: &Readable) -> bool {
-    let properties = model.inner.properties();
-    (properties[INDEX].condition)(&model.inner, &state.state)
+impl Judge for ExplorerModel {
+    fn is_found(&self, state: &Readable, is_witness: bool, bit: u32) -> bool {
+        self.inner.is_found(&state.state, is_witness, bit)
+    }
 }
-
-/// `condition::<0>` to `condition::<63>`.
-macro_rules! conditions {
-    ($($index:literal)*) => { [$(condition::<$index>),*] };
-}
-
-const CONDITIONS: [Condition; 64] = conditions!(
-    0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31
-    32 33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60
-    61 62 63
-);

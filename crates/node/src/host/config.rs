@@ -126,8 +126,6 @@ pub fn replica_manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManag
     let mut manager = ReplicaManager::new(ReplicaId(replica.id), config.membership());
     manager.addresses = config.replicas.clone();
     manager.batch = replica.gossip_batch;
-    // Two replicas may reach each other only through a third. The host omits the table while all is well.
-    manager.relays = true;
     if replica.durability.ack_replicas > 1 {
         // A reply waits for reports from peers, so they get the update at once.
         manager.batch = 1;
