@@ -1,6 +1,6 @@
 //! The replicas that the deployed client contacts, how often it does so, and its errors.
 
-use crate::support::blocking::Shared;
+use crate::support::blocking::{Shared, TestClient};
 use chinwag_node::{
     config::{Hedge, MissingDependencies, RequestPolicy},
     host::SILENT_AFTER,
@@ -247,6 +247,26 @@ fn dependencies_on_some_replica_are_not_reported_as_lost() {
     assert!(matches!(client.query(()), Err(ClientError::TimedOut)), "rm0 holds it, rm1 is silent");
     client.set_route(Route::Fastest);
     assert_eq!(client.query(()).unwrap(), 2);
+}
+
+#[test]
+fn blocked_query_names_the_replica_that_waits() {
+    let cluster = cluster(3);
+    cluster.isolate(&[2]);
+    let mut client = cluster.client_of(0, TIMEOUT);
+    client.update(1).unwrap();
+    let problem = |client: &mut TestClient<Counter>, route| {
+        client.set_route(route);
+        client.query(()).unwrap_err().to_string()
+    };
+
+    let bound = problem(&mut client, Route::Only(ReplicaId(2)));
+    // After a write on the other side too, no replica has all updates of the session.
+    client.update(1).unwrap();
+    let free = problem(&mut client, Route::Fastest);
+
+    assert!(bound.contains("rm2 has not received rm0's update 1, which"), "{bound}");
+    assert!(free.contains("rm0 has not received rm2's update 1, which"), "{free}");
 }
 
 #[test]

@@ -4,15 +4,18 @@ use crate::{session::OPERATIONS_MAX, wire::EncodeError};
 use chinwag_proto::{Refusal, ReplicaId, RequestId, encoding::DataError};
 use std::{borrow::Cow, fmt};
 
-/// Updates that a session has seen and that no answering replica has.
+/// Updates that a session has seen, and for which its request waits in vain.
 ///
-/// The updates may come back, if a replica that did not answer holds them.
+/// The updates may still arrive: after a partition, or with a replica that did not answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnavailableDependencies {
     /// The missing updates: one range for each origin.
     pub missing: Vec<MissingUpdates>,
     /// The replicas that answered.
     pub answered: Vec<ReplicaId>,
+    /// The replica that lacks the updates, although another one has them. `None` if no replica that answered
+    /// has them.
+    pub waiting_at: Option<ReplicaId>,
 }
 
 /// A range of the updates that one replica took from clients.
@@ -26,9 +29,13 @@ pub struct MissingUpdates {
     pub to: u64,
 }
 
-/// `rm0's updates 4..5 are on no replica that answered (rm1, rm2)`.
+/// `rm2 has not received rm0's updates 4..5, which this session has seen`.
 impl fmt::Display for UnavailableDependencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.waiting_at {
+            Some(replica) => write!(f, "{replica:?} has not received ")?,
+            None => write!(f, "this session depends on missing updates: ")?,
+        }
         for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
             let and = if i == 0 { "" } else { " and " };
             let whose = if *origin == ReplicaId::SEQUENCER {
@@ -41,6 +48,9 @@ impl fmt::Display for UnavailableDependencies {
             } else {
                 write!(f, "{and}{whose} updates {from}..{to}")?
             }
+        }
+        if self.waiting_at.is_some() {
+            return write!(f, ", which this session has seen");
         }
         let one = matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
         let who: Vec<_> = self.answered.iter().map(|replica| format!("{replica:?}")).collect();
@@ -127,11 +137,11 @@ pub enum ClientError {
     )]
     NoFence,
     /// The request cannot be served at present: it depends on updates that the session has seen, and no
-    /// replica that answered holds all of them. It has no effect: it is a query, or an update that each
+    /// replica that may serve it holds all of them. It has no effect: it is a query, or an update that each
     /// replica refused.
     ///
-    /// Try again when a replica with these updates is back. A new session does not depend on them.
-    #[error("dependency unavailable: this session depends on missing updates: {0}")]
+    /// Try again when the updates have arrived. A new session does not depend on them.
+    #[error("dependency unavailable: {0}. Try again later")]
     DependencyUnavailable(UnavailableDependencies),
     /// The answer exceeds the size limit.
     #[error(
@@ -155,7 +165,7 @@ pub enum ClientError {
         id: RequestId,
         /// Why a replica refused it, if one did.
         refused: Option<Refusal>,
-        /// The dependencies that no answering replica has, if this is the reason.
+        /// The dependencies that are missing, if this is the reason.
         missing: Option<UnavailableDependencies>,
     },
 }
@@ -188,7 +198,7 @@ fn unknown_cause(refused: &Option<Refusal>, missing: &Option<UnavailableDependen
     };
     match missing {
         None => cause,
-        Some(missing) => format!("{cause}; it depends on missing updates: {missing}"),
+        Some(missing) => format!("{cause}; {missing}"),
     }
 }
 

@@ -3,11 +3,11 @@
 
 use super::directory::{Contact, KnownGroup, ReplicaDirectory, SenderInfo};
 use crate::{
-    session::{ClientError, ClientSetup},
+    session::{ClientError, ClientSetup, MissingUpdates, UnavailableDependencies},
     transport::Link,
     wire::{Description, Readiness, Status},
 };
-use chinwag_proto::{Destination, ReplicaId};
+use chinwag_proto::{Destination, ReplicaId, Timestamp};
 use std::{net::SocketAddr, time::Duration};
 
 /// How often an active session measures the response times of other replicas. A session with a single
@@ -388,6 +388,34 @@ impl Replicas {
     /// Returns the replicas that have answered in this round, with their status.
     pub fn statuses(&self) -> impl Iterator<Item = (Contact, &Status)> {
         self.directory.in_use().filter_map(|replica| Some((replica, self.status(replica)?)))
+    }
+
+    /// Returns the updates in `prev` that keep all replicas on the route from serving a request.
+    ///
+    /// The replica that accepted an update can fail or be cut off before it sends the update to a peer.
+    /// Requests that depend on this update are then blocked at all other replicas. So a session asks all
+    /// replicas for their status when a request takes long, and reports the missing updates when it gives up.
+    pub fn missing_dependencies(&self, prev: &Timestamp) -> Option<UnavailableDependencies> {
+        let missing_in = |held: &Timestamp| {
+            let range = |(origin, to)| MissingUpdates { origin, from: held.get(origin) + 1, to };
+            prev.entries().map(range).filter(|range| range.from <= range.to).collect::<Vec<_>>()
+        };
+        let id_of = |replica| self.directory.id_of(replica);
+        let answered = self.statuses().filter_map(|(replica, _)| id_of(replica)).collect();
+        let mut anywhere = self.statuses().next()?.1.replica_ts.clone();
+        for (_, status) in self.statuses() {
+            anywhere.merge(&status.replica_ts);
+        }
+        let mut missing = missing_in(&anywhere);
+        let mut waiting_at = None;
+        if missing.is_empty() {
+            // One replica must have all updates. After writes on both sides of a partition, none does.
+            let usable = self.statuses().filter(|(replica, _)| self.is_on_route(*replica));
+            let lacks =
+                usable.map(|(replica, status)| (id_of(replica), missing_in(&status.replica_ts)));
+            (waiting_at, missing) = lacks.min_by_key(|(_, missing)| missing.len())?;
+        }
+        (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered, waiting_at })
     }
 
     /// Begins a round of status requests, in which replies to earlier ones do not count.

@@ -242,7 +242,17 @@ impl Subscription {
                 state.sent = None;
                 state.failures = 0;
                 let error = state.refusal.take().map(ClientError::Refused);
-                return Err(error.or(cx.replicas.address_error()).unwrap_or(ClientError::TimedOut));
+                let missing = cx.replicas.missing_dependencies(&state.poll.ts);
+                let silence =
+                    missing.map_or(ClientError::TimedOut, ClientError::DependencyUnavailable);
+                return Err(error.or(cx.replicas.address_error()).unwrap_or(silence));
+            }
+            // The replica may be waiting for dependencies. Only new statuses can show that.
+            if state.poll.ts.weight() > 0 {
+                if state.failures == 0 {
+                    cx.replicas.forget_statuses();
+                }
+                cx.replicas.request_all_statuses();
             }
             state.failures += 1;
         }

@@ -379,7 +379,7 @@ impl Attempts {
         self.is_abandoned = true;
     }
 
-    /// Returns the error of an update that ends now. `missing` are its dependencies that no replica reports.
+    /// Returns the error of an update that ends now. `missing` are its unavailable dependencies.
     pub fn update_error(
         &self,
         id: RequestId,
@@ -414,7 +414,12 @@ impl Attempts {
     fn blame(&self, missing: Option<UnavailableDependencies>) -> Option<UnavailableDependencies> {
         let is_refusal =
             self.is_refused_for_good() || self.last_refusal == Some(Refusal::DependencyFailed);
-        if is_refusal { None } else { missing }
+        // A replica often lags a little, so its lag does not explain a refusal such as that of a full disk.
+        let may_have_waited = matches!(
+            self.last_refusal,
+            None | Some(Refusal::Overloaded | Refusal::MissingDependency)
+        );
+        missing.filter(|missing| !is_refusal && (missing.waiting_at.is_none() || may_have_waited))
     }
 }
 

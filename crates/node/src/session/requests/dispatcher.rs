@@ -10,8 +10,8 @@ use crate::{
         reason_to_decline,
     },
     session::{
-        Acknowledged, ClientError, ClientSetup, Completion, Contact, Context, MissingUpdates,
-        OperationId, Output, Replicas, Route, Transmit, UnavailableDependencies,
+        Acknowledged, ClientError, ClientSetup, Completion, Contact, Context, OperationId, Output,
+        Route, Transmit,
     },
 };
 use chinwag_proto::{
@@ -246,7 +246,7 @@ impl Dispatcher {
             );
         }
         let number = self.number_of(id)?;
-        let missing = missing_dependencies(&self.state.in_flight[&number].prev, cx.replicas);
+        let missing = cx.replicas.missing_dependencies(&self.state.in_flight[&number].prev);
         let error = if self.is_query(number) {
             self.attempts[&number].query_error(missing)
         } else {
@@ -681,20 +681,4 @@ fn receivers_of(number: u64, receivers: &[(u64, Contact)]) -> Vec<Contact> {
 
 fn is_query(state: &FrontEndState, number: u64) -> bool {
     state.in_flight.get(&number).is_some_and(|sent| matches!(sent.request, Request::Query(_)))
-}
-
-/// Returns the updates in `prev` that no answering replica has.
-///
-/// A replica can acknowledge an update and fail permanently before it sends the update to a peer. Requests
-/// that depend on this update are then blocked at all other replicas. So a session asks all replicas for
-/// their status when a request takes long, and reports the missing updates when it gives up.
-fn missing_dependencies(prev: &Timestamp, replicas: &Replicas) -> Option<UnavailableDependencies> {
-    let missing_of = |(origin, to): (ReplicaId, u64)| {
-        let held = replicas.statuses().map(|(_, status)| status.replica_ts.get(origin)).max()?;
-        (held < to).then_some(MissingUpdates { origin, from: held + 1, to })
-    };
-    let missing: Vec<_> = prev.entries().filter_map(missing_of).collect();
-    let ids = replicas.statuses().filter_map(|(replica, _)| replicas.directory().id_of(replica));
-    let answered = ids.collect();
-    (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered })
 }
