@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
-    members, output, recover, repair, serve, status, store, top,
+    members, output, recover, repair, serve, services, status, store, top,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -28,10 +28,12 @@ macro_rules! commands {
 }
 
 commands! {
+    /// Run a cluster on this machine, or cut, delay and heal its links.
+    Cluster(cluster::ClusterArgs) => cluster::run;
     /// Run one replica.
     Serve(serve::ReplicaArgs) => serve::serve;
-    /// Run a cluster on this machine.
-    Cluster(cluster::ClusterArgs) => cluster::run;
+    /// Serve the HTTP API for clients that cannot reach the replicas.
+    Gateway(gateway::GatewayArgs) => gateway::run;
     /// Send an update, and wait until it is on disk.
     #[command(after_help = call::updates_help())]
     Update(call::UpdateArgs) => call::update;
@@ -42,22 +44,39 @@ commands! {
     #[command(after_help = call::queries_help())]
     Watch(call::WatchArgs) => call::watch;
     /// Run a command while holding a lock in the store.
-    #[command(after_help = store::ABOUT_LOCK)]
+    #[command(after_help = store::ABOUT_LOCK, hide = !services::has_store())]
     Lock(store::LockArgs) => store::lock;
     /// Print the keys of the store as JSON lines.
+    #[command(hide = !services::has_store())]
     Export(store::ExportArgs) => store::export;
     /// Write the keys of an export to the store.
+    #[command(hide = !services::has_store())]
     Import(store::ImportArgs) => store::import;
-    /// Serve the HTTP API for clients that cannot reach the replicas.
-    Gateway(gateway::GatewayArgs) => gateway::run;
+    /// Show the state of each replica.
+    Status(status::StatusArgs) => status::status;
+    /// Show the state of all replicas continuously.
+    Top(top::TopArgs) => top::run;
+    /// Find the problems of a cluster, and print their remedies.
+    Doctor(health::DoctorArgs) => health::doctor;
+    /// Measure the speed of a cluster, the limits of this machine, or the cost of gossip.
+    #[command(subcommand)]
+    Bench(crate::bench::BenchCommand) => crate::bench::run, if "bench";
+    /// Find the mistakes of the service with its samples.
+    #[command(after_help = crate::check::EXIT_CODES, hide = crate::check::is_hidden())]
+    Check(crate::check::CheckArgs) => crate::check::check, if "check";
+    /// List the members of a cluster.
+    Members(status::StatusArgs) => members::members;
+    /// Remove a member from a cluster.
+    #[command(after_help = members::ABOUT)]
+    Remove(members::RemoveArgs) => members::remove;
+    /// Continue with the members that answer, after a majority is lost for good.
+    #[command(after_help = recover::ABOUT)]
+    Recover(recover::RecoverArgs) => recover::recover;
     /// Create a key ring.
     Keygen(keys::KeygenArgs) => keys::generate;
     /// List or change the keys of a key ring.
     #[command(after_help = keys::ROTATION)]
     Keys(keys::KeysArgs) => keys::run;
-    /// Measure the speed of a cluster, the limits of this machine, or the cost of gossip.
-    #[command(subcommand)]
-    Bench(crate::bench::BenchCommand) => crate::bench::run, if "bench";
     /// Back up a running replica.
     #[command(after_help = backup::ABOUT)]
     Backup(backup::BackupArgs) => backup::backup;
@@ -70,26 +89,9 @@ commands! {
     /// Print the content of a data directory or a backup.
     #[command(after_help = directory::EXIT_CODES)]
     Dump(directory::DirectoryArgs) => directory::dump;
-    /// Show the state of each replica.
-    Status(status::StatusArgs) => status::status;
-    /// Show the state of all replicas continuously.
-    Top(top::TopArgs) => top::run;
-    /// List the members of a cluster.
-    Members(status::StatusArgs) => members::members;
-    /// Remove a member from a cluster.
-    #[command(after_help = members::ABOUT)]
-    Remove(members::RemoveArgs) => members::remove;
-    /// Continue with the members that answer, after a majority is lost for good.
-    #[command(after_help = recover::ABOUT)]
-    Recover(recover::RecoverArgs) => recover::recover;
     /// Replace the wrong value of a member with a copy of another member.
     #[command(after_help = repair::ABOUT)]
     Repair(repair::RepairArgs) => repair::repair;
-    /// Find the problems of a cluster, and print their remedies.
-    Doctor(health::DoctorArgs) => health::doctor;
-    /// Find the mistakes of the service with its samples.
-    #[command(after_help = crate::check::EXIT_CODES, hide = crate::check::is_hidden())]
-    Check(crate::check::CheckArgs) => crate::check::check, if "check";
     /// Print completions for a shell.
     #[command(hide = true)]
     Completions(generate::CompletionsArgs) => generate::completions;
@@ -97,6 +99,15 @@ commands! {
     #[command(hide = true)]
     Man(generate::ManArgs) => generate::man;
 }
+
+/// The headings in the help, each after the name of the first command below it.
+const HEADINGS: [(&str, &str); 5] = [
+    ("cluster", "Run"),
+    ("update", "Read and write"),
+    ("status", "Observe and test"),
+    ("members", "Members and keys"),
+    ("backup", "Stored data"),
+];
 
 /// A replicated data service that stays available when replicas cannot reach each other.
 #[derive(Parser)]
@@ -108,7 +119,25 @@ struct Cli {
 
 /// Returns the definition of the command line, with the name of this program in the help.
 pub fn command_line() -> clap::Command {
-    output::with_program_name(Cli::command())
+    let command = Cli::command();
+    let help = help_template(&command);
+    output::with_program_name(command.help_template(help))
+}
+
+/// Returns the layout of the help with the commands in groups, which clap cannot make.
+fn help_template(program: &clap::Command) -> String {
+    let header = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
+    let mut text = String::from("{about}\n\n{usage-heading} {usage}\n");
+    for command in program.get_subcommands().filter(|command| !command.is_hide_set()) {
+        let name = command.get_name();
+        if let Some((_, heading)) = HEADINGS.iter().find(|(first, _)| *first == name) {
+            text += &format!("\n{header}{heading}:{header:#}\n");
+        }
+        let about = command.get_about().unwrap_or_default();
+        text += &format!("  {literal}{name:8}{literal:#} {about}\n");
+    }
+    text + &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}")
 }
 
 /// Runs the command that the arguments of the process select.

@@ -91,6 +91,11 @@ pub fn all() -> &'static [ErasedSyntax] {
     SERVICES.get().expect("the program registers its services first")
 }
 
+/// Returns whether this program has the store, which some commands need.
+pub fn has_store() -> bool {
+    all().iter().any(|service| service.table.is::<Store>())
+}
+
 /// Returns the names of the services of this program.
 pub fn names() -> Vec<&'static str> {
     all().iter().map(|service| service.table.name()).collect()

@@ -40,13 +40,15 @@ fn check_names_the_remedy_for_a_wrong_option() {
 }
 
 #[test]
-fn only_the_program_of_a_service_lists_check() {
-    let lists_check = |mut program: Command| {
+fn help_groups_the_commands_that_work() {
+    let texts = ["Read and write:\n  update ", "\n  check ", "\n  lock ", "\n  export "];
+    let listed = |mut program: Command| {
         let help = text(&program.arg("--help").output().unwrap());
-        help.lines().any(|line| line.starts_with("  check "))
+        texts.map(|text| help.contains(text))
     };
 
-    assert_eq!([program("todo"), chinwag()].map(lists_check), [true, false]);
+    assert_eq!(listed(program("todo")), [true, true, false, false]);
+    assert_eq!(listed(chinwag()), [true, false, true, true]);
 }
 
 #[test]
