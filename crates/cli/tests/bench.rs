@@ -1,7 +1,7 @@
 //! The output and the files of `chinwag bench`. The tests do not judge the measurements, because these depend
 //! on the machine.
 
-use crate::common::processes::chinwag;
+use crate::common::processes::{chinwag, text};
 use serde_json::Value;
 use std::process::Output;
 
@@ -67,14 +67,20 @@ fn unknown_case_is_rejected_with_the_known_ones() {
 }
 
 #[test]
-fn gossip_benchmark_runs_its_own_cluster() {
+fn gossip_benchmark_prints_and_plots_each_case() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().to_str().unwrap();
-    let load = ["--updates", "100", "--gossip-interval-ms", "5"];
+    let svg = directory.path().join("cost.svg");
+    let files = ["--dir", directory.path().to_str().unwrap(), "--svg", svg.to_str().unwrap()];
+    let cases = ["gossip", "--replicas", "2,3", "--batch", "4", "--updates", "100"];
 
-    let output = bench(&[&["gossip", "--json", "--dir", path], &load[..]].concat());
+    let output = bench(&[&cases[..], &files, &["--gossip-interval-ms", "5"]].concat());
 
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(report["messages_per_update"].as_f64().unwrap() > 2.0, "{report}");
+    let table = text(&output);
+    let rows = table.lines().skip(2).map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let row = |row: Vec<&str>| {
+        assert!(row[2].parse::<f64>().unwrap() > 2.0, "{table}");
+        [row[0], row[1], row[3]].join(" ")
+    };
+    assert_eq!(rows.map(row).collect::<Vec<_>>(), ["2 4 2.25", "3 4 2.50"]);
+    assert!(std::fs::read_to_string(svg).unwrap().contains("R = 3: measured"));
 }

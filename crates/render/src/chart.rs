@@ -8,6 +8,9 @@ const SIZE: (u32, u32) = (800, 480);
 /// Width and height of a bar chart, in pixels.
 const BAR_CHART_SIZE: (u32, u32) = (240, 100);
 
+/// A line with more points than this is a curve, whose points get no marks.
+const MARKED_POINTS_MAX: usize = 100;
+
 /// Colours that people with a colour vision deficiency can distinguish.
 const COLOURS: [RGBColor; 4] =
     [RGBColor(0, 114, 178), RGBColor(230, 159, 0), RGBColor(213, 94, 0), RGBColor(0, 158, 115)];
@@ -108,13 +111,16 @@ fn draw(area: &Area<'_>, [x_name, y_name]: [&str; 2], scale: Scale, series: &[Se
     for one in series {
         let colour = COLOURS[one.colour % COLOURS.len()];
         let points = one.points.iter().map(|(x, y)| (*x, height(*y)));
-        let drawn = if one.dots {
-            chart.draw_series(points.map(|at| Circle::new(at, 3, colour.filled())))?
+        if one.dots {
+            let dot = move |(x, y)| Circle::new((x + 10, y), 3, colour.filled());
+            let dots = points.map(|at| Circle::new(at, 3, colour.filled()));
+            chart.draw_series(dots)?.label(&one.name).legend(dot);
         } else {
-            chart.draw_series(LineSeries::new(points, colour.stroke_width(2)).point_size(3))?
-        };
-        let legend = move |(x, y)| PathElement::new([(x, y), (x + 20, y)], colour);
-        drawn.label(&one.name).legend(legend);
+            let line = move |(x, y)| PathElement::new([(x, y), (x + 20, y)], colour);
+            let mark = if one.points.len() > MARKED_POINTS_MAX { 0 } else { 3 };
+            let curve = LineSeries::new(points, colour.stroke_width(2)).point_size(mark);
+            chart.draw_series(curve)?.label(&one.name).legend(line);
+        }
     }
     chart.configure_series_labels().background_style(WHITE).border_style(BLACK).draw()?;
     area.present()

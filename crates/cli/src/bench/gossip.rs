@@ -70,7 +70,7 @@ pub fn measure(
 ) -> Result<GossipReport, Box<dyn Error>> {
     let scratch = directory.join(format!("chinwag-bench-{}", std::process::id()));
     let result = (|| {
-        let visible = visibility_latency(gossip, &scratch.join("visible"))?;
+        let visible = visibility_latency(gossip, updates, &scratch.join("visible"))?;
         let converged = converge(gossip, updates, &scratch.join("converge"))?;
         let (messages, bytes, idle) = load(gossip, updates, &scratch.join("load"))?;
         let others = f64::from(gossip.replicas - 1);
@@ -84,13 +84,18 @@ pub fn measure(
             converged_ms: converged.as_secs_f64() * 1e3,
             updates,
             messages_per_update: messages as f64 / updates as f64,
-            formula: (gossip.batch > 0).then(|| 2.0 + others / f64::from(gossip.batch)),
+            formula: (gossip.batch > 0).then(|| formula(gossip.replicas, gossip.batch.into())),
             bytes_per_update_and_receiver: bytes as f64 / (updates as f64 * others.max(1.0)),
             idle_messages_per_round: idle,
         })
     })();
     let _ = std::fs::remove_dir_all(&scratch);
     result
+}
+
+/// Returns 2 + (R - 1)/G: the request, the reply, and a share of one gossip message to each peer.
+pub fn formula(replicas: u16, batch: f64) -> f64 {
+    2.0 + f64::from(replicas - 1) / batch
 }
 
 fn put(client: usize) -> ErasedOp {
@@ -107,13 +112,15 @@ fn get() -> ErasedQuery {
 
 fn visibility_latency(
     gossip: GossipSettings,
+    updates: u64,
     directory: &Path,
 ) -> Result<Histogram<u64>, Box<dyn Error>> {
     let cluster = Cluster::start(gossip, directory)?;
     cluster.connect();
     let mut client = cluster.client()?;
     let mut found = Histogram::new(3)?;
-    for trial in 0..200 {
+    let trials = (updates / 50).clamp(10, 200);
+    for trial in 0..trials {
         let start = Instant::now();
         client.set_route(Route::Only(ReplicaId(0)));
         client.update(put(0))?;
@@ -122,7 +129,7 @@ fn visibility_latency(
             client.query(get())?;
         }
         // The first trials are a warm-up, in which the peers find each other.
-        if trial >= 20 {
+        if trial >= trials / 10 {
             found.record(start.elapsed().as_micros() as u64)?;
         }
     }

@@ -63,12 +63,13 @@ pub enum BenchCommand {
 /// Options of `chinwag bench gossip`.
 #[derive(Args)]
 pub struct GossipArgs {
-    /// The number of replicas.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..=16))]
-    replicas: u16,
-    /// Also gossip after this number of updates; 0 turns this off.
-    #[arg(long, default_value_t = 10)]
-    batch: u32,
+    /// The number of replicas, R. Several numbers, separated by commas, are several cases.
+    #[arg(long, value_delimiter = ',', default_value = "3")]
+    #[arg(value_parser = clap::value_parser!(u16).range(2..=16))]
+    replicas: Vec<u16>,
+    /// Also gossip after this number of updates, G; 0 turns this off. Several numbers are several cases.
+    #[arg(long, value_delimiter = ',', default_value = "10")]
+    batch: Vec<u32>,
     /// The gossip interval, in milliseconds.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     gossip_interval_ms: u64,
@@ -78,9 +79,12 @@ pub struct GossipArgs {
     /// The directory for temporary data.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// Print JSON.
+    /// Print JSON, one object a line.
     #[arg(long)]
     json: bool,
+    /// Draw the messages per update and 2 + (R - 1)/G over G into this file, too: SVG.
+    #[arg(long)]
+    svg: Option<PathBuf>,
 }
 
 /// The cluster and the load.
@@ -149,19 +153,25 @@ pub fn run(bench: &BenchCommand) -> Result<(), CliError> {
 
 fn gossip(args: &GossipArgs) -> Result<(), CliError> {
     let every = Duration::from_millis(args.gossip_interval_ms);
-    let settings = GossipSettings { replicas: args.replicas, every, batch: args.batch };
-    let report = gossip::measure(settings, args.updates, &args.dir)
-        .map_err(|error| CliError::new(1, error))?;
-    let value = serde_json::to_value(&report).expect("numbers can be written");
-    match (args.json, value.as_object()) {
-        (false, Some(all)) => {
-            for (name, value) in all.iter() {
-                println!("{name:30} {value}");
-            }
-        }
-        _ => println!("{value}"),
+    if !args.json {
+        println!("{}", report::GOSSIP_HEAD);
     }
-    Ok(())
+    let mut rows = Vec::new();
+    for &replicas in &args.replicas {
+        for &batch in &args.batch {
+            let row =
+                gossip::measure(GossipSettings { replicas, every, batch }, args.updates, &args.dir)
+                    .map_err(|error| CliError::new(1, error))?;
+            if args.json {
+                println!("{}", serde_json::to_string(&row).expect("numbers can be written"));
+            } else {
+                println!("{}", report::gossip_line(&row));
+            }
+            rows.push(row);
+        }
+    }
+    let Some(path) = &args.svg else { return Ok(()) };
+    report::plot_cost(&rows, path).map_err(|reason| CliError::usage(format!("--svg: {reason}")))
 }
 
 /// Measures one case after the other.

@@ -1,9 +1,15 @@
 //! Reports measurements as text, JSON, CSV and diagrams.
 
-use super::load::{Load, Measurement};
+use super::{
+    gossip::{GossipReport, formula},
+    load::{Load, Measurement},
+};
 use chinwag_render::{Scale, Series, chart};
 use serde::Serialize;
 use std::{fmt::Write as _, path::Path};
+
+/// The number of straight pieces in the curve of a formula.
+const CURVE_STEPS: u32 = 100;
 
 /// One case, in numbers. Latencies in microseconds.
 #[derive(Clone, Debug, Serialize)]
@@ -112,5 +118,56 @@ pub fn plot(rows: &[Row], path: &Path) -> Result<(), String> {
     let series: Vec<_> = series.collect();
     let axes = ["requests answered a second", "latency, microseconds"];
     let svg = chart(axes[0], axes[1], Scale::Logarithmic, &series)?;
+    std::fs::write(path, svg).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// The head of the table that [`gossip_line`] makes.
+pub const GOSSIP_HEAD: &str = concat!(
+    "           messages per update  bytes per update   visible, us  backlog  idle messages\n",
+    " R     G  measured  2+(R-1)/G       and receiver    p50    p99       ms      per round",
+);
+
+/// One line of the table of gossip.
+pub fn gossip_line(row: &GossipReport) -> String {
+    format!(
+        "{:2} {:5} {:9.2} {:>10} {:18.0} {:6} {:6} {:8.0} {:14.1}",
+        row.replicas,
+        row.batch,
+        row.messages_per_update,
+        row.formula.map_or("-".into(), |formula| format!("{formula:.2}")),
+        row.bytes_per_update_and_receiver,
+        row.visible_p50_us,
+        row.visible_p99_us,
+        row.converged_ms,
+        row.idle_messages_per_round
+    )
+}
+
+/// Draws messages per update over G: for each number of replicas, the formula as a line and the measurements
+/// as dots.
+pub fn plot_cost(rows: &[GossipReport], path: &Path) -> Result<(), String> {
+    let rows: Vec<_> = rows.iter().filter(|row| row.batch > 0).collect();
+    let batches = || rows.iter().map(|row| row.batch);
+    let Some((first, last)) = batches().min().zip(batches().max()) else {
+        return Err("there is nothing to draw: use a --batch above 0".into());
+    };
+    let mut series = Vec::new();
+    for (colour, rows) in rows.chunk_by(|a, b| a.replicas == b.replicas).enumerate() {
+        let replicas = rows[0].replicas;
+        let steps = (0..=CURVE_STEPS).map(|step| f64::from(step) / f64::from(CURVE_STEPS));
+        let batches = steps.map(|share| f64::from(first) + f64::from(last - first) * share);
+        let points = batches.map(|batch| (batch, formula(replicas, batch))).collect();
+        let name = format!("R = {replicas}: 2 + (R - 1)/G");
+        series.push(Series { name, points, dots: false, colour });
+        let points = rows.iter().map(|row| (row.batch.into(), row.messages_per_update)).collect();
+        series.push(Series {
+            name: format!("R = {replicas}: measured"),
+            points,
+            dots: true,
+            colour,
+        });
+    }
+    let svg =
+        chart("G, updates per gossip message", "messages per update", Scale::Linear, &series)?;
     std::fs::write(path, svg).map_err(|error| format!("{}: {error}", path.display()))
 }
