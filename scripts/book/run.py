@@ -72,7 +72,7 @@ def script(commands):
         yield "status=$?"
         if command.in_background:
             if " cluster " in command.text:
-                yield f"for _ in $(seq 300); do grep -q 'rm0: ready' .book/{number}.out && break; sleep 0.1; done"
+                yield f"for _ in $(seq 300); do grep -q Ctrl-C .book/{number}.out && break; sleep 0.1; done"
             yield "sleep 0.5; kill -0 $! || status=1"
         yield f"echo $status >.book/{number}.status"
     yield "kill $(jobs -p) 2>/dev/null; wait"
@@ -200,7 +200,7 @@ def check(root, only=(), rewrite=False):
     book.check_links(root, texts, wrong.append)
     book.check_names(root, texts, wrong.append)
     book.check_summary(texts, wrong.append)
-    check_inline(texts, wrong.append)
+    check_inline({page: text for page, text in texts.items() if not only or page in only}, wrong.append)
     gate = open(os.path.join(root, ".ci/parts")).read()
     for page, text in texts.items():
         commands = book.parse(page, text, wrong.append)

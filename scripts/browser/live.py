@@ -97,6 +97,13 @@ def gossip_flows_and_all_become_equal(page, cluster):
         page.wait(says(f"[data-party={replica}] dl", "[2,0,0]"))
 
 
+def a_click_cuts_and_heals_a_link(page):
+    for button, cut in [("cut", 2), ("delay", 0), ("heal", 0)]:
+        page.click(f"#rm0-rm2 [name={button}]")
+        page.wait(f"document.querySelector('#rm0-rm2 [aria-pressed=true]').name === '{button}'")
+        page.wait(f"document.querySelectorAll('#ring .cut').length === {cut}")
+
+
 def a_stopped_peers_lag_is_seen(page, cluster):
     cluster.kill(1)
     cluster.add(0, "bread")
@@ -140,33 +147,27 @@ def it_pauses(page):
 
 
 def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
-    # Fill the page: rm1 blocks Ann's query on an update of the stopped rm0, while Bob's updates continue.
-    cluster.kill(1)
-    cluster.kill(2)
-    cluster.add(0, "tea")
-    cluster.stop(0)
-    cluster.start(1)
-    cluster.start(2)
-    query = cluster.command("query", 1)
+    # The partition of the README: rm2 blocks Ann's query on an update of rm0.
+    for link in ["rm0-rm2", "rm1-rm2"]:
+        page.click(f"#{link} [name=cut]")
+    page.wait("document.querySelectorAll('#ring .cut').length === 4")
+    cluster.add(0, "milk")
+    cluster.add(2, "tea", of="bob")
+    query = cluster.command("query", 2)
     page.wait(says("#about", "1 query is blocked"))
-    for element in ["figs", "rice"]:
-        cluster.add(2, element, of="bob")
-    page.wait(says("[data-link='rm2-rm0']", "lacks 2"))
-    page.wait(says("[data-link='rm2-rm1']", "in sync"))
+    page.wait(says("[data-link='rm2-rm0']", "lacks 1"))
     for name, width, height, dark in [("", 1280, 960, False), ("-dark", 1280, 960, True),
                                       ("-phone", 390, 844, False)]:
         page.look(width, height, dark)
         looks = page.evaluate("document.body.dataset.looks")
-        if pictures:
-            cluster.add(2, f"dates{name}", of="bob")
         page.wait(f"document.body.dataset.looks !== '{looks}'")
         widest = page.evaluate("document.scrollingElement.scrollWidth")
         assert widest <= width, f"live{name}: {widest} pixels wide"
         if pictures:
             page.picture(os.path.join(pictures, f"live{name}.png"))
     page.look(1280, 960)
-    cluster.go_on(0)
-    assert "tea" in query.communicate(timeout=PATIENCE)[0]
+    page.click("#rm0-rm2 [name=heal]")
+    assert "milk" in query.communicate(timeout=PATIENCE)[0]
     loaded = page.evaluate("performance.getEntriesByType('resource').map((entry) => entry.name).join(' ')")
     assert all(name.startswith(cluster.base) for name in loaded.split()), loaded
 
@@ -190,9 +191,16 @@ def main():
         try:
             page.look(1280, 960)
             gossip_flows_and_all_become_equal(page, cluster)
+            a_click_cuts_and_heals_a_link(page)
             a_stopped_peers_lag_is_seen(page, cluster)
             a_held_back_query_is_seen_and_leaves(page, cluster)
             it_pauses(page)
+            # A replica that was started by hand bypasses the links, so the partition needs a new start.
+            page.open("about:blank")
+            cluster.close()
+            cluster = Cluster(program, os.path.join(directory, "second"))
+            page.open(cluster.base)
+            page.wait(says("#about", "3 of 3 replicas answer"))
             it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures)
             assert page.problems == [], page.problems
             it_says_so_when_nothing_is_heard(page, cluster)

@@ -39,6 +39,8 @@ mod members;
 mod output;
 mod progress;
 mod recover;
+#[doc(hidden)]
+pub mod relay;
 mod repair;
 mod serve;
 mod services;

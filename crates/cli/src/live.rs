@@ -1,8 +1,17 @@
 //! `chinwag cluster --watch`: a page on loopback that shows the live state of the local replicas.
 //!
-//! The server queries the replicas over HTTP on demand, and keeps only the latest result.
+//! The server queries the replicas over HTTP on demand, and keeps only the latest result. It also takes the
+//! changes of links, from the page and from `chinwag cluster cut`.
 
-use crate::{cluster::replica_config, status};
+use crate::{
+    CliError,
+    cluster::{
+        START_TIMEOUT,
+        links::{Change, Links},
+        replica_config,
+    },
+    status,
+};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     session::KnownReplica,
@@ -12,6 +21,7 @@ use chinwag_proto::{Order, ReplicaId};
 use chinwag_reflect::view::{CARDS, STYLE};
 use chinwag_runtime::{
     client::QuicConnection,
+    files::replace_file,
     http::pages::{self as http, Request},
     net::SystemClock,
     telemetry::{
@@ -21,6 +31,7 @@ use chinwag_runtime::{
 };
 use serde_json::{Value, json};
 use std::{
+    fs,
     io::{self, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     path::{Path, PathBuf},
@@ -35,9 +46,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Maximum number of bytes to read from an answer. A valid answer is shorter, because its lists are bounded.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
+/// The file in the cluster's directory with the address of the page.
+const ADDRESS_FILE: &str = "watch";
+
 /// The last snapshot and its time. All open pages share it, so that more pages cost the replicas nothing.
 struct SnapshotCache {
     main: PathBuf,
+    links: Links,
     clock: SystemClock,
     last: Mutex<Option<(Duration, String)>>,
     /// The client that learns the members.
@@ -46,21 +61,56 @@ struct SnapshotCache {
 
 /// Serves the page on a free loopback port, and returns its address. `main` is the configuration of the
 /// cluster, in the same directory as those of the replicas.
-pub fn serve(main: &Path) -> io::Result<SocketAddr> {
+pub fn serve(main: &Path, links: Links) -> io::Result<SocketAddr> {
     let clock = SystemClock::default();
     let config = Config::read(main).map_err(io::Error::other)?;
     let client = Mutex::new(status::client(&config, ANSWER_TIMEOUT).map_err(io::Error::other)?);
-    let cache = SnapshotCache { main: main.into(), clock, last: Mutex::default(), client };
-    let respond = move |request: &Request| respond(request, &cache);
+    let cache = SnapshotCache { main: main.into(), links, clock, last: Mutex::default(), client };
+    let respond = move |request: &Request| respond(request, &config.cluster, &cache);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let at = listener.local_addr()?;
     http::serve(listener, respond)?;
+    replace_file(&main.with_file_name(ADDRESS_FILE), at.to_string().as_bytes())?;
     Ok(at)
 }
 
-fn respond(request: &Request, cache: &SnapshotCache) -> Response {
+/// Sends a change of links to the cluster in this directory, and prints the result. Waits for a cluster that
+/// is just starting.
+pub fn send_change(dir: &Path, change: &Change) -> Result<(), CliError> {
+    let body = json!(change).to_string();
+    let send = || {
+        let at = fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.parse().ok()?;
+        let cluster = Config::read(dir.join("cluster.toml")).ok()?.cluster;
+        request(at, &format!("POST /links/{cluster}"), &body).ok()
+    };
+    let clock = SystemClock::default();
+    while clock.now() < START_TIMEOUT {
+        match send() {
+            Some((200, links)) => {
+                println!("{}", links.trim_end());
+                return Ok(());
+            }
+            Some((400, problem)) => return Err(CliError::usage(problem.trim_end())),
+            _ => thread::sleep(Duration::from_millis(20)),
+        }
+    }
+    let dir = dir.display();
+    Err(CliError::new(
+        1,
+        format!(
+            "no cluster with --watch runs in {dir}. Start `chinwag cluster --watch --dir {dir}`, or name \
+             another --dir"
+        ),
+    ))
+}
+
+fn respond(request: &Request, cluster: &str, cache: &SnapshotCache) -> Response {
     if let Some(refusal) = request.refuse_remote() {
         return refusal;
+    }
+    // The path names the cluster, because the address file of a stopped cluster can lead to another one.
+    if request.method() == "POST" && request.path().strip_prefix("/links/") == Some(cluster) {
+        return change_links(request, &cache.links);
     }
     match request.page() {
         Err(refusal) => refusal,
@@ -75,6 +125,19 @@ fn respond(request: &Request, cache: &SnapshotCache) -> Response {
     }
 }
 
+fn change_links(request: &Request, links: &Links) -> Response {
+    // Any page can make a browser send a POST, but the browser then names the origin of that page.
+    let origin = request.header("origin").and_then(|origin| origin.strip_prefix("http://"));
+    if origin != request.header("host") {
+        return Response::text(403, "only the live view and `chinwag cluster` can change links");
+    }
+    let change = serde_json::from_slice(request.body()).map_err(|error| error.to_string());
+    match change.and_then(|change| links.change(&change)) {
+        Ok(links) => Response::text(200, &links),
+        Err(problem) => Response::text(400, &problem),
+    }
+}
+
 impl SnapshotCache {
     fn get(&self) -> String {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
@@ -85,7 +148,9 @@ impl SnapshotCache {
                 let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
                 // The first reply shows a change, and a later call gets the new members.
                 let _ = client.catch_up_nearest(Some(Order::Causal));
-                let text = cluster(&self.main, &client.known_replicas(), &self.clock).to_string();
+                let mut snapshot = cluster(&self.main, &client.known_replicas());
+                snapshot["links"] = self.links.to_json();
+                let text = snapshot.to_string();
                 *last = Some((now, text.clone()));
                 text
             }
@@ -94,7 +159,7 @@ impl SnapshotCache {
 }
 
 /// Returns a snapshot of the cluster.
-fn cluster(main: &Path, known: &[KnownReplica], clock: &SystemClock) -> Value {
+fn cluster(main: &Path, known: &[KnownReplica]) -> Value {
     let config = match Config::read(main) {
         Ok(config) => config,
         Err(error) => return json!({ "problem": error.to_string() }),
@@ -109,7 +174,7 @@ fn cluster(main: &Path, known: &[KnownReplica], clock: &SystemClock) -> Value {
             let name = format!("{:?}", name.id);
             let address = address.clone();
             scope.spawn(move || match path {
-                Some(path) => replica(&name, &path, clock),
+                Some(path) => replica(&name, &path),
                 None => json!({ "name": name, "why": format!("runs outside of this command, at {address}") }),
             })
         };
@@ -120,25 +185,22 @@ fn cluster(main: &Path, known: &[KnownReplica], clock: &SystemClock) -> Value {
 }
 
 /// Returns the snapshot of a replica (`live`), or the reason why there is none (`why`).
-fn replica(name: &str, path: &Path, clock: &SystemClock) -> Value {
+fn replica(name: &str, path: &Path) -> Value {
     let config = Config::read(path).ok().and_then(|config| config.replica);
     let data = config.as_ref().and_then(ReplicaConfig::api_address);
     let data = data.map(|api| format!("http://{api}/"));
-    match state(path, clock) {
+    match state(path) {
         Ok(live) => json!({ "name": name, "live": live, "data": data }),
         Err(reason) => json!({ "name": name, "why": reason }),
     }
 }
 
-fn state(path: &Path, clock: &SystemClock) -> Result<Value, String> {
+fn state(path: &Path) -> Result<Value, String> {
     let config = Config::read(path).map_err(|error| error.to_string())?;
-    let Some(mut at) = config.replica.as_ref().and_then(ReplicaConfig::http_address) else {
+    let Some(at) = config.replica.as_ref().and_then(ReplicaConfig::http_address) else {
         return Err(format!("{}: the live view needs `http_listen` in [replica]", path.display()));
     };
-    if at.ip().is_unspecified() {
-        at.set_ip(Ipv4Addr::LOCALHOST.into()); // It listens at all addresses, that of this machine too.
-    }
-    let answer = request_state(at, clock);
+    let answer = request(at, "GET /state", "");
     let (code, body) = answer.map_err(|_| "does not answer".to_string())?;
     match code {
         200 => serde_json::from_str(&body).map_err(|_| format!("{at}: no answer of this program")),
@@ -146,11 +208,16 @@ fn state(path: &Path, clock: &SystemClock) -> Result<Value, String> {
     }
 }
 
-/// Returns the status code and the body of a replica's page `/state`.
-fn request_state(at: SocketAddr, clock: &SystemClock) -> io::Result<(u16, String)> {
+/// Sends a request such as `GET /state` to a server on this machine. Returns the status code and the body.
+pub fn request(mut at: SocketAddr, line: &str, body: &str) -> io::Result<(u16, String)> {
+    if at.ip().is_unspecified() {
+        at.set_ip(Ipv4Addr::LOCALHOST.into()); // It listens at all addresses, that of this machine too.
+    }
     let mut stream = TcpStream::connect_timeout(&at, ANSWER_TIMEOUT)?;
+    let clock = SystemClock::default();
     let end = clock.now() + ANSWER_TIMEOUT;
-    write!(stream, "GET /state HTTP/1.1\r\nHost: {at}\r\n\r\n")?;
+    let headers = format!("Host: {at}\r\nOrigin: http://{at}\r\nContent-Length: {}", body.len());
+    stream.write_all(format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes())?;
     let mut answer = Vec::new();
     let mut buffer = [0; 4_096];
     while answer.len() < ANSWER_BYTES_MAX {

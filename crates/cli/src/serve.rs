@@ -17,6 +17,7 @@ use sd_notify::NotifyState;
 use std::{
     fs::File,
     io::{self, ErrorKind},
+    net::SocketAddr,
     path::{Path, PathBuf},
     slice,
     sync::{
@@ -72,6 +73,9 @@ pub struct ReplicaArgs {
     /// Stop when standard input ends, for example because the parent process has ended.
     #[arg(long)]
     stop_on_eof: bool,
+    /// Reach the founding members at these addresses. `chinwag cluster --watch` puts its links there.
+    #[arg(long, hide = true, value_delimiter = ',')]
+    peers: Vec<SocketAddr>,
     #[command(flatten)]
     logs: logs::LogArgs,
 }
@@ -90,7 +94,8 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     }
     let on_status =
         Some((|state: &str| logs::notify_supervisor(&NotifyState::Status(state))) as fn(&str));
-    let start = ServerOptions { init: args.init, stop, reload, on_status };
+    let start =
+        ServerOptions { init: args.init, stop, reload, on_status, peers: args.peers.clone() };
     let (place, config) = match &args.config {
         Some(path) => {
             // A file that is not there yet can come later, for example with a mount: not exit code 2.

@@ -9,7 +9,7 @@ use std::{
     io::{Read, Write},
     net::TcpStream,
     path::PathBuf,
-    process::{Command, Stdio},
+    process::{Command, Output, Stdio},
     thread,
     time::{Duration, Instant},
 };
@@ -77,6 +77,17 @@ impl Watched {
         assert!(done.status.success(), "{done:?}");
     }
 
+    /// Runs a command such as `chinwag cluster cut`.
+    fn change(&self, words: &[&str]) -> Output {
+        chinwag()
+            .arg("cluster")
+            .args(words)
+            .arg("--dir")
+            .arg(self.directory.path())
+            .output()
+            .unwrap()
+    }
+
     /// Reads the state repeatedly until the condition holds. No state may contain a payload.
     fn until(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         let end = Instant::now() + TIMEOUT;
@@ -94,9 +105,14 @@ impl Watched {
 }
 
 fn get(at: &str, path: &str, host: &str) -> (String, String) {
+    send(at, &format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n"))
+}
+
+/// Returns the status code and the body of the response.
+fn send(at: &str, request: &str) -> (String, String) {
     let mut stream = TcpStream::connect(at).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n").unwrap();
+    stream.write_all(request.as_bytes()).unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
@@ -229,4 +245,75 @@ fn live_page_is_served_only_to_this_machine() {
             assert_eq!(get(server, path, host).0, "403", "{path} for {host}");
         }
     }
+}
+
+/// The README's example, which the gate runs, shows the effects of a cut.
+#[test]
+fn commands_change_only_the_named_links() {
+    let cluster = Watched::start();
+    let cases: [(&[&str], _); 4] = [
+        (&["cut", "rm0,rm1"], "up cut cut"),
+        (&["delay", "300", "rm2", "1"], "up cut 300"),
+        (&["heal", "rm0"], "up up 300"),
+        (&["cut"], "cut cut cut"),
+    ];
+    for (words, expected) in cases {
+        let links = text(&cluster.change(words)).replace(" ms", "");
+        let states: Vec<_> = links.lines().filter_map(|line| line.rsplit(' ').next()).collect();
+        assert_eq!(states.join(" "), expected, "{words:?}");
+    }
+
+    let mistakes =
+        [("cut rm3", "rm0 to rm2"), ("cut 0,1,2", "fewer"), ("delay 1001", "at most 1s")];
+    for (words, remedy) in mistakes {
+        let output = cluster.change(&words.split(' ').collect::<Vec<_>>());
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && said.contains(remedy), "{words}: {said}");
+    }
+}
+
+#[test]
+fn subscriber_behind_a_cut_learns_what_is_missing() {
+    let cluster = Watched::start();
+    text(&cluster.change(&["cut", "rm2"]));
+    cluster.put("0", "open");
+
+    let watch = ["watch", "--timeout-ms", "3000", "--replica", "2", "get", "secret-key"];
+    let output = cluster.command(&watch).output().unwrap();
+
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("rm2 has not received rm0's update 1"), "{said}");
+}
+
+#[test]
+fn delayed_update_arrives_no_earlier_than_its_delay() {
+    let cluster = Watched::start();
+    text(&cluster.change(&["delay", "1000", "rm2"]));
+    let start = Instant::now();
+
+    cluster.put("0", "late");
+    let query = ["query", "--timeout-ms", "60000", "--replica", "2", "get", "secret-key"];
+
+    assert_eq!(text(&cluster.command(&query).output().unwrap()), "late");
+    assert!(start.elapsed() >= Duration::from_secs(1));
+}
+
+#[test]
+fn other_origins_cannot_change_links() {
+    let cluster = Watched::start();
+    let at = cluster.at();
+    let name = cluster.until("it answers", |_| true)["cluster"].as_str().unwrap().to_owned();
+    let post = |name: &str, host: &str, origin: &str| {
+        let head = format!("POST /links/{name} HTTP/1.1\r\nHost: {host}\r\n{origin}");
+        send(at, &format!("{head}Content-Length: 10\r\n\r\n{{\"cut\":{{}}}}")).0
+    };
+    let ours = format!("Origin: http://{at}\r\n");
+
+    for origin in ["", "Origin: null\r\n", "Origin: http://127.0.0.1:1\r\n"] {
+        assert_eq!(post(&name, at, origin), "403", "{origin}");
+    }
+    assert_eq!(post(&name, "evil.example", "Origin: http://evil.example\r\n"), "403");
+    assert_eq!(post("another", at, &ours), "405");
+    assert!(!text(&cluster.change(&["heal", "rm0"])).contains("cut"));
+    assert_eq!(post(&name, at, &ours), "200");
 }

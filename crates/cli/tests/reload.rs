@@ -24,6 +24,7 @@ impl Server {
         let mut command = chinwag();
         command
             .args(words)
+            .env("RUST_LOG", "info")
             .current_dir(directory)
             .stdout(Stdio::null())
             .stderr(log.reopen().unwrap());

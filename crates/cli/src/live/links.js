@@ -6,27 +6,29 @@ const DRAWN_MAX = 8; // replicas; more of them do not fit a ring
 const ROWS_MAX = 40;
 
 /** Each direction of each pair. The figures of a replica are missing if it does not answer. */
-export function links(replicas, last) {
+export function links(replicas, last, settings) {
   const of = (state, peer) => state?.gossip.find((row) => row.peer === peer);
   const state = (one) => one.live?.state;
   return replicas.flatMap((from) => replicas.filter((to) => to !== from).map((to) => {
     const [sends, hears] = [of(state(from), to.name), of(state(to), from.name)];
     const before = of(last.get(to.name), from.name);
+    const setting = settings.find(({ ends }) => ends.includes(from.name) && ends.includes(to.name));
     return {
-      from: from.name, to: to.name, lag: sends?.lag, sent: sends?.sent, received: hears?.received,
-      heard: hears?.heard_ago_ms, flows: before !== undefined && hears?.received > before.received,
+      isCut: setting?.delay_ms === null, from: from.name, to: to.name, lag: sends?.lag, sent: sends?.sent,
+      received: hears?.received, heard: hears?.heard_ago_ms,
+      flows: before !== undefined && hears?.received > before.received,
     };
   }));
 }
 
 const seconds = (ms) => `${(ms / 1000).toFixed(1)} s ago`;
 
-function row({ from, to, lag, sent, received, heard, flows }) {
+function row({ from, to, lag, sent, received, heard, flows, isCut }) {
   const unknown = el('span', { class: 'faint' }, '?');
   const last = heard === null ? 'never' : heard === undefined ? unknown : seconds(heard);
   const behind = lag === undefined ? unknown.cloneNode(true)
     : lag === 0 ? el('b', { class: 'tag stable' }, 'in sync') : el('b', { class: 'tag waits' }, `lacks ${lag}`);
-  const now = flows ? el('b', { class: 'flows' }, '● flows') : '';
+  const now = isCut ? el('b', { class: 'cut' }, 'cut') : flows ? el('b', { class: 'flows' }, '● flows') : '';
   const cells = [`${from} → ${to}`, behind, last, now, sent ?? '?', received ?? '?'];
   return el('tr', { 'data-link': `${from}-${to}` }, ...cells.map((content) => el('td', {}, content)));
 }
@@ -38,6 +40,21 @@ export function linkTable(all) {
   const hidden = all.length - ROWS_MAX;
   return el('div', {}, table('', heads, sorted.slice(0, ROWS_MAX).map(row), 'The cluster has only one replica, so there is no gossip.'),
     hidden > 0 ? el('p', { class: 'faint' }, `and ${hidden} more, none of them further behind`) : null);
+}
+
+const DELAY_MS = 1000;
+
+/** The buttons that cut, delay and heal each link. `change` gets the request for the server. */
+export function switches(settings, change) {
+  return settings.map(({ ends: [side, other_side], delay_ms: ms }) => {
+    const button = (text, isOn, request) =>
+      el('button', { 'aria-pressed': String(isOn), name: Object.keys(request)[0], onclick: () => change(request) }, text);
+    return el('span', { role: 'group', 'aria-label': `${side} – ${other_side}`, id: `${side}-${other_side}` },
+      el('b', {}, `${side} – ${other_side}`),
+      button('up', ms === 0, { heal: { side, other_side } }),
+      button(`${ms || DELAY_MS} ms`, ms > 0, { delay: { side, other_side, ms: ms || DELAY_MS } }),
+      button('cut', ms === null, { cut: { side, other_side } }));
+  });
 }
 
 function svg(tag, attributes, ...children) {
@@ -55,7 +72,7 @@ export function ring(replicas, all) {
     const angle = (place / replicas.length) * 2 * Math.PI - Math.PI / 2;
     return [name, [size / 2 + radius * Math.cos(angle), size / 2 + radius * Math.sin(angle)]];
   }));
-  const arrows = all.map(({ from, to, lag, flows }) => {
+  const arrows = all.map(({ from, to, lag, flows, isCut }) => {
     const [[x1, y1], [x2, y2]] = [at.get(from), at.get(to)];
     const length = Math.hypot(x2 - x1, y2 - y1);
     const [dx, dy] = [(x2 - x1) / length, (y2 - y1) / length];
@@ -66,7 +83,7 @@ export function ring(replicas, all) {
     const [x, y] = point(length * 0.6, 0);
     const label = `+${lag > 9999 ? '9999…' : lag}`;
     const width = label.length * 8 + 8;
-    return svg('g', { class: `${flows ? 'flows' : ''} ${lag > 0 ? 'behind' : ''}` },
+    return svg('g', { class: `${isCut ? 'cut' : flows ? 'flows' : ''} ${lag > 0 ? 'behind' : ''}` },
       svg('line', { class: 'link', x1: start[0], y1: start[1], x2: end[0], y2: end[1] }),
       svg('polygon', { class: 'head', points: head.map((corner) => corner.join()).join(' ') }),
       ...(lag > 0 ? [svg('rect', { class: 'plate', x: x - width / 2, y: y - 9, width, height: 18, rx: 4 }),

@@ -1,7 +1,7 @@
 // The page of a running cluster: polls the replicas, and draws them with the explorer's cards.
 
 import { card, el } from './cards.js';
-import { linkTable, links, ring } from './links.js';
+import { linkTable, links, ring, switches } from './links.js';
 
 const $ = (id) => document.getElementById(id);
 const EVERY_MS = 500;
@@ -10,6 +10,7 @@ const OLD_MS = 1500; // a busy replica publishes its state less often
 let paused = false;
 let heard = null; // when the cluster was heard last
 let last = new Map(); // the state of each replica at the last look
+let switched = ''; // the settings of the links that the buttons show
 
 /** The state that is compared to mark changes. It omits times and gossip without new records. */
 const drawn = (state) => JSON.stringify(state, (key, value) => (['gossip', 'held_ms'].includes(key) ? null : value));
@@ -34,7 +35,23 @@ const silent = ({ name, why }) => el('article', { class: 'card silent', 'data-pa
 
 const counted = (count, one, many) => `${count} ${count === 1 ? one : many}`;
 
-function draw({ cluster, service, replicas }) {
+async function changeLinks(cluster, change) {
+  // With the page's own referrer policy, some browsers would not name its origin.
+  const options = { method: 'POST', body: JSON.stringify(change), referrerPolicy: 'same-origin' };
+  await fetch(`/links/${cluster}`, options).catch(() => {}); // The next look shows the result.
+}
+
+/** Replaces the buttons only after a change, and keeps the focus, because a click spans several looks. */
+function drawSwitches(cluster, settings) {
+  if (switched === JSON.stringify(settings)) return;
+  switched = JSON.stringify(settings);
+  const buttons = () => [...$('switches').querySelectorAll('button')];
+  const focused = buttons().indexOf(document.activeElement);
+  $('switches').replaceChildren(...switches(settings, (change) => changeLinks(cluster, change)));
+  buttons()[focused]?.focus();
+}
+
+function draw({ cluster, service, replicas, links: settings }) {
   const up = replicas.filter(({ live }) => live?.state);
   const sum = (field) => up.reduce((all, { live }) => all + live.state[field], 0);
   $('cluster').textContent = `${cluster} · ${service}`;
@@ -48,7 +65,8 @@ function draw({ cluster, service, replicas }) {
   const page = service === 'kv' ? up.find(({ data }) => data)?.data : undefined;
   $('data').hidden = !page;
   if (page) $('data').href = page;
-  const all = links(replicas, last);
+  const all = links(replicas, last, settings);
+  drawSwitches(cluster, settings);
   $('ring').replaceChildren(...[ring(replicas, all)].filter((picture) => picture));
   $('links').replaceChildren(linkTable(all));
   $('parties').replaceChildren(...replicas.map((one) => (one.live?.state ? running(one, replicas) : silent(one))));

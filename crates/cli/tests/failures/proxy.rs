@@ -8,28 +8,23 @@
 //! them gets a separate socket towards the replica, so that it receives its own replies.
 
 use super::seeds::{TestRng, rng_of};
+use chinwag_cli::relay::{self, BUFFER_BYTES, Relay};
 use rand::RngExt;
 use std::{
     collections::BTreeMap,
     io,
-    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    net::{SocketAddr, UdpSocket},
     sync::{
         Arc, Mutex, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-        mpsc::{Receiver, RecvTimeoutError, Sender, channel, sync_channel},
+        atomic::{AtomicU64, Ordering::Relaxed},
+        mpsc::sync_channel,
     },
-    thread::{self, JoinHandle},
+    thread,
     time::{Duration, Instant},
 };
 
-/// The longest time until a thread checks whether it should end.
-const POLL: Duration = Duration::from_millis(50);
-
 /// The time without a reply after which a client loses its socket towards a replica.
 const MAPPING_LIFETIME: Duration = Duration::from_secs(5);
-
-/// More than the size of any datagram.
-const BUFFER_BYTES: usize = 65_536;
 
 /// Maximum number of datagrams of clients that wait at one socket. Further ones are lost.
 const WAITING_REQUESTS_MAX: usize = 1_024;
@@ -108,9 +103,8 @@ struct Way {
     long_link: Mutex<Option<LongLink>>,
     rng: Mutex<TestRng>,
     counts: [AtomicU64; 6],
-    /// The number of the latest datagram that arrived, and the highest number that left.
-    last_in: AtomicU64,
-    last_out: AtomicU64,
+    /// The latest time at which a datagram leaves.
+    last_out: Mutex<Instant>,
 }
 
 /// The path of a datagram from its arrival to its receiver.
@@ -121,41 +115,24 @@ struct Path {
     to: SocketAddr,
 }
 
-/// A datagram in transit.
-struct Flight {
-    leaves_at: Instant,
-    path: Path,
-    /// The datagram's number in this direction of the link.
-    number: u64,
-    bytes: Vec<u8>,
-}
-
 /// All links.
 pub struct Network {
     seed: u64,
     ways: BTreeMap<(End, End), Arc<Way>>,
     /// The address of the socket for each sender and receiver.
     doors: BTreeMap<(End, End), SocketAddr>,
-    flights: Sender<Flight>,
-    stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<()>>,
+    relay: Relay,
 }
 
 impl Network {
     /// Creates a network without links.
     pub fn new(seed: u64) -> Self {
-        let (flights, taken_off) = channel();
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = Arc::clone(&stop);
-        let threads = vec![thread::spawn(move || fly(&taken_off, &stopped))];
-        let ways = BTreeMap::new();
-        let doors = BTreeMap::new();
-        Self { seed, ways, doors, flights, stop, threads }
+        Self { seed, ways: BTreeMap::new(), doors: BTreeMap::new(), relay: Relay::start() }
     }
 
     /// Adds a link between the replica `b` and another end, which has an address if it is a replica too.
     pub fn link(&mut self, a: (End, Option<SocketAddr>), b: (End, SocketAddr)) {
-        let [facing_a, facing_b] = [bind(POLL), bind(POLL)];
+        let [facing_a, facing_b] = [bind(), bind()];
         let [to_a, to_b] = [self.way(b.0, a.0), self.way(a.0, b.0)];
         let door = |socket: &UdpSocket| socket.local_addr().expect("it is bound");
         self.doors.insert((a.0, b.0), door(&facing_a));
@@ -181,7 +158,7 @@ impl Network {
         clients: usize,
         end_of: impl Fn(SocketAddr) -> End + Clone + Send + 'static,
     ) -> Vec<SocketAddr> {
-        let doors: Vec<_> = replicas.iter().map(|_| bind(POLL)).collect();
+        let doors: Vec<_> = replicas.iter().map(|_| bind()).collect();
         let of_replicas = || (0..).map(End::Replica).zip(replicas).zip(&doors);
         for ((to, _), _) in of_replicas() {
             for ((from, _), _) in of_replicas() {
@@ -225,8 +202,7 @@ impl Network {
             long_link: Mutex::default(),
             rng: Mutex::new(rng_of([self.seed, name(from), name(to)])),
             counts: Default::default(),
-            last_in: AtomicU64::new(0),
-            last_out: AtomicU64::new(0),
+            last_out: Mutex::new(Instant::now()),
         });
         self.ways.insert((from, to), Arc::clone(&way));
         way
@@ -243,9 +219,9 @@ impl Network {
     ) {
         // Clients have a thread of their own, so that peers never wait for the setup of a new client.
         let (of_clients, requests) = sync_channel::<(SocketAddr, Vec<u8>)>(WAITING_REQUESTS_MAX);
-        let flights = self.flights.clone();
+        let relay = self.relay.clone();
         let facing_clients = door.clone();
-        self.threads.push(thread::spawn(move || {
+        thread::spawn(move || {
             let mut mappings = BTreeMap::<SocketAddr, (Arc<Way>, Weak<UdpSocket>)>::new();
             for (from, bytes) in requests {
                 let known =
@@ -253,28 +229,19 @@ impl Network {
                 let (way, out) = known.unwrap_or_else(|| {
                     let [way, back] = ways_of(from);
                     let back = Path { way: back, out: facing_clients.clone(), to: from };
-                    let out = relay_replies(back, flights.clone());
+                    let out = relay_replies(back, relay.clone());
                     mappings.retain(|_, (_, socket)| socket.strong_count() > 0);
                     mappings.insert(from, (way.clone(), Arc::downgrade(&out)));
                     (way, out)
                 });
-                Path { way, out, to }.enter(&bytes, &flights);
+                Path { way, out, to }.enter(&bytes, &relay);
             }
-        }));
-        let stop = Arc::clone(&self.stop);
-        let flights = self.flights.clone();
-        self.threads.push(thread::spawn(move || {
-            let mut buffer = vec![0; BUFFER_BYTES];
-            while !stop.load(Relaxed) {
-                // No datagram arrived in time, or the system reported an absent receiver of an earlier one
-                // (ICMP).
-                let Ok((length, from)) = door.recv_from(&mut buffer) else { continue };
-                match peers.get(&from) {
-                    Some(path) => path.enter(&buffer[..length], &flights),
-                    None => drop(of_clients.try_send((from, buffer[..length].to_vec()))),
-                }
-            }
-        }));
+        });
+        let relay = self.relay.clone();
+        self.relay.listen(door, move |from, bytes| match peers.get(&from) {
+            Some(path) => path.enter(bytes, &relay),
+            None => drop(of_clients.try_send((from, bytes.to_vec()))),
+        });
     }
 
     /// Sets the faults of each direction of each link.
@@ -323,28 +290,24 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.stop.store(true, Relaxed);
-        for thread in self.threads.drain(..).rev() {
-            let _ = thread.join();
-        }
+        self.relay.stop();
     }
 }
 
-fn bind(read_timeout: Duration) -> Arc<UdpSocket> {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("there are ports on loopback");
-    socket.set_read_timeout(Some(read_timeout)).expect("it is not zero");
-    Arc::new(socket)
+fn bind() -> Arc<UdpSocket> {
+    relay::bind().expect("there are ports on loopback")
 }
 
 /// Opens the socket of one client towards a replica, and forwards the replies until they cease.
-fn relay_replies(back: Path, flights: Sender<Flight>) -> Arc<UdpSocket> {
-    let socket = bind(MAPPING_LIFETIME);
+fn relay_replies(back: Path, relay: Relay) -> Arc<UdpSocket> {
+    let socket = bind();
+    socket.set_read_timeout(Some(MAPPING_LIFETIME)).expect("it is not zero");
     let replies = Arc::clone(&socket);
     thread::spawn(move || {
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
             match replies.recv(&mut buffer) {
-                Ok(length) => back.enter(&buffer[..length], &flights),
+                Ok(length) => back.enter(&buffer[..length], &relay),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // A delayed request has yet to leave through this socket.
                 Err(_) if Arc::strong_count(&replies) > 1 => {}
@@ -357,10 +320,9 @@ fn relay_replies(back: Path, flights: Sender<Flight>) -> Arc<UdpSocket> {
 
 impl Path {
     /// Decides the fate of an arriving datagram.
-    fn enter(&self, bytes: &[u8], flights: &Sender<Flight>) {
-        let number = self.way.last_in.fetch_add(1, Relaxed) + 1;
+    fn enter(&self, bytes: &[u8], relay: &Relay) {
         let faults = *self.way.faults.lock().unwrap();
-        let [passed, cut, lost, twice, late, _] = &self.way.counts;
+        let [passed, cut, lost, twice, late, overtaking] = &self.way.counts;
         if faults.cut {
             cut.fetch_add(1, Relaxed);
             return;
@@ -384,48 +346,12 @@ impl Path {
             late.fetch_add(1, Relaxed);
             delays.push(rng.random_range(LATE.0..=LATE.1));
         }
+        let mut last_out = self.way.last_out.lock().unwrap();
         for delay in delays {
-            match travel + Duration::from_millis(faults.latency_ms + delay) {
-                Duration::ZERO => self.leave(number, bytes),
-                delay => {
-                    let leaves_at = now + delay;
-                    let flight =
-                        Flight { leaves_at, path: self.clone(), number, bytes: bytes.to_vec() };
-                    // This fails only while the network is being dropped.
-                    let _ = flights.send(flight);
-                }
-            }
-        }
-    }
-
-    fn leave(&self, number: u64, bytes: &[u8]) {
-        if self.way.last_out.fetch_max(number, Relaxed) > number {
-            self.way.counts[5].fetch_add(1, Relaxed);
-        }
-        // A full buffer or an absent receiver loses the datagram.
-        let _: Result<usize, io::Error> = self.out.send_to(bytes, self.to);
-    }
-}
-
-/// Sends each datagram when its delay is over.
-fn fly(taken_off: &Receiver<Flight>, stop: &AtomicBool) {
-    let mut flights = BTreeMap::new();
-    for place in 0u64.. {
-        if stop.load(Relaxed) {
-            break;
-        }
-        let next = flights.first_key_value().map(|((at, _), _)| *at);
-        let wait = next.map_or(POLL, |at: Instant| at.saturating_duration_since(Instant::now()));
-        match taken_off.recv_timeout(wait.min(POLL)) {
-            Ok(flight) => drop(flights.insert((flight.leaves_at, place), flight)),
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return,
-        }
-        while let Some(flight) = flights.first_entry()
-            && flight.key().0 <= Instant::now()
-        {
-            let Flight { path, number, bytes, .. } = flight.remove();
-            path.leave(number, &bytes);
+            let delay = travel + Duration::from_millis(faults.latency_ms + delay);
+            overtaking.fetch_add(u64::from(now + delay < *last_out), Relaxed);
+            *last_out = last_out.max(now + delay);
+            relay.send(&self.out, self.to, bytes, delay);
         }
     }
 }

@@ -29,6 +29,7 @@ use chinwag_node::{
 use chinwag_proto::ReplicaId;
 use std::{
     io,
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -45,6 +46,8 @@ pub struct ErasedServer {
     subscriptions: host::Subscriptions,
     stop: Arc<AtomicBool>,
     reload: Arc<AtomicBool>,
+    /// The addresses at which this replica reaches the founding members.
+    peers: Vec<String>,
     #[cfg(feature = "http")]
     http: HttpServers,
     /// The data directory of a reader without a configured one. It is deleted after the host has ended.
@@ -63,6 +66,10 @@ pub struct ServerOptions {
     pub reload: Arc<AtomicBool>,
     /// Gets the state of the replica in words whenever it changes.
     pub on_status: Option<fn(&str)>,
+    /// The addresses at which the replica reaches the founding members, instead of the configured ones.
+    /// Clients do not learn them.
+    #[doc(hidden)]
+    pub peers: Vec<SocketAddr>,
 }
 
 impl ErasedServer {
@@ -113,6 +120,10 @@ impl ErasedServer {
                 "replica.durability.ack_replicas: use 1 to {most}, not {ack_replicas}"
             )));
         }
+        let mut peers = config.replicas.clone();
+        for (configured, given) in peers.iter_mut().zip(&start.peers) {
+            *configured = given.to_string();
+        }
         let clock = SystemClock::default();
         let mut transport = listen(&config, replica)?;
         if let Some(version) = migration::migrate(service, &config)? {
@@ -150,6 +161,7 @@ impl ErasedServer {
             subscriptions,
             stop: start.stop,
             reload: start.reload,
+            peers,
             #[cfg(feature = "http")]
             http,
             _temporary: temporary,
@@ -198,7 +210,7 @@ impl ErasedServer {
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
         let at = transport.address();
         let has_ended = Arc::<AtomicBool>::default();
-        let peers = net::resolve(config.replicas.clone(), at.is_ipv6(), Arc::clone(&has_ended));
+        let peers = net::resolve(self.peers, at.is_ipv6(), Arc::clone(&has_ended));
         let replica_ts = host.state().replica.replica_ts();
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
         let served = serve(&mut host, &mut transport, &clock, &peers, &stop);

@@ -255,8 +255,12 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         let reason = cause.reason();
         self.metrics.dropped.add(reason, 1);
         // These are only counted. `conflict` warns with the peer and the remedy, and the socket loop logs
-        // the errors of the system.
-        if let DropReason::Conflict(_) | DropReason::Unconfirmed | DropReason::NotReceived = cause {
+        // the errors of the system. Early messages are normal at each start, and their senders repeat them.
+        if let DropReason::Conflict(_)
+        | DropReason::Unconfirmed
+        | DropReason::NotReceived
+        | DropReason::Starting = cause
+        {
             return;
         }
         if let Some(count) = self.warnings.count(reason, self.clock.now()) {

@@ -1,5 +1,7 @@
 //! A cluster on this machine, each replica a process.
 
+pub mod links;
+
 use crate::{
     CliError, keys, live, output::program_name, read_config, reload_flag, stop_flag, survey::Survey,
 };
@@ -14,6 +16,7 @@ use chinwag_runtime::{
     net::{self, STOP_POLL, SystemClock},
 };
 use clap::Args;
+use links::{Change, Links};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
@@ -26,7 +29,7 @@ use std::{
 };
 
 /// How long to wait for the replicas before their addresses are printed anyway.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+pub const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a replica that was asked to stop may take.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,6 +50,8 @@ const REPLICAS: u16 = 3;
 /// Options of `chinwag cluster`.
 #[derive(Args)]
 pub struct ClusterArgs {
+    #[command(subcommand)]
+    change: Option<Change>,
     /// Number of founding members. The default is 3, or the number in an existing cluster.
     #[arg(long)]
     replicas: Option<u16>,
@@ -58,7 +63,7 @@ pub struct ClusterArgs {
     #[arg(long)]
     service: Option<String>,
     /// Directory for configurations and data. An existing cluster in it continues.
-    #[arg(long, default_value = "chinwag-cluster")]
+    #[arg(long, default_value = "chinwag-cluster", global = true)]
     dir: PathBuf,
     /// The port for the HTTP API of replica 0. Further replicas get the following ports. By default, free
     /// ports are chosen. Only for a new cluster.
@@ -68,7 +73,7 @@ pub struct ClusterArgs {
     /// for a new cluster.
     #[arg(long, value_name = "ORIGIN")]
     api_origin: Vec<Origin>,
-    /// Serve a web page on this machine that shows the cluster live.
+    /// Serve a web page on this machine that shows the cluster live, and allow `cut`, `delay` and `heal`.
     #[arg(long)]
     watch: bool,
     /// Print a JSON object when all processes have started.
@@ -76,28 +81,41 @@ pub struct ClusterArgs {
     json: bool,
 }
 
-/// Runs the cluster until the process is asked to stop.
+/// Runs the cluster until the process is asked to stop, or changes the links of a running one.
 pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
+    if let Some(change) = &args.change {
+        return live::send_change(&args.dir, change);
+    }
     let stop = stop_flag()?;
     let reload = reload_flag()?;
     let configs = cluster_configs(args)?;
     let io = |error: io::Error| CliError::new(1, error);
     let program = std::env::current_exe().map_err(io)?;
+    let main = args.dir.join("cluster.toml").canonicalize().map_err(io)?;
+    let founders = read_config(&main)?.replicas;
+    let founders: Option<Vec<_>> = founders.iter().map(|name| net::lookup(name)).collect();
+    // Without --watch the replicas reach each other directly, because the links would slow them down.
+    let links = match founders.filter(|_| args.watch) {
+        Some(founders) => Links::start(&founders).map_err(io)?,
+        None => Links::default(),
+    };
     let mut children: Vec<(ReplicaId, Child)> = Vec::new();
     for (id, path) in &configs {
         let mut command = Command::new(&program);
         // The pipe closes when this process ends for any reason, and the replica then stops, too.
         command.args(["serve", "--stop-on-eof", "--config"]).arg(path).stdin(Stdio::piped());
+        command.args(links.option_of(*id));
+        if std::env::var_os("RUST_LOG").is_none() {
+            command.arg("--log=warn");
+        }
         let member = read_config(path)?.replica.filter(|replica| replica.follow.is_none());
         if member.is_some_and(|member| !member.data_dir.join("identity").exists()) {
             command.arg("--init");
         }
         children.push((*id, command.spawn().map_err(io)?));
     }
-    wait_for_apis(&configs, &mut children, &stop)?;
-    let main = args.dir.join("cluster.toml");
-    let main = main.canonicalize().map_err(io)?;
-    let watch = if args.watch { Some(live::serve(&main).map_err(io)?) } else { None };
+    wait_until_ready(&configs, &mut children, &stop)?;
+    let watch = args.watch.then(|| live::serve(&main, links.clone())).transpose().map_err(io)?;
     if args.json {
         let mut started = describe_processes(&main, &configs, &children)?;
         if let Some(at) = watch {
@@ -121,13 +139,13 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         let first = configs.first().map(|(_, path)| read_config(path)).transpose()?;
         let replica = first.and_then(|config| config.replica);
         if let Some(at) = replica.as_ref().and_then(ReplicaConfig::api_address) {
-            println!("HTTP API: http://{at}/v1/");
+            println!("Data page and HTTP API: http://{at}/");
         }
         if let Some(at) = watch {
-            println!("In a browser: http://{at}/");
+            println!("Live view, which can cut links: http://{at}/");
         }
     }
-    supervise(&mut children, &args.dir, &stop, &reload)?;
+    supervise(&mut children, &args.dir, &links, &stop, &reload)?;
     if stop.load(Ordering::Relaxed) || configs.iter().all(|(_, path)| has_left(path)) {
         Ok(())
     } else {
@@ -135,17 +153,21 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     }
 }
 
-/// Waits until each replica accepts connections or has ended, so that scripts can use the printed addresses.
-fn wait_for_apis(
+/// Waits until each replica accepts connections and updates, or has ended, so that scripts can use the
+/// printed addresses. A new replica takes updates only after all peers have answered, so no cut may precede.
+fn wait_until_ready(
     configs: &[(ReplicaId, PathBuf)],
     children: &mut [(ReplicaId, Child)],
     stop: &AtomicBool,
 ) -> Result<(), CliError> {
     let clock = SystemClock::default();
-    for ((_, path), (_, child)) in configs.iter().zip(children) {
-        let api = read_config(path)?.replica.as_ref().and_then(ReplicaConfig::api_address);
-        while api.is_some_and(|api| TcpStream::connect_timeout(&api, STOP_POLL).is_err())
-            && matches!(child.try_wait(), Ok(None))
+    for (place, (_, path)) in configs.iter().enumerate() {
+        let Some(replica) = read_config(path)?.replica else { continue };
+        let is_closed = |api| TcpStream::connect_timeout(&api, STOP_POLL).is_err();
+        let is_unready = |at| !matches!(live::request(at, "GET /readyz", ""), Ok((200, _)));
+        let runs = |(_, child): &mut (_, Child)| matches!(child.try_wait(), Ok(None));
+        while (replica.api_address().is_some_and(is_closed) && runs(&mut children[place])
+            || replica.http_address().is_some_and(is_unready) && children.iter_mut().all(runs))
             && clock.now() < START_TIMEOUT
             && !stop.load(Ordering::Relaxed)
         {
@@ -218,7 +240,7 @@ fn note_departure(id: ReplicaId, dir: &Path) -> bool {
 }
 
 /// Explains the end of a replica process, and how to start it again.
-fn exit_message(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
+fn exit_message(replica: ReplicaId, dir: &Path, links: &Links, status: ExitStatus) -> String {
     if matches!(status.code(), Some(0 | 5)) && note_departure(replica, dir) {
         return format!("{replica:?}: ended ({status}), because it is no member any more");
     }
@@ -231,7 +253,8 @@ fn exit_message(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
         Some(_) => "see the error above".to_string(),
     };
     let config = dir.join(format!("rm{}.toml", replica.0));
-    let again = format!("`chinwag serve --config {}` starts it again", config.display());
+    let peers = links.option_of(replica).map(|option| format!(" {option}")).unwrap_or_default();
+    let again = format!("`chinwag serve --config {}{peers}` starts it again", config.display());
     format!("{replica:?}: ended ({status}): {reason}. {again}")
 }
 
@@ -240,6 +263,7 @@ fn exit_message(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
 fn supervise(
     children: &mut [(ReplicaId, Child)],
     dir: &Path,
+    links: &Links,
     stop: &AtomicBool,
     reload: &AtomicBool,
 ) -> Result<(), CliError> {
@@ -253,7 +277,7 @@ fn supervise(
         }
         for ((replica, child), gone) in children.iter_mut().zip(&mut gone) {
             if let (false, Ok(Some(status))) = (*gone, child.try_wait()) {
-                eprintln!("{}", exit_message(*replica, dir, status));
+                eprintln!("{}", exit_message(*replica, dir, links, status));
                 *gone = true;
             }
             // A child keeps its process ID until `try_wait` has reported its end.
