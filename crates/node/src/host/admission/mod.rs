@@ -204,7 +204,7 @@ impl Admission {
         }
         if matches!(
             class,
-            UpdateClass::ReadOnly | UpdateClass::OutsideWindow | UpdateClass::Implausible { .. }
+            UpdateClass::ReadOnly | UpdateClass::OutsideWindow | UpdateClass::Implausible
         ) {
             // The protocol refuses the update by itself, and says why.
             return None;
