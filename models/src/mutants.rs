@@ -104,7 +104,9 @@ macro_rules! bugs {
         &[$(bugs!(@row $by $(($($arg)*))?, $($text,)+ { $($change)* } $($disk)?)),*]
     };
     (@row simulator, $name:literal, { $($slip:tt)* }) => { Bug::Simulator($name, Mutation::$($slip)*) };
-    (@row test, $name:literal, $rules:tt $($disk:expr)?) => { Bug::Test($name, bugs!(@variant $rules $($disk)?)) };
+    (@row test, $name:literal, $rules:tt $($disk:expr)?) => {
+        Bug::Test($name, bugs!(@variant $rules $($disk)?))
+    };
     (@row $fate:ident $args:tt, $name:literal, $slip:literal, $rules:tt $($disk:expr)?) => {
         Bug::Model(Mutant {
             name: $name,

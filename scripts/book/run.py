@@ -44,6 +44,7 @@ PATIENCE = 300
 # Output that differs between runs, and its placeholder.
 MASKS = [
     (r"\b[0-9a-f]{6,16}\.\d+\.\d+\b", "ID"),                     # An update's identifier.
+    (r"#\d{13}\.", "#INCARNATION."),                            # Of a spawned front end.
     (r"127\.0\.0\.1:\d+", "ADDRESS"),
     (r"\b\d+(\.\d+)? (ns|us|ms|s|min|h)\b", "TIME"),
     (r"\b[\d,.]+ (MiB|GiB)\b", "SIZE"),

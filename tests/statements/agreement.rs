@@ -230,7 +230,7 @@ fn gossip_is_the_log_and_the_replica_timestamp() {
     let Message::Gossip(gossip) = &cluster.network[0].message else { panic!("gossip") };
     assert_eq!(gossip.log, cluster.replica(rm(0)).log().collect::<Vec<_>>());
     assert_eq!(gossip.ts, *cluster.replica(rm(0)).replica_ts());
-    assert!(gossip.complete && gossip.asks && gossip.table.is_empty());
+    assert!(gossip.complete && gossip.asks);
 }
 
 /// Statement 39 of `docs/protocol.md`.

@@ -57,7 +57,7 @@ impl MutantResult {
 }
 
 /// Models with more states than this are not tried on mutants that should survive.
-const SURVIVAL_STATES_MAX: u64 = 200_000;
+const SURVIVAL_STATES_MAX: u64 = 50_000;
 
 /// Studies all seeded bugs and prints the kill matrix.
 pub fn all(limits: SearchLimits, common: &Common, console: &Console) -> CommandResult {

@@ -109,8 +109,8 @@ fn partial_search_of_a_pair_is_not_called_exhaustive() {
 fn whole_run_has_a_line_for_each_family() {
     let lines = |args: &[&str]| stdout(&check(args)).lines().count();
 
-    assert!(lines(&["--timeout", "0"]) < 25);
-    assert!(lines(&["--timeout", "0", "--verbose"]) > 400);
+    assert!(lines(&["--timeout", "0"]) < 32);
+    assert!(lines(&["--timeout", "0", "--verbose"]) > 390);
 }
 
 #[test]

@@ -79,12 +79,12 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     let port = listener.local_addr().map_err(unusable)?.port();
     if let Some(cluster) = args.what.as_deref().and_then(Cluster::find) {
         let variant = names::optional_mutant(args.mutant.as_deref())?.map(|mutant| mutant.variant);
+        drop(listener);
         console.print_line(&format!("{}: {}", cluster.name, cluster.purpose));
         console.print_line(&format!(
             "http://127.0.0.1:{port}/  stateright's explorer (Ctrl-C to stop)"
         ));
         progress::end_on_interrupt();
-        drop(listener);
         cluster.explore(variant.unwrap_or(Variant::CORRECT), (Ipv4Addr::LOCALHOST, port).into());
         return Ok(Exit::AsExpected);
     }
