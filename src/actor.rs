@@ -155,7 +155,7 @@ impl<S: Hashable> GossipActor<S> {
                 fx.assert_no_panic();
                 // This comes before the messages, so nothing is sent before it is stored.
                 if !fx.journal.is_empty() {
-                    o.save(Stored(state.replica.clone()));
+                    o.save(Stored(Arc::new(state.replica.clone())));
                 }
                 fx
             }
@@ -235,9 +235,10 @@ impl<S: Hashable> Actor for GossipActor<S> {
     fn on_start(&self, _: Id, stored: &Option<Stored<S>>, o: &mut Out<Self>) -> ActorState<S> {
         match &self.role {
             Role::Replica(manager) => {
-                let replica = stored
-                    .clone()
-                    .map_or_else(|| Replica::empty(self.replicas()), |stored| stored.0);
+                let replica = match stored {
+                    Some(Stored(replica)) => Replica::clone(replica),
+                    None => Replica::empty(self.replicas()),
+                };
                 let mut fx = Effects::default();
                 let state = self.steps.start(manager, replica, &mut fx);
                 self.emit(fx, o);
@@ -350,7 +351,7 @@ impl<S: Service> fmt::Debug for ActorState<S> {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[serde(bound = "")]
-pub struct Stored<S: Service>(pub Replica<S>);
+pub struct Stored<S: Service>(pub Arc<Replica<S>>);
 
 impl<S: Service> fmt::Debug for Stored<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

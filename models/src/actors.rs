@@ -99,12 +99,13 @@ pub const CLUSTERS: &[Cluster] = &[
 pub type Model = ActorModel<GossipActor<Transcript>, Context>;
 type State = ActorModelState<GossipActor<Transcript>>;
 type Updates = BTreeSet<u8>;
+type Replicas = Vec<Arc<ActorState<Transcript>>>;
 
 /// What the states of one search share.
 #[derive(Default)]
 pub struct Context {
     /// The results of `gossip_to_the_end`.
-    outcomes: Mutex<HashMap<Vec<Arc<ActorState<Transcript>>>, Option<Updates>>>,
+    outcomes: Mutex<HashMap<Replicas, Option<Updates>>>,
     /// Ends the search early if it returns `true`. From then on, it always must.
     must_stop: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
 }

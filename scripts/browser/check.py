@@ -316,9 +316,21 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures):
     assert all(name.startswith(explorer.base) for name in loaded.split()), loaded
 
 
-def stateright_is_still_there(page, explorer):
-    page.open(explorer.stateright)
-    page.wait("document.title.includes('Stateright')")
+def stateright_shows_a_counterexample(page, program, pictures):
+    explorer = Explorer(program, "actors", "--mutant", "answers too early", addresses=1)
+    try:
+        page.look(1280, 960)
+        page.open(explorer.stateright)
+        page.wait("document.body.innerText.includes('replicas eventually apply')")
+        page.click("button[type=submit]")
+        link = "[...document.querySelectorAll('a')].find((a) => a.innerText.includes('consistent service'))"
+        page.wait(link)
+        page.evaluate(link + ".click()")
+        page.wait("document.body.innerText.includes('answers [[]]')")
+        if pictures:
+            page.picture(os.path.join(pictures, "stateright.png"))
+    finally:
+        explorer.close()
 
 
 def main():
@@ -344,7 +356,7 @@ def main():
         strangers_are_turned_away(explorer)
         it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures)
         equal(page.problems, [])
-        stateright_is_still_there(page, explorer)
+        stateright_shows_a_counterexample(page, program, pictures)
         print("ok files, example runs, strangers, a phone, stateright's own")
     finally:
         page.close()

@@ -11,21 +11,21 @@ from chromium import PATIENCE
 class Explorer:
     """The program under test."""
 
-    def __init__(self, program, *args):
+    def __init__(self, program, *args, addresses=2):
         self.process = subprocess.Popen(
             [program, "explore", *args, "--port", "0", "--no-color"],
             stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         silent = threading.Timer(PATIENCE, self.process.kill)
         silent.start()
-        addresses = []
-        while len(addresses) < 2:
+        printed = []
+        while len(printed) < addresses:
             line = self.process.stdout.readline()
             if not line:
                 raise RuntimeError(f"check explore {args} has ended")
             if line.startswith("http"):
-                addresses.append(line.split()[0])
+                printed.append(line.split()[0])
         silent.cancel()
-        self.opening, self.stateright = addresses
+        self.opening, self.stateright = printed[0], printed[-1]
         self.base = self.opening.split("#")[0]
         self.port = int(self.base.rstrip("/").rsplit(":", 1)[1])
 

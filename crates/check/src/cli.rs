@@ -330,7 +330,7 @@ const IGNORED: [(&str, &[&str]); 7] = [
 ];
 
 /// Common options that `explore` has, which serves pages until it is stopped.
-const EXPLORER: [&str; 2] = ["threads", "no_color"];
+const EXPLORER: [&str; 3] = ["threads", "memory_limit", "no_color"];
 
 /// Does a command ignore a common option?
 fn ignores(command: &str, option: &str) -> bool {

@@ -31,7 +31,7 @@ pub struct SearchRunner {
     quiet: bool,
     started: Instant,
     deadline: Option<Instant>,
-    memory_max: Option<u64>,
+    memory_max: u64,
 }
 
 /// The goal and the bounds of a search.
@@ -82,7 +82,7 @@ impl SearchRunner {
             quiet: common.quiet,
             started,
             deadline: timeout.map(|timeout| started + timeout),
-            memory_max: Some(common.memory_limit.unwrap_or_else(default_memory_limit)),
+            memory_max: common.memory_limit.unwrap_or_else(default_memory_limit),
         }
     }
 
@@ -94,6 +94,11 @@ impl SearchRunner {
     /// Returns the seconds since the start.
     pub fn seconds(&self) -> f64 {
         self.started.elapsed().as_secs_f64()
+    }
+
+    /// Returns the limit on the memory of the process, in bytes.
+    pub fn memory_max(&self) -> u64 {
+        self.memory_max
     }
 
     /// Returns the number of threads that search.
@@ -179,7 +184,7 @@ impl SearchRunner {
             threads: self.threads,
             states_max,
             time_max: self.deadline.map(|d| d.saturating_duration_since(Instant::now())),
-            memory_max: self.memory_max,
+            memory_max: Some(self.memory_max),
             stop: Some(&progress::STOP),
             ..Options::default()
         }

@@ -193,6 +193,11 @@ fn explorer_shows_the_actors_in_short() {
     assert!(explorer.finds("each client gets a consistent service"));
 }
 
+#[test]
+fn explorer_ends_at_its_memory_limit() {
+    assert_exit(&check(&["explore", "actors", "--port", "0", "--memory-limit", "1MiB"]), 3);
+}
+
 // ---- UDP ----
 
 /// Returns the option for three replicas and a front end on free ports.

@@ -45,7 +45,7 @@ pub use interned::{Interned, InternedState, Judge, Move, stateright_properties};
 pub use local_transitions::{LocalTransition, Trigger};
 pub use options::{ModelOptions, Network, Options};
 pub use replay::{replay, replay_to};
-pub use report::{End, Finding, Progress, Report};
+pub use report::{End, Finding, Progress, Report, resident_bytes};
 pub use search::search;
 pub use shortest::shortest;
 pub use system::{

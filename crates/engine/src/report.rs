@@ -150,8 +150,8 @@ pub(super) fn collision_probability(unique: u64) -> f64 {
     n * n / 2f64.powi(65)
 }
 
-/// The resident memory of this process now, in bytes; 0 where it cannot be read.
-pub(super) fn resident_bytes() -> u64 {
+/// Returns the resident memory of this process in bytes, or 0 where it cannot be read.
+pub fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm")
         .ok()
         .and_then(|text| text.split_whitespace().nth(1)?.parse::<u64>().ok());

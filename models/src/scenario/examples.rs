@@ -55,4 +55,5 @@ pub const SCENARIOS: &[NamedScenario] = scenarios!(
     "c24b_pull"
     "c25_conditional_updates_diverge"
     "c26_idle_replicas_are_equal"
+    "five_phases"
 );

@@ -18,13 +18,16 @@ mod view;
 use crate::{
     CliError, CommandResult, Exit,
     cli::{Common, ExploreArgs},
-    console::Console,
+    console::{Console, bytes},
     input::STANDARD_INPUT,
-    names, progress, scenario,
+    names, progress,
+    runner::SearchRunner,
+    scenario,
     show::SCENARIO,
 };
 use chinwag_models::{
     actors::Cluster,
+    engine::resident_bytes,
     explain,
     model::Model,
     mutants::{Mutant, Variant},
@@ -38,6 +41,7 @@ use std::{
     io,
     net::{Ipv4Addr, TcpListener},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 /// The model that is shown when none is named.
@@ -77,6 +81,7 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).map_err(unusable)?;
     let port = listener.local_addr().map_err(unusable)?.port();
+    end_at_memory_limit(SearchRunner::new(common).memory_max());
     if let Some(cluster) = args.what.as_deref().and_then(Cluster::find) {
         let variant = names::optional_mutant(args.mutant.as_deref())?.map(|mutant| mutant.variant);
         drop(listener);
@@ -108,6 +113,17 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     loop {
         std::thread::park();
     }
+}
+
+/// Stateright's explorer searches on after a counterexample, and a seeded bug can make a model endless.
+fn end_at_memory_limit(bytes_max: u64) {
+    std::thread::spawn(move || {
+        while resident_bytes() <= bytes_max {
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        eprintln!("error: the explorer has reached its --memory-limit of {}", bytes(bytes_max));
+        std::process::exit(Exit::CutOff as i32);
+    });
 }
 
 /// The model, or the run of the file, that the command line names.
