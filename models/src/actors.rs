@@ -6,13 +6,13 @@
 
 use crate::mutants::Variant;
 use chinwag_proto::{
-    Destination, Effects, Input, ManagerState, ReplicaId, Request, Sender, Timer,
-    actor::{self, ActorState, GossipActor, Role},
+    Destination, Effects, Input, ManagerState, Replica, ReplicaId, Request, Sender, Timer,
+    actor::{self, ActorState, GossipActor, Role, Stored},
 };
 use chinwag_services::Transcript;
 use stateright::{
     Checker, Expectation, HasDiscoveries, Model as _,
-    actor::{Actor, ActorModel, ActorModelAction, ActorModelState, Id},
+    actor::{Actor as _, ActorModel, ActorModelAction, ActorModelState, Id},
 };
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
@@ -99,7 +99,8 @@ pub const CLUSTERS: &[Cluster] = &[
 pub type Model = ActorModel<GossipActor<Transcript>, Context>;
 type State = ActorModelState<GossipActor<Transcript>>;
 type Updates = BTreeSet<u8>;
-type Replicas = Vec<Arc<ActorState<Transcript>>>;
+/// Each replica with the timers that it has set.
+type Replicas = Vec<(Arc<ActorState<Transcript>>, BTreeSet<Timer>)>;
 
 /// What the states of one search share.
 #[derive(Default)]
@@ -274,11 +275,17 @@ fn is_in_causal_order(model: &Model, state: &State) -> bool {
 fn converges(model: &Model, state: &State) -> bool {
     let mut replicas = Vec::new();
     for (index, (actor, local)) in model.actors.iter().zip(&state.actor_states).enumerate() {
+        let Role::Replica(manager) = &actor.role else { continue };
         if state.crashed[index] {
-            let stored = &state.actor_storages[index];
-            replicas.push(Arc::new(actor.on_start(index.into(), stored, &mut Default::default())));
-        } else if local.replica().is_some() {
-            replicas.push(Arc::clone(local));
+            let saved = match &state.actor_storages[index] {
+                Some(Stored(replica)) => Replica::clone(replica),
+                None => Replica::empty(manager.membership.replicas.into()),
+            };
+            let mut fx = Effects::default();
+            let recovered = ActorState::Replica(actor.steps.start(manager, saved, &mut fx));
+            replicas.push((Arc::new(recovered), fx.start_timers.into_iter().collect()));
+        } else {
+            replicas.push((Arc::clone(local), state.timers_set[index].iter().copied().collect()));
         }
     }
     let mut outcomes = model.cfg.outcomes.lock().expect("no other thread has panicked");
@@ -290,23 +297,24 @@ fn converges(model: &Model, state: &State) -> bool {
     })
 }
 
-/// Loses the messages in flight, and then fires all timers and delivers all messages until no replica sends
-/// any. Returns the applied updates, unless the replicas differ, a record is left in a log, or gossip does
-/// not end.
-fn gossip_to_the_end(model: &Model, replicas: &[Arc<ActorState<Transcript>>]) -> Option<Updates> {
+/// Loses the messages in flight, and then fires the timers that are set and delivers all messages, until no
+/// replica sends any. Returns the applied updates, unless the replicas differ, a record is left in a log, or
+/// gossip does not end.
+fn gossip_to_the_end(model: &Model, replicas: &Replicas) -> Option<Updates> {
     let mut states: Vec<ManagerState<Transcript>> = Vec::new();
-    for local in replicas {
+    let mut timers = Vec::new();
+    for (local, set) in replicas {
         let ActorState::Replica(state) = &**local else { unreachable!("these are the replicas") };
         states.push(state.clone());
+        timers.push(set.clone());
     }
-    let ids = || (0..replicas.len() as u16).map(ReplicaId);
     let mut inputs = VecDeque::new();
     let mut has_sent = true;
     for _ in 0..GOSSIP_STEPS_MAX {
         if inputs.is_empty() && std::mem::take(&mut has_sent) {
-            for at in ids() {
-                let peers = ids().filter(|to| *to != at);
-                inputs.extend(peers.map(|to| (at, Input::Timer(Timer::Gossip { to }))));
+            for (at, set) in (0..).map(ReplicaId).zip(&mut timers) {
+                inputs
+                    .extend(std::mem::take(set).into_iter().map(|timer| (at, Input::Timer(timer))));
             }
         }
         let Some((at, input)) = inputs.pop_front() else {
@@ -319,8 +327,10 @@ fn gossip_to_the_end(model: &Model, replicas: &[Arc<ActorState<Transcript>>]) ->
         };
         let actor = &model.actors[at.index()];
         let Role::Replica(manager) = &actor.role else { unreachable!("replicas come first") };
-        let Effects { sends, .. } = actor.steps.replica(manager, &mut states[at.index()], input);
-        for (to, message) in sends {
+        let fx = actor.steps.replica(manager, &mut states[at.index()], input);
+        timers[at.index()].extend(fx.start_timers);
+        timers[at.index()].retain(|timer| !fx.cancel_timers.contains(timer));
+        for (to, message) in fx.sends {
             if let Destination::Replica(to) = to {
                 inputs.push_back((to, Input::Message(Sender::Replica(at), message)));
                 has_sent = true;

@@ -326,6 +326,10 @@ def stateright_shows_a_counterexample(page, program, pictures):
         link = "[...document.querySelectorAll('a')].find((a) => a.innerText.includes('consistent service'))"
         page.wait(link)
         page.evaluate(link + ".click()")
+        # Stateright's path can go on after the wrong answer.
+        step = "[...document.querySelectorAll('.path-list a')].find((a) => a.innerText.includes('answer fe0#1 []'))"
+        page.wait(step)
+        page.evaluate(step + ".click()")
         page.wait("document.body.innerText.includes('answers [[]]')")
         if pictures:
             page.picture(os.path.join(pictures, "stateright.png"))

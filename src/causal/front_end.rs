@@ -146,14 +146,14 @@ impl FrontEnd {
     /// client could miss its own update, and replicas could apply its updates in the wrong order
     /// (`docs/corner-cases.md#c20-what-a-client-has-seen`).
     fn send_next<S: Service>(&self, state: &mut FrontEndState<S>, fx: &mut Effects<S>) {
-        while let Some(request) = state.outbox.front() {
+        while let Some(request) = state.outbox.pop_front() {
             // The client can say that an update does not depend on its open requests.
             let independent = matches!(request, Request::Independent(_));
             let in_flight = state.in_flight.len();
             if in_flight >= self.limits.in_flight || in_flight > 0 && !independent {
+                state.outbox.push_front(request);
                 return;
             }
-            let request = state.outbox.pop_front().expect("its front was just looked at");
             match request {
                 Request::Tell { to, body } => {
                     let ts = state.ts.clone();

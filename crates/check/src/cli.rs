@@ -145,6 +145,13 @@ pub struct Common {
     pub width: Option<usize>,
 }
 
+impl Common {
+    /// Returns whether results should also go to files.
+    pub fn writes_files(&self) -> bool {
+        self.json.is_some() || self.report.is_some() || self.trace_dir.is_some()
+    }
+}
+
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {

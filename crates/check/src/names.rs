@@ -2,6 +2,7 @@
 
 use crate::CliError;
 use chinwag_models::{
+    actors::Cluster,
     catalogue::{self, CATALOGUE},
     engine::{Expectation, PropertyInfo, System as _, TERMINATION},
     model::Model,
@@ -18,6 +19,11 @@ pub fn models() -> impl Iterator<Item = &'static Model> {
 
 /// The model of this name.
 pub fn model(name: &str) -> Result<&'static Model, CliError> {
+    if Cluster::find(name).is_some() {
+        return Err(CliError(format!(
+            "only stateright has the model \"{name}\": use `check --model {name}` or `check explore {name}`"
+        )));
+    }
     let found = models().find(|model| model.name == name).or_else(|| catalogue::find(name));
     // Hundreds of pairs contain each part of a name.
     let likely = models().map(|m| m.name).filter(|known| known.contains('+') == name.contains('+'));

@@ -81,7 +81,7 @@ impl SearchRunner {
             },
             quiet: common.quiet,
             started,
-            deadline: timeout.map(|timeout| started + timeout),
+            deadline: timeout.and_then(|timeout| started.checked_add(timeout)),
             memory_max: common.memory_limit.unwrap_or_else(default_memory_limit),
         }
     }
@@ -89,6 +89,11 @@ impl SearchRunner {
     /// Returns whether the time is over or the user has interrupted the program.
     pub fn is_out_of_time(&self) -> bool {
         progress::is_interrupted() || self.deadline.is_some_and(|d| Instant::now() >= d)
+    }
+
+    /// Returns the time until the deadline, if there is one.
+    pub fn time_left(&self) -> Option<Duration> {
+        self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
     /// Returns the seconds since the start.

@@ -10,7 +10,9 @@ use chinwag_proto::{
 use chinwag_services::Transcript;
 use stateright::actor::Id;
 use std::{
-    env, fs, io,
+    env,
+    error::Error,
+    fs,
     net::{SocketAddrV4, UdpSocket},
     sync::{Arc, mpsc},
     thread,
@@ -69,7 +71,8 @@ pub fn spawn(args: &SpawnArgs, timeout: Option<f64>) -> CommandResult {
         );
         let _ = finish.send(Err(format!("the actor has stopped: {}", crate::runner::last_panic())));
     });
-    let patience = timeout.map(Duration::from_secs_f64);
+    let patience =
+        timeout.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
     let patience = patience.unwrap_or(if script.is_empty() { Duration::MAX } else { PATIENCE });
     match finished.recv_timeout(patience) {
         Ok(Ok(())) => Ok(Exit::AsExpected),
@@ -91,6 +94,11 @@ fn index_of(args: &SpawnArgs) -> Result<usize, CliError> {
         return Err(CliError(format!(
             "--addresses needs {replicas} addresses for the replicas, and one for each front end"
         )));
+    }
+    for (place, address) in args.addresses.iter().enumerate() {
+        if address.port() == 0 || args.addresses[..place].contains(address) {
+            return Err(CliError(format!("--addresses: {address} has no port, or occurs twice")));
+        }
     }
     let name = |index: usize| match index.checked_sub(replicas) {
         None => format!("rm{index}"),
@@ -120,24 +128,36 @@ fn request(word: &str, replicas: u16) -> Result<Line, CliError> {
     })
 }
 
-/// Enters the directory in which stateright keeps the file of a replica. Stateright would replace a damaged
-/// file by an empty replica, which then gives new updates the numbers of old ones.
+/// Enters the directory in which stateright keeps the file of a replica. Stateright would replace a missing
+/// or damaged file by an empty replica, which then gives new updates the numbers of old ones.
 fn enter_directory(args: &SpawnArgs, address: SocketAddrV4) -> Result<(), CliError> {
     let dir = args.dir.display();
     let entered = fs::create_dir_all(&args.dir).and_then(|()| env::set_current_dir(&args.dir));
     entered.map_err(|error| CliError(format!("--dir {dir}: {error}")))?;
     let file = format!("{address}.storage");
-    let problem = match fs::read(&file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => error.to_string(),
-        Ok(bytes) => match postcard::from_bytes::<Stored<Transcript>>(&bytes) {
-            Ok(_) => return Ok(()),
-            Err(error) => error.to_string(),
-        },
-    };
-    Err(CliError(format!(
-        "cannot read {dir}/{file}: {problem}. Stop all replicas, and delete {dir} to start anew"
-    )))
+    check_file(args, &file).map_err(|error| {
+        CliError(format!(
+            "cannot use {dir}/{file}: {error}. Stop all replicas, and delete {dir} to start anew"
+        ))
+    })
+}
+
+/// Creates the file of a replica at its first start, and checks it. A second file records that the replica
+/// has run, and with which peers.
+fn check_file(args: &SpawnArgs, file: &str) -> Result<(), Box<dyn Error>> {
+    let replicas = usize::from(args.replicas);
+    let peers_file = format!("{}.peers", args.actor);
+    let peers = format!("{:?}", &args.addresses[..replicas]);
+    if !fs::exists(&peers_file)? && !fs::exists(file)? {
+        let empty = Stored::<Transcript>(Arc::new(Replica::empty(replicas)));
+        fs::write(file, postcard::to_allocvec(&empty)?)?;
+        fs::write(&peers_file, &peers)?;
+    }
+    if fs::read_to_string(&peers_file).ok() != Some(peers) {
+        return Err("it belongs to other replicas or addresses".into());
+    }
+    postcard::from_bytes::<Stored<Transcript>>(&fs::read(file)?)?;
+    Ok(())
 }
 
 /// The handlers, with a line of output for each message.

@@ -72,7 +72,11 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
     let clusters = clusters(cli, mutant);
     let mut of_actors = Exit::AsExpected;
     if !clusters.is_empty() {
-        of_actors = actors::verify(&clusters, mutant, &runner, console);
+        if cli.tier().is_none() && (cli.common.writes_files() || cli.shard.is_some()) {
+            let reason = "the plain actors have no --json, --report, --trace-dir or --shard";
+            return Err(CliError(reason.into()));
+        }
+        of_actors = actors::verify(&clusters, mutant, &runner, console)?;
         if chosen.is_empty() || matches!(of_actors, Exit::Violation | Exit::Internal) {
             return Ok(of_actors);
         }
@@ -83,7 +87,7 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
     let models = (0..).zip(chosen).filter(|(place, _)| shard.contains(*place));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
     if cli.engine == Some(Engine::Stateright) {
-        return with_stateright::verify(&models, mutant, cli, console);
+        return with_stateright::verify(&models, mutant, of_actors, &runner, cli, console);
     }
     let is_whole = cli.tier().is_some();
     let is_brief = is_whole && !cli.verbose;

@@ -20,21 +20,22 @@ use std::collections::BTreeSet;
 /// Stateright searches larger models only if `--model` names them, because it keeps whole states.
 const STATES_MAX: u64 = 20_000;
 
-/// Verifies models with both checkers. Any difference between them is a violation.
+/// Verifies models with both checkers. Any difference between them is a violation. `of_actors` is the result
+/// for the plain actors, which have been searched before.
 pub fn verify(
     models: &[&'static Model],
     mutant: Option<&'static Mutant>,
+    of_actors: Exit,
+    runner: &SearchRunner,
     cli: &Cli,
     console: &Console,
 ) -> CommandResult {
-    let outputs = [&cli.common.json, &cli.common.report, &cli.common.trace_dir];
-    if outputs.iter().any(|path| path.is_some()) {
+    if cli.common.writes_files() {
         let reason = "--engine stateright has no --json, --report or --trace-dir";
         return Err(CliError(reason.into()));
     }
     let is_small =
         |model: &Model| model.family() != Family::Pairs && model.expected_size.0 <= STATES_MAX;
-    let runner = SearchRunner::new(&cli.common);
     console.print_line(&console.style(Style::Bold, &row("model", "unique", "verdict")));
     let mut exits = Vec::new();
     for model in models.iter().filter(|model| !cli.models.is_empty() || is_small(model)) {
@@ -44,7 +45,7 @@ pub fn verify(
         let limits = SearchLimits { keep_going: true, states_max: mutant.map(|_| 10 * STATES_MAX) };
         let report = runner.search(&runner::tables(&model, mutant), model.name, limits);
         let (exit, style, words) = match &report {
-            Ok(report) if report.is_exhaustive() => compare(&model, mutant, report),
+            Ok(report) if report.is_exhaustive() => compare(runner, &model, mutant, report),
             Ok(_) => (Exit::CutOff, Style::Warn, "CUT OFF".into()),
             Err(Panicked(text)) => (Exit::Internal, Style::Bad, text.clone()),
         };
@@ -52,8 +53,9 @@ pub fn verify(
         console.print_line(&row(model.name, &unique, &console.style(style, &words)));
         exits.push(exit);
     }
-    let worst =
-        [Exit::Violation, Exit::Internal, Exit::CutOff].into_iter().find(|e| exits.contains(e));
+    let worst = [Exit::Violation, Exit::Internal, Exit::CutOff]
+        .into_iter()
+        .find(|e| exits.contains(e) || *e == of_actors);
     let (style, head) = match worst {
         None => (Style::Good, "AS EXPECTED."),
         Some(Exit::CutOff) => (Style::Warn, "CUT OFF."),
@@ -67,15 +69,35 @@ pub fn verify(
         plural(exits.len(), "model"),
         seconds(runner.seconds())
     );
+    let mut paragraphs = vec![words];
+    if models.len() > exits.len() {
+        paragraphs.push(format!(
+            "Left out: {}, which are pairs of features or have more than {} states. --model names any of them.",
+            plural(models.len() - exits.len(), "model"),
+            count(STATES_MAX)
+        ));
+    }
     console.print_line("");
-    Conclusion { style, head, paragraphs: vec![words] }.print(console);
+    Conclusion { style, head, paragraphs }.print(console);
     Ok(worst.unwrap_or(Exit::AsExpected))
 }
 
-fn compare(model: &Model, mutant: Option<&Mutant>, report: &Report) -> (Exit, Style, String) {
+fn compare(
+    runner: &SearchRunner,
+    model: &Model,
+    mutant: Option<&Mutant>,
+    report: &Report,
+) -> (Exit, Style, String) {
     let tables = runner::tables(model, mutant);
     let properties = names::properties(tables.system());
-    let checker = Interned::over(tables).judging(properties).checker().spawn_bfs().join();
+    let mut builder = Interned::over(tables).judging(properties).checker();
+    if let Some(left) = runner.time_left() {
+        builder = builder.timeout(left);
+    }
+    let checker = builder.spawn_bfs().join();
+    if runner.is_out_of_time() {
+        return (Exit::CutOff, Style::Warn, "CUT OFF".into());
+    }
     let theirs: BTreeSet<_> = checker.discoveries().into_keys().collect();
     let found = report.findings.iter().filter(|finding| finding.depth.is_some());
     let ours: BTreeSet<_> = found.map(|finding| finding.property.name).collect();

@@ -60,6 +60,7 @@ fn each_property_of_the_actors_finds_a_seeded_bug() {
         ("actors-faults", "applies duplicates", "each update once, in causal order"),
         ("actors-reply", "assumes that sent messages arrive", "eventually apply all updates"),
         ("actors-reply", "never acknowledges gossip", "eventually apply all updates"),
+        ("actors-reply", "never starts timers", "eventually apply all updates"),
         ("actors-reply", "never discards records", "eventually apply all updates"),
     ] {
         let output = check(&["--model", model, "--mutant", bug, "--no-color"]);
@@ -71,11 +72,20 @@ fn each_property_of_the_actors_finds_a_seeded_bug() {
 }
 
 #[test]
-fn search_without_time_gives_no_verdict() {
-    let output = check(&["--model", "actors", "--timeout", "0", "--no-color"]);
+fn search_without_time_or_memory_gives_no_verdict() {
+    for limit in ["--timeout=0", "--memory-limit=1MiB"] {
+        let output = check(&["--model", "actors", limit, "--no-color"]);
 
-    assert_exit(&output, 3);
-    assert!(!stdout(&output).contains("HOLDS"), "{}", stdout(&output));
+        assert_exit(&output, 3);
+        assert!(!stdout(&output).contains("HOLDS"), "{}", stdout(&output));
+    }
+}
+
+#[test]
+fn actors_refuse_what_they_would_ignore() {
+    for option in ["--mutant=sends before it is durable", "--shard=1/1"] {
+        assert_exit(&check(&["--model", "actors", option]), 2);
+    }
 }
 
 #[test]
@@ -250,15 +260,21 @@ fn restarted_processes_lose_no_update() {
 }
 
 #[test]
-fn damaged_file_of_a_replica_is_refused() {
+fn replica_does_not_start_without_its_own_file() {
     let addresses = free_addresses();
     let dir = tempfile::tempdir().unwrap();
-    let own = addresses.split(['=', ',']).nth(1).unwrap();
-    std::fs::write(dir.path().join(format!("{own}.storage")), "").unwrap();
+    drop(replica("rm0", &addresses, dir.path()));
+    let file = dir.path().join(format!("{}.storage", addresses.split(['=', ',']).nth(1).unwrap()));
+    let dir = dir.path().to_string_lossy();
+    let start =
+        |replicas| check(&["spawn", "rm0", &addresses, "--dir", &dir, replicas, "--timeout=0"]);
 
-    let output = check(&["spawn", "rm0", &addresses, "--dir", &dir.path().to_string_lossy()]);
-
-    assert_exit(&output, 2);
+    assert_exit(&start("--replicas=3"), 0);
+    assert_exit(&start("--replicas=2"), 2);
+    std::fs::write(&file, "").unwrap();
+    assert_exit(&start("--replicas=3"), 2);
+    std::fs::remove_file(&file).unwrap();
+    assert_exit(&start("--replicas=3"), 2);
 }
 
 #[test]

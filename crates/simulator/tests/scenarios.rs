@@ -1,14 +1,11 @@
 //! The scenarios of `models/scenarios` on simulated hosts, beside the model.
 
-use chinwag_models::scenario::{PROTOCOL, Script, StopReason, SystemUnderTest};
+use chinwag_models::scenario::{PROTOCOL, SCENARIOS, Script, StopReason, SystemUnderTest};
 use chinwag_proto::{
     Destination, Effects, Input, Membership, Message, Replica, ReplicaId, ReplicaManager, Timer,
 };
 use chinwag_simulator::{mutations::StorageMutation, scenario::Followers};
 use std::{collections::BTreeMap, fs, path::Path};
-
-/// The number of scenarios.
-const SCENARIOS: usize = 44;
 
 /// Scenarios in which a replica with data crashes once.
 const CRASHES: [&str; 3] = [
@@ -52,7 +49,8 @@ fn every_scenario_runs_alike_on_simulated_hosts() {
         power_losses += hosts.power_losses;
     }
     assert!(complaints.is_empty(), "\n{}", complaints.join("\n\n"));
-    assert_eq!((scenarios.len(), power_losses), (SCENARIOS, CRASHES.len()));
+    assert_eq!(power_losses, CRASHES.len());
+    assert_eq!(scenarios.len(), SCENARIOS.len(), "a file is missing in the list of scenarios");
 }
 
 #[test]

@@ -9,7 +9,7 @@ macro_rules! scenarios {
     };
 }
 
-/// All scenarios. `tests/scenarios.rs` compares this list with the directory.
+/// All scenarios. A test of the simulator compares this list with the directory.
 pub const SCENARIOS: &[NamedScenario] = scenarios!(
     "c01_counted_is_not_applied"
     "c02_deduplication_table"

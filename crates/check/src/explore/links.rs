@@ -70,7 +70,7 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("an update waits for its dependencies", "client-messages"),
     ("an ordered update is applied at two replicas", "bank"),
     ("an immediate update is applied at two replicas", "bank-interest"),
-    ("a bank has money", "bank-naive"),
+    ("a bank has money", "bank"),
     ("one update is recorded twice", "retry"),
     ("an identifier leaves the deduplication table", "loss"),
     ("a late duplicate arrives", "late-duplicates"),

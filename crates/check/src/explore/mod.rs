@@ -26,13 +26,8 @@ use crate::{
     show::SCENARIO,
 };
 use chinwag_models::{
-    actors::Cluster,
-    engine::resident_bytes,
-    explain,
-    model::Model,
-    mutants::{Mutant, Variant},
-    render::FORMATS,
-    scenario::ProtocolVariant,
+    actors::Cluster, engine::resident_bytes, explain, model::Model, mutants::Mutant,
+    render::FORMATS, scenario::ProtocolVariant,
 };
 use explorer::Explorer;
 use location::Location;
@@ -83,14 +78,14 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     let port = listener.local_addr().map_err(unusable)?.port();
     end_at_memory_limit(SearchRunner::new(common).memory_max());
     if let Some(cluster) = args.what.as_deref().and_then(Cluster::find) {
-        let variant = names::optional_mutant(args.mutant.as_deref())?.map(|mutant| mutant.variant);
+        let variant = crate::actors::variant(names::optional_mutant(args.mutant.as_deref())?)?;
         drop(listener);
         console.print_line(&format!("{}: {}", cluster.name, cluster.purpose));
         console.print_line(&format!(
             "http://127.0.0.1:{port}/  stateright's explorer (Ctrl-C to stop)"
         ));
         progress::end_on_interrupt();
-        cluster.explore(variant.unwrap_or(Variant::CORRECT), (Ipv4Addr::LOCALHOST, port).into());
+        cluster.explore(variant, (Ipv4Addr::LOCALHOST, port).into());
         return Ok(Exit::AsExpected);
     }
     let explorer = Explorer::new(common);
