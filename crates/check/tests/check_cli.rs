@@ -566,9 +566,12 @@ fn pictures_of_the_tutorial_are_current() {
     ] {
         let dir = directory(picture);
 
-        check(&[&command[..], &["--quiet", "--trace-dir", &dir.to_string_lossy()]].concat());
+        // A picture names its directory.
+        let mut check = Command::new(env!("CARGO_BIN_EXE_check"));
+        check.args(command).args(["--quiet", "--trace-dir", "out"]).current_dir(&dir);
+        check.output().unwrap();
 
-        let mut files = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
+        let mut files = fs::read_dir(dir.join("out")).unwrap().map(|entry| entry.unwrap().path());
         let written = files.find(|path| path.extension().is_some_and(|end| end == "svg")).unwrap();
         let is_current = fs::read(&written).unwrap() == fs::read(pictures.join(picture)).unwrap();
         assert!(is_current, "copy {} to docs/pictures/{picture}", written.display());
