@@ -256,6 +256,9 @@ impl<S: Hashable> Message<S> {
             (Gossip(a), Gossip(b)) => gossip_cmp(a, b),
             (Pull { replica_ts: a }, Pull { replica_ts: b }) => a.total_cmp(b),
             (Sequencing(a), Sequencing(b)) => a.total_cmp(b),
+            // These have several kinds, whose names would sort between those of other messages.
+            (Sequencing(_), _) => Ordering::Greater,
+            (_, Sequencing(_)) => Ordering::Less,
             (Tell { ts: a, body: p }, Tell { ts: b, body: q }) => {
                 a.total_cmp(b).then_with(|| p.cmp(q))
             }

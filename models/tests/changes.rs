@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 type Message = chinwag_proto::Message<Application>;
 
 /// The number of runs in each test.
-const WALKS: u64 = 120;
+const WALKS: u64 = 240;
 
 /// Maximum number of random steps in one run.
 const STEPS_MAX: usize = 400;
@@ -168,8 +168,9 @@ fn add_recovery(model: &mut Model, random: &mut Xoshiro256PlusPlus) -> usize {
 impl Walk {
     /// Runs the walk of a seed until its end or its first violation.
     fn run(mix: Mix, seed: u64, variant: Variant, story: Option<Vec<String>>) -> Self {
-        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
-        let mut model = random_model(&mut random);
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed / 2);
+        // Each model runs with relayed tables, as servers do, and without them.
+        let mut model = Model { relays: seed % 2 == 1, ..random_model(&mut random) };
         if mix == Mix::Absences {
             add_absences(&mut model, &mut random);
             model.changes.outvoted = seed.is_multiple_of(3).then_some(0);

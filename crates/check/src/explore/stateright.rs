@@ -33,17 +33,19 @@ pub fn serve(model: &Model, mutant: Option<&'static Mutant>, port: u16, threads:
 /// Returns the properties that apply to a model: a property whose situation occurs there, with or without the
 /// seeded bug, or that the bug violates. If the model is too large to tell, all of them apply.
 fn applicable(model: &Model, mutant: Option<&Mutant>) -> Vec<PropertyInfo> {
-    let search = |mutant: Option<&Mutant>| {
+    let search = |mutant: Option<&Mutant>, states_max| {
         let options = Options {
             liveness: true,
-            keep_going: mutant.is_none(),
-            states_max: Some(STATES_MAX),
+            keep_going: true,
+            states_max: Some(states_max),
             ..Options::default()
         };
         system::search(&runner::tables(model, mutant), &options, &mut |_| {})
     };
-    let mut reports = vec![search(None)];
-    reports.extend(mutant.map(|mutant| search(Some(mutant))));
+    let mut reports = vec![search(None, STATES_MAX)];
+    // A bug can violate several properties, and make the model endless.
+    let states_max = (2 * reports[0].unique).clamp(50_000, STATES_MAX);
+    reports.extend(mutant.map(|mutant| search(Some(mutant), states_max)));
     let mut properties = names::properties(runner::tables(model, None).system());
     if reports[0].is_exhaustive() {
         // Such a model does not look at single steps, so these properties could not fail there.
