@@ -134,12 +134,11 @@ fn every_observable_seeded_bug_has_a_scenario() {
 #[test]
 fn the_table_of_contents_lists_every_scenario() {
     let readme = fs::read_to_string(directory().join("README.md")).expect("there is a README");
-    let rows = readme.lines().filter_map(|line| line.strip_prefix("| `c"));
-    let listed: Vec<_> = rows
-        .filter_map(|row| row.split_once("` |"))
-        .map(|(name, _)| format!("c{name}.txt"))
-        .collect();
-    let listed: Vec<_> = listed.into_iter().filter(|name| !name.contains(' ')).collect();
+    let rows = readme.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
+    // The other rows are commands, which have a space or no underscore.
+    let names = rows.map(|(name, _)| name).filter(|name| name.contains('_') && !name.contains(' '));
+    let mut listed: Vec<_> = names.map(|name| format!("{name}.txt")).collect();
+    listed.sort();
     let there: Vec<_> = scenarios().into_iter().map(|(name, _)| name).collect();
     assert_eq!(listed, there);
 }

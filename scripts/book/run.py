@@ -67,15 +67,15 @@ def agrees(shown, printed):
 
 def script(commands):
     """One shell for all: each command's output and exit code go to files of its own."""
-    yield "status=0"
+    yield "status=0 book=$PWD/.book"  # A command can leave the directory.
     for number, command in enumerate(commands):
-        yield f"echo {number} >.book/now\n(exit $status)\n{{\n{command.text}\n}} >.book/{number}.out 2>&1"
+        yield f'echo {number} >"$book/now"\n(exit $status)\n{{\n{command.text}\n}} >"$book/{number}.out" 2>&1'
         yield "status=$?"
         if command.in_background:
             if " cluster " in command.text:
-                yield f"for _ in $(seq 300); do grep -q Ctrl-C .book/{number}.out && break; sleep 0.1; done"
+                yield f'for _ in $(seq 300); do grep -q Ctrl-C "$book/{number}.out" && break; sleep 0.1; done'
             yield "sleep 0.5; kill -0 $! || status=1"
-        yield f"echo $status >.book/{number}.status"
+        yield f'echo $status >"$book/{number}.status"'
     yield "kill $(jobs -p) 2>/dev/null; wait"
 
 

@@ -72,7 +72,8 @@ pub fn verify(
     let mut paragraphs = vec![words];
     if models.len() > exits.len() {
         paragraphs.push(format!(
-            "Left out: {}, which are pairs of features or have more than {} states. --model names any of them.",
+            "Left out: {}, which are pairs of features or have more than {} states. \
+             --model names any of them.",
             plural(models.len() - exits.len(), "model"),
             count(STATES_MAX)
         ));
