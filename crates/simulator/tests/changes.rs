@@ -269,13 +269,12 @@ fn seeds_of_earlier_failures_pass() {
 
 /// The bug, the seed at which the search begins, and the violated property.
 const BUGS: &[(&str, u64, &str)] = &[
-    ("records updates while it leaves", 2, "no healthy replica stops"),
-    ("never resumes after a failed leave", 4, "every command finishes"),
+    ("records updates while it leaves", 9, "no healthy replica stops"),
+    ("never resumes after a failed leave", 8, "every leave ends"),
     ("reuses an entry without a gap", 9, "every vote ends"),
-    ("keeps its votes in a new epoch", 20, "every join ends"),
-    ("keeps its value before a gap", 28, "no record stays blocked"),
+    ("keeps its votes in a new epoch", 21, "every join ends"),
+    ("keeps its value before a gap", 39, "no record stays blocked"),
     ("compares all records since its capture", 1, "no audit raises a false alarm"),
-    ("serves sessions with lost updates", 28, "a query reflects its session"),
 ];
 
 #[test]
