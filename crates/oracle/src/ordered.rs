@@ -78,6 +78,12 @@ impl Oracle {
                 (Destination::Replica(to), Message::Sequencing(message)) => {
                     notes.push((u64::from(to.0), note(&names, message)));
                 }
+                // As in the state, the entry of ordered updates has a row in Coq, which must stay empty.
+                (_, Message::Gossip(gossip)) if !gossip.table.is_empty() => {
+                    let mut gossip = gossip.clone();
+                    gossip.table.push(manager.membership.zero());
+                    causal.sends.push((*to, Message::Gossip(gossip)));
+                }
                 _ => causal.sends.push((*to, message.clone())),
             }
         }

@@ -221,9 +221,11 @@ pub fn asked_for_a_receipt() -> Case {
     (Rm::new(1), heard(0, rm0.tells(1)))
 }
 
-/// `echoes`: the replica sends the acknowledgement.
+/// `echoes`: the replica sends the acknowledgement. It does not relay, because it would then rightly ask for
+/// news of the third replica.
 pub fn receipt() -> Case {
-    let (rm1, gossip) = asked_for_a_receipt();
+    let (mut rm1, gossip) = asked_for_a_receipt();
+    rm1.0.relays = false;
     (rm1.after(gossip), Input::Timer(Timer::Gossip { to: ReplicaId(0) }))
 }
 
