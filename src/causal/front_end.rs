@@ -310,13 +310,8 @@ impl FrontEnd {
         body: Vec<u8>,
         fx: &mut Effects<S>,
     ) {
-        self.on_seen(state, &ts);
+        state.ts.merge(&ts);
         fx.events.push(Event::Told { body });
-    }
-
-    /// Makes all later requests depend on updates that the program has learnt of, for example by a token.
-    pub fn on_seen<S: Service>(&self, state: &mut FrontEndState<S>, ts: &Timestamp) {
-        state.ts.merge(ts);
     }
 
     fn complete<S: Service>(

@@ -275,6 +275,7 @@ const BUGS: &[(&str, u64, &str)] = &[
     ("keeps its votes in a new epoch", 21, "every join ends"),
     ("keeps its value before a gap", 39, "no record stays blocked"),
     ("compares all records since its capture", 1, "no audit raises a false alarm"),
+    ("serves sessions with lost updates", 28, "a query reflects its session"),
 ];
 
 #[test]

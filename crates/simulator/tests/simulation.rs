@@ -62,6 +62,11 @@ const FINDS: &[(&str, u64, &str)] = &[
     ("disk: does not sync directories", 10, "written data can be read back"),
     ("host: stops at an invalid message", 4, "a replica runs as long as its disk works"),
     ("sends only its own records", 5, "idle replicas are equal"),
+    (
+        "ignores other clients' timestamps",
+        136,
+        "updates are applied after everything their clients had seen",
+    ),
     ("applies in key order", 676, "updates are applied in causal order"),
     ("host: starts without a grace period", 845, "every replica restarts"),
     ("host: sends only the first message", 242, "every request is eventually answered"),

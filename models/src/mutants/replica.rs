@@ -2,9 +2,9 @@
 //! journal and the messages after it, so the protocol needs no switch for them.
 
 use chinwag_proto::{
-    Change, Destination, Effects, Gossip, Input, LogRecord, ManagerState, Message, Order, Replica,
-    ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Service, TICK_INTERVAL_MS, Timer,
-    Timestamp, Update, WaitingQuery, causal, rules::Known,
+    Change, Destination, Effects, Gossip, Input, LogRecord, ManagerState, Message, Order, Refusal,
+    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Service, TICK_INTERVAL_MS,
+    Timer, Timestamp, Update, WaitingQuery, causal, rules::Known,
 };
 use std::sync::Arc;
 
@@ -108,6 +108,18 @@ impl<S: Service> Step<'_, S> {
         }
     }
 
+    /// Takes back the refusals of queries that were waiting when their update was declared lost.
+    fn keep_refused_queries(&mut self) {
+        let ManagerState { replica, causal: volatile, .. } = &mut *self.state;
+        self.fx.sends.retain(|(_, message)| {
+            let Message::Refused { id, reason: Refusal::Restored } = message else { return true };
+            let Some(query) = self.before.causal.waiting.get(id) else { return true };
+            volatile.waiting.insert(*id, query.clone());
+            false
+        });
+        causal::ReplicaManager::answer_waiting(&replica.causal, volatile, self.fx);
+    }
+
     fn reply_with(&mut self, id: RequestId, new: &Timestamp) {
         for (_, message) in &mut self.fx.sends {
             if let Message::UpdateReply { id: of, ts, .. } = message
@@ -159,6 +171,9 @@ impl ReplicaBug {
         self.change_gossip(step, is_pull);
         self.change_collection(step);
         self.change_vote(step);
+        if self == Self::AnswersAfterLoss {
+            step.keep_refused_queries();
+        }
     }
 
     fn change_vote<S: Service>(self, step: &mut Step<'_, S>) {

@@ -159,10 +159,12 @@ pub enum ClientError {
     /// This includes a refused update, if another copy of it got no reply. The session does not retry after
     /// [`Refusal::ServiceFailed`], [`Refusal::Invalid`] and [`Refusal::OutsideWindow`], so its later updates
     /// can overtake this one.
-    #[error("update {id:?} may or may not take effect: {}", unknown_cause(.refused, .missing))]
+    #[error("update {id:?} may or may not take effect: {}", unknown_cause(*.is_ordered, .refused, .missing))]
     OutcomeUnknown {
         /// The update.
         id: RequestId,
+        /// Whether the update is forced or immediate, so that its reply needs a vote.
+        is_ordered: bool,
         /// Why a replica refused it, if one did.
         refused: Option<Refusal>,
         /// The dependencies that are missing, if this is the reason.
@@ -191,8 +193,17 @@ fn no_address(names: &[String]) -> String {
     format!("{} {has} no address", names.join(", "))
 }
 
-fn unknown_cause(refused: &Option<Refusal>, missing: &Option<UnavailableDependencies>) -> String {
+fn unknown_cause(
+    is_ordered: bool,
+    refused: &Option<Refusal>,
+    missing: &Option<UnavailableDependencies>,
+) -> String {
     let cause = match refused {
+        None if is_ordered => {
+            "no reply in time. An ordered update waits until its replica reaches a majority of the members, \
+             and `chinwag doctor` shows the broken links"
+                .into()
+        }
         None => "no reply in time".into(),
         Some(reason) => format!("a copy was refused: {}", explain(*reason)),
     };

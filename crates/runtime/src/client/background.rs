@@ -10,11 +10,11 @@ use crate::{
 };
 use chinwag_node::{
     config::Config,
-    protocol::ErasedOp,
+    protocol::{ErasedOp, ErasedService},
     session::{CausalContext, ClientError, Operation, Route, Session},
     transport::Clock,
 };
-use chinwag_proto::{Refusal, RequestId, Serial};
+use chinwag_proto::{Order, Refusal, RequestId, Serial, Service};
 use std::{
     collections::VecDeque,
     io::{self, Write},
@@ -219,8 +219,14 @@ impl Barrier {
             session.adopt(&acknowledged);
         }
         if state.finished < self.target {
-            let id = state.queue[0].id;
-            return Err(ClientError::OutcomeUnknown { id, refused: state.refused, missing: None });
+            let Posted { id, op, .. } = &state.queue[0];
+            let is_ordered = ErasedService::order(op) != Order::Causal;
+            return Err(ClientError::OutcomeUnknown {
+                id: *id,
+                is_ordered,
+                refused: state.refused,
+                missing: None,
+            });
         }
         state.take_failure().map_or(Ok(()), Err)
     }

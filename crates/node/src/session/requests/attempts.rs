@@ -383,6 +383,7 @@ impl Attempts {
     pub fn update_error(
         &self,
         id: RequestId,
+        is_ordered: bool,
         missing: Option<UnavailableDependencies>,
     ) -> ClientError {
         match self.last_refusal {
@@ -390,9 +391,12 @@ impl Attempts {
             Some(reason) if reason.ends_session() || reason == Refusal::DecisionFailed => {
                 ClientError::Refused(reason)
             }
-            refused if self.may_be_recorded() => {
-                ClientError::OutcomeUnknown { id, refused, missing: self.blame(missing) }
-            }
+            refused if self.may_be_recorded() => ClientError::OutcomeUnknown {
+                id,
+                is_ordered,
+                refused,
+                missing: self.blame(missing),
+            },
             _ => self.error_without_effect(missing),
         }
     }
@@ -440,7 +444,7 @@ mod tests {
 
     fn has_no_effect(attempts: &Attempts) -> bool {
         let id = RequestId { client: ClientId(0), serial: Serial::default() };
-        attempts.update_error(id, None).had_no_effect()
+        attempts.update_error(id, false, None).had_no_effect()
     }
 
     #[test]

@@ -123,7 +123,9 @@ impl Dispatcher {
 
     /// Makes all later requests depend on these updates.
     pub fn observe(&mut self, seen: &Timestamp) {
-        self.front_end.on_seen(&mut self.state, seen);
+        // To the protocol, a token is a message from another client. It has no effect beside the timestamp.
+        let told = Message::Tell { ts: seen.clone(), body: Vec::new() };
+        self.handle(Input::Message(Sender::FrontEnd(self.front_end.id), told));
     }
 
     /// Makes all later updates belong at least to this period.
@@ -250,7 +252,7 @@ impl Dispatcher {
         let error = if self.is_query(number) {
             self.attempts[&number].query_error(missing)
         } else {
-            self.attempts[&number].update_error(self.id(number), missing)
+            self.attempts[&number].update_error(self.id(number), self.is_ordered(number), missing)
         };
         if self.attempts[&number].has_expired() && !error.had_no_effect() {
             self.expired = Some(error.clone());
@@ -375,7 +377,9 @@ impl Dispatcher {
         if is_abandoned && has_expired {
             // The update would block all later requests forever.
             let refused = Some(reason);
-            self.expired = Some(ClientError::OutcomeUnknown { id, refused, missing: None });
+            let is_ordered = self.is_ordered(number);
+            self.expired =
+                Some(ClientError::OutcomeUnknown { id, is_ordered, refused, missing: None });
             self.retract(cx, id);
         } else if !is_abandoned
             && self.renew(cx, number)
