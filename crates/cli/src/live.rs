@@ -7,7 +7,7 @@ use crate::{
     CliError,
     cluster::{
         START_TIMEOUT,
-        links::{Change, Links},
+        links::{Change, Link, Links},
         replica_config,
     },
     status,
@@ -74,9 +74,9 @@ pub fn serve(main: &Path, links: Links) -> io::Result<SocketAddr> {
     Ok(at)
 }
 
-/// Sends a change of links to the cluster in this directory, and prints the result. Waits for a cluster that
+/// Sends a change of links to the cluster in this directory, and returns all links. Waits for a cluster that
 /// is just starting.
-pub fn send_change(dir: &Path, change: &Change) -> Result<(), CliError> {
+pub fn send_change(dir: &Path, change: &Change) -> Result<Vec<Link>, CliError> {
     let body = json!(change).to_string();
     let send = || {
         let at = fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.parse().ok()?;
@@ -87,8 +87,9 @@ pub fn send_change(dir: &Path, change: &Change) -> Result<(), CliError> {
     while clock.now() < START_TIMEOUT {
         match send() {
             Some((200, links)) => {
-                println!("{}", links.trim_end());
-                return Ok(());
+                return serde_json::from_str(&links).map_err(|error| {
+                    CliError::new(1, format!("the answer of the cluster is unreadable: {error}"))
+                });
             }
             Some((400, problem)) => return Err(CliError::usage(problem.trim_end())),
             _ => thread::sleep(Duration::from_millis(20)),
@@ -133,7 +134,7 @@ fn change_links(request: &Request, links: &Links) -> Response {
     }
     let change = serde_json::from_slice(request.body()).map_err(|error| error.to_string());
     match change.and_then(|change| links.change(&change)) {
-        Ok(links) => Response::text(200, &links),
+        Ok(()) => Response::ok(JSON, json!(links.all()).to_string()),
         Err(problem) => Response::text(400, &problem),
     }
 }
@@ -149,7 +150,7 @@ impl SnapshotCache {
                 // The first reply shows a change, and a later call gets the new members.
                 let _ = client.catch_up_nearest(Some(Order::Causal));
                 let mut snapshot = cluster(&self.main, &client.known_replicas());
-                snapshot["links"] = self.links.to_json();
+                snapshot["links"] = json!(self.links.all());
                 let text = snapshot.to_string();
                 *last = Some((now, text.clone()));
                 text

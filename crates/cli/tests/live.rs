@@ -263,8 +263,15 @@ fn commands_change_only_the_named_links() {
         assert_eq!(states.join(" "), expected, "{words:?}");
     }
 
-    let mistakes =
-        [("cut rm3", "rm0 to rm2"), ("cut 0,1,2", "fewer"), ("delay 1001", "at most 1s")];
+    let links: Value = text(&cluster.change(&["delay", "5", "--json"])).parse().unwrap();
+    assert_eq!(links["links"][0], serde_json::json!({ "ends": ["rm0", "rm1"], "delay_ms": 5 }));
+
+    let mistakes = [
+        ("--replicas 2 cut", "only --dir"),
+        ("cut rm3", "rm0 to rm2"),
+        ("cut 0,1,2", "fewer"),
+        ("delay 1001", "at most 1s"),
+    ];
     for (words, remedy) in mistakes {
         let output = cluster.change(&words.split(' ').collect::<Vec<_>>());
         let said = String::from_utf8_lossy(&output.stderr);

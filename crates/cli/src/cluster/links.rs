@@ -7,10 +7,9 @@ use crate::relay::{self, Relay};
 use chinwag_proto::ReplicaId;
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
-    io,
+    fmt, io,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -51,6 +50,25 @@ pub struct Selection {
     other_side: Option<String>,
 }
 
+/// The state of a link, for the live view and the commands.
+#[derive(Serialize, Deserialize)]
+pub struct Link {
+    ends: [String; 2],
+    /// `None` if the link is cut.
+    delay_ms: Option<u64>,
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [a, b] = &self.ends;
+        match self.delay_ms {
+            None => write!(f, "{a} - {b}  cut"),
+            Some(0) => write!(f, "{a} - {b}  up"),
+            Some(ms) => write!(f, "{a} - {b}  delayed by {ms} ms"),
+        }
+    }
+}
+
 /// The delay of each link, by its ends in ascending order. `None` means that the link is cut.
 type Delays = BTreeMap<(ReplicaId, ReplicaId), Option<Duration>>;
 
@@ -81,7 +99,9 @@ impl Links {
                 let (links, sender, exit) = (links.clone(), relay.clone(), Arc::clone(exit));
                 relay.listen(Arc::clone(entrance), move |source, bytes| {
                     let delay = links.delays()[&(a, b)];
-                    if let Some(delay) = delay.filter(|_| source == from) {
+                    if source == from
+                        && let Some(delay) = delay
+                    {
                         sender.send(&exit, to, bytes, delay);
                     }
                 });
@@ -97,8 +117,8 @@ impl Links {
         Some(format!("--peers={}", peers.join(",")))
     }
 
-    /// Makes a change, and returns the state of all links in words.
-    pub fn change(&self, change: &Change) -> Result<String, String> {
+    /// Makes a change, or returns the reason why it is impossible.
+    pub fn change(&self, change: &Change) -> Result<(), String> {
         let (selection, delay) = match change {
             Change::Cut(links) => (links, None),
             Change::Delay { ms, links } => (links, Some(Duration::from_millis(*ms))),
@@ -121,21 +141,15 @@ impl Links {
         if selected.is_empty() {
             return Err("no link leads from these replicas to others. Name fewer of them".into());
         }
-        let mut delays = self.delays();
-        delays.extend(selected.into_iter().map(|ends| (*ends, delay)));
-        let line = |((a, b), delay): (_, &Option<Duration>)| match delay {
-            None => format!("{a:?} - {b:?}  cut"),
-            Some(Duration::ZERO) => format!("{a:?} - {b:?}  up"),
-            Some(delay) => format!("{a:?} - {b:?}  delayed by {} ms", delay.as_millis()),
-        };
-        Ok(delays.iter().map(|(ends, delay)| line((*ends, delay))).collect::<Vec<_>>().join("\n"))
+        self.delays().extend(selected.into_iter().map(|ends| (*ends, delay)));
+        Ok(())
     }
 
-    /// Returns the links for the live view. `delay_ms` is null if a link is cut.
-    pub fn to_json(&self) -> Value {
-        let link = |((a, b), delay): (&(ReplicaId, ReplicaId), &Option<Duration>)| {
-            let ends = [a, b].map(|id| format!("{id:?}"));
-            json!({ "ends": ends, "delay_ms": delay.map(|delay| delay.as_millis()) })
+    /// Returns the state of all links.
+    pub fn all(&self) -> Vec<Link> {
+        let link = |((a, b), delay): (&(ReplicaId, ReplicaId), &Option<Duration>)| Link {
+            ends: [a, b].map(|id| format!("{id:?}")),
+            delay_ms: delay.map(|delay| delay.as_millis() as u64),
         };
         self.delays().iter().map(link).collect()
     }
@@ -153,5 +167,33 @@ impl Links {
 
     fn delays(&self) -> MutexGuard<'_, Delays> {
         self.delays.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::UdpSocket;
+
+    #[test]
+    fn link_carries_only_datagrams_of_its_replica() {
+        let [rm0, rm1, stranger] = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+        let links = Links::start(&[&rm0, &rm1].map(|end| end.local_addr().unwrap())).unwrap();
+
+        stranger.send_to(b"bad", links.peers[0][1]).unwrap();
+        rm0.send_to(b"own", links.peers[0][1]).unwrap();
+
+        let mut first = [0; 3];
+        rm1.recv(&mut first).unwrap();
+        assert_eq!(&first, b"own");
+    }
+
+    #[test]
+    fn large_cluster_has_no_links() {
+        let links = Links::start(&[([127, 0, 0, 1], 1).into(); LINKED_MAX + 1]).unwrap();
+
+        let cut = links.change(&Change::Cut(Selection { side: None, other_side: None }));
+
+        assert_eq!(cut.unwrap_err(), "this cluster has no links. Start one with 2 to 8 replicas");
     }
 }

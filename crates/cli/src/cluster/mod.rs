@@ -76,15 +76,15 @@ pub struct ClusterArgs {
     /// Serve a web page on this machine that shows the cluster live, and allow `cut`, `delay` and `heal`.
     #[arg(long)]
     watch: bool,
-    /// Print a JSON object when all processes have started.
-    #[arg(long)]
+    /// Print a JSON object when all processes have started, or when the links have changed.
+    #[arg(long, global = true)]
     json: bool,
 }
 
 /// Runs the cluster until the process is asked to stop, or changes the links of a running one.
 pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     if let Some(change) = &args.change {
-        return live::send_change(&args.dir, change);
+        return change_links(args, change);
     }
     let stop = stop_flag()?;
     let reload = reload_flag()?;
@@ -95,9 +95,9 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     let founders = read_config(&main)?.replicas;
     let founders: Option<Vec<_>> = founders.iter().map(|name| net::lookup(name)).collect();
     // Without --watch the replicas reach each other directly, because the links would slow them down.
-    let links = match founders.filter(|_| args.watch) {
-        Some(founders) => Links::start(&founders).map_err(io)?,
-        None => Links::default(),
+    let links = match founders {
+        Some(founders) if args.watch => Links::start(&founders).map_err(io)?,
+        _ => Links::default(),
     };
     let mut children: Vec<(ReplicaId, Child)> = Vec::new();
     for (id, path) in &configs {
@@ -151,6 +151,23 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     } else {
         Err(CliError::new(1, all_exited_message(args, children.len())))
     }
+}
+
+/// Changes the links of a running cluster, and prints all of them.
+fn change_links(args: &ClusterArgs, change: &Change) -> Result<(), CliError> {
+    let has_numbers = [args.replicas, args.read_only, args.api].iter().any(Option::is_some);
+    if has_numbers || args.service.is_some() || args.watch || !args.api_origin.is_empty() {
+        return Err(CliError::usage(
+            "`cut`, `delay` and `heal` take only --dir and --json. The other options start a cluster",
+        ));
+    }
+    let links = live::send_change(&args.dir, change)?;
+    if args.json {
+        println!("{}", json!({ "links": links }));
+    } else {
+        links.iter().for_each(|link| println!("{link}"));
+    }
+    Ok(())
 }
 
 /// Waits until each replica accepts connections and updates, or has ended, so that scripts can use the
