@@ -62,7 +62,8 @@ pub fn verified(runner: &SearchRunner, all: &[ModelResult], exit: Exit) -> Value
         "format": FORMAT,
         "command": "verify",
         "exit": exit as u8,
-        "exhaustive": all.iter().all(|one| one.report.as_ref().is_some_and(Report::is_exhaustive)),
+        "exhaustive": !all.is_empty()
+            && all.iter().all(|one| one.report.as_ref().is_some_and(Report::is_exhaustive)),
         "seconds": runner.seconds(),
         "peak_bytes": reports().map(|r| r.peak_rss).max(),
         "collision_probability": reports().map(|r| r.collision_probability).sum::<f64>(),

@@ -88,7 +88,9 @@ fn add(all: &mut BTreeMap<String, Work>, report: &Value) -> Result<(), String> {
         return Err(format!("shard {shard} is there twice"));
     }
     work.of = shard.total;
-    work.exits.push(report["exit"].as_u64().unwrap_or(Exit::Internal as u64));
+    let exit = report["exit"].as_u64().unwrap_or(Exit::Internal as u64);
+    work.exits.push(exit);
+    let earlier_problems = work.problems.len();
     let list = |key: &str| report[key].as_array().cloned().unwrap_or_default();
     for model in list("models") {
         work.models += 1;
@@ -111,6 +113,11 @@ fn add(all: &mut BTreeMap<String, Work>, report: &Value) -> Result<(), String> {
     let broken = list("broken");
     let broken = broken.iter().map(|one| format!("seed {}: {}", one["seed"], one["what"]));
     work.problems.extend(broken);
+    // The plain actors, for example, are not among the models of a report.
+    if exit != Exit::AsExpected as u64 && work.problems.len() == earlier_problems {
+        work.problems
+            .push(format!("shard {shard} has ended with exit code {exit}: see its output"));
+    }
     Ok(())
 }
 

@@ -70,6 +70,17 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
     let mutant = names::optional_mutant(mutant)?;
     let runner = SearchRunner::new(&cli.common);
     let clusters = clusters(cli, mutant);
+    let work = work(&chosen, mutant);
+    let shard = cli.shard.unwrap_or(Shard::ALL);
+    let write_json = |all: &[ModelResult], exit, must_reach: bool| {
+        json::write(&cli.common, || {
+            let mut told = json::verified(&runner, all, exit);
+            told["shard"] = shard.to_string().into();
+            told["work"] = work.clone().into();
+            told["must_reach"] = must_reach.into();
+            told
+        })
+    };
     let mut of_actors = Exit::AsExpected;
     if !clusters.is_empty() {
         if cli.tier().is_none() && (cli.common.writes_files() || cli.shard.is_some()) {
@@ -78,12 +89,11 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
         }
         of_actors = actors::verify(&clusters, mutant, &runner, console)?;
         if chosen.is_empty() || matches!(of_actors, Exit::Violation | Exit::Internal) {
+            write_json(&[], of_actors, false)?;
             return Ok(of_actors);
         }
         console.print_line("");
     }
-    let work = work(&chosen, mutant);
-    let shard = cli.shard.unwrap_or(Shard::ALL);
     let models = (0..).zip(chosen).filter(|(place, _)| shard.contains(*place));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
     if cli.engine == Some(Engine::Stateright) {
@@ -151,13 +161,7 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
     }
     let words = || report::verified(&cli.common, &runner, &all, &vacuous, &shown, &verdict);
     report::write(&cli.common, report::VERIFIED, words)?;
-    json::write(&cli.common, || {
-        let mut told = json::verified(&runner, &all, exit);
-        told["shard"] = shard.to_string().into();
-        told["work"] = work.into();
-        told["must_reach"] = must_reach.into();
-        told
-    })?;
+    write_json(&all, exit, must_reach)?;
     Ok(exit)
 }
 

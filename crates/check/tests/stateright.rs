@@ -299,3 +299,19 @@ fn replica_does_not_start_without_its_own_file() {
 fn missing_response_is_no_success() {
     assert_exit(&check(&["spawn", "fe0", &free_addresses(), "write:1@rm0", "--timeout", "0.1"]), 3);
 }
+
+#[test]
+fn replica_stops_when_gossip_shows_its_lost_update() {
+    let addresses = free_addresses();
+    let [dir, empty] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [rm0, _rm1] = ["rm0", "rm1"].map(|name| replica(name, &addresses, dir.path()));
+    assert_exit(&check(&["spawn", "fe0", &addresses, "write:1@rm0", "read@rm1"]), 0);
+
+    // The gossip of rm1 continues, because rm2 never confirms the update.
+    drop(rm0);
+    let empty = empty.path().to_string_lossy();
+    let output = check(&["spawn", "rm0", &addresses, "--dir", &empty, "--timeout=60"]);
+
+    assert_exit(&output, 2);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("has lost updates"));
+}

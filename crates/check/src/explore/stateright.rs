@@ -66,6 +66,8 @@ fn applicable(model: &Model, mutant: Option<&Mutant>) -> Vec<PropertyInfo> {
 struct ExplorerModel {
     inner: Interned<System>,
     mutant: Option<&'static Mutant>,
+    /// The names of the nodes.
+    names: Arc<[String]>,
 }
 
 /// A state that people can read.
@@ -106,7 +108,9 @@ impl ExplorerModel {
     fn new(model: &Model, mutant: Option<&'static Mutant>) -> Self {
         let inner =
             Interned::over(runner::tables(model, mutant)).judging(applicable(model, mutant));
-        Self { inner, mutant }
+        let system = inner.tables().system();
+        let names = (0..system.nodes()).map(|node| system.node_name(node)).collect();
+        Self { inner, mutant, names }
     }
 
     fn system(&self) -> &System {
@@ -114,9 +118,7 @@ impl ExplorerModel {
     }
 
     fn readable(&self, state: InternedState<System>) -> Readable {
-        let system = self.system();
-        let names = (0..system.nodes()).map(|node| system.node_name(node)).collect();
-        Readable { state, names }
+        Readable { state, names: Arc::clone(&self.names) }
     }
 
     fn trace(&self, path: Path<Readable, Move<System>>) -> Option<Trace<System>> {
