@@ -61,9 +61,9 @@ pub fn is_on(id: usize) -> bool { reach(id); ACTIVE.load(Relaxed) == id }
 """
 
 JUDGE = """//! Searches the models on standard input, each with its bound, up to the first violation.
-use chinwag_proto::{rules::STANDARD, switch};
+use chinwag_proto::switch;
 use chinwag_models::{catalogue::CATALOGUE, engine::{Options, Tables}, model::{ExpectedVerdict, Tier}, pairs::PAIRS};
-use chinwag_models::{node::DriverMutation, system::{System, search}};
+use chinwag_models::{mutants::Variant, system::{System, search}};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 #[path = "../tests/changes.rs"]
 mod walks;
@@ -79,7 +79,7 @@ fn main() {
         let (name, states) = line.split_once(' ').unwrap();
         let found = match all().find(|m| m.name == name) {
             Some(model) => {
-                let system = System::new(model, &STANDARD, DriverMutation::None);
+                let system = System::new(model, Variant::CORRECT);
                 let rules = system.rules();
                 let options = Options { threads: 1, liveness: true, states_max: states.parse().ok(), ..Options::default() };
                 let report = search(&Tables::new(Arc::new(system), rules), &options, &mut |_| {});

@@ -4,6 +4,8 @@ use chinwag_models::{
     catalogue,
     mutants::{Expected, MUTANTS},
     properties::is_step_property,
+};
+use chinwag_runs::{
     recording::Verdict,
     scenario::{PROTOCOL, ProtocolVariant, Script, StopReason},
 };

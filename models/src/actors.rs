@@ -28,8 +28,6 @@ pub const CAUSAL_ORDER: &str = "replicas apply each update once, in causal order
 /// client has got a response.
 pub const CONVERGENCE: &str = "all replicas eventually apply all updates";
 
-/// A search with a seeded bug ends after this number of generated states, because a bug can make it endless.
-const STATES_MAX: usize = 5_000_000;
 /// Gossip that needs more steps does not end.
 const GOSSIP_STEPS_MAX: usize = 1_000;
 
@@ -178,8 +176,9 @@ impl Cluster {
         let search = |threads, depth_max| {
             let mut model = self.model(variant);
             model.cfg.must_stop = Some(Arc::clone(&must_stop));
-            let builder = model.checker().threads(threads).target_state_count(STATES_MAX);
-            builder
+            model
+                .checker()
+                .threads(threads)
                 .target_max_depth(depth_max)
                 .finish_when(HasDiscoveries::AnyFailures)
                 .spawn_bfs()
@@ -203,8 +202,7 @@ impl Cluster {
                 _ => {}
             }
         }
-        let is_exhaustive =
-            violations.is_empty() && !must_stop() && checker.state_count() < STATES_MAX;
+        let is_exhaustive = violations.is_empty() && !must_stop();
         Report { states: checker.unique_state_count(), is_exhaustive, violations, unreached }
     }
 

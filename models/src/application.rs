@@ -173,7 +173,7 @@ impl ServiceKind {
 }
 
 /// Returns the operation for each tag.
-pub(crate) fn operation(service: ServiceKind, bug: Option<StoreBug>) -> Operations {
+pub fn operation(service: ServiceKind, bug: Option<StoreBug>) -> Operations {
     Operations::Of(match service {
         ServiceKind::Transcript => |tag| Op { tag, payload: Payload::Noop },
         ServiceKind::Counter => |tag| Op { tag, payload: Payload::Count(1 << tag) },

@@ -493,7 +493,7 @@ pub fn shortest(
 const FAIR_VIEWS_MAX: u64 = 8;
 
 /// Number of unanswered repetitions after which a client gives up, if its dependencies may be lost.
-pub(crate) const UNANSWERED_RETRIES_MAX: u8 = 4;
+pub const UNANSWERED_RETRIES_MAX: u8 = 4;
 
 /// Returns the number of the replica's view, which begins at zero in each epoch.
 fn round_in_epoch(local: &ReplicaNodeState) -> u64 {

@@ -5,7 +5,6 @@ use chinwag_models::{
     application::Application,
     changes::{ChangeRequest, Changes, GroupChange},
     engine::{Envelope, Evaluation, Expectation, System as _, Transition},
-    explain::describe,
     model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind},
     mutants::Variant,
     node::{MembershipEvent, NodeState},
@@ -13,6 +12,7 @@ use chinwag_models::{
     system::{NodeEvent, System},
 };
 use chinwag_proto::Limits;
+use chinwag_runs::explain::describe;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::SliceRandom};
 use std::collections::BTreeSet;
 
@@ -355,7 +355,7 @@ impl Walk {
             return false;
         };
         self.take(node, step, || {
-            format!("gets from node {src}: {}", chinwag_models::explain::label(message))
+            format!("gets from node {src}: {}", chinwag_runs::explain::label(message))
         });
         true
     }
@@ -406,7 +406,7 @@ fn assert_properties(mix: Mix) -> BTreeSet<&'static str> {
 /// Describes the model, the steps and the last state of the walk of a seed.
 fn story_of(mix: Mix, seed: u64, variant: Variant) -> String {
     let walk = Walk::run(mix, seed, variant, Some(Vec::new()));
-    let model = chinwag_models::explain::describe_model(&walk.system.model, None);
+    let model = chinwag_runs::explain::describe_model(&walk.system.model, None);
     let states = walk.locals.iter().map(|local| describe(local).to_string());
     let lines: Vec<_> = walk.story.iter().flatten().cloned().chain(states).collect();
     format!("{}\n{model}\nseed {seed:?} violates {:?}", lines.join("\n"), walk.violated())

@@ -5,12 +5,14 @@ use chinwag_models::{
     engine::{
         self, Expectation, Interned, Options, PropertyInfo, System as _, Tables, Target, Trace,
     },
-    explain::{Action, Snapshot, state_view},
     model::{Family, Model},
     mutants::{Expected, MUTANTS, Mutant, Variant},
+    system::System,
+};
+use chinwag_runs::{
+    explain::{Action, Snapshot, state_view},
     recording::Recording,
     scenario::{PROTOCOL, Script, StopReason, export, is_exportable},
-    system::System,
 };
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde_json::Value;

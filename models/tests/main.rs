@@ -4,6 +4,7 @@ mod small;
 mod support;
 mod unreduced;
 
+mod actors;
 mod agreement;
 mod brute_force;
 mod changes;

@@ -2,10 +2,10 @@
 
 use chinwag_models::{
     engine::{Envelope, Receivers, System as _},
-    explain::{self, Action, Snapshot},
     system::{NodeEvent, System},
 };
 use chinwag_proto::Timer;
+use chinwag_runs::explain::{self, Action, Snapshot};
 
 /// Describes an action in one line.
 pub fn describe(system: &System, action: &Action) -> String {

@@ -25,6 +25,9 @@ const GUARANTEES: [(&str, &[&str]); 2] = [
     ),
 ];
 
+/// The search ends after this number of generated states, because a seeded bug can make it endless.
+const STATES_MAX: u64 = 10_000_000;
+
 /// The use of memory is measured after this number of states.
 const MEMORY_CHECK_STATES: u64 = 4_096;
 
@@ -53,8 +56,9 @@ pub fn verify(
     let states = AtomicU64::new(0);
     let is_full = AtomicBool::new(false);
     let must_stop = Arc::new(move || {
-        if states.fetch_add(1, Relaxed).is_multiple_of(MEMORY_CHECK_STATES)
-            && resident_bytes() > limits.memory_max()
+        let states = states.fetch_add(1, Relaxed);
+        if states.is_multiple_of(MEMORY_CHECK_STATES)
+            && (states > STATES_MAX || resident_bytes() > limits.memory_max())
         {
             is_full.store(true, Relaxed);
         }

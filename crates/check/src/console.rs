@@ -1,7 +1,7 @@
 //! Output to the terminal, and the format of numbers.
 
 use crate::cli::Common;
-use chinwag_models::render::{Run, TextStyle, text, visible};
+use chinwag_render::{Run, TextStyle, text, visible};
 use std::{
     io::{Error, ErrorKind, IsTerminal, Write, stderr, stdout},
     path::Path,

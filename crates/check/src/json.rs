@@ -13,8 +13,8 @@ use chinwag_models::{
     engine::{End, Expectation, Finding, Report},
     model::ExpectedVerdict,
     properties::{Kind, PROPERTIES},
-    render::Run,
 };
+use chinwag_render::Run;
 use serde_json::{Map, Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -8,13 +8,13 @@ use crate::{
 };
 use chinwag_models::{
     actors::CLUSTERS,
-    explain,
     model::{ExpectedVerdict, Family, Tier},
     mutants::{BUGS, Bug, Expected, Mutant},
     pairs::{self, FEATURES, PAIRS},
     properties::{Kind, PROPERTIES, invariants},
     reachability::required_witnesses,
 };
+use chinwag_runs::explain;
 use std::collections::BTreeMap;
 
 /// Models with their bounds, properties with their sources, mutants with their expected results.

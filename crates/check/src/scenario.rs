@@ -7,10 +7,10 @@ use crate::{
     input::{InputKind, stem},
     json, names, show,
 };
-use chinwag_models::{
-    mutants::Mutant,
+use chinwag_models::mutants::Mutant;
+use chinwag_render as render;
+use chinwag_runs::{
     recording::Verdict,
-    render,
     scenario::{DiffSide, Mismatch, PROTOCOL, ProtocolVariant, ScenarioResult, Script},
 };
 use serde_json::{Value, json};

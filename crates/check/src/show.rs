@@ -10,12 +10,14 @@ use crate::{
 };
 use chinwag_models::{
     engine::{End, Expectation, PropertyInfo, Tables, Trace},
-    explain::{self, Context},
     model::{ExpectedVerdict, Model},
     mutants::Mutant,
-    render::{self, Run},
-    scenario,
     system::System,
+};
+use chinwag_render::{self as render, Run};
+use chinwag_runs::{
+    explain::{self, Context},
+    scenario,
 };
 use std::path::{Path, PathBuf};
 

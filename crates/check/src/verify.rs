@@ -16,9 +16,9 @@ use chinwag_models::{
     model::{ExpectedVerdict, Family, Model, Tier},
     mutants::Mutant,
     reachability::required_witnesses,
-    render::Run,
     shard::Shard,
 };
+use chinwag_render::Run;
 
 /// The result for one model.
 #[derive(Debug)]

@@ -11,10 +11,10 @@ use crate::{
 };
 use chinwag_models::{
     engine::{self, Evaluation, Expectation, Interned, PropertyInfo, Tables},
-    explain::Action,
     mutants::Mutant,
     system::System,
 };
+use chinwag_runs::explain::Action;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use stateright::Model as _;
 use std::{sync::Arc, time::SystemTime};

@@ -1,5 +1,5 @@
 //! Runs a scenario of `models/scenarios` on simulated hosts, beside the model. Hosts, journal and wire format
-//! are the deployed ones, and the disk is simulated. `chinwag_models::scenario` defines the language.
+//! are the deployed ones, and the disk is simulated. `chinwag_runs::scenario` defines the language.
 //!
 //! The scenario decides when each message arrives. A message is passed on in its encoded form. A
 //! crash is a power loss after which no unsynced data remains.
@@ -11,7 +11,7 @@ use crate::{
     node::{ClusterConfig, EXTENT},
     random::Random,
 };
-use chinwag_models::{application::Application, node::Outgoing, scenario::SystemUnderTest};
+use chinwag_models::{application::Application, node::Outgoing};
 use chinwag_node::{
     host::{Host, HostConfig},
     protocol::ServiceTable,
@@ -19,6 +19,7 @@ use chinwag_node::{
     wire::Codec,
 };
 use chinwag_proto::{Input, ManagerState, ReplicaId, ReplicaManager};
+use chinwag_runs::scenario::SystemUnderTest;
 use std::{net::SocketAddr, time::Duration};
 
 /// The first port of the replicas. The ports of clients follow.

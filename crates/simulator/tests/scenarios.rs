@@ -1,9 +1,9 @@
 //! The scenarios of `models/scenarios` on simulated hosts, beside the model.
 
-use chinwag_models::scenario::{PROTOCOL, SCENARIOS, Script, StopReason, SystemUnderTest};
 use chinwag_proto::{
     Destination, Effects, Input, Membership, Message, Replica, ReplicaId, ReplicaManager, Timer,
 };
+use chinwag_runs::scenario::{PROTOCOL, SCENARIOS, Script, StopReason, SystemUnderTest};
 use chinwag_simulator::{mutations::StorageMutation, scenario::Followers};
 use std::{collections::BTreeMap, fs, path::Path};
 

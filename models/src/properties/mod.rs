@@ -4,17 +4,17 @@
 //! The model checker and the simulator share this table. The simulator omits the step
 //! properties ([`is_step_property`]): it checks only the consequences of steps.
 
-pub(crate) mod absences;
+pub mod absences;
 mod bookkeeping;
 mod causality;
-pub(crate) mod changes;
+pub mod changes;
 mod convergence;
-pub(crate) mod ordered;
+pub mod ordered;
 mod premises;
 mod sessions;
 mod step_properties;
-pub(crate) mod store;
-pub(crate) mod subscriptions;
+pub mod store;
+pub mod subscriptions;
 mod witnesses;
 
 pub use convergence::acknowledged_identifiers;

@@ -10,10 +10,10 @@ use super::{
 use crate::{CliError, actions, cli::Common, names, runner, show::Counterexample};
 use chinwag_models::{
     engine::{self, End, Expectation, Interned, Options, PropertyInfo, Target, Trace},
-    explain::Action,
     mutants::Mutant,
     system::System,
 };
+use chinwag_runs::explain::Action;
 use serde_json::{Value, json};
 use std::{
     collections::VecDeque,

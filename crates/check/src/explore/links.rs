@@ -6,8 +6,8 @@ use chinwag_models::{
     model::{ExpectedVerdict, Family, Model, Tier},
     mutants::{Expected, MUTANTS},
     properties::{Kind, PROPERTIES},
-    scenario::{NamedScenario, SCENARIOS},
 };
+use chinwag_runs::scenario::{NamedScenario, SCENARIOS};
 use serde_json::{Value, json};
 
 /// Everything that the page lists.

@@ -25,10 +25,9 @@ use crate::{
     scenario,
     show::SCENARIO,
 };
-use chinwag_models::{
-    actors::Cluster, engine::resident_bytes, explain, model::Model, mutants::Mutant,
-    render::FORMATS, scenario::ProtocolVariant,
-};
+use chinwag_models::{actors::Cluster, engine::resident_bytes, model::Model, mutants::Mutant};
+use chinwag_render::FORMATS;
+use chinwag_runs::{explain, scenario::ProtocolVariant};
 use explorer::Explorer;
 use location::Location;
 use recorded::{OPENED, Opened};

@@ -3,9 +3,9 @@
 use super::path::{self, Path};
 use chinwag_models::{
     engine::{Interned, InternedState},
-    explain::Action,
     system::System,
 };
+use chinwag_runs::explain::Action;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use stateright::Model as _;
 use std::{

@@ -6,9 +6,9 @@
 use crate::{CliError, actions};
 use chinwag_models::{
     engine::{Interned, InternedState, Move, Stage, Trace},
-    explain::Action,
     system::System,
 };
+use chinwag_runs::explain::Action;
 use stateright::Model as _;
 
 /// A step that is possible.

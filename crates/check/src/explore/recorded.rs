@@ -5,9 +5,9 @@ use crate::{
     CliError, names,
     show::{self, SCENARIO},
 };
-use chinwag_models::{
+use chinwag_render::{self as render, LaneKind};
+use chinwag_runs::{
     recording::{Comparison, DIAGRAM_STEPS_MAX, InFlightMessage, Recording, Verdict},
-    render::{self, LaneKind},
     scenario::{PROTOCOL, ProtocolVariant, Script},
 };
 use serde::Deserialize;

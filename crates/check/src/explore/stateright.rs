@@ -6,13 +6,14 @@ use chinwag_models::{
         Interned, InternedState, Judge, Move, Options, PathStep, PropertyInfo, Stage, System as _,
         Trace, stateright_properties,
     },
-    explain::{self, Action, Context},
     model::Model,
     mutants::Mutant,
     properties::is_step_property,
-    render, system,
+    system,
     system::System,
 };
+use chinwag_render as render;
+use chinwag_runs::explain::{self, Action, Context};
 use serde_json::Value;
 use stateright::{Model as _, Path, Property};
 use std::{

@@ -4,13 +4,13 @@ use super::path::Choice;
 use chinwag_models::{
     application::Application,
     engine::{Envelope, Expectation, Interned, PathStep, PropertyInfo, Stage, System as _, Trace},
-    explain::{self, Action, Context},
     mutants::Mutant,
     node::NodeState,
-    render::{self, Run},
     system::System,
 };
 use chinwag_proto::Message;
+use chinwag_render::{self as render, Run};
+use chinwag_runs::explain::{self, Action, Context};
 use serde_json::{Value, json};
 
 /// A place in a model, after replaying its steps.

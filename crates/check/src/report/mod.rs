@@ -17,11 +17,11 @@ use crate::{
     verify::ModelResult,
 };
 use chinwag_models::{
-    explain,
     model::ExpectedVerdict,
     properties::{self, Invariant, Kind, PROPERTIES, Premise, Property, TERMINATION, premise_of},
-    render::{self, Run},
 };
+use chinwag_render::{self as render, Run};
+use chinwag_runs::explain;
 use page::{escape, section, styled};
 use std::{fs, path::Path};
 

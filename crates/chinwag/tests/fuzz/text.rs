@@ -3,13 +3,13 @@
 use super::bounded;
 use chinwag::{Config, ImportProblem, RequestId, Service, services::Store};
 use chinwag_history::formats::{self, Format};
-use chinwag_models::scenario::{Command, Script};
 use chinwag_node::{
     pool::parse_idempotency_key,
     protocol::ServiceTable,
     wire::{ClusterId, Codec},
 };
 use chinwag_proto::Membership;
+use chinwag_runs::scenario::{Command, Script};
 use chinwag_runtime::{
     client::import::{Import, Step},
     http::Tokens,

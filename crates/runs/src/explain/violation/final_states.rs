@@ -1,8 +1,8 @@
 //! Explains violations at the end of a run, and runs without an end.
 
-use crate::{
+use crate::explain::describe::{awaited, describe_request, order};
+use chinwag_models::{
     application::{Tags, name},
-    explain::describe::{awaited, describe_request, order},
     view::View,
 };
 

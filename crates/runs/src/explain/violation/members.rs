@@ -1,6 +1,6 @@
 //! Explains violations of the properties of changes of the members, trimming and periods.
 
-use crate::{
+use chinwag_models::{
     properties::{absences, changes},
     view::View,
 };
@@ -42,8 +42,10 @@ pub(super) fn impossible_copies(view: &View<'_>) -> Vec<String> {
             b.state.replica.replica_ts()
         )
     });
-    let wrong =
-        view.replicas.iter().filter(|(_, m)| m.violations & crate::node::violation::COPY != 0);
+    let wrong = view
+        .replicas
+        .iter()
+        .filter(|(_, m)| m.violations & chinwag_models::node::violation::COPY != 0);
     each.chain(wrong.map(|(id, _)| format!("{id:?} did not trim or install a copy as it should.")))
         .collect()
 }

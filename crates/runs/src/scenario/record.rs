@@ -6,12 +6,14 @@ use super::{
 };
 use crate::{
     explain::{self, label},
+    recording::{Frame, InFlightMessage},
+};
+use chinwag_models::{
     model::{Links, Model},
     node::NodeState,
-    recording::{Frame, InFlightMessage},
-    render::{MessageRef, RunStep, StepKind},
     system::NodeEvent,
 };
+use chinwag_render::{MessageRef, RunStep, StepKind};
 
 impl<F: SystemUnderTest> Cluster<F> {
     /// The cluster in one line.

@@ -1,6 +1,6 @@
 //! Readable names for the fields of a state.
 
-use crate::render::Change;
+use chinwag_render::Change;
 
 /// Readable names for the fields whose own names are unclear.
 const FIELDS: &[(&str, &str)] = &[

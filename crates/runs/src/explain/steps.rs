@@ -6,15 +6,15 @@ use super::{
     describe::{describe_client_message, gossip_label, label},
     describe_script, lane, with_change,
 };
-use crate::{
+use crate::recording::{Frame, RunBuilder};
+use chinwag_models::{
     application::Application,
     engine::{Envelope, PathStep, Receivers, Stage, System as _},
     node::{MembershipEvent, Node},
-    recording::{Frame, RunBuilder},
-    render::{RunStep, StepKind},
     system::{NodeEvent, System},
 };
 use chinwag_proto::{Message, ReplicaId, Sequencing, Timer};
+use chinwag_render::{RunStep, StepKind};
 use serde_json::Value;
 
 type MessageEnvelope = Envelope<Message<Application>>;

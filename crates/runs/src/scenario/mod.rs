@@ -7,7 +7,6 @@
 mod cluster;
 mod command;
 mod diff;
-mod examples;
 mod export;
 mod fault;
 mod network;
@@ -18,16 +17,16 @@ mod script;
 mod settle;
 mod show;
 
-use crate::mutants::Variant;
+use chinwag_models::mutants::Variant;
+pub use chinwag_models::scenarios::{NamedScenario, SCENARIOS};
 pub use command::{ClientRequest, Command, Kind, MessageSelector, Selector};
 pub use diff::DiffSide;
-pub use examples::{NamedScenario, SCENARIOS};
 pub use export::{export, is_exportable};
 pub use result::ScenarioResult;
 pub use run::Run;
 pub use script::{Block, Mismatch, Script};
 
-use crate::{
+use chinwag_models::{
     application::Application,
     mutants::{
         self, Mutant,

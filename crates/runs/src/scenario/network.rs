@@ -5,7 +5,7 @@ use super::{
     cluster::{Cluster, Packet},
     show,
 };
-use crate::{
+use chinwag_models::{
     application::Application,
     node::{NodeState, Outgoing},
 };

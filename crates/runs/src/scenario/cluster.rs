@@ -1,26 +1,25 @@
 //! The state of a scenario: the nodes, the messages in flight, and the checker.
 
 use super::{ProtocolVariant, StopReason, SystemUnderTest, command::CLIENTS_MAX};
-use crate::{
+use crate::{explain, recording::RunBuilder};
+use chinwag_models::{
     application::{Application, Op, Operations, Payload, Tag, Tags, name, operation},
-    explain,
     model::{DEFAULTS, Links, Model, ServiceKind},
     mutants::{MUTANTS, Mutant},
     node::{ClientNode, MemberState, Node, NodeState, Outgoing, ReplicaNodeState, UNLIMITED},
     properties::{Kind as PropertyKind, PROPERTIES, Scope, is_step_property},
-    recording::RunBuilder,
-    render::{MessageRef, RunStep},
     system::NodeEvent,
     view::{Constants, View},
 };
 use chinwag_proto::{
     ClientId, FrontEnd, Input, Message, ReplicaId, RequestId, Routing, Sender, Timer, Timestamp,
 };
+use chinwag_render::{MessageRef, RunStep};
 use chinwag_services::StoreOp;
 use std::ops::Range;
 
 /// The violated property if messages never end. The engine checks it, so it has no predicate.
-pub(super) const TERMINATION: &str = crate::properties::TERMINATION.name;
+pub(super) const TERMINATION: &str = chinwag_models::properties::TERMINATION.name;
 
 /// Maximum number of messages in flight.
 const IN_FLIGHT_MAX: usize = 1_000;

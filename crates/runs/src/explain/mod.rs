@@ -16,22 +16,22 @@ pub(crate) use steps::describe_receipt;
 pub use steps::{describe_action, describe_event};
 pub(crate) use violation::explain_violation;
 
-use crate::{
+use crate::recording::RunBuilder;
+use chinwag_models::{
     application::name,
     engine::{self, Expectation, PropertyInfo, Stage, System as _, TERMINATION, Trace},
     model::{Links, Model, NetworkModel, ReplicaChoice, Restart},
     mutants::Mutant,
     node::{ClientAction, NodeState, UNLIMITED},
     properties::{PROPERTIES, Scope},
-    recording::RunBuilder,
-    render::{Ending, Lane, LaneKind, Run, RunStep},
     system::{NodeEvent, System},
     view::View,
 };
 use chinwag_proto::{Limits, Message};
+use chinwag_render::{Ending, Lane, LaneKind, Run, RunStep};
 
 /// An action of a model.
-pub type Action = engine::Action<Message<crate::application::Application>, NodeEvent>;
+pub type Action = engine::Action<Message<chinwag_models::application::Application>, NodeEvent>;
 
 /// A state of a model.
 pub type Snapshot = engine::Snapshot<System>;
@@ -324,7 +324,7 @@ pub fn describe_script(lines: &[ClientAction]) -> String {
 pub(crate) fn with_change(mut step: RunStep, before: &NodeState, after: &NodeState) -> RunStep {
     if before != after {
         step.state = describe(after);
-        step.changes = with_readable_names(crate::render::diff(&describe(before), &step.state));
+        step.changes = with_readable_names(chinwag_render::diff(&describe(before), &step.state));
     }
     step
 }

@@ -1,9 +1,9 @@
 //! Explains errors in timestamps, logs, tables and journals.
 
 use super::{records_of, well_formedness::before_and_after};
-use crate::{
+use crate::explain::describe::order;
+use chinwag_models::{
     application::{name, names},
-    explain::describe::order,
     node::{ReplicaNodeState, violation},
     view::{Record, View},
 };
@@ -56,7 +56,7 @@ pub fn equal_timestamps(view: &View<'_>) -> Vec<String> {
     guilty.map(told).into_iter().collect()
 }
 
-fn value_of(m: &ReplicaNodeState) -> &crate::application::Value {
+fn value_of(m: &ReplicaNodeState) -> &chinwag_models::application::Value {
     &m.state.replica.value().value
 }
 

@@ -1,9 +1,9 @@
 //! Explains errors in a single record, log, table or step, with the actual and the correct numbers.
 
 use super::records_of;
-use crate::{
+use crate::explain::describe::{describe_violations, order};
+use chinwag_models::{
     application::{TAGS_MAX, Tag, Tags, name, names},
-    explain::describe::{describe_violations, order},
     node::{ReplicaNodeState, violation},
     view::{Record, View},
 };

@@ -6,10 +6,12 @@ use super::{
     show,
 };
 use crate::{
-    application::{Tag, name},
     explain,
-    node::{ClientAction, ClientNode, NodeState, Outgoing},
     recording::{Recording, RunBuilder},
+};
+use chinwag_models::{
+    application::{Tag, name},
+    node::{ClientAction, ClientNode, NodeState, Outgoing},
 };
 use chinwag_proto::{Input, Message, ReplicaId, RequestId, Sequencing, Timer, Timestamp};
 
@@ -366,13 +368,17 @@ fn restarted_client(client: &mut ClientNode, local: &NodeState) -> (NodeState, V
     let causes = before.dependencies.clone();
     let history = before.history.clone();
     (
-        NodeState::Client(crate::node::ClientNodeState { dependencies: causes, history, ..fresh }),
+        NodeState::Client(chinwag_models::node::ClientNodeState {
+            dependencies: causes,
+            history,
+            ..fresh
+        }),
         sends,
     )
 }
 
 /// Which request a message is about.
-fn request(message: &Message<crate::application::Application>) -> Option<RequestId> {
+fn request(message: &Message<chinwag_models::application::Application>) -> Option<RequestId> {
     match message {
         Message::Update(update) => Some(update.id),
         Message::Query { id, .. }

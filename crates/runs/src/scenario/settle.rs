@@ -4,7 +4,7 @@ use super::{
     StopReason, SystemUnderTest,
     cluster::{Cluster, TERMINATION},
 };
-use crate::{
+use chinwag_models::{
     node::{Node, NodeState},
     properties::Scope,
     system::UNANSWERED_RETRIES_MAX,

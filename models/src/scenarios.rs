@@ -5,7 +5,7 @@ pub type NamedScenario = (&'static str, &'static str);
 
 macro_rules! scenarios {
     ($($name:literal)*) => {
-        &[$(($name, include_str!(concat!("../../scenarios/", $name, ".txt")))),*]
+        &[$(($name, include_str!(concat!("../scenarios/", $name, ".txt")))),*]
     };
 }
 

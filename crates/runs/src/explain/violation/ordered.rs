@@ -1,6 +1,6 @@
 //! Explains violations of the properties of ordered updates.
 
-use crate::{
+use chinwag_models::{
     application::{name, names},
     properties::ordered::{immediate, ordered, proposals, vote_without_dependencies},
     view::View,

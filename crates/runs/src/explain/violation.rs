@@ -10,7 +10,7 @@ mod timestamps;
 mod well_formedness;
 
 use super::{capitalised, describe::order};
-use crate::{
+use chinwag_models::{
     application::{TAGS_MAX, Tag, Tags, name, names},
     node::{ClientNodeState, Dependencies, ReplicaNodeState},
     properties::subscriptions::{settled, wrong_poll},
@@ -65,7 +65,7 @@ pub fn explain_violation(
         "every change of the members is finished" => members::unfinished(view),
         "one of two members can give the other a copy" => members::impossible_copies(view),
         "old identifiers eventually expire" => members::old_periods(view),
-        "nothing expires early" => crate::properties::store::early_expiries(view),
+        "nothing expires early" => chinwag_models::properties::store::early_expiries(view),
         "a tick reports at most two seconds" => store::ticks(view),
         "every deadline eventually passes" => [store::keys(view), store::ticks(view)].concat(),
         "a lock has one holder at each position"

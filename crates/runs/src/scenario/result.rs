@@ -5,9 +5,9 @@ use super::{Mismatch, ProtocolVariant, Run, Script, StopReason, SystemUnderTest,
 use crate::{
     explain,
     recording::{Comparison, Recording, Verdict},
-    render::Ending,
-    view::View,
 };
+use chinwag_models::view::View;
+use chinwag_render::Ending;
 
 /// A scenario that was played.
 #[derive(Clone, Debug)]

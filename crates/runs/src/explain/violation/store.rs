@@ -1,6 +1,6 @@
 //! Explains violations of the properties of the store.
 
-use crate::{
+use chinwag_models::{
     properties::store::{store, tick_times},
     store::{LOCK, PAIR, PRESENCE, SETTING, texts},
     view::View,

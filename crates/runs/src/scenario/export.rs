@@ -7,10 +7,10 @@ use super::{
     Block, Command, MessageSelector, PROTOCOL, Run, Script, Selector, StopReason, cluster::Packet,
     network::kind_of,
 };
-use crate::{
+use crate::explain::{self, Action, Snapshot};
+use chinwag_models::{
     application::{Application, name},
     engine::{self, Envelope, Expectation, PropertyInfo, System as _, Trace},
-    explain::{self, Action, Snapshot},
     model::{Family, Links, Model, ReplicaChoice, ServiceKind},
     mutants::Mutant,
     node::{ClientAction, ClientNodeState, MembershipEvent, NodeState, ReplicaNodeState},
@@ -60,7 +60,7 @@ pub fn is_exportable(model: &Model) -> bool {
     model.absent.is_empty()
         && model.changes.is_empty()
         && model.restarts == 0
-        && model.restart == crate::model::Restart::AtOnce
+        && model.restart == chinwag_models::model::Restart::AtOnce
         && model.outage.is_empty()
         && !matches!(model.family(), Family::Observed | Family::Store)
         && service(model).is_some()

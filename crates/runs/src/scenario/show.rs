@@ -4,7 +4,7 @@ use super::{
     SystemUnderTest,
     cluster::{Cluster, Packet},
 };
-use crate::{
+use chinwag_models::{
     application::{Application, Tags, name, names},
     node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState},
     view::Record,

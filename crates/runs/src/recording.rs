@@ -3,10 +3,8 @@
 //! Paths of models and scenarios both use `RunBuilder`. They supply the texts,
 //! because this module knows no types of the protocol.
 
-use crate::{
-    explain,
-    render::{Ending, Lane, MessageRef, Run, RunStep, SentMessage, StepKind},
-};
+use crate::explain;
+use chinwag_render::{Ending, Lane, MessageRef, Run, RunStep, SentMessage, StepKind};
 use serde_json::Value;
 use std::{collections::HashMap, hash::Hash};
 
@@ -233,7 +231,7 @@ mod tests {
         let mut builder = RunBuilder::truncating();
         for name in ["a", "b"] {
             let name = name.to_owned();
-            let kind = crate::render::LaneKind::Manager;
+            let kind = chinwag_render::LaneKind::Manager;
             builder.add_lane(Lane { name, kind, start: Value::Null }, json!(0));
         }
         for count in 1..=steps {
