@@ -99,7 +99,7 @@ fn main() {
 WALKS = """
 pub fn violation(seed: u64) -> Option<&'static str> {
     let mixes = [Mix::Changes, Mix::Absences, Mix::Recovery];
-    mixes.into_iter().find_map(|mix| Walk::run((mix, seed), &STANDARD, None).violated().pop())
+    mixes.into_iter().find_map(|mix| Walk::run(mix, seed, Variant::CORRECT, None).violated().pop())
 }
 """
 

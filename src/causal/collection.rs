@@ -4,7 +4,7 @@ use super::{Replica, ReplicaManager, VolatileState};
 use crate::{Change, Effects, Service, Timestamp};
 
 impl ReplicaManager<'_> {
-    /// Discards the records that every replica manager is known to have.
+    /// Discards the records that are applied here, and that every replica manager is known to have received.
     pub fn collect<S: Service>(
         &self,
         replica: &mut Replica<S>,
@@ -36,7 +36,7 @@ impl ReplicaManager<'_> {
 }
 
 impl<S: Service> Replica<S> {
-    /// Discards the records up to `upto`, which every replica manager has.
+    /// Discards the applied records up to `upto`, which every replica manager has.
     pub fn discard(&mut self, upto: &Timestamp) {
         self.everywhere.merge(upto);
         self.remove_records(upto);
@@ -58,6 +58,7 @@ impl<S: Service> Replica<S> {
         // - If one had recorded request 1 before, that record has arrived here (`update_timestamp_table`).
         //
         // The proof is `egc_safe` in `proofs/coq`. Ladin et al. assume a maximum message delay instead.
+        // Both reasons fail for a record that a wrapping module removes while an absent member lacks it.
         removed.retain(|record| record.key().seq <= self.everywhere.get(record.origin));
         self.executed.remove_if(removed.iter().map(|record| &record.update), |id, acknowledged| {
             id.serial < acknowledged && !self.log.has_blocked(id)

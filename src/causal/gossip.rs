@@ -17,7 +17,7 @@ impl ReplicaManager<'_> {
     /// 1. merge the arriving log with the own one (`merge_log`);
     /// 2. apply the updates that have become stable, in causal order (`Replica::append`);
     /// 3. discard the records and identifiers that nobody needs any more (`collect`);
-    /// 4. merge the replica timestamp with that of the message (`merge_log`, together with the records).
+    /// 4. merge the replica timestamp with that of the message (`merge_log`, one record at a time).
     pub fn on_gossip<S: Service>(
         &self,
         replica: &mut Replica<S>,
@@ -71,7 +71,7 @@ impl ReplicaManager<'_> {
             state.pending_acks[from.index()] |= !is_overtaken;
         }
         // `complete` marks the last fragment, and only that one has the replica timestamp of the sender.
-        // A row must also prove that all earlier records of its sender have arrived here, because collection
+        // The row changes only when all records that it counts have arrived here too, because collection
         // relies on that (`docs/corner-cases.md#c6-a-gap-in-the-records`).
         if gossip.complete && gossip.ts <= replica.replica_ts {
             state.timestamp_table[from.index()].merge(&gossip.ts);
@@ -81,8 +81,8 @@ impl ReplicaManager<'_> {
         }
     }
 
-    /// Handles the timer for gossip to a peer. News is repeated until the peer confirms it, and an
-    /// acknowledgement is sent once for each request.
+    /// Handles the timer for gossip to a peer. News is repeated until the peer confirms it, but an
+    /// acknowledgement is not repeated unless the peer asks again.
     pub fn on_gossip_timer<S: Service>(
         &self,
         replica: &mut Replica<S>,

@@ -5,8 +5,8 @@
 //! here.
 //!
 //! The aim is a highly available service. Its data are replicated close to the clients, and one reachable
-//! replica is enough for a client to work. A [`Service`](crate::Service) defines the data and their
-//! operations.
+//! replica is enough for a client to work, unless it lacks an update that a query must reflect. A
+//! [`Service`](crate::Service) defines the data, their operations, and the order that each update needs.
 //!
 //! A client makes its requests through a *front end*. A request is a *query*, which only reads, or an
 //! *update*, which only writes. The front end sends it to any one *replica manager*. Replica managers pass
@@ -25,7 +25,7 @@
 //! | Phase | What happens | File | Function |
 //! |---|---|---|---|
 //! | 1. request | sent with the client's timestamp | `front_end.rs` | `on_request` |
-//! | update response | sent as soon as the update is logged | `replica_manager.rs` | `on_update` |
+//! | | an update gets its response once it is logged | `replica_manager.rs` | `on_update` |
 //! | 2. coordination | an update waits until it is stable | `replica.rs` | `apply_stable` |
 //! | | a query waits for the same condition | `replica_manager.rs` | `on_query` |
 //! | 3. execution | the operation is applied, once | `replica.rs` | `execute` |

@@ -27,7 +27,7 @@ pub struct Replica<S: Service, V = S> {
     pub replica_ts: Timestamp,
     /// The executed operation table: the identifiers of the applied updates.
     pub executed: ExecutedOperations<S>,
-    /// The discarded records that every replica manager is known to have.
+    /// The records that every replica manager is known to have received.
     pub everywhere: Timestamp,
 }
 
@@ -103,8 +103,7 @@ impl<S: Service> Replica<S> {
                 }
             }
             let Some((_, record)) = stable.pop_first() else { return };
-            // Never without the wrapping modules: they can let a stable update wait for one in their total
-            // order.
+            // Only the wrapping modules postpone a stable update, for their total order.
             if let Some(awaited) = self.value.postpones(&record, &self.value_ts, &self.log) {
                 self.log.block_until(&record, awaited);
                 continue;
@@ -118,8 +117,9 @@ impl<S: Service> Replica<S> {
     /// Execution: applies the operation of a record to the value, unless it was applied before.
     ///
     /// An update that a front end has sent to two replica managers has two records with different timestamps.
-    /// Only the executed operation table can tell, because the value timestamp can cover a record that
-    /// is not applied yet (`docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`).
+    /// Only the executed operation table can tell whether it was applied, because the value timestamp can
+    /// cover a record that is not applied yet
+    /// (`docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`).
     pub fn execute(&mut self, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
         let is_first = self.executed.insert(&record);
         if is_first {

@@ -29,7 +29,7 @@ pub struct ReplicaManager<'a> {
     /// The replica managers that must have a record before it is discarded. These are the peers, and one that
     /// is just being removed.
     pub keeps_records_for: Peers,
-    /// G: gossip leaves at once when this many updates have been collected. With zero, only timers send it.
+    /// G: gossip leaves at once when this many updates have been collected. Zero turns this off.
     pub batch: u32,
     /// Whether it asks for gossip when it discovers that it is missing an update.
     pub pulls: bool,
@@ -83,7 +83,7 @@ impl ReplicaManager<'_> {
         {
             // Differs from the textbook: a repeated update gets a response too, because the first one can
             // have been lost (`docs/corner-cases.md#c12-duplicates-get-a-reply`). The client of a finished
-            // one has had its response.
+            // one awaits no response.
             fx.reply_to_update(update.id, ts);
         }
     }
@@ -148,7 +148,7 @@ impl ReplicaManager<'_> {
         }
     }
 
-    /// Query response: the answer, and the value timestamp, which says what the client has seen by it.
+    /// Query response: the answer, and the value timestamp, which counts the updates that it reflects.
     fn answer<S: Service>(
         replica: &Replica<S>,
         id: RequestId,
