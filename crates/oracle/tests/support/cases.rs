@@ -215,17 +215,18 @@ pub fn first_update() -> Case {
     (Rm::new(0), update(CLIENT, 1, 0, [0; 3]))
 }
 
-/// `never_told`: gossip that asks for an acknowledgement arrives.
+/// `never_told`: gossip that asks for an acknowledgement arrives. The receiver does not relay, because it
+/// would then have further reasons to send gossip, and to ask for an acknowledgement.
 pub fn asked_for_a_receipt() -> Case {
     let mut rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0; 3]));
-    (Rm::new(1), heard(0, rm0.tells(1)))
+    let mut rm1 = Rm::new(1);
+    rm1.0.relays = false;
+    (rm1, heard(0, rm0.tells(1)))
 }
 
-/// `echoes`: the replica sends the acknowledgement. It does not relay, because it would then rightly ask for
-/// news of the third replica.
+/// `echoes`: the replica sends the acknowledgement.
 pub fn receipt() -> Case {
-    let (mut rm1, gossip) = asked_for_a_receipt();
-    rm1.0.relays = false;
+    let (rm1, gossip) = asked_for_a_receipt();
     (rm1.after(gossip), Input::Timer(Timer::Gossip { to: ReplicaId(0) }))
 }
 
