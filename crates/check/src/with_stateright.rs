@@ -10,12 +10,13 @@ use crate::{
     summary::Conclusion,
 };
 use chinwag_models::{
-    engine::{Interned, Report},
+    engine::{Interned, Report, Tables},
     model::{Family, Model},
     mutants::Mutant,
+    system::System,
 };
 use stateright::{Checker, Model as _};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Stateright searches larger models only if `--model` names them, because it keeps whole states.
 const STATES_MAX: u64 = 20_000;
@@ -38,21 +39,27 @@ pub fn verify(
         |model: &Model| model.family() != Family::Pairs && model.expected_size.0 <= STATES_MAX;
     console.print_line(&console.style(Style::Bold, &row("model", "unique", "verdict")));
     let mut exits = Vec::new();
-    for model in models.iter().filter(|model| !cli.models.is_empty() || is_small(model)) {
+    let chosen: Vec<_> =
+        models.iter().copied().filter(|model| !cli.models.is_empty() || is_small(model)).collect();
+    let search = |runner: &SearchRunner, model: &&Model| {
         // The engine does not count the states before an immediate reply, and stateright would.
         let model = Model { eager: false, final_invariants: false, ..(*model).clone() };
         // A seeded bug can make a model endless.
         let limits = SearchLimits { keep_going: true, states_max: mutant.map(|_| 10 * STATES_MAX) };
-        let report = runner.search(&runner::tables(&model, mutant), model.name, limits);
+        let tables = runner::tables(&model, mutant);
+        let report = runner.search(&tables, model.name, limits);
         let (exit, style, words) = match &report {
-            Ok(report) if report.is_exhaustive() => compare(runner, &model, mutant, report),
+            Ok(report) if report.is_exhaustive() => compare(runner, &model, tables, report),
             Ok(_) => (Exit::CutOff, Style::Warn, "CUT OFF".into()),
             Err(Panicked(text)) => (Exit::Internal, Style::Bad, text.clone()),
         };
         let unique = report.map_or_else(|_| String::new(), |report| count(report.unique));
-        console.print_line(&row(model.name, &unique, &console.style(style, &words)));
+        (exit, row(model.name, &unique, &console.style(style, &words)))
+    };
+    runner.side_by_side(&chosen, search, |(exit, line)| {
+        console.print_line(&line);
         exits.push(exit);
-    }
+    });
     let worst = [Exit::Violation, Exit::Internal, Exit::CutOff]
         .into_iter()
         .find(|e| exits.contains(e) || *e == of_actors);
@@ -83,13 +90,13 @@ pub fn verify(
     Ok(worst.unwrap_or(Exit::AsExpected))
 }
 
+/// `tables` have the steps of single nodes from the search of the engine, so no handler runs a second time.
 fn compare(
     runner: &SearchRunner,
     model: &Model,
-    mutant: Option<&Mutant>,
+    tables: Arc<Tables<System>>,
     report: &Report,
 ) -> (Exit, Style, String) {
-    let tables = runner::tables(model, mutant);
     let properties = names::properties(tables.system());
     let mut builder = Interned::over(tables).judging(properties).checker();
     if let Some(left) = runner.time_left() {

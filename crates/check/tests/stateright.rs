@@ -1,11 +1,7 @@
 //! The three uses of stateright: its checker, its explorer, and its actors over UDP.
 
 use super::check_cli::{assert_exit, check, stdout};
-use chinwag_models::{
-    catalogue,
-    model::Tier,
-    mutants::{self, Expected, MUTANTS, Mutant},
-};
+use chinwag_models::mutants::{self, Expected, MUTANTS, Mutant};
 use serde_json::Value;
 use std::{
     io::{BufRead, BufReader, Lines, Read, Write},
@@ -167,27 +163,12 @@ fn has_counterexample(mutant: &Mutant) -> bool {
     Explorer::open(&[model, "--mutant", mutant.name]).finds(by)
 }
 
-/// Demands a counterexample for each seeded bug whose model is large, or for each other one.
-fn assert_counterexamples(is_deep: bool) {
-    let is_chosen = |mutant: &&Mutant| {
-        let Expected::Killed { model, .. } = mutant.expected else { return false };
-        catalogue::find(model).is_some_and(|model| model.tier() > Tier::Default) == is_deep
-    };
-    let missed = MUTANTS.iter().filter(is_chosen).filter(|mutant| !has_counterexample(mutant));
-
-    assert_eq!(missed.map(|mutant| mutant.name).collect::<Vec<_>>(), [""; 0]);
-}
-
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn explorer_has_a_counterexample_for_every_seeded_bug() {
-    assert_counterexamples(false);
-}
+    let missed = MUTANTS.iter().filter(|mutant| !has_counterexample(mutant));
 
-#[test]
-#[ignore = "slow: stateright needs minutes for some of these models"]
-fn explorer_has_counterexamples_in_deep_models() {
-    assert_counterexamples(true);
+    assert_eq!(missed.map(|mutant| mutant.name).collect::<Vec<_>>(), [""; 0]);
 }
 
 /// The properties of these bugs are the last ones in the table.

@@ -27,6 +27,8 @@ pub struct Interned<S: System> {
     tables: Arc<Tables<S>>,
     /// The properties that stateright gets.
     properties: Vec<PropertyInfo>,
+    /// The bits of those of them that are about the ends of runs.
+    of_ends: u128,
     /// The states on the fair continuations that were followed. Each end is reported only once.
     followed: Visited,
 }
@@ -49,12 +51,14 @@ impl<S: System> Interned<S> {
     pub fn over(tables: Arc<Tables<S>>) -> Self {
         let mut properties = tables.system().properties().to_vec();
         properties.retain(|property| property.expectation != Expectation::Finally);
-        Interned { tables, properties, followed: Visited::new() }
+        Interned { tables, properties, of_ends: 0, followed: Visited::new() }
     }
 
     /// Returns the model with exactly these properties, which can be about the ends of runs.
     pub fn judging(self, properties: Vec<PropertyInfo>) -> Self {
-        Interned { properties, ..self }
+        let finally = properties.iter().filter(|one| one.expectation == Expectation::Finally);
+        let of_ends = finally.fold(0, |bits, property| bits | 1 << property.bit);
+        Interned { properties, of_ends, ..self }
     }
 
     /// Returns the properties that stateright gets.
@@ -235,14 +239,8 @@ impl<S: System> Judge for Interned<S> {
         if is_witness {
             return self.check(state).seen >> bit & 1 == 1;
         }
-        let is_of_end = |property: &PropertyInfo| {
-            property.bit == bit && property.expectation == Expectation::Finally
-        };
-        let verdict = if self.properties.iter().any(is_of_end) {
-            self.check_end(state)
-        } else {
-            self.check(state)
-        };
+        let verdict =
+            if self.of_ends >> bit & 1 == 1 { self.check_end(state) } else { self.check(state) };
         verdict.violated >> bit & 1 == 1
     }
 }

@@ -3,11 +3,11 @@
 use crate::{actions, names, runner, vacuity};
 use chinwag_models::{
     engine::{
-        Interned, InternedState, Judge, Move, Options, PathStep, PropertyInfo, Stage, System as _,
-        Trace, stateright_properties,
+        Expectation, Interned, InternedState, Judge, Move, Options, PathStep, PropertyInfo, Stage,
+        System as _, Tables, Target, Trace, stateright_properties,
     },
-    model::Model,
-    mutants::Mutant,
+    model::{Model, SMALL_STATES_MAX},
+    mutants::{Expected, Mutant},
     properties::is_step_property,
     system,
     system::System,
@@ -23,7 +23,7 @@ use std::{
     sync::Arc,
 };
 
-/// The search for the properties that apply ends after this number of states.
+/// The search for the shortest counterexample ends after this number of states.
 const STATES_MAX: u64 = 2_000_000;
 
 /// Serves the explorer on this port of the loopback until the process ends.
@@ -33,33 +33,55 @@ pub fn serve(model: &Model, mutant: Option<&'static Mutant>, port: u16, threads:
 
 /// Returns the properties that apply to a model: a property whose situation occurs there, with or without the
 /// seeded bug, or that the bug violates. If the model is too large to tell, all of them apply.
-fn applicable(model: &Model, mutant: Option<&Mutant>) -> Vec<PropertyInfo> {
-    let search = |mutant: Option<&Mutant>, states_max| {
+fn applicable(
+    model: &Model,
+    mutant: Option<&Mutant>,
+    tables: &Tables<System>,
+) -> Vec<PropertyInfo> {
+    let mut properties = names::properties(tables.system());
+    if !model.is_small() {
+        return properties;
+    }
+    let search = |tables: &Tables<System>, states_max| {
         let options = Options {
             liveness: true,
             keep_going: true,
             states_max: Some(states_max),
             ..Options::default()
         };
-        system::search(&runner::tables(model, mutant), &options, &mut |_| {})
+        system::search(tables, &options, &mut |_| {})
     };
-    let mut reports = vec![search(None, STATES_MAX)];
-    // A bug can violate several properties, and make the model endless.
-    let states_max = (2 * reports[0].unique).clamp(50_000, STATES_MAX);
-    reports.extend(mutant.map(|mutant| search(Some(mutant), states_max)));
-    let mut properties = names::properties(runner::tables(model, None).system());
-    if reports[0].is_exhaustive() {
-        // Such a model does not look at single steps, so these properties could not fail there.
-        let has_steps = mutant.is_none_or(|mutant| mutant.adapt_model(model).step_properties);
-        properties.retain(|property| {
-            reports.iter().any(|report| {
-                report.finding(property.name).is_some_and(|finding| finding.depth.is_some())
-                    || vacuity::is_premise_met(report, property.name)
-                        && (has_steps || !is_step_property(property.name))
-            })
-        });
+    let mut reports = vec![search(&runner::tables(model, None), SMALL_STATES_MAX + 1)];
+    if !reports[0].is_exhaustive() {
+        return properties;
     }
+    if mutant.is_some() {
+        // A bug can violate several properties, and make the model endless.
+        reports.push(search(tables, (2 * reports[0].unique).max(50_000)));
+    }
+    // A model with a seeded bug may not look at single steps, so these properties could not fail there.
+    let has_steps = mutant.is_none() || tables.system().model.step_properties;
+    properties.retain(|property| {
+        reports.iter().any(|report| {
+            report.finding(property.name).is_some_and(|finding| finding.depth.is_some())
+                || vacuity::is_premise_met(report, property.name)
+                    && (has_steps || !is_step_property(property.name))
+        })
+    });
     properties
+}
+
+/// Returns the steps of the shortest counterexample of a seeded bug, if the tables are those of its model.
+fn shortest_counterexample(tables: &Tables<System>, mutant: &Mutant) -> Option<Vec<Action>> {
+    let Expected::Killed { model, by } = mutant.expected else { return None };
+    if model != tables.system().model.name {
+        return None;
+    }
+    let property = names::property(tables.system(), by).ok()?;
+    let liveness = property.expectation == Expectation::Finally;
+    let options = Options { liveness, states_max: Some(STATES_MAX), ..Options::default() };
+    let trace = system::shortest(tables, Target::of(&property), &options).ok()??;
+    Some(trace.steps.into_iter().map(|step| step.action).collect())
 }
 
 /// The model that the explorer shows. Its name stands on the page.
@@ -67,6 +89,9 @@ fn applicable(model: &Model, mutant: Option<&Mutant>) -> Vec<PropertyInfo> {
 struct ExplorerModel {
     inner: Interned<System>,
     mutant: Option<&'static Mutant>,
+    /// The steps that stateright tries first. Its explorer goes into the depth, and in a large or endless
+    /// model it may never return to a short counterexample. The hint changes only the order of the search.
+    hint: Vec<Action>,
     /// The names of the nodes.
     names: Arc<[String]>,
 }
@@ -75,12 +100,15 @@ struct ExplorerModel {
 #[derive(Clone, PartialEq)]
 struct Readable {
     state: InternedState<System>,
+    /// The number of steps so far, if all have followed the hint. It is hashed, because the search would lose
+    /// the hint at a state that it has reached in another way.
+    hinted: Option<usize>,
     names: Arc<[String]>,
 }
 
 impl Hash for Readable {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.state.hash(hasher);
+        (&self.state, self.hinted).hash(hasher);
     }
 }
 
@@ -107,19 +135,29 @@ fn is_empty(value: &Value) -> bool {
 
 impl ExplorerModel {
     fn new(model: &Model, mutant: Option<&'static Mutant>) -> Self {
-        let inner =
-            Interned::over(runner::tables(model, mutant)).judging(applicable(model, mutant));
+        let tables = runner::tables(model, mutant);
+        let hint =
+            mutant.and_then(|mutant| shortest_counterexample(&tables, mutant)).unwrap_or_default();
+        let properties = applicable(model, mutant, &tables);
+        let inner = Interned::over(tables).judging(properties);
         let system = inner.tables().system();
         let names = (0..system.nodes()).map(|node| system.node_name(node)).collect();
-        Self { inner, mutant, names }
+        Self { inner, mutant, hint, names }
     }
 
     fn system(&self) -> &System {
         self.inner.tables().system()
     }
 
-    fn readable(&self, state: InternedState<System>) -> Readable {
-        Readable { state, names: Arc::clone(&self.names) }
+    fn readable(&self, state: InternedState<System>, hinted: Option<usize>) -> Readable {
+        Readable { state, hinted, names: Arc::clone(&self.names) }
+    }
+
+    fn follows_hint(&self, state: &Readable, action: &Move<System>) -> bool {
+        state
+            .hinted
+            .and_then(|steps| self.hint.get(steps))
+            .is_some_and(|next| *next == action.action())
     }
 
     fn trace(&self, path: Path<Readable, Move<System>>) -> Option<Trace<System>> {
@@ -143,15 +181,25 @@ impl stateright::Model for ExplorerModel {
     type Action = Move<System>;
 
     fn init_states(&self) -> Vec<Readable> {
-        self.inner.init_states().into_iter().map(|state| self.readable(state)).collect()
+        let hinted = (!self.hint.is_empty()).then_some(0);
+        self.inner.init_states().into_iter().map(|state| self.readable(state, hinted)).collect()
     }
 
     fn actions(&self, state: &Readable, actions: &mut Vec<Self::Action>) {
         self.inner.actions(&state.state, actions);
+        // The search continues with the last action.
+        if let Some(place) = actions.iter().position(|action| self.follows_hint(state, action)) {
+            actions[place..].rotate_left(1);
+        }
     }
 
     fn next_state(&self, last: &Readable, action: Self::Action) -> Option<Readable> {
-        self.inner.next_state(&last.state, action).map(|state| self.readable(state))
+        let hinted = if self.follows_hint(last, &action) {
+            last.hinted.map(|steps| steps + 1)
+        } else {
+            None
+        };
+        self.inner.next_state(&last.state, action).map(|state| self.readable(state, hinted))
     }
 
     fn format_action(&self, action: &Self::Action) -> String {
