@@ -33,21 +33,3 @@ pub fn compare(
         thread::sleep(REQUEST_INTERVAL);
     }
 }
-
-/// Returns `rm0, rm2`.
-pub fn names(replicas: &[ReplicaId]) -> String {
-    replicas.iter().map(|replica| format!("{replica:?}")).collect::<Vec<_>>().join(", ")
-}
-
-/// Returns the verdict in words, without a remedy.
-pub fn describe(verdict: &Verdict) -> String {
-    match verdict {
-        Verdict::Equal(ids) => format!("equal on {}", names(ids)),
-        Verdict::NotCompared(ids, reason) => format!("not compared on {}: {reason}", names(ids)),
-        Verdict::Different(at, groups) => {
-            let groups: Vec<_> = groups.iter().map(|group| names(group)).collect();
-            let groups = groups.join("; another on ");
-            format!("different after the same updates {at:?}: one value on {groups}")
-        }
-    }
-}

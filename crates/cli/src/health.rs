@@ -1,9 +1,7 @@
 //! `chinwag doctor`: finds the problems of a cluster, and prints their remedies.
 
 use crate::{
-    CliError,
-    comparison::{self, describe},
-    config_with,
+    CliError, comparison, config_with,
     output::rename_program,
     status::{self, StatusArgs},
 };
@@ -119,7 +117,7 @@ fn compare(client: &mut QuicConnection, asked: &[Probe<'_>], within: Duration) -
 
 fn print_verdict(verdict: &Verdict, json: bool) {
     let numbers = |ids: &[ReplicaId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
-    let mut text = describe(verdict);
+    let mut text = verdict.to_string();
     let object = match verdict {
         Verdict::Equal(ids) => json!({ "values": "equal", "replicas": numbers(ids) }),
         Verdict::NotCompared(ids, reason) => {

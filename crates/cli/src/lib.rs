@@ -46,8 +46,8 @@ mod serve;
 mod services;
 mod status;
 mod store;
-mod survey;
 mod syntax;
+mod terminal;
 mod top;
 
 pub use syntax::Syntax;

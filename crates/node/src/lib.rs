@@ -5,6 +5,8 @@
 
 pub mod config;
 pub mod host;
+pub mod lease;
+pub mod operator;
 pub mod pool;
 pub mod protocol;
 #[cfg(feature = "mutants")]

@@ -7,7 +7,7 @@ mod load;
 mod report;
 mod sessions;
 
-use crate::{CliError, config_with, services, survey::Survey};
+use crate::{CliError, config_with, services, terminal};
 use chinwag_node::{config::Config, protocol::Request};
 use chinwag_proto::MemberName;
 use chinwag_runtime::{
@@ -271,7 +271,7 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
 
 /// The addresses of the members that the load is spread over.
 fn addresses(config: &Config, at: Option<u16>) -> Result<Vec<SocketAddr>, CliError> {
-    let survey = Survey::take(config, SURVEY_TIMEOUT)?;
+    let survey = terminal::survey(config, SURVEY_TIMEOUT)?;
     let members: Vec<_> = survey.group.members().map(|(name, _)| name).collect();
     let chosen = members.iter().filter(|name| at.is_none_or(|at| at == name.id.0));
     let address = |name: &MemberName| {

@@ -3,10 +3,11 @@
 pub mod links;
 
 use crate::{
-    CliError, keys, live, output::program_name, read_config, reload_flag, stop_flag, survey::Survey,
+    CliError, keys, live, output::program_name, read_config, reload_flag, stop_flag, terminal,
 };
 use chinwag_node::{
     config::{Config, Origin, REPLICAS_MAX, ReplicaConfig},
+    operator::Survey,
     transport::Clock,
     wire::ENTRIES_MAX,
 };
@@ -244,7 +245,7 @@ fn has_left(config: &Path) -> bool {
 /// Returns whether the others say that a founding member was removed. Later starts then leave it out.
 fn note_departure(id: ReplicaId, dir: &Path) -> bool {
     let main = dir.join("cluster.toml");
-    let survey = read_config(&main).and_then(|config| Survey::take(&config, SURVEY_TIMEOUT));
+    let survey = read_config(&main).and_then(|config| terminal::survey(&config, SURVEY_TIMEOUT));
     let is_gone = survey.is_ok_and(|Survey { settings, group, .. }| {
         settings.membership().is_member(id)
             && group.name_of(id) != Some(MemberName { id, generation: 0 })

@@ -1,10 +1,12 @@
-//! [`AsyncLease`]: a lock in the store, for tokio. `lease_state.rs` makes the decisions.
+//! [`AsyncLease`]: a lock in the store, for tokio. `chinwag_node::lease` makes the decisions.
 
-use super::{
-    AsyncClient, LeaseError,
-    lease_state::{Acquisition, Holding, Next, RETRY_PAUSE, Renewal, is_free},
+use super::{AsyncClient, LeaseError, lease::begin};
+use chinwag_node::{
+    config::Config,
+    lease::{Holding, Next, RETRY_PAUSE, Renewal, is_free},
+    session::ClientError,
+    wire::Since,
 };
-use chinwag_node::{config::Config, session::ClientError, wire::Since};
 use chinwag_services::{Store, StoreQuery};
 use std::{
     fmt, io,
@@ -45,14 +47,15 @@ impl AsyncLease {
         own.merge_token(&client.token())?;
         // Otherwise a wrong configuration would look like a lock that is never free.
         own.catch_up_nearest().await?;
-        let mut acquisition = Acquisition::new(key, ttl, wait)?;
+        let mut acquisition = begin(key, ttl, wait)?;
         let holding = loop {
-            let result = own.update(acquisition.attempt()).await;
-            match acquisition.on_reply(result)? {
+            let result = own.update(acquisition.attempt(Instant::now())).await;
+            match acquisition.on_reply(Instant::now(), result.map(|done| done.ts))? {
                 Next::Hold(holding) => break holding,
                 Next::Retry => {}
                 Next::Wait(until) => {
-                    acquisition.on_wait(wait_until_free(&own, key, until).await)?
+                    let is_free = wait_until_free(&own, key, until).await;
+                    acquisition.on_wait(Instant::now(), is_free)?;
                 }
             }
         };
@@ -71,7 +74,7 @@ impl AsyncLease {
 
     /// Returns whether the lease is certain to last at this moment. Once it is false, it stays false.
     pub fn is_held(&self) -> bool {
-        self.holding.is_held()
+        self.holding.is_held(Instant::now())
     }
 
     /// Frees the lock. The next holder sees everything that `client` has seen.
@@ -79,7 +82,7 @@ impl AsyncLease {
     /// Errors: the lease was lost before, or the request has failed.
     pub async fn release(self, client: &AsyncClient<Store>) -> Result<(), LeaseError> {
         let Self { holding, own, stop, task } = self;
-        let was_held = holding.is_held();
+        let was_held = holding.is_held(Instant::now());
         own.merge_token(&client.token())?;
         drop(stop);
         holding.on_release(was_held, task.await.map_err(io::Error::from)?)?;
@@ -99,10 +102,14 @@ async fn hold(
     client: AsyncClient<Store>,
     mut stopped: Receiver<()>,
 ) -> Result<(), ClientError> {
-    while timeout(holding.pause().unwrap_or(Duration::MAX), &mut stopped).await.is_err() {
-        if let Some(Renewal { op, sent, timeout }) = holding.renewal() {
+    while timeout(holding.pause(Instant::now()).unwrap_or(Duration::MAX), &mut stopped)
+        .await
+        .is_err()
+    {
+        if let Some(Renewal { op, sent, timeout }) = holding.renewal(Instant::now()) {
             client.set_timeout(timeout);
-            holding.on_renewal(sent, client.update(op).await.map(drop));
+            let result = client.update(op).await.map(drop);
+            holding.on_renewal(Instant::now(), sent, result);
         }
     }
     client.set_timeout(holding.release_timeout());

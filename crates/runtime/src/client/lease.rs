@@ -1,12 +1,10 @@
 //! [`Lease`]: a lock in the store that its holder renews. The store decides who holds it, and the ticks of
 //! the leader end it.
 
-use super::{
-    Client, ConnectError,
-    lease_state::{Acquisition, Holding, Next, RETRY_PAUSE, Renewal, is_free},
-};
+use super::{Client, ConnectError, random_client_id};
 use chinwag_node::{
     config::Config,
+    lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Renewal, is_free},
     session::ClientError,
     wire::{SessionError, Since},
 };
@@ -81,6 +79,18 @@ pub enum LeaseError {
     System(#[from] io::Error),
 }
 
+impl From<Failure> for LeaseError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Taken(key) => Self::Taken(key),
+            Failure::Lost(key) => Self::Lost(key),
+            Failure::TooShort(key) => Self::TooShort(key),
+            Failure::NoMajority(key) => Self::NoMajority(key),
+            Failure::Request(error) => Self::Request(error),
+        }
+    }
+}
+
 impl Lease {
     /// Takes the lock on a key. It waits for the present holder at most for `wait`, or without end for
     /// `None`.
@@ -99,13 +109,16 @@ impl Lease {
         own.merge_token(&client.token())?;
         // Otherwise a wrong configuration would look like a lock that is never free.
         own.catch_up_nearest()?;
-        let mut acquisition = Acquisition::new(key, ttl, wait)?;
+        let mut acquisition = begin(key, ttl, wait)?;
         let holding = loop {
-            let result = own.update(acquisition.attempt());
-            match acquisition.on_reply(result)? {
+            let result = own.update(acquisition.attempt(Instant::now()));
+            match acquisition.on_reply(Instant::now(), result.map(|done| done.ts))? {
                 Next::Hold(holding) => break holding,
                 Next::Retry => {}
-                Next::Wait(until) => acquisition.on_wait(wait_until_free(&mut own, key, until))?,
+                Next::Wait(until) => {
+                    let is_free = wait_until_free(&mut own, key, until);
+                    acquisition.on_wait(Instant::now(), is_free)?;
+                }
             }
         };
         client.merge_token(&own.token())?;
@@ -127,7 +140,7 @@ impl Lease {
 
     /// Returns whether the lease is certain to last at this moment. Once it is false, it stays false.
     pub fn is_held(&self) -> bool {
-        self.holding.is_held()
+        self.holding.is_held(Instant::now())
     }
 
     /// Frees the lock. The next holder sees everything that `client` has seen.
@@ -165,14 +178,21 @@ impl fmt::Debug for Lease {
     }
 }
 
+/// Begins the attempts to take a lock, under a name that no other holder has.
+pub(super) fn begin(key: &str, ttl: Duration, wait: Option<Duration>) -> io::Result<Acquisition> {
+    let holder = format!("process {} ({:016x})", std::process::id(), random_client_id()?.0);
+    Ok(Acquisition::new(Instant::now(), key, holder, ttl, wait))
+}
+
 /// Renews the lease until it is lost, or until the channel closes.
 fn renew(holding: &Holding, client: &mut Client<Store>, stopped: &Receiver<()>) {
-    while let Some(pause) = holding.pause()
+    while let Some(pause) = holding.pause(Instant::now())
         && stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout)
-        && let Some(Renewal { op, sent, timeout }) = holding.renewal()
+        && let Some(Renewal { op, sent, timeout }) = holding.renewal(Instant::now())
     {
         client.set_timeout(timeout);
-        holding.on_renewal(sent, client.update(op).map(drop));
+        let result = client.update(op).map(drop);
+        holding.on_renewal(Instant::now(), sent, result);
     }
 }
 

@@ -18,7 +18,6 @@ mod connection;
 pub(crate) mod export;
 pub mod import;
 mod lease;
-mod lease_state;
 mod session_file;
 mod tools;
 

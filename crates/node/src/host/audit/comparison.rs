@@ -7,7 +7,7 @@
 use crate::wire::{NoDigest, ValueReport};
 use chinwag_proto::{ReplicaId, ServiceTypes, Timestamp};
 use chinwag_reflect::{DigestComparison, ValueDigest};
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
 
 /// A replica can compute its digest for any time, but must answer within this one meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -21,6 +21,24 @@ pub enum Verdict {
     Different(Timestamp, Vec<Vec<ReplicaId>>),
     /// These replicas were not compared with the others, for this reason.
     NotCompared(Vec<ReplicaId>, String),
+}
+
+/// The verdict in words, without a remedy.
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = |ids: &[ReplicaId]| {
+            ids.iter().map(|id| format!("{id:?}")).collect::<Vec<_>>().join(", ")
+        };
+        match self {
+            Self::Equal(ids) => write!(f, "equal on {}", names(ids)),
+            Self::NotCompared(ids, reason) => write!(f, "not compared on {}: {reason}", names(ids)),
+            Self::Different(at, groups) => {
+                let groups: Vec<_> = groups.iter().map(|group| names(group)).collect();
+                let groups = groups.join("; another on ");
+                write!(f, "different after the same updates {at:?}: one value on {groups}")
+            }
+        }
+    }
 }
 
 /// The state of a comparison of values. It does no I/O.

@@ -1,11 +1,11 @@
 //! The decisions of the holder of a lease: its requests, their times, and the meaning of the replies.
-//! `lease.rs` and `async_lease.rs` send and wait.
+//! The caller sends, waits and reads the clock: `Lease` and `AsyncLease` of the runtime, or the simulator.
 
-use super::{LeaseError, random_client_id};
-use chinwag_node::{
-    session::{Acknowledged, ClientError, REQUEST_TIMEOUT},
+use crate::{
+    session::{ClientError, REQUEST_TIMEOUT},
     wire::Notification,
 };
+use chinwag_proto::Timestamp;
 use chinwag_services::{Blob, Condition, Store, StoreAnswer, StoreOp};
 use std::{
     fmt,
@@ -24,6 +24,21 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How often a reply may come after the end of its own lease, before the client gives up.
 const LATE_REPLIES_MAX: u32 = 3;
+
+/// The reason why the lock with this key was not acquired, or did not last until its release.
+#[derive(Debug)]
+pub enum Failure {
+    /// The key had a value during the whole wait.
+    Taken(String),
+    /// The lease has ended before its release.
+    Lost(String),
+    /// The confirmations keep arriving after the end of their leases.
+    TooShort(String),
+    /// The last attempt got no decision.
+    NoMajority(String),
+    /// A request has failed.
+    Request(ClientError),
+}
 
 /// The attempts to take a lock.
 pub struct Acquisition {
@@ -47,33 +62,41 @@ pub enum Next {
 }
 
 impl Acquisition {
-    pub fn new(key: &str, ttl: Duration, wait: Option<Duration>) -> Result<Self, LeaseError> {
-        let holder = format!("process {} ({:016x})", std::process::id(), random_client_id()?.0);
+    /// Begins to take a lock. `holder` is a text that no other lease has. With a `wait` of `None`, the
+    /// attempts never end.
+    pub fn new(
+        now: Instant,
+        key: &str,
+        holder: String,
+        ttl: Duration,
+        wait: Option<Duration>,
+    ) -> Self {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let terms = Terms { key: key.into(), holder, ttl_ms };
-        let now = Instant::now();
         let deadline = wait.and_then(|wait| now.checked_add(wait));
-        Ok(Self { terms, deadline, sent: now, may_hold: false, late_replies: 0 })
+        Self { terms, deadline, sent: now, may_hold: false, late_replies: 0 }
     }
 
     /// Returns the update to send now.
-    pub fn attempt(&mut self) -> StoreOp {
-        self.sent = Instant::now();
+    pub fn attempt(&mut self, now: Instant) -> StoreOp {
+        self.sent = now;
         let is_absent = Condition::Absent(self.terms.key.clone());
         self.terms.write_if(if self.may_hold { self.terms.is_holder() } else { is_absent })
     }
 
+    /// Handles the result of the last attempt: the timestamp of its update, or its error.
     pub fn on_reply(
         &mut self,
-        result: Result<Acknowledged<StoreOp>, ClientError>,
-    ) -> Result<Next, LeaseError> {
+        now: Instant,
+        result: Result<Timestamp, ClientError>,
+    ) -> Result<Next, Failure> {
         match result {
-            Ok(done) if self.sent.elapsed() < self.terms.ttl() => {
-                let holding = Holding::new(self.terms.clone(), done.ts.ordered(), self.sent);
+            Ok(ts) if now - self.sent < self.terms.ttl() => {
+                let holding = Holding::new(self.terms.clone(), ts.ordered(), self.sent);
                 return Ok(Next::Hold(Arc::new(holding)));
             }
             Ok(_) if self.late_replies == LATE_REPLIES_MAX => {
-                return Err(LeaseError::TooShort(self.terms.key.clone()));
+                return Err(Failure::TooShort(self.terms.key.clone()));
             }
             Ok(_) => {
                 self.late_replies += 1;
@@ -81,7 +104,7 @@ impl Acquisition {
             }
             Err(ClientError::Declined(_)) if self.may_hold => self.may_hold = false,
             Err(ClientError::Declined(_)) => {
-                let until = self.deadline.into_iter().fold(Instant::now() + WAIT_MAX, Instant::min);
+                let until = self.deadline.into_iter().fold(now + WAIT_MAX, Instant::min);
                 return Ok(Next::Wait(until));
             }
             Err(
@@ -89,21 +112,21 @@ impl Acquisition {
                 | ClientError::EarlierUpdatePending
                 | ClientError::TimedOut,
             ) => {
-                self.check_deadline(LeaseError::NoMajority)?;
+                self.check_deadline(now, Failure::NoMajority)?;
                 self.may_hold = true;
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(Failure::Request(error)),
         }
         Ok(Next::Retry)
     }
 
     /// Handles the end of a wait. Without an error, the next attempt follows.
-    pub fn on_wait(&self, is_free: bool) -> Result<(), LeaseError> {
-        if is_free { Ok(()) } else { self.check_deadline(LeaseError::Taken) }
+    pub fn on_wait(&self, now: Instant, is_free: bool) -> Result<(), Failure> {
+        if is_free { Ok(()) } else { self.check_deadline(now, Failure::Taken) }
     }
 
-    fn check_deadline(&self, failure: fn(String) -> LeaseError) -> Result<(), LeaseError> {
-        if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+    fn check_deadline(&self, now: Instant, failure: fn(String) -> Failure) -> Result<(), Failure> {
+        if self.deadline.is_some_and(|deadline| now >= deadline) {
             return Err(failure(self.terms.key.clone()));
         }
         Ok(())
@@ -132,8 +155,11 @@ struct Validity {
 
 /// An update that renews a lease.
 pub struct Renewal {
+    /// The update.
     pub op: StoreOp,
+    /// The argument for [`Holding::on_renewal`].
     pub sent: Instant,
+    /// The rest of the lease, after which a reply is of no use.
     pub timeout: Duration,
 }
 
@@ -143,30 +169,32 @@ impl Holding {
         Self { terms, fence, validity: Mutex::new(validity) }
     }
 
+    /// Returns the fencing number: the position of the update that took the lock.
     pub fn fence(&self) -> u64 {
         self.fence
     }
 
-    pub fn is_held(&self) -> bool {
-        self.validity().end.is_some()
+    /// Returns whether the lease is certain to last. Once it is false, it stays false.
+    pub fn is_held(&self, now: Instant) -> bool {
+        self.validity(now).end.is_some()
     }
 
     /// Returns the time until the next renewal, or `None` if the lease is lost.
-    pub fn pause(&self) -> Option<Duration> {
-        let Validity { end, pause_min } = *self.validity();
+    pub fn pause(&self, now: Instant) -> Option<Duration> {
+        let Validity { end, pause_min } = *self.validity(now);
         let margin = self.terms.ttl() - self.terms.ttl() / RENEWALS_PER_TTL;
-        Some(end?.saturating_duration_since(Instant::now()).saturating_sub(margin).max(pause_min))
+        Some(end?.saturating_duration_since(now).saturating_sub(margin).max(pause_min))
     }
 
     /// Returns the renewal to send now, or `None` if the lease is lost.
-    pub fn renewal(&self) -> Option<Renewal> {
-        let sent = Instant::now();
-        let timeout = self.validity().end?.saturating_duration_since(sent);
-        Some(Renewal { op: self.terms.write_if(self.terms.is_holder()), sent, timeout })
+    pub fn renewal(&self, now: Instant) -> Option<Renewal> {
+        let timeout = self.validity(now).end?.saturating_duration_since(now);
+        Some(Renewal { op: self.terms.write_if(self.terms.is_holder()), sent: now, timeout })
     }
 
-    pub fn on_renewal(&self, sent: Instant, result: Result<(), ClientError>) {
-        let mut validity = self.validity();
+    /// Handles the result of the renewal that was sent at `sent`.
+    pub fn on_renewal(&self, now: Instant, sent: Instant, result: Result<(), ClientError>) {
+        let mut validity = self.validity(now);
         validity.pause_min = if result.is_ok() { Duration::ZERO } else { RETRY_PAUSE };
         match result {
             Ok(()) => validity.end = validity.end.and(Some(sent + self.terms.ttl())),
@@ -181,6 +209,7 @@ impl Holding {
         StoreOp::Batch { conditions: vec![self.terms.is_holder()], changes }
     }
 
+    /// Returns how long to wait for the result of the release.
     pub fn release_timeout(&self) -> Duration {
         self.terms.ttl().min(REQUEST_TIMEOUT)
     }
@@ -190,20 +219,21 @@ impl Holding {
         &self,
         was_held: bool,
         result: Result<(), ClientError>,
-    ) -> Result<(), LeaseError> {
+    ) -> Result<(), Failure> {
         if !was_held || matches!(result, Err(ClientError::Declined(_))) {
-            return Err(LeaseError::Lost(self.terms.key.clone()));
+            return Err(Failure::Lost(self.terms.key.clone()));
         }
-        Ok(result?)
+        result.map_err(Failure::Request)
     }
 
+    /// Finishes the `Debug` output of a type that wraps this one.
     pub fn describe(&self, mut fields: fmt::DebugStruct<'_, '_>) -> fmt::Result {
         fields.field("key", &self.terms.key).field("fence", &self.fence).finish_non_exhaustive()
     }
 
-    fn validity(&self) -> MutexGuard<'_, Validity> {
+    fn validity(&self, now: Instant) -> MutexGuard<'_, Validity> {
         let mut validity = self.validity.lock().unwrap_or_else(PoisonError::into_inner);
-        validity.end.take_if(|end| Instant::now() >= *end);
+        validity.end.take_if(|end| now >= *end);
         validity
     }
 }
@@ -235,52 +265,52 @@ impl Terms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag_proto::{RequestId, Service, Timestamp};
+    use chinwag_proto::Service;
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const MINUTE: Duration = Duration::from_secs(60);
 
-    fn holding() -> Holding {
-        Holding::new(Acquisition::new("k", HOUR, None).unwrap().terms, 1, Instant::now())
-    }
-
-    #[test]
-    fn renewal_counts_from_its_sending() {
-        let holding = holding();
-        let Renewal { sent, .. } = holding.renewal().unwrap();
-
-        while Instant::now() == sent {}
-        holding.on_renewal(sent, Ok(()));
-
-        assert_eq!(holding.validity().end, Some(sent + HOUR));
+    /// Returns a lease of ten minutes whose confirmation took one, and the time of its request.
+    fn holding() -> (Arc<Holding>, Instant) {
+        let start = Instant::now();
+        let mut acquisition = Acquisition::new(start, "k", "ann".into(), 10 * MINUTE, None);
+        let next = acquisition.on_reply(start + MINUTE, Ok(Timestamp::zero(1)));
+        let Ok(Next::Hold(holding)) = next else { panic!("not held") };
+        (holding, start)
     }
 
     #[test]
     fn first_lease_counts_from_its_sending() {
-        let mut acquisition = Acquisition::new("k", HOUR, None).unwrap();
-        let ts = Timestamp::from_iter([0]);
-        let done = Acknowledged { id: RequestId::in_model(0, 1), ts, outcome: None };
+        let (holding, start) = holding();
 
-        while Instant::now() == acquisition.sent {}
-        let Ok(Next::Hold(holding)) = acquisition.on_reply(Ok(done)) else { panic!("not held") };
+        assert_eq!([9, 10].map(|minutes| holding.is_held(start + minutes * MINUTE)), [true, false]);
+    }
 
-        assert_eq!(holding.validity().end, Some(acquisition.sent + HOUR));
+    #[test]
+    fn renewal_counts_from_its_sending() {
+        let (holding, start) = holding();
+        let Renewal { sent, .. } = holding.renewal(start + 5 * MINUTE).unwrap();
+
+        holding.on_renewal(sent + MINUTE, sent, Ok(()));
+
+        assert_eq!([9, 10].map(|minutes| holding.is_held(sent + minutes * MINUTE)), [true, false]);
     }
 
     #[test]
     fn late_renewal_does_not_revive_a_lease() {
-        let holding = holding();
-        holding.validity().end = Some(Instant::now());
+        let (holding, start) = holding();
+        let end = start + 10 * MINUTE;
 
-        holding.on_renewal(Instant::now(), Ok(()));
+        holding.on_renewal(end, end - MINUTE, Ok(()));
 
-        assert!(!holding.is_held());
+        assert!(!holding.is_held(end));
     }
 
     #[test]
     fn release_spares_the_lock_of_another_holder() {
-        let taken = Acquisition::new("k", HOUR, None).unwrap().attempt();
+        let (holding, start) = holding();
+        let taken = Acquisition::new(start, "k", "bob".into(), MINUTE, None).attempt(start);
 
-        let decided = Store::default().decide(&[taken], &holding().release());
+        let decided = Store::default().decide(&[taken], &holding.release());
 
         assert_eq!(decided, StoreOp::Unexpected("k".into()));
     }

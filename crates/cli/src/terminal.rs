@@ -1,0 +1,219 @@
+//! The clock, the sockets and the terminal for the commands of [`chinwag_node::operator`].
+
+use crate::{CliError, backup, comparison, config_with, status::StatusArgs};
+use chinwag_node::{
+    config::Config,
+    host::Verdict,
+    operator::{CommandError, Environment, Survey, Surveyor, Values},
+    protocol::ServiceTable,
+    transport::Transport,
+    wire::{Codec, GroupReply, GroupRequest, Packet},
+};
+use chinwag_proto::{MemberName, ReplicaId, Sender};
+use chinwag_runtime::{
+    client::QuicConnection,
+    files::restore_start,
+    net::{ReplicaTransport, lookup},
+    settings::{self, replica_options},
+};
+use chinwag_services::Counter;
+use std::{
+    io::{self, IsTerminal},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::PathBuf,
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
+};
+
+/// The surroundings of a command. `D` is [`Data`] for one that reads values.
+pub struct Terminal<D = ()> {
+    config: Config,
+    /// How long to wait for each reply.
+    wait: Duration,
+    /// Whether the operator has accepted any loss in advance.
+    yes: bool,
+    began: Instant,
+    link: Option<Link>,
+    data: D,
+}
+
+/// The access to the values of the members.
+pub struct Data {
+    pub client: QuicConnection,
+    /// The file for a backup, if it is chosen already.
+    pub backup: Option<PathBuf>,
+}
+
+/// Finds the present members. Each address has the time `wait` for its answer.
+pub fn survey(config: &Config, wait: Duration) -> Result<Survey, CliError> {
+    Ok(Survey::take(&mut Terminal::new(config.clone(), wait, false, ()))?)
+}
+
+/// Checks that the key ring allows requests to the members, for a command with long work before them.
+pub fn check_keys(survey: &Survey) -> Result<(), CommandError> {
+    replica_options(&survey.settings, ReplicaId::READER).map(drop).map_err(unusable)
+}
+
+impl Terminal {
+    pub fn open(args: &StatusArgs, yes: bool) -> Result<Self, CliError> {
+        let config = config_with(&args.config, args.keys.as_ref())?;
+        Ok(Self::new(config, Duration::from_millis(args.timeout_ms), yes, ()))
+    }
+}
+
+impl<D> Terminal<D> {
+    pub fn new(config: Config, wait: Duration, yes: bool, data: D) -> Self {
+        Self { config, wait, yes, began: Instant::now(), link: None, data }
+    }
+}
+
+impl<D> Environment for Terminal<D> {
+    fn config(&self) -> &Config {
+        &self.config
+    }
+
+    fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    fn time_us(&self) -> u64 {
+        restore_start()
+    }
+
+    fn sleep(&mut self, time: Duration) {
+        thread::sleep(time);
+    }
+
+    fn describe(&mut self, surveyor: &mut Surveyor) {
+        let wait = self.wait;
+        let (sender, receiver) = mpsc::channel();
+        let mut deadline = Instant::now();
+        loop {
+            for address in surveyor.take_addresses() {
+                let sender = sender.clone();
+                let keys = self.config.key_file.clone();
+                // The lookup of a name can take longer than `wait`.
+                deadline = Instant::now() + wait * 2;
+                thread::spawn(move || {
+                    let answer = settings::describe(&address, keys.as_deref(), wait);
+                    let _ = sender.send((address, answer));
+                });
+            }
+            if surveyor.is_done() {
+                return;
+            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            let Ok((address, answer)) = receiver.recv_timeout(left) else { return };
+            surveyor.on_answer(address, answer);
+        }
+    }
+
+    fn ask(
+        &mut self,
+        survey: &Survey,
+        to: MemberName,
+        request: GroupRequest,
+    ) -> Result<Option<GroupReply>, CommandError> {
+        let Some(address) = lookup(survey.address_of(to)) else { return Ok(None) };
+        let link = match self.link.take() {
+            Some(link) if link.reaches(address) => link,
+            _ => Link::open(&survey.settings, address)?,
+        };
+        Ok(self.link.insert(link).ask(address, request, self.wait))
+    }
+
+    fn tell(&mut self, text: &str) {
+        eprintln!("{text}");
+    }
+
+    fn confirm(&mut self, question: &str) -> Result<(), &'static str> {
+        if self.yes {
+            return Ok(());
+        }
+        if !io::stdin().is_terminal() {
+            return Err("add --yes to accept this loss");
+        }
+        eprintln!("{question} [yes/no]");
+        let mut answer = String::new();
+        let is_read = io::stdin().read_line(&mut answer).is_ok();
+        if is_read && ["y", "yes"].contains(&answer.trim()) {
+            Ok(())
+        } else {
+            Err("the answer was not `yes`")
+        }
+    }
+}
+
+impl Values for Terminal<Data> {
+    fn compare(&mut self, members: &[ReplicaId], within: Duration) -> Vec<Verdict> {
+        comparison::compare(&mut self.data.client, members, within)
+    }
+
+    fn backup_name(&mut self, member: MemberName) -> Result<String, CommandError> {
+        let default = format!("{member}-before-repair-{}.backup", self.time_us() / 1_000);
+        let file = self.data.backup.get_or_insert(default.into());
+        let name = file.display().to_string();
+        if file.symlink_metadata().is_ok() || name == "-" {
+            return Err(CommandError::new(2, format!("--backup: name a new file, not {name}")));
+        }
+        Ok(name)
+    }
+
+    fn save(&mut self, member: MemberName, patience: Duration) -> Result<(), CommandError> {
+        let file = self.data.backup.as_ref().expect("the operator has confirmed its name");
+        let saved = backup::save(&mut self.data.client, &self.config, member.id, file, patience);
+        saved.map(drop).map_err(|error| CommandError::new(error.code, error.to_string()))
+    }
+}
+
+impl From<CommandError> for CliError {
+    fn from(error: CommandError) -> Self {
+        Self::new(error.code, error.message)
+    }
+}
+
+/// A socket with the key of the replicas.
+struct Link {
+    transport: ReplicaTransport,
+    codec: Codec,
+}
+
+impl Link {
+    fn open(settings: &Config, to: SocketAddr) -> Result<Self, CommandError> {
+        let own: IpAddr = match to.ip() {
+            ip if ip.is_loopback() => ip,
+            IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        let transport = replica_options(settings, ReplicaId::READER)
+            .and_then(|options| ReplicaTransport::bind((own, 0).into(), options))
+            .map_err(unusable)?;
+        // The messages are the same for every service, so any one will do.
+        Ok(Self { transport, codec: settings.codec(ServiceTable::of::<Counter>()) })
+    }
+
+    fn reaches(&self, to: SocketAddr) -> bool {
+        let own = self.transport.address();
+        own.is_ipv6() == to.is_ipv6() && own.ip().is_loopback() == to.ip().is_loopback()
+    }
+
+    fn ask(&mut self, to: SocketAddr, request: GroupRequest, wait: Duration) -> Option<GroupReply> {
+        let request = Packet::GroupRequest(request);
+        let bytes = self.codec.encode(Sender::Replica(ReplicaId::READER), &request);
+        self.transport.send(to.into(), bytes.expect("the request is short")).ok()?;
+        let deadline = Instant::now() + wait;
+        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+            if let Ok(Some((_, bytes))) = self.transport.receive(left)
+                && let Ok((_, Packet::GroupReply(reply))) = self.codec.decode(&bytes)
+            {
+                return Some(reply);
+            }
+        }
+        None
+    }
+}
+
+fn unusable(error: io::Error) -> CommandError {
+    CommandError::new(2, format!("cannot ask the members for a change: {error}"))
+}

@@ -1,0 +1,211 @@
+//! `chinwag remove`: lets a member leave, or removes it as lost.
+
+use super::{
+    CHECK_INTERVAL, CommandError, Environment, MEMBERS_NOTICE_WITHIN, Remedy, Survey, texts,
+};
+use crate::wire::{GroupReply, GroupRequest};
+use chinwag_proto::{ChangeRefusal, Group, GroupAction, GroupCommand, MemberName, Timestamp};
+use std::time::Duration;
+
+/// How long a step can take before the command says that it waits for it.
+const QUIET_FOR: Duration = Duration::from_millis(500);
+
+/// The command that removes a member.
+#[derive(Clone, Copy, Debug)]
+pub struct Remove {
+    /// The present or former member.
+    pub name: MemberName,
+    /// Whether the others remove the member without its help.
+    pub lost: bool,
+    /// How long to wait for the outcome.
+    pub patience: Duration,
+}
+
+impl Remove {
+    /// Removes the member, and returns a survey in which a majority of the others knows it.
+    pub fn run(&self, env: &mut dyn Environment, survey: Survey) -> Result<Survey, CommandError> {
+        if survey.members().contains(&self.name) {
+            self.check(env, &survey)?;
+        }
+        Removal::new(env.now(), self, &survey).finish(env, survey)
+    }
+
+    /// Refuses a removal that cannot succeed, and asks before one that can lose data.
+    fn check(&self, env: &mut dyn Environment, survey: &Survey) -> Result<(), CommandError> {
+        let name = self.name;
+        let address = survey.address_of(name);
+        let refused =
+            |reason: &str| CommandError::new(1, format!("{name} is not removed: {reason}"));
+        match (self.lost, survey.answer_of(name)) {
+            (false, Some(_)) => Ok(()),
+            (false, None) => {
+                let reason = format!(
+                    "it does not answer at {address}. Start it, or add --lost if its data are gone"
+                );
+                Err(refused(&reason).recommending(Remedy::RemoveLost))
+            }
+            (true, Some(_)) => {
+                let reason =
+                    format!("it answers at {address}. Leave out --lost, and nothing is lost");
+                Err(refused(&reason).recommending(Remedy::Leave))
+            }
+            (true, None) if 2 * survey.answering().len() <= survey.members().len() => {
+                let reason = format!(
+                    "no majority answers. The members are {}. Start them, or use `chinwag recover` if they \
+                     are gone for good",
+                    survey.listed()
+                );
+                Err(refused(&reason).recommending(Remedy::Recover))
+            }
+            (true, None) => {
+                env.tell(&format!(
+                    "{name} does not answer at {address}. Updates that only {name} has are lost for good, \
+                     even if it has acknowledged them, and sessions that have seen them get an error. \
+                     Ordered updates are safe, and so are those that several replicas have acknowledged \
+                     (`durability.ack_replicas`)."
+                ));
+                env.confirm(&format!("Remove {name}?")).map_err(refused)
+            }
+        }
+    }
+}
+
+/// The progress of one removal.
+struct Removal {
+    name: MemberName,
+    /// It never changes, so that it has no effect after another operator's change.
+    command: GroupCommand,
+    began: Duration,
+    patience: Duration,
+    /// The number of requests without a reply, which selects the next member to ask.
+    unanswered: usize,
+    /// Whether a member may have submitted the command, so that a later refusal proves nothing.
+    may_be_submitted: bool,
+    /// The last step about which the command has said that it waits for it.
+    shown: String,
+}
+
+impl Removal {
+    fn new(now: Duration, remove: &Remove, survey: &Survey) -> Self {
+        let Remove { name, lost, patience } = *remove;
+        let id = name.id;
+        let action = if lost {
+            GroupAction::RemoveLost { id }
+        } else {
+            GroupAction::Leave { id, replica_ts: Timestamp::zero(1) }
+        };
+        Self {
+            name,
+            command: GroupCommand { changes: survey.group.changes, action },
+            began: now,
+            patience,
+            unanswered: 0,
+            may_be_submitted: survey.answer_of(name).is_some_and(|own| own.is_leaving),
+            shown: String::new(),
+        }
+    }
+
+    /// Repeats the command until a survey shows its outcome, and returns this survey.
+    fn finish(
+        mut self,
+        env: &mut dyn Environment,
+        mut survey: Survey,
+    ) -> Result<Survey, CommandError> {
+        while let Some(step) = self.advance(env, &survey)? {
+            if env.now() - self.began >= self.patience {
+                let (code, outcome) = if self.may_be_submitted || !self.is_member(&survey.group) {
+                    (3, "may still be removed")
+                } else {
+                    (1, "is not removed")
+                };
+                let name = self.name;
+                let reason =
+                    format!("{name} {outcome}: the command has waited for {step}. Repeat it");
+                return Err(CommandError::new(code, reason));
+            }
+            if env.now() - self.began >= QUIET_FOR && self.shown != step {
+                env.tell(&format!("waits for {step}"));
+                self.shown = step;
+            }
+            env.sleep(CHECK_INTERVAL);
+            survey.refresh(env);
+        }
+        Ok(survey)
+    }
+
+    /// Sends the command if it is still needed. Returns the step to wait for, or `None` after the last one.
+    fn advance(
+        &mut self,
+        env: &mut dyn Environment,
+        survey: &Survey,
+    ) -> Result<Option<String>, CommandError> {
+        let Self { name, .. } = *self;
+        let group = &survey.group;
+        if !self.is_member(group) {
+            // The operator may delete the directory next, and the others must not depend on it.
+            let behind = survey.unconfirmed();
+            let is_known = 2 * behind.len() < group.members().count();
+            let behind = texts(&behind).join(", ");
+            return Ok((!is_known).then(|| format!("a majority to confirm the removal: {behind}")));
+        }
+        if group.changes != self.command.changes {
+            return Err(self.refusal(ChangeRefusal::Changed, survey));
+        }
+        let reply = self.submit(env, survey)?;
+        self.unanswered += usize::from(reply.is_none());
+        let vote = format!("a majority of the members to vote on the removal of {name}");
+        let Some(GroupReply::Refused(objection)) = reply else {
+            self.may_be_submitted = true;
+            return Ok(Some(vote));
+        };
+        let has_majority = 2 * survey.answering().len() > group.members().count();
+        let may_pass = match objection {
+            // The next survey shows whose change it was.
+            ChangeRefusal::Changed => return Ok(Some(vote)),
+            ChangeRefusal::NotLost => env.now() - self.began < MEMBERS_NOTICE_WITHIN,
+            ChangeRefusal::NoMajority => {
+                let remaining = survey.answering().into_iter().filter(|other| *other != name);
+                has_majority
+                    && 2 * remaining.count() >= group.members().count()
+                    && env.now() - self.began < MEMBERS_NOTICE_WITHIN
+            }
+            ChangeRefusal::NoMember
+            | ChangeRefusal::LastMember
+            | ChangeRefusal::NoFreeEntry
+            | ChangeRefusal::HasMajority
+            | ChangeRefusal::OtherSurvivors
+            | ChangeRefusal::InUse(_)
+            | ChangeRefusal::TooFew(_) => false,
+        };
+        if may_pass || self.may_be_submitted {
+            return Ok(Some(format!("the members, because {objection}")));
+        }
+        Err(self.refusal(objection, survey))
+    }
+
+    /// Sends the command to a member that can submit it, and returns the reply if one arrives in time.
+    fn submit(
+        &self,
+        env: &mut dyn Environment,
+        survey: &Survey,
+    ) -> Result<Option<GroupReply>, CommandError> {
+        let is_leave = matches!(self.command.action, GroupAction::Leave { .. });
+        let mut able = survey.answering();
+        able.retain(|name| (*name == self.name) == is_leave);
+        let Some(to) = able.get(self.unanswered % able.len().max(1)) else { return Ok(None) };
+        env.ask(survey, *to, GroupRequest::Submit(self.command.clone()))
+    }
+
+    fn is_member(&self, group: &Group) -> bool {
+        group.name_of(self.name.id) == Some(self.name)
+    }
+
+    fn refusal(&self, objection: ChangeRefusal, survey: &Survey) -> CommandError {
+        let name = self.name;
+        let members = survey.listed();
+        CommandError::new(
+            1,
+            format!("{name} is not removed, because {objection}. The members are {members}"),
+        )
+    }
+}

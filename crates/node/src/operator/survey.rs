@@ -1,0 +1,182 @@
+//! Finds the present members of a cluster, from the address of any one.
+
+use super::{CommandError, Environment};
+use crate::{config::Config, wire::Description};
+use chinwag_proto::{Group, MemberName, ReplicaId};
+use std::{
+    collections::BTreeSet,
+    io::{self, ErrorKind},
+    path::Path,
+};
+
+/// The descriptions that the replicas of one cluster have given at about the same time.
+pub struct Survey {
+    /// The shared settings, with the key ring of the caller.
+    pub settings: Config,
+    /// The newest group that a replica knows.
+    pub group: Group,
+    timeline: u64,
+    /// Each description, after the address at which it was got.
+    answers: Vec<(String, Description)>,
+}
+
+/// A survey in progress.
+pub struct Surveyor {
+    config: Config,
+    /// The addresses that are still to be asked, unless they were asked before.
+    unasked: Vec<String>,
+    asked: BTreeSet<String>,
+    /// The number of questions with a result.
+    ended: usize,
+    survey: Option<Survey>,
+    /// The last error, apart from silence.
+    problem: Option<String>,
+}
+
+impl Survey {
+    /// Asks the addresses of the configuration, and the members that their answers name.
+    pub fn take(env: &mut dyn Environment) -> Result<Self, CommandError> {
+        Surveyor::run(env, Vec::new())
+    }
+
+    /// Takes a further survey, which also works after the members of the configuration have gone.
+    pub(super) fn refresh(&mut self, env: &mut dyn Environment) {
+        // The replicas that answer now can be behind those that answered before.
+        if let Ok(next) = Surveyor::run(env, self.addresses())
+            && next.group.epoch >= self.group.epoch
+        {
+            *self = next;
+        }
+    }
+
+    /// Returns the members of the newest group.
+    pub fn members(&self) -> Vec<MemberName> {
+        self.group.members().map(|(name, _)| name).collect()
+    }
+
+    /// Returns the members that have answered.
+    pub fn answering(&self) -> Vec<MemberName> {
+        self.members().into_iter().filter(|name| self.answer_of(*name).is_some()).collect()
+    }
+
+    /// Returns the description that a member has given.
+    pub fn answer_of(&self, name: MemberName) -> Option<&Description> {
+        self.answer_at(name).map(|(_, description)| description)
+    }
+
+    /// Returns the address at which a member has answered, or else its address in the group.
+    pub fn address_of(&self, name: MemberName) -> &str {
+        self.answer_at(name).map_or(&self.group.entries[name.id.index()].address, |(at, _)| at)
+    }
+
+    /// Returns the members that are not known to have the newest group.
+    pub fn unconfirmed(&self) -> Vec<MemberName> {
+        let current = || self.group.members().filter_map(|(name, _)| self.answer_of(name));
+        let has_confirmed = |id: ReplicaId| {
+            current().any(|by| by.group.epoch == self.group.epoch && !by.unconfirmed.contains(&id))
+        };
+        self.group.members().map(|(name, _)| name).filter(|name| !has_confirmed(name.id)).collect()
+    }
+
+    /// Returns the present or former member with this name or address.
+    pub fn find(&self, text: &str) -> Result<MemberName, CommandError> {
+        let group = &self.group;
+        let answers_there = self.members().into_iter().find(|name| self.address_of(*name) == text);
+        let named = text.parse().ok().filter(|name| group.has_had(*name));
+        let former = group.places().find(|(_, member)| member.address == text);
+        let former = former.map(|(id, member)| MemberName { id, generation: member.generation });
+        group.find(text).or(answers_there).or(named).or(former).ok_or_else(|| {
+            CommandError::new(
+                2,
+                format!("{text}: no such member. The members are {}", self.listed()),
+            )
+        })
+    }
+
+    /// Returns `rm0 at a:7400, rm1 at b:7400 (does not answer)`.
+    pub(super) fn listed(&self) -> String {
+        let entry = |name: MemberName| {
+            let silence = if self.answer_of(name).is_some() { "" } else { " (does not answer)" };
+            format!("{name} at {}{silence}", self.address_of(name))
+        };
+        self.members().into_iter().map(entry).collect::<Vec<_>>().join(", ")
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        self.members().into_iter().map(|name| self.address_of(name).into()).collect()
+    }
+
+    fn answer_at(&self, name: MemberName) -> Option<&(String, Description)> {
+        self.answers.iter().find(|(_, answer)| {
+            answer.timeline == self.timeline && answer.group.name_of(answer.replica) == Some(name)
+        })
+    }
+}
+
+impl Surveyor {
+    /// Returns the addresses to ask now. Each answer can name further ones.
+    pub fn take_addresses(&mut self) -> Vec<String> {
+        self.unasked.drain(..).filter(|address| self.asked.insert(address.clone())).collect()
+    }
+
+    /// Returns whether all members have answered, or all questions have a result.
+    pub fn is_done(&self) -> bool {
+        let is_complete = |survey: &Survey| survey.answering() == survey.members();
+        self.ended == self.asked.len() || self.survey.as_ref().is_some_and(is_complete)
+    }
+
+    /// Handles the result of the question to an address.
+    pub fn on_answer(&mut self, address: String, answer: io::Result<Description>) {
+        self.ended += 1;
+        match answer {
+            Ok(answer) => match settings_in(&answer, &self.config) {
+                Ok(settings) => self.add(settings, address, answer),
+                Err(reason) => self.problem = Some(format!("{address}: {reason}")),
+            },
+            Err(error) if error.kind() == ErrorKind::TimedOut => {}
+            Err(error) => self.problem = Some(format!("{address}: {error}")),
+        }
+    }
+
+    fn run(env: &mut dyn Environment, mut unasked: Vec<String>) -> Result<Survey, CommandError> {
+        let config = env.config().clone();
+        unasked.extend(config.addresses());
+        let mut surveyor =
+            Self { config, unasked, asked: BTreeSet::new(), ended: 0, survey: None, problem: None };
+        env.describe(&mut surveyor);
+        let Self { asked, survey, problem, .. } = surveyor;
+        survey.ok_or_else(|| {
+            let silence = format!(
+                "no replica answers at {}. Check that `replicas` names a present member, and that this \
+                 command has the right key ring. For slow replicas or links, raise --timeout-ms",
+                Vec::from_iter(asked).join(", ")
+            );
+            CommandError::new(1, problem.unwrap_or(silence))
+        })
+    }
+
+    fn add(&mut self, settings: Config, address: String, answer: Description) {
+        let Description { timeline, group, .. } = answer.clone();
+        let mut newest = match self.survey.take() {
+            Some(known) if (known.timeline, known.group.epoch) >= (timeline, group.epoch) => known,
+            Some(known) => Survey { settings, group, timeline, answers: known.answers },
+            None => Survey { settings, group, timeline, answers: Vec::new() },
+        };
+        newest.answers.push((address, answer));
+        self.unasked.extend(newest.addresses());
+        self.survey = Some(newest);
+    }
+}
+
+/// Returns the shared settings in a description. Errors: they are not those of the cluster of `config`.
+fn settings_in(description: &Description, config: &Config) -> Result<Config, String> {
+    let settings = Config::parse(Path::new("its settings"), &description.settings)
+        .map_err(|error| error.to_string())?;
+    if (&settings.cluster, &settings.service) != (&config.cluster, &config.service) {
+        return Err(format!(
+            "belongs to the cluster {:?} with the service {:?}, not to {:?} with {:?}",
+            settings.cluster, settings.service, config.cluster, config.service
+        ));
+    }
+    Ok(Config { key_file: config.key_file.clone(), ..settings })
+}
