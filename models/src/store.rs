@@ -153,6 +153,7 @@ pub(crate) fn show(store: &Store) -> String {
     format!("{:?}", store.answer(&StoreQuery::Read(keys.into())))
 }
 
-fn write(key: &str, text: &str, ttl_ms: Option<u64>) -> StoreOp {
+/// Returns the update that writes a text, with a time to live if one is given.
+pub fn write(key: &str, text: &str, ttl_ms: Option<u64>) -> StoreOp {
     StoreOp::Write { key: key.into(), value: Blob::Text(text.into()), ttl_ms }
 }

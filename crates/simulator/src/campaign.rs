@@ -1,6 +1,7 @@
 //! Runs many seeds on several threads, and searches for seeded bugs with them.
 
 use crate::{
+    known,
     mutations::Mutation,
     outcome::{End, Feature, RunResult},
     plan::Plan,
@@ -40,6 +41,10 @@ pub struct Summary {
     pub updates: u64,
     /// The failing runs: the seed and the violated property.
     pub failures: Vec<(u64, String)>,
+    /// The seeds that show each of the [`known`] faults. They are not among the failures.
+    pub known: BTreeMap<&'static str, Vec<u64>>,
+    /// The number of runs that had both of two features of [`Feature::PAIRED`].
+    pub pairs: BTreeMap<(Feature, Feature), u64>,
     /// Seeds that were not run, because the time was over.
     pub not_run: u64,
 }
@@ -51,17 +56,22 @@ impl Summary {
         self.virtual_ms += outcome.virtual_ms;
         self.checks += outcome.checks;
         self.updates += plan.updates() as u64;
-        self.updates += outcome.counts.changes.get("updates acknowledged").unwrap_or(&0);
-        self.updates += outcome.counts.leases.get("updates answered").unwrap_or(&0);
         self.healed_ms_max = self.healed_ms_max.max(outcome.healed_ms.unwrap_or(0));
         match &outcome.end {
             End::Passed => {}
-            End::Violated(what) => self.failures.push((seed, what.clone())),
+            End::Violated(what) => match known::fault_in(plan, outcome) {
+                Some(fault) => self.known.entry(fault.name).or_default().push(seed),
+                None => self.failures.push((seed, what.clone())),
+            },
             End::DetectedLoss => self.ended_early[0] += 1,
             End::UndetectableLoss => self.ended_early[1] += 1,
         }
         for (feature, count) in &outcome.counts.features {
             *self.features.entry(*feature).or_default() += count;
+        }
+        let used = || Feature::PAIRED.into_iter().filter(|one| outcome.counts.of(*one) > 0);
+        for pair in used().flat_map(|a| used().map(move |b| (a, b))) {
+            *self.pairs.entry(pair).or_default() += 1;
         }
         for (name, count) in named_counts(outcome) {
             *self.counts.entry(name).or_default() += count;
@@ -96,8 +106,6 @@ fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
     .into_iter()
     .map(|(name, count)| (name.to_owned(), count))
     .collect::<Vec<_>>();
-    all.extend(counts.changes.iter().map(|(name, count)| (format!("changes: {name}"), *count)));
-    all.extend(counts.leases.iter().map(|(name, count)| (format!("leases: {name}"), *count)));
     all.extend(
         counts.faults.iter().map(|(kind, count)| (format!("fault {}", kind.name()), *count)),
     );
@@ -140,16 +148,18 @@ pub fn run_seeds(
                     }
                     let plan = generate(seed);
                     let outcome = run(&plan, mutation, false);
-                    if stops_at_first && matches!(outcome.end, End::Violated(_)) {
+                    let mut summary = lock(&summary);
+                    summary.add(seed, &plan, &outcome);
+                    if stops_at_first && !summary.failures.is_empty() {
                         over.store(true, Ordering::Relaxed);
                     }
-                    lock(&summary).add(seed, &plan, &outcome);
                 }
             });
         }
     });
     let mut summary = summary.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
     summary.failures.sort();
+    summary.known.values_mut().for_each(|seeds| seeds.sort_unstable());
     summary
 }
 
@@ -180,10 +190,13 @@ pub fn search(
 ) -> Search {
     let mut search = Search { name, equivalent, found: None, runs: 0, virtual_ms: 0 };
     for seed in seeds {
-        let outcome = run(&generate(seed), Some(mutation), false);
+        let plan = generate(seed);
+        let outcome = run(&plan, Some(mutation), false);
         search.runs += 1;
         search.virtual_ms += outcome.virtual_ms;
-        if let End::Violated(what) = outcome.end {
+        if known::fault_in(&plan, &outcome).is_none()
+            && let End::Violated(what) = outcome.end
+        {
             search.found = Some((seed, what));
             break;
         }

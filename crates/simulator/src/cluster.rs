@@ -8,7 +8,7 @@ use crate::{
     fault::{Fault, Kind},
     mutations::{self, DiskMutation, HostMutation, Mutation},
     network::{Endpoint, Network, Parcel},
-    node::{ClusterConfig, INBOX_MAX, Node, Suspect},
+    node::{ClusterConfig, INBOX_MAX, Maintenance, Node, Suspect, update_addresses},
     outcome::{Counts, End, Feature},
     plan::{GATEWAYS_MAX, Plan, Settings},
     random::Random,
@@ -20,7 +20,7 @@ use chinwag_node::{
     storage::{Durability, StorageError},
     wire::{Codec, DurabilityLevel, Packet, StateError, Status},
 };
-use chinwag_proto::{ClientId, Membership, ReplicaId, Sender};
+use chinwag_proto::{ClientId, Group, Member, MemberName, Membership, ReplicaId, Sender};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
@@ -36,6 +36,9 @@ pub mod restarts;
 
 /// The network of the machines outside the cluster.
 const MACHINES: [u8; 3] = [10, 3, 0];
+
+/// The port of the first machine of the cluster.
+const FIRST_PORT: u16 = 4_000;
 
 /// A future event.
 enum Scheduled {
@@ -69,8 +72,12 @@ pub struct Cluster<C: Checker> {
     pub now: u64,
     queue: BTreeMap<(u64, u64), Scheduled>,
     next: u64,
-    /// The replicas, by number.
+    /// The machines of the founding members, and then the spare ones.
     pub nodes: Vec<Node>,
+    /// The newest group. The operator names its members to each new process.
+    pub group: Group,
+    /// The machine whose host has just taken a step, or has ended for good. The reader resets it.
+    pub(crate) changed: Option<ReplicaId>,
     /// The links between replicas and clients.
     pub network: Network,
     /// The next event of each connection, by direction.
@@ -82,8 +89,7 @@ pub struct Cluster<C: Checker> {
     pub external_clients: BTreeMap<SocketAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
     /// The number of sockets that [`Cluster::open_socket`] has opened.
     sockets: u16,
-    /// Whether one of these clients has got a message, or a replica has stopped for good. The reader resets
-    /// it.
+    /// Whether one of these clients has got a message. The reader resets it.
     pub(crate) has_external_event: bool,
     /// Whether the owner has exchanged a disk itself. It then also checks which replicas stop.
     has_foreign_disk: bool,
@@ -128,20 +134,28 @@ impl<C: Checker> Cluster<C> {
                 MissingDependencies::default()
             },
             log_records_max: NonZeroU64::new(plan.settings.log_records_max),
+            maintenance: plan.is_end_to_end().then_some(Maintenance {
+                audit_s: plan.settings.audit_s as u32,
+                backlog: NonZeroU64::new(plan.settings.backlog),
+            }),
         };
         let checker = C::new(plan, &config);
         let clients: Vec<_> = (0..clients as u16).map(clients::ClientProcess::new).collect();
         let workload = |(number, process): (u16, &clients::ClientProcess)| {
             checker.workload(number, Driver::new(process.setup(plan, &config)))
         };
-        let nodes = membership.places().map(|id| Node::new(id, config.service));
+        let founders = membership.places().map(|id| Node::founder(id, config.service));
+        let spares = (replicas..plan.settings.machines())
+            .map(|id| Node::new(ReplicaId(id as u16), config.service));
         let mut cluster = Self {
             config,
             codec: config.codec(),
             now: 0,
             queue: BTreeMap::new(),
             next: 0,
-            nodes: nodes.collect(),
+            nodes: founders.chain(spares).collect(),
+            group: config.founding_group(),
+            changed: None,
             network: Network::new(plan.seed, plan.settings),
             transmit_at: BTreeMap::new(),
             workloads: (0..).zip(&clients).map(workload).collect(),
@@ -240,7 +254,10 @@ impl<C: Checker> Cluster<C> {
     }
 
     pub(crate) fn log(&mut self, what: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
+        // A command of the operator continues to its timeout after the end of its run.
+        if let Some(story) = &mut self.story
+            && self.end.is_none()
+        {
             story.push(format!("{:>9.3} ms  {}", self.now as f64 / 1_000.0, what()));
         }
     }
@@ -248,21 +265,24 @@ impl<C: Checker> Cluster<C> {
     /// Ends the run with a violated property.
     pub fn fail(&mut self, what: impl Into<String>) {
         let what = what.into();
+        if self.end.is_some() {
+            return;
+        }
         for index in 0..self.nodes.len() {
-            let Some(status) = self.nodes[index].host.as_ref().map(|host| host.status()) else {
-                continue;
-            };
+            let Node { host: Some(host), name, .. } = &self.nodes[index] else { continue };
+            let status = host.status();
             let Status { replica_ts, value_ts, log, pending, conflicts, .. } = &status;
-            let readiness = status.readiness();
-            self.log(|| {
-                format!(
-                    "rm{index} is {readiness:?}: received {replica_ts:?}, applied {value_ts:?}, \
-                     {log} records, {pending} blocked, conflicts {conflicts:?}"
-                )
-            });
+            let line = format!(
+                "machine {index} has {name:?} in {}, {:?}: received {replica_ts:?}, applied {value_ts:?}, \
+                 {log} records, {pending} blocked, conflicts {conflicts:?}, {:?}",
+                host.group(),
+                status.readiness(),
+                host.state().sequencer,
+            );
+            self.log(|| line);
         }
         self.log(|| format!("VIOLATED: {what}"));
-        self.end.get_or_insert(End::Violated(what));
+        self.end = Some(End::Violated(what));
     }
 
     /// Replicas come first, then the clients of the plan, then the machines of external clients.
@@ -299,10 +319,9 @@ impl<C: Checker> Cluster<C> {
         (ClientId(Random::of(&[self.plan.seed, self.sockets.into()]).below(1 << 62)), address)
     }
 
-    /// Takes the next message from the socket of an external client.
-    pub(crate) fn receive(&mut self, address: SocketAddr) -> Option<Vec<u8>> {
-        let (_, bytes) = self.external_clients.get_mut(&address)?.pop_front()?;
-        Some(bytes)
+    /// Takes the next message from the socket of an external client, with its sender.
+    pub(crate) fn receive(&mut self, address: SocketAddr) -> Option<(SocketAddr, Vec<u8>)> {
+        self.external_clients.get_mut(&address)?.pop_front()
     }
 
     /// The number of replicas and of clients of the plan.
@@ -400,6 +419,7 @@ impl<C: Checker> Cluster<C> {
         let mutation = self.config.mutation;
         let codec = self.codec;
         let mut handle = || {
+            update_addresses(host, &mut node.known_members);
             for (from, bytes) in &inputs {
                 if !is_ignored(mutation, &codec, bytes)? {
                     host.handle_input(time, Input::Message { from: (*from).into(), bytes })?;
@@ -409,6 +429,7 @@ impl<C: Checker> Cluster<C> {
             if !matches!(mutation, Some(Mutation::Host(HostMutation::NoTimers))) {
                 host.handle_input(time, Input::Tick)?;
             }
+            update_addresses(host, &mut node.known_members);
             host.commit(time)
         };
         let done = handle();
@@ -418,6 +439,7 @@ impl<C: Checker> Cluster<C> {
         self.counts.unreadable += unreadable;
         match done {
             Ok(mut output) => {
+                self.changed = Some(id);
                 if matches!(mutation, Some(Mutation::Host(HostMutation::FirstMessageOnly))) {
                     output.messages.truncate(1);
                 }
@@ -436,7 +458,7 @@ impl<C: Checker> Cluster<C> {
                     self.check(Phase::Any);
                 }
             }
-            Err(error) => self.stopped(id, &error),
+            Err(error) => self.stopped(id, error),
         }
     }
 
@@ -461,9 +483,15 @@ impl<C: Checker> Cluster<C> {
     }
 }
 
-/// Returns the address of a replica.
+/// Returns the address of a machine.
 pub fn node_address(id: ReplicaId) -> SocketAddr {
-    ([10, 0, 0, 1], 4_000 + id.0).into()
+    ([10, 0, 0, 1], FIRST_PORT + id.0).into()
+}
+
+/// Returns the number of the machine at the address of a member.
+pub fn machine_of(member: &Member) -> ReplicaId {
+    let address: SocketAddr = member.address.parse().expect("a run has no names to look up");
+    ReplicaId(address.port() - FIRST_PORT)
 }
 
 /// Returns whether a seeded bug makes the host ignore this message.

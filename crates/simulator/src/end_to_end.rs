@@ -1,10 +1,13 @@
-//! End-to-end runs: users of the HTTP API, subscribers and an operator act on a simulated cluster.
+//! End-to-end runs, in which all features meet: users of the HTTP API, subscribers, holders of a lock and an
+//! operator act on a simulated cluster whose members change.
 //!
 //! The checkers of other runs follow the state of every replica, which restores, old copies and upgrades
-//! would confuse. Here, `oracle.rs` knows only the responses, the notifications and the final data.
+//! would confuse. Here, `oracle.rs` knows only the responses, the notifications and the durable data.
 
 mod connection;
+mod console;
 mod gateway;
+mod holder;
 mod operator;
 mod oracle;
 mod subscriber;
@@ -16,10 +19,17 @@ use crate::{
     fault::{Fault, Kind},
     ledger::{First, Ledger},
     mutations::Mutation,
+    node::Node,
+    outcome::Feature,
     plan::{Action, Operation, Plan, Settings},
-    run::Simulation,
+    run::{self, Simulation},
 };
+use chinwag_node::session::{self, ClientError, Route};
+use chinwag_proto::ReplicaId;
+use chinwag_services::StoreOp;
+use connection::Connection;
 use gateway::Gateway;
+use holder::Holder;
 use operator::Operator;
 use oracle::Oracle;
 use std::collections::VecDeque;
@@ -27,16 +37,23 @@ use subscriber::Subscriber;
 use user::User;
 
 /// The replicas, their disks and the network.
-type Replicas = Cluster<Unchecked<First>>;
+pub type Replicas = Cluster<Unchecked<First>>;
+
+/// How long a cluster gets for its last acknowledgements, and then has to be silent, in milliseconds.
+const REST_MS: u64 = 2_500;
 
 /// The state of an end-to-end run.
-pub(crate) struct EndToEnd {
-    cluster: Replicas,
+pub struct EndToEnd {
+    /// The machines and the network.
+    pub cluster: Replicas,
     oracle: Oracle,
     gateways: Vec<Gateway>,
     users: Vec<User>,
     subscribers: Vec<Subscriber>,
+    holders: Vec<Holder>,
     operator: Operator,
+    /// Whether the users have begun their last requests, which must succeed.
+    has_probed: bool,
     /// The operations that have not begun, by time.
     operations: VecDeque<Operation>,
     /// The faults that have not begun, by time. The cluster has those of machines and links.
@@ -46,8 +63,9 @@ pub(crate) struct EndToEnd {
 }
 
 impl EndToEnd {
+    /// Starts all processes of a plan.
     pub fn new(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> Self {
-        let Settings { clients, gateways, subscribers, .. } = plan.settings;
+        let Settings { clients, gateways, subscribers, holders, .. } = plan.settings;
         let (mut faults, of_cluster): (Vec<_>, _) =
             plan.faults.iter().partition(|fault| fault.kind.is_end_to_end());
         faults.sort_by_key(|fault: &Fault| fault.at_ms);
@@ -67,7 +85,9 @@ impl EndToEnd {
             subscribers: (0..subscribers as u16)
                 .map(|n| Subscriber::new(n, &mut cluster))
                 .collect(),
+            holders: (0..holders as u16).map(|number| Holder::new(number, plan)).collect(),
             operator: Operator::new(plan),
+            has_probed: false,
             operations: operations.into(),
             faults: faults.into(),
             due: 0,
@@ -75,12 +95,64 @@ impl EndToEnd {
         }
     }
 
+    /// Lets this number of milliseconds pass.
+    pub fn pass(&mut self, ms: u64) {
+        self.pass_until(ms, |_| false);
+    }
+
+    /// Processes events until a condition holds, for at most this number of milliseconds. Returns whether it
+    /// holds.
+    pub fn pass_until(&mut self, ms: u64, mut holds: impl FnMut(&mut Self) -> bool) -> bool {
+        let until = self.cluster.now + ms * 1_000;
+        while !holds(self) {
+            if !run::advance(self, until) {
+                // A command must reach its timeout even if the run has ended.
+                self.cluster.now = self.cluster.now.max(until);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Sends an update of the store to this replica. Returns whether it took effect, if that is known.
+    pub fn update(&mut self, replica: ReplicaId, op: StoreOp) -> Option<bool> {
+        self.oracle.now = self.cluster.now;
+        let entry = self.oracle.new_lock_update(op);
+        let mut connection = Connection::open(&mut self.cluster, 0);
+        connection.session.set_route(Route::Only(replica));
+        connection.submit(&mut self.cluster, session::Operation::Update(entry.clone().erased()));
+        let result = loop {
+            match connection.poll(&mut self.cluster) {
+                Some(result) => break result,
+                None => self.pass(1),
+            }
+        };
+        connection.close(&mut self.cluster);
+        match result {
+            Ok(_) => self.oracle.on_acknowledged(&mut self.cluster.counts, &entry),
+            Err(ClientError::Declined(_)) => return Some(false),
+            Err(_) => return None,
+        }
+        Some(true)
+    }
+
+    /// Drops the rest of the plan, ends the faults, and makes all checks of the end of a run.
+    pub fn finish(&mut self) {
+        self.operations.clear();
+        self.faults.clear();
+        run::finish(self);
+    }
+
     /// Lets every process outside the cluster handle its messages and timers.
     fn poll(&mut self) {
-        let now = self.cluster.now;
-        while let Some(fault) = self.faults.pop_front_if(|fault| fault.at_ms * 1_000 <= now) {
+        // A command of the operator lets time pass, and so calls this function again.
+        while self.next_fault_at().is_some_and(|at| at <= self.cluster.now)
+            && let Some(fault) = self.faults.pop_front()
+        {
             self.begin_fault(fault);
         }
+        let now = self.cluster.now;
+        self.oracle.now = now;
         while let Some(operation) = self.operations.pop_front_if(|next| next.at_ms * 1_000 <= now) {
             self.begin_operation(operation);
         }
@@ -103,23 +175,37 @@ impl EndToEnd {
         for subscriber in &mut self.subscribers {
             subscriber.poll(cluster, oracle);
         }
-        self.operator.poll(cluster, oracle);
+        for holder in &mut self.holders {
+            holder.poll(cluster, oracle);
+        }
         if let Some(violation) = oracle.take_violation() {
             cluster.fail(violation);
         }
         self.due = self.next_deadline().unwrap_or(u64::MAX).max(now + 1);
     }
 
+    /// Returns the time of the next fault, unless it has to wait for a running command.
+    fn next_fault_at(&self) -> Option<u64> {
+        let next = self.faults.front()?;
+        self.operator.is_free_for(next.kind).then_some(next.at_ms * 1_000)
+    }
+
     fn next_deadline(&self) -> Option<u64> {
         let own = [
-            self.faults.front().map(|fault| fault.at_ms * 1_000),
+            self.next_fault_at(),
             self.operations.front().map(|operation| operation.at_ms * 1_000),
-            self.operator.next_deadline(),
         ];
+        let holders = self.holders.iter().map(Holder::next_deadline);
         let users = self.users.iter().map(User::next_deadline);
         let gateways = self.gateways.iter().map(Gateway::next_deadline);
         let subscribers = self.subscribers.iter().map(Subscriber::next_deadline);
-        own.into_iter().chain(users).chain(gateways).chain(subscribers).flatten().min()
+        own.into_iter()
+            .chain(users)
+            .chain(gateways)
+            .chain(subscribers)
+            .chain(holders)
+            .flatten()
+            .min()
     }
 
     fn begin_operation(&mut self, operation: Operation) {
@@ -133,13 +219,17 @@ impl EndToEnd {
         }
     }
 
-    fn begin_fault(&mut self, fault: Fault) {
-        let Self { cluster, oracle, .. } = self;
+    /// Begins a fault now. A command of the operator returns when it has ended.
+    pub fn begin_fault(&mut self, fault: Fault) {
+        let cluster = &mut self.cluster;
+        if !fault.kind.is_end_to_end() {
+            return cluster.fault(fault);
+        }
         let target = usize::from(fault.target);
         if cluster.network.is_healed {
             return;
         }
-        cluster.log(|| format!("{}: {target}", fault.kind.name()));
+        cluster.log(|| format!("{}: {target}, {}", fault.kind.name(), fault.amount));
         let has_begun = match fault.kind {
             Kind::KillGateway => {
                 let count = self.gateways.len();
@@ -152,12 +242,12 @@ impl EndToEnd {
                 self.subscribers[target % count].restart(cluster, fault.duration_ms);
                 true
             }
-            _ => self.operator.begin_fault(cluster, oracle, fault),
+            _ => operator::act(self, fault),
         };
         if has_begun {
-            *cluster.counts.faults.entry(fault.kind).or_default() += 1;
+            *self.cluster.counts.faults.entry(fault.kind).or_default() += 1;
         } else {
-            cluster.counts.skipped += 1;
+            self.cluster.counts.skipped += 1;
         }
     }
 }
@@ -174,6 +264,16 @@ impl Simulation for EndToEnd {
         if self.cluster.end.is_some() || !has_event && self.due >= before {
             return false;
         }
+        if let Some(id) = self.cluster.changed.take() {
+            let checked = if self.cluster.nodes[id.index()].is_on {
+                self.oracle.check_step(&mut self.cluster, id)
+            } else {
+                operator::on_exit(self, id)
+            };
+            if let Err(property) = checked {
+                self.cluster.fail(format!("{property} (machine {})", id.0));
+            }
+        }
         self.cluster.counts.events += u64::from(!has_event);
         if !has_event || std::mem::take(&mut self.cluster.has_external_event) {
             self.poll();
@@ -181,39 +281,46 @@ impl Simulation for EndToEnd {
         true
     }
 
-    /// Also begins one last update for each user, which must succeed.
     fn end_faults(&mut self) {
+        // Long commands can have delayed the last ones.
+        while !self.faults.is_empty() && run::advance(self, u64::MAX) {}
         self.cluster.end_faults();
-        self.operator.finish_upgrade(&mut self.cluster);
-        self.faults.clear();
-        for user in &mut self.users {
-            user.enqueue_probe();
-        }
+        operator::end_faults(self);
         self.poll();
     }
 
     fn left(&self) -> usize {
+        // Requests that merely time out are no progress while the operator is stuck.
+        if !self.has_probed {
+            return usize::MAX / 2 + operator::gone(&self.cluster).len();
+        }
         self.operations.len() + self.users.iter().map(User::left).sum::<usize>()
     }
 
     fn unfinished(&mut self) -> Option<String> {
-        self.operator.resolve_conflicts(&mut self.cluster, &mut self.oracle);
+        if let Err(task) = operator::look_after(self) {
+            return Some(task);
+        }
+        if !std::mem::replace(&mut self.has_probed, true) {
+            self.users.iter_mut().for_each(User::enqueue_probe);
+            self.holders.iter_mut().for_each(Holder::stop);
+        }
         self.poll();
-        let hosts: Option<Vec<_>> =
-            self.cluster.nodes.iter().map(|node| node.host.as_ref()).collect();
-        let hosts = match hosts {
-            Some(hosts) if self.operator.is_idle() => hosts,
-            _ => return Some("every replica restarts".into()),
-        };
+        if let Some(property) = oracle::unfinished_change(&self.cluster) {
+            return Some(property);
+        }
         if self.left() > 0 {
             return Some("the cluster accepts updates again".into());
         }
-        if self.gateways.iter().any(Gateway::is_busy) {
+        if self.gateways.iter().any(Gateway::is_busy) || self.holders.iter().any(Holder::is_busy) {
             return Some("every request is eventually answered".into());
         }
-        let replicas: Vec<_> = hosts.iter().map(|host| &host.state().replica).collect();
-        if let Some(violation) = self.oracle.check_final_data(&replicas) {
+        let replicas: Vec<_> = self.cluster.nodes.iter().filter_map(Node::replica).collect();
+        if let Some(violation) = self.oracle.check_final_data(&self.cluster, &replicas) {
             return Some(violation.into());
+        }
+        if let Some(property) = oracle::unfinished_work(&self.cluster) {
+            return Some(property);
         }
         // A subscriber needs a replica of its own version, and an old copy can invalidate its position.
         let is_served = self.oracle.is_causal()
@@ -227,5 +334,24 @@ impl Simulation for EndToEnd {
             subscriber.close(&mut self.cluster);
         }
         None
+    }
+
+    fn check_rest(&mut self) {
+        self.pass(REST_MS);
+        let ticks = self.cluster.counts.of(Feature::Tick);
+        let gossip = self.cluster.counts.gossip;
+        self.pass(REST_MS);
+        let counts = &self.cluster.counts;
+        if counts.of(Feature::Tick) > ticks {
+            self.cluster.fail("a store without deadlines makes no ticks");
+        } else if counts.gossip > gossip {
+            self.cluster.fail("gossip ends");
+        }
+        if let Some(replica) = self.cluster.nodes.iter().find_map(Node::replica) {
+            self.cluster
+                .counts
+                .features
+                .insert(Feature::LostUpdate, self.oracle.lost_count(replica));
+        }
     }
 }

@@ -63,6 +63,15 @@ pub enum Kind {
     Renew,
     /// A [`Kind::Crash`] of the replica that leads the vote on ordered updates at this moment.
     CrashLeader,
+    /// `target` and the machines in the set `amount` reach each other and all clients, but no other machine,
+    /// for `duration_ms`.
+    Isolate,
+    /// A [`Kind::Isolate`] of the present leader.
+    IsolateLeader,
+    /// A [`Kind::Pause`] of the present leader.
+    PauseLeader,
+
+    // Only end-to-end runs have the kinds from here on.
     /// `target` restarts with the saved copy of its disk. Unlike with [`Kind::SwapDisk`], all faults
     /// continue, so the copy can accept updates before it meets a peer.
     OldCopy,
@@ -78,6 +87,32 @@ pub enum Kind {
     Resubscribe,
     /// A client sends `target` an update that depends on updates which another replica never makes.
     BlockedUpdate,
+    /// The machine `target` loses power, and stays off.
+    Off,
+    /// The machine `target` starts again with its data directory, even if its member was removed.
+    On,
+    /// A new reader starts on `target`.
+    Follow,
+    /// A new replica on `target` joins. If `amount` is 1, it names an address at which nobody listens.
+    Join,
+    /// A new replica on `target` has the member on machine `amount` removed as lost, and joins. If both
+    /// machines are the same, the old data directory is deleted.
+    Replace,
+    /// The operator runs `chinwag remove` for the member on `target`.
+    Leave,
+    /// The operator runs `chinwag remove --lost` for the member on `target`.
+    RemoveLost,
+    /// All members go off, except `target` and the set `amount`. After `duration_ms`, the operator runs
+    /// `chinwag recover`.
+    Recover,
+    /// The operator deletes the recovered side, and starts the majority that it has removed.
+    UndoRecover,
+    /// The value of `target` changes without an update, as by a service that is not deterministic.
+    WrongValue,
+    /// The operator runs `chinwag repair` for the member on `target`.
+    Repair,
+    /// The first version of the service panics on the next update of a user. An upgrade corrects it.
+    Poison,
 }
 
 /// All kinds, by name.
@@ -114,6 +149,21 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::KillGateway, "kill-gateway"),
     (Kind::Resubscribe, "resubscribe"),
     (Kind::BlockedUpdate, "blocked-update"),
+    (Kind::Isolate, "isolate"),
+    (Kind::IsolateLeader, "isolate-leader"),
+    (Kind::PauseLeader, "pause-leader"),
+    (Kind::Off, "off"),
+    (Kind::On, "on"),
+    (Kind::Follow, "follow"),
+    (Kind::Join, "join"),
+    (Kind::Replace, "replace"),
+    (Kind::Leave, "leave"),
+    (Kind::RemoveLost, "remove-lost"),
+    (Kind::Recover, "recover"),
+    (Kind::UndoRecover, "undo-recover"),
+    (Kind::WrongValue, "wrong-value"),
+    (Kind::Repair, "repair"),
+    (Kind::Poison, "poison"),
 ];
 
 impl Kind {
@@ -134,11 +184,12 @@ impl Kind {
 
     /// Returns whether only end-to-end runs have the fault.
     pub fn is_end_to_end(self) -> bool {
-        use Kind::*;
-        matches!(
-            self,
-            OldCopy | Backup | Restore | Upgrade | KillGateway | Resubscribe | BlockedUpdate
-        )
+        self >= Kind::OldCopy
+    }
+
+    /// Returns whether the fault affects the present leader instead of its target.
+    pub fn targets_leader(self) -> bool {
+        matches!(self, Kind::CrashLeader | Kind::IsolateLeader | Kind::PauseLeader)
     }
 
     /// Returns whether the fault needs a checker that follows the state of every replica and client.
@@ -155,7 +206,7 @@ pub struct Fault {
     pub at_ms: u64,
     /// The kind.
     pub kind: Kind,
-    /// The affected replica or client.
+    /// The affected machine or client.
     pub target: u16,
     /// An amount, or a second replica.
     pub amount: u64,

@@ -2,10 +2,10 @@
 //! runs meet one kind alone, and some meet many at once (swarm testing, Groce et al., ISSTA 2012).
 
 mod end_to_end;
+mod operator;
 
 pub use crate::plan::{BANK, INTEREST};
 use crate::{
-    changes,
     fault::{Fault, Kind},
     plan::{Action, CLIENTS_MAX, Operation, Plan, REPLICAS_MAX, Settings},
     random::Random,
@@ -51,27 +51,15 @@ impl Plan {
 /// Returns the plan of a seed. Every third plan of few updates is end-to-end.
 pub fn plan(seed: u64, large: bool) -> Plan {
     if !large && seed.is_multiple_of(3) {
-        return with_connections(end_to_end::plan(seed));
+        return end_to_end(seed);
     }
     let is_bank = Random::of(&[seed, u64::from(large), 0xba4c]).chance(150);
     of_service(seed, large, is_bank)
 }
 
-/// Returns a plan in which the members change.
-pub fn with_changes(seed: u64) -> Plan {
-    Plan {
-        seed,
-        settings: changes::settings(seed),
-        serves: ServiceKind::Transcript,
-        level: DurabilityLevel::Fsync,
-        operations: Vec::new(),
-        faults: Vec::new(),
-    }
-}
-
-/// Returns a plan in which clients of the store use leases, conditions and batches.
-pub fn with_leases(seed: u64) -> Plan {
-    Plan { settings: crate::leases::settings(seed), ..with_changes(seed) }
+/// Returns a plan with users, an operator, and a random subset of all features.
+pub fn end_to_end(seed: u64) -> Plan {
+    with_connections(end_to_end::plan(seed))
 }
 
 /// Returns a plan with ordered updates, in which leaders lose power during and between their votes.
@@ -221,7 +209,7 @@ fn add_burst(random: &mut Random, plan: &mut Plan) {
 /// these may fill only half of a log.
 fn log_limit(random: &mut Random, settings: &Settings) -> u64 {
     let factors = if settings.large == 1 { [8, 64] } else { [1, 2] };
-    2 * settings.replicas * random.pick(&factors)
+    2 * settings.machines() * random.pick(&factors)
 }
 
 /// In some runs, a fragment of gossip carries few records. So even a few updates need several fragments, and
@@ -403,7 +391,7 @@ fn add_fault(
     at_ms: u64,
     faults: &mut Vec<Fault>,
 ) {
-    let nodes = if kind.targets_client() { settings.clients } else { settings.replicas };
+    let nodes = if kind.targets_client() { settings.clients } else { settings.machines() };
     let target = random.below(nodes) as u16;
     let length = random.pick(&[20, 200, 1_000, 5_000]);
     let duration_ms = random.between(1, length);
@@ -413,8 +401,8 @@ fn add_fault(
         Kind::Slow => random.between(1, 40),
         Kind::Jump => random.pick(&[1, 100, 10_000, 3_600_000]),
         Kind::Drift => random.pick(&[500, 900, 1_100, 2_000]),
-        Kind::Partition => random.below(1 << settings.replicas),
-        Kind::OneWay | Kind::Clog => random.below(settings.replicas),
+        Kind::Partition => random.below(1 << settings.machines()),
+        Kind::OneWay | Kind::Clog => random.below(settings.machines()),
         _ => 0,
     };
     let fault = Fault { at_ms, kind, target, amount, duration_ms };

@@ -3,8 +3,9 @@
 //! It has two versions. Operations and values carry theirs, so that a missing migration is noticed.
 
 use chinwag_models::{
-    application::{Application, Op, Operations, Payload, name},
+    application::{Application, Op, Operations, Payload, Value, name},
     model::ServiceKind,
+    store::StoreUpdate,
 };
 use chinwag_node::protocol::{ErasedOp, ErasedService};
 use chinwag_proto::{
@@ -12,7 +13,7 @@ use chinwag_proto::{
     Timestamp,
 };
 use chinwag_reflect::erased;
-use chinwag_services::{OrSetOp, Post, StoreOp};
+use chinwag_services::{OrSetOp, Post, Store, StoreOp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -110,9 +111,26 @@ pub struct Entry {
     pub op: Op,
     /// The version of the service that has made or migrated the operation.
     pub version: u32,
+    /// Whether the first version of the service panics when it applies the update.
+    pub is_poison: bool,
 }
 
 impl Entry {
+    /// Returns an operation of the first version.
+    pub fn new(tag: u32, payload: Payload) -> Self {
+        Self { tag, op: Op { tag: 0, payload }, version: 1, is_poison: false }
+    }
+
+    /// Returns an operation of the store.
+    pub fn of_store(tag: u32, op: StoreOp) -> Self {
+        Self::new(tag, Payload::Store(StoreUpdate { op, bug: None }))
+    }
+
+    /// Returns the operation of the store, if this is one.
+    pub fn store_op(&self) -> Option<&StoreOp> {
+        if let Payload::Store(update) = &self.op.payload { Some(&update.op) } else { None }
+    }
+
     /// Returns the content of an operation of either version.
     pub fn of(op: &ErasedOp) -> &Self {
         if op.service().is::<First>() { op.get::<First>() } else { op.get::<Second>() }
@@ -138,6 +156,10 @@ pub struct Reading {
 pub struct Ledger {
     /// The applied updates, in order.
     pub ran: Vec<u32>,
+    /// The ordered ones among them. An immediate one has the sum of the tags before it, and others zero.
+    pub ordered: Vec<(u32, u64)>,
+    /// Whether the value has changed without an update: see [`WRONG`].
+    pub is_wrong: bool,
     /// The value of the shipped service.
     pub value: Application,
     /// The version of the service that has made or migrated the value.
@@ -152,6 +174,11 @@ impl Ledger {
         } else {
             &value.get::<Second>().0
         }
+    }
+
+    /// Returns the store, after its first update.
+    pub fn store(&self) -> Option<&Store> {
+        if let Value::Store(store) = &self.value.value { Some(store) } else { None }
     }
 
     /// Returns the set of the applied updates.
@@ -177,12 +204,24 @@ pub type Second = Versioned<2>;
 
 impl<const VERSION: u32> Default for Versioned<VERSION> {
     fn default() -> Self {
-        Self(Ledger { ran: Vec::new(), value: Application::default(), version: VERSION })
+        Self(Ledger {
+            ran: Vec::new(),
+            ordered: Vec::new(),
+            is_wrong: false,
+            value: Application::default(),
+            version: VERSION,
+        })
     }
 }
 
-/// The tag of a leader's empty update.
+/// The tag of a leader's own updates: empty ones and ticks.
 pub const FENCE: u32 = u32::MAX;
+
+/// The tag of an operation that is in no log, and makes the value of one replica differ from the others.
+pub const WRONG: u32 = u32::MAX - 1;
+
+/// The message of a planned panic.
+pub const POISON: &str = "this update needs a corrected service";
 
 impl<const VERSION: u32> Service for Versioned<VERSION> {
     const NAME: &str = "Ledger";
@@ -197,13 +236,30 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, Entry>) {
-        let AppliedUpdate { op: Entry { tag, op, version }, id, prev, ts, time_ms } = update;
+        let AppliedUpdate { op: Entry { tag, op, version, is_poison }, id, prev, ts, time_ms } =
+            update;
         assert_eq!(
             [*version, self.0.version],
             [VERSION; 2],
             "a program applies only data of its version"
         );
-        self.0.ran.extend(Some(*tag).filter(|tag| *tag != FENCE));
+        self.0.is_wrong |= *tag == WRONG;
+        if *tag < WRONG {
+            let Ledger { ran, ordered, .. } = &mut self.0;
+            match Application::order(op) {
+                Order::Causal => {}
+                Order::Forced => ordered.push((*tag, 0)),
+                Order::Immediate => {
+                    ordered.push((*tag, ran.iter().map(|tag| u64::from(*tag) + 1).sum()))
+                }
+            }
+            ran.push(*tag);
+        }
+        // The value is half changed here, so the replica must not keep it.
+        assert!(!is_poison || VERSION > 1, "{POISON}");
+        if op.payload == Payload::Noop {
+            return;
+        }
         self.0.value.apply(AppliedUpdate { op, id, prev, ts, time_ms });
         self.0.value.order.clear();
     }
@@ -220,7 +276,7 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
     fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
         let mut ran = self.0.ran.clone();
         ran.sort_unstable();
-        Some((ran, self.0.value.comparable(applied)?))
+        Some((ran, &self.0.ordered, self.0.is_wrong, self.0.value.comparable(applied)?))
     }
 
     fn order(entry: &Entry) -> Order {
@@ -233,7 +289,19 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
     }
 
     fn fence() -> Option<Entry> {
-        Some(Entry { tag: FENCE, op: Application::fence()?, version: VERSION })
+        Some(Entry { tag: FENCE, op: Application::fence()?, version: VERSION, is_poison: false })
+    }
+
+    fn tick(&self, elapsed_ms: u64) -> Option<Entry> {
+        Some(Entry { op: self.0.value.tick(elapsed_ms)?, ..Self::fence()? })
+    }
+
+    fn is_tick_urgent(&self) -> bool {
+        self.0.value.is_tick_urgent()
+    }
+
+    fn refusal(decided: &Entry) -> Option<String> {
+        Store::refusal(decided.store_op()?)
     }
 
     fn declined(entry: &Entry) -> Option<Entry> {
@@ -289,7 +357,7 @@ pub fn entry(serves: ServiceKind, tag: u32) -> Entry {
             })
         }
     };
-    Entry { tag, op: Op { tag: 0, payload }, version: 1 }
+    Entry::new(tag, payload)
 }
 
 /// Returns a hash of a text.

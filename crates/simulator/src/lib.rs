@@ -5,15 +5,14 @@
 //! A run depends on its [`Plan`] and on nothing else.
 
 pub mod campaign;
-pub mod changes;
 pub mod checker;
 pub mod cluster;
 pub mod disk;
 pub mod driver;
-mod end_to_end;
+pub mod end_to_end;
 pub mod fault;
 pub mod generate;
-pub mod leases;
+pub mod known;
 pub mod ledger;
 mod lockstep;
 pub mod mutations;

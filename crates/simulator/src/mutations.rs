@@ -28,7 +28,7 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
             DriverMutation::None
             | DriverMutation::Client(_)
             | DriverMutation::Replica(_)
-            | DriverMutation::Commit(_) => Mutation::Protocol(mutant),
+            | DriverMutation::Commit(_) => Mutation::Protocol(mutant.variant),
             DriverMutation::SendsBeforeSync => Mutation::Storage(StorageMutation::WritesLater),
             DriverMutation::LosesSyncedWrites => Mutation::Storage(StorageMutation::NeverSyncs),
             DriverMutation::SkipsGossipRecords => {

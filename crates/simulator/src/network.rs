@@ -131,6 +131,11 @@ impl Network {
     /// Repairs all links except severed ones.
     pub fn heal(&mut self) {
         self.is_healed = true;
+        self.reconnect();
+    }
+
+    /// Ends the present partitions. Further faults can follow.
+    pub fn reconnect(&mut self) {
         self.cut.clear();
         self.clogged.clear();
     }

@@ -1,20 +1,23 @@
-//! A replica of a run: the deployed host, its disk, its clock, and its waiting messages.
+//! A machine of a run: the deployed host, its disk, its clock, and its waiting messages.
 
 use crate::{
-    cluster::node_address,
+    cluster::{machine_of, node_address},
     disk::{SharedCell, SimDisk, SimStorage, Written},
+    ledger::POISON,
     mutations::{ClientMutation, HostMutation, Mutation},
     outcome::Feature,
     random::Random,
 };
 use chinwag_node::{
     config::{Config, MissingDependencies, ReplicaConfig},
-    host::{DropReason, Host, HostConfig, HostError, Observer, conversion},
-    protocol::{Event, Message, ServiceTable},
+    host::{Applicant, DropReason, Host, HostConfig, HostError, Observer, conversion},
+    protocol::{Event, Message, Replica, ServiceTable},
     storage::{Durability, DurabilityConfig, FileStorage, Identity},
     wire::{ClusterId, Codec, LostPeer, Schema},
 };
-use chinwag_proto::{Destination, Membership, ReplicaId, Sender};
+use chinwag_proto::{
+    Destination, Group, Member, MemberName, Membership, ReplicaId, ReplicaManager, Sender,
+};
 use std::{collections::VecDeque, net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
 
 /// The journal grows by this many bytes at a time. The number is small, so that runs often reach the end of
@@ -72,10 +75,11 @@ impl Observer for MessageObserver {
         }
     }
 
-    /// A deployed replica survives a panic of its service, but a run must report it.
+    /// A deployed replica survives a panic of its service, but a run must report one that it has not planned.
     fn event(&mut self, event: &Event) {
         if let Event::Panicked(panic) = event {
-            panic!("{panic}");
+            assert!(panic.to_string().contains(POISON), "{panic}");
+            self.0.lock().features.push(Feature::Panic);
         }
     }
 
@@ -105,6 +109,17 @@ pub struct ClusterConfig {
     pub log_records_max: Option<NonZeroU64>,
     /// The seeded bug, if any.
     pub mutation: Option<Mutation>,
+    /// `None` turns audits, trimming and periods off, for the checkers that know no group records.
+    pub maintenance: Option<Maintenance>,
+}
+
+/// The settings for the work that members do without a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Maintenance {
+    /// The interval of audits, in seconds. If zero, there are none.
+    pub audit_s: u32,
+    /// The number of records that members keep for an absent one. With a number, periods last a second.
+    pub backlog: Option<NonZeroU64>,
 }
 
 impl ClusterConfig {
@@ -118,6 +133,11 @@ impl ClusterConfig {
         let membership = self.membership;
         let codec = Codec::new(ClusterId::of("simulated", "any"), membership, self.service);
         if self.fragment == 0 { codec } else { codec.with_records_max(self.fragment) }
+    }
+
+    /// Returns the group with which the cluster begins, also after a restore.
+    pub fn founding_group(&self) -> Group {
+        Group::founding(self.membership, &self.config(ReplicaId(0)).replicas)
     }
 
     /// Returns the identity in the data directory of a replica.
@@ -147,8 +167,12 @@ impl ClusterConfig {
         }
         let mut replica = ReplicaConfig::new(id.0, PathBuf::new());
         replica.gossip_batch = self.batch;
-        // The checks of idle traffic expect no audits. The runs with changes of the members have them.
-        replica.audit_interval_s = 0;
+        replica.audit_interval_s = self.maintenance.map_or(0, |with| with.audit_s);
+        replica.backlog_records_max = self.maintenance.and_then(|with| with.backlog);
+        if replica.backlog_records_max.is_some() {
+            replica.retry_window_s = NonZeroU64::new(1);
+            replica.period_updates_min = NonZeroU64::new(2);
+        }
         replica.log_records_max = self.log_records_max;
         replica.missing_dependencies = self.missing_dependencies;
         replica.durability = durability;
@@ -176,14 +200,15 @@ impl ClusterConfig {
         let mut config =
             HostConfig::of(&self.config(id), service, (now ^ (now >> 16)) as u16, secret);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
-        // The checkers of these runs know no group records. The runs in `changes.rs` have them.
-        config.retention = None;
+        if self.maintenance.is_none() {
+            config.retention = None;
+        }
         if self.fragment > 0 {
             config.codec = config.codec.with_records_max(self.fragment);
         }
         match self.mutation {
-            Some(Mutation::Protocol(mutant)) => {
-                config.manager = config.manager.with_rules(mutant.variant.rules)
+            Some(Mutation::Protocol(variant)) => {
+                config.manager = config.manager.with_rules(variant.rules)
             }
             Some(Mutation::Host(HostMutation::NoGracePeriod)) => config.grace = Duration::ZERO,
             _ => {}
@@ -201,10 +226,24 @@ pub enum Suspect {
     FalseSync,
 }
 
-/// A replica of a run.
+/// A machine with a fixed address. It runs a member or a reader, or is off.
 pub struct Node {
-    /// The number of the replica.
+    /// The number of the machine, which is also that of its replica if this is a founding member.
     pub id: ReplicaId,
+    /// The member that its data directory belongs to. `None` for a reader.
+    pub name: Option<MemberName>,
+    /// The number of its data directory in group records: zero for a founding member.
+    pub directory: u32,
+    /// The request of a reader that wants to become a member.
+    pub applicant: Option<Applicant>,
+    /// Whether the process runs, or restarts by itself.
+    pub is_on: bool,
+    /// The error with which the process has ended, until the operator starts it again.
+    pub error: Option<HostError>,
+    /// The member of an interrupted promotion. The disk tells whether that has taken effect.
+    promoted: Option<MemberName>,
+    /// The members whose addresses the host has got.
+    pub(crate) known_members: Vec<Member>,
     /// The host, while it is running.
     pub host: Option<Host>,
     /// The disk, while the host is not running.
@@ -249,10 +288,17 @@ struct Clock {
 }
 
 impl Node {
-    /// Creates a replica that has never started, with an empty disk.
+    /// Creates a machine that is off, and has no disk.
     pub fn new(id: ReplicaId, service: &'static ServiceTable) -> Self {
         Self {
             id,
+            name: None,
+            directory: 0,
+            applicant: None,
+            is_on: false,
+            error: None,
+            promoted: None,
+            known_members: Vec::new(),
             host: None,
             disk: None,
             own_disk: None,
@@ -273,14 +319,43 @@ impl Node {
         }
     }
 
-    /// Opens the host on this disk, as the program does. `first` is given only for the first start.
+    /// Creates the machine of a founding member.
+    pub fn founder(id: ReplicaId, service: &'static ServiceTable) -> Self {
+        Self { name: Some(MemberName { id, generation: 0 }), ..Self::new(id, service) }
+    }
+
+    /// Returns the replica, while the host runs.
+    pub fn replica(&self) -> Option<&Replica> {
+        self.host.as_ref().map(|host| &host.state().replica)
+    }
+
+    /// Returns the name that its data directory has in a group, if it is a member there.
+    pub fn name_in(&self, group: &Group) -> Option<MemberName> {
+        let is_own =
+            |member: &Member| member.directory == self.directory && machine_of(member) == self.id;
+        let (name, _) = group.members().find(|(_, member)| is_own(member))?;
+        (self.host.is_some() || self.disk.is_some()).then_some(name)
+    }
+
+    /// Returns whether the process waits to become a member.
+    pub fn is_applying(&self) -> bool {
+        self.is_on && self.applicant.is_some() && self.name.is_none()
+    }
+
+    /// Returns the constants of its replica.
+    pub fn manager(&self, cluster: &ClusterConfig) -> ReplicaManager {
+        cluster.host_config(self.service, self.entry(), 0).manager
+    }
+
+    /// Opens the host on this disk, as the program does. `first` is given only for the first start. A reader
+    /// begins with the members in `group`.
     pub fn open(
         &mut self,
         cluster: &ClusterConfig,
         disk: SimDisk,
         first: Option<u64>,
         now: u64,
-        address: impl Fn(ReplicaId) -> SocketAddr,
+        group: &Group,
     ) -> Result<(), HostError> {
         self.messages = SharedCell::default();
         self.written = SharedCell::default();
@@ -290,8 +365,12 @@ impl Node {
         self.may_stop = disk.disk.fails_at.is_some();
         // Each process has its own monotonic clock, which begins at zero.
         self.clock = Clock { at: now, shows: 0, permille: self.clock.permille };
+        if let Some(name) = self.promoted.take() {
+            let is_member = |service| belongs_to(&disk, &cluster.identity_of(service, name.id));
+            self.name = (is_member(cluster.service) || is_member(self.service)).then_some(name);
+        }
         let disk = if first.is_none() { self.convert_directory(cluster, disk)? } else { disk };
-        let identity = cluster.identity_of(self.service, self.id);
+        let identity = cluster.identity_of(self.service, self.entry());
         let file = FileStorage::on(disk, &identity, first)?.with_extent(EXTENT);
         let mutation = if let Some(Mutation::Storage(mutation)) = cluster.mutation {
             Some(mutation)
@@ -301,7 +380,7 @@ impl Node {
         let storage = SimStorage {
             file,
             mutation,
-            me: (self.id, cluster.membership),
+            me: (self.entry(), cluster.membership),
             written: self.written.clone(),
             late: None,
             random: Random::of(&[now, self.id.0.into()]),
@@ -309,14 +388,37 @@ impl Node {
             service: self.service,
         };
         let observer = MessageObserver(self.messages.clone());
-        let config = cluster.host_config(self.service, self.id, now);
-        let membership = config.manager.membership;
-        let mut host = Host::open(config, storage, observer, self.time(now))?;
-        for peer in membership.members() {
-            host.set_peer(peer, address(peer));
+        let mut config = cluster.host_config(self.service, self.entry(), now);
+        if self.name.is_none() {
+            let members: Vec<_> = group.members().map(|(name, _)| name.id).collect();
+            config.first_source = Random::of(&[now]).pick(&members);
+            config.first_group = Some(group.clone());
+            config.applicant = self.applicant.clone();
         }
+        let mut host = Host::open(config, storage, observer, self.time(now))?;
+        self.known_members.clear();
+        update_addresses(&mut host, &mut self.known_members);
         self.host = Some(host);
         Ok(())
+    }
+
+    /// Turns the data directory of a reader into that of a member.
+    pub(crate) fn promote(
+        &mut self,
+        cluster: &ClusterConfig,
+        disk: SimDisk,
+        name: MemberName,
+    ) -> Result<SimDisk, HostError> {
+        self.promoted = Some(name);
+        let [reader, member] =
+            [ReplicaId::READER, name.id].map(|id| cluster.identity_of(self.service, id));
+        let storage = FileStorage::on(disk, &reader, None)?.with_extent(EXTENT);
+        conversion::promote_in(self.service, storage, &self.manager(cluster), name, &member)
+    }
+
+    /// Returns the number of its replica in the group.
+    pub fn entry(&self) -> ReplicaId {
+        self.name.map_or(ReplicaId::READER, |name| name.id)
     }
 
     /// Migrates the data if they belong to the earlier version. The program does so at each start.
@@ -325,14 +427,12 @@ impl Node {
         cluster: &ClusterConfig,
         disk: SimDisk,
     ) -> Result<SimDisk, HostError> {
-        let earlier = cluster.identity_of(cluster.service, self.id);
-        let next = cluster.identity_of(self.service, self.id);
-        let open = || FileStorage::on(SimDisk { left: None, ..disk.clone() }, &earlier, None);
-        let is_earlier = next != earlier && open().is_ok();
-        if !is_earlier {
+        let earlier = cluster.identity_of(cluster.service, self.entry());
+        let next = cluster.identity_of(self.service, self.entry());
+        if next == earlier || !belongs_to(&disk, &earlier) {
             return Ok(disk);
         }
-        let manager = cluster.host_config(self.service, self.id, 0).manager;
+        let manager = self.manager(cluster);
         self.messages.lock().features.push(Feature::Migration);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
         conversion::migrate_in(self.service, storage, &manager, &next)
@@ -366,4 +466,22 @@ impl Node {
     pub fn disk(&mut self) -> Option<&mut SimDisk> {
         self.host.as_mut().map(|host| host.storage_mut::<SimStorage>().file.disk())
     }
+}
+
+/// Passes the addresses of all members to the host after each change of its group, as the server does.
+pub(crate) fn update_addresses(host: &mut Host, known: &mut Vec<Member>) {
+    if *known == host.group().entries {
+        return;
+    }
+    let group = host.group().clone();
+    for (name, member) in group.members() {
+        host.set_peer(name.id, node_address(machine_of(member)));
+    }
+    *known = group.entries;
+}
+
+fn belongs_to(disk: &SimDisk, identity: &Identity) -> bool {
+    let mut copy = SimDisk { left: None, ..disk.clone() };
+    copy.disk.fails_at = None;
+    FileStorage::on(copy, identity, None).is_ok()
 }

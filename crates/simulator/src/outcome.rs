@@ -55,8 +55,55 @@ features! {
     RefusedOldCopy: "of these, stopped by their peers",
     Backup: "backups taken",
     Restore: "restores of the whole cluster",
-    LostSession: "sessions refused after a restore",
+    LostSession: "sessions refused after a loss",
+    Acknowledgement: "updates of users that were acknowledged",
+    LostUpdate: "of these, lost by a decision of the operator",
+    Reader: "readers that have applied an update",
+    Join: "joins",
+    ReusedEntry: "of these, in a used entry",
+    CutPromotion: "power losses while a reader became a member",
+    Leave: "leaves",
+    LostMember: "removals as lost",
+    Recovery: "recoveries without a majority",
+    UndoneRecovery: "of these, undone",
+    Remedy: "commands that an error has recommended",
+    Stranded: "processes that knew too few present members, and needed the operator",
+    Trim: "steps that trim a log",
+    Copy: "returns by a copy",
+    Period: "periods that have ended",
+    Outvoted: "wrong values that an audit has outvoted",
+    Repair: "repairs of a wrong value",
+    Panic: "panics of the service",
+    Tick: "ticks that members have stored",
+    Batch: "batches that have taken effect",
+    Lock: "locks acquired",
+    Renewal: "leases renewed",
+    Release: "locks released",
     DataComparison: "final comparisons of the data",
+}
+
+impl Feature {
+    /// The features of which a campaign counts how often each two have met in one run.
+    pub const PAIRED: [Self; 15] = {
+        use Feature::*;
+        [
+            Join,
+            Leave,
+            LostMember,
+            Recovery,
+            Restore,
+            Repair,
+            Reader,
+            PooledSession,
+            Migration,
+            Panic,
+            Notification,
+            Tick,
+            Batch,
+            Lock,
+            Copy,
+        ]
+    };
 }
 
 /// Numbers of events, by kind.
@@ -86,15 +133,18 @@ pub struct Counts {
     pub refused: u64,
     /// Recoveries that were interrupted by a power loss.
     pub recoveries_cut: u64,
-    /// The events of a run with changes of the members, by their description.
-    pub changes: BTreeMap<&'static str, u64>,
-    /// The events of a run with leases, by their description.
-    pub leases: BTreeMap<&'static str, u64>,
+    /// Gossip messages.
+    pub gossip: u64,
     /// The uses of each feature.
     pub features: BTreeMap<Feature, u64>,
 }
 
 impl Counts {
+    /// Returns the number of uses of a feature.
+    pub fn of(&self, feature: Feature) -> u64 {
+        self.features.get(&feature).copied().unwrap_or_default()
+    }
+
     /// Counts one use of a feature.
     pub fn add(&mut self, feature: Feature) {
         *self.features.entry(feature).or_default() += 1;

@@ -16,6 +16,9 @@ pub const BANK: ServiceKind = ServiceKind::Bank("dwdww");
 /// A bank account that also pays interest.
 pub const INTEREST: ServiceKind = ServiceKind::Bank("dwdiwww");
 
+/// The store, with keys that expire, conditions and batches. Only end-to-end runs have it.
+pub const STORE: ServiceKind = ServiceKind::Store("");
+
 /// The largest number of replicas.
 pub const REPLICAS_MAX: u16 = 9;
 
@@ -103,22 +106,31 @@ settings! {
     log_records_max: 0..=100_000;
     /// 1: replicas refuse updates with missing dependencies; 0: they record them.
     reject_missing: 0..=1;
-    /// The interval of audits in a run with changes of the members, in seconds. If zero, there are none.
+    /// The interval of audits in an end-to-end run, in seconds. If zero, there are none.
     audit_s: 0..=3_600;
     /// The number of HTTP servers. If it is not zero, the run is end-to-end, and its clients use the HTTP
     /// API.
     gateways: 0..=3;
     /// The number of subscribers in an end-to-end run.
     subscribers: 0..=3;
-    /// The number of changes of the members. If it is not zero, the seed determines these changes, the
-    /// requests and the faults, and the plan lists none.
-    changes: 0..=1000;
-    /// In a run with changes: the number of records that replicas keep for an absent member. If it is not
-    /// zero, periods are short, members are absent for many of them, and old requests arrive again.
+    /// The number of further machines in an end-to-end run, for readers and new members.
+    spares: 0..=7;
+    /// In an end-to-end run: the number of records that members keep for an absent one. If it is not zero,
+    /// periods last only a second.
     backlog: 0..=100_000;
-    /// The duration of leases, in milliseconds. If it is not zero, the replicas run the store, the seed
-    /// determines the requests and the faults, and the plan lists none.
+    /// The duration of leases and of keys that expire, in milliseconds.
     lease_ms: 0..=600_000;
+    /// The number of programs that compete for a lock in the store.
+    holders: 0..=3;
+    /// 1: some updates of an end-to-end run are forced or immediate, whatever its service is.
+    ordered: 0..=1;
+}
+
+impl Settings {
+    /// Returns the number of machines that can run a replica.
+    pub fn machines(&self) -> u64 {
+        self.replicas + self.spares
+    }
 }
 
 /// An operation of a client at a given time.
@@ -196,10 +208,10 @@ impl Plan {
                 // These numbers count modulo the number of their processes.
                 Kind::KillGateway | Kind::Resubscribe => u64::MAX,
                 kind if kind.targets_client() => clients,
-                _ => replicas,
+                _ => self.settings.machines(),
             };
-            let other =
-                matches!(f.kind, Kind::OneWay | Kind::Clog | Kind::Sever) && f.amount >= replicas;
+            let other = matches!(f.kind, Kind::OneWay | Kind::Clog | Kind::Sever | Kind::Replace)
+                && f.amount >= self.settings.machines();
             u64::from(f.target) >= bound || other || f.kind == Kind::Drift && f.amount == 0
         };
         if let Some(fault) = self.faults.iter().find(|f| away(f)) {
@@ -230,18 +242,10 @@ impl Plan {
     fn fits_its_checks(&self) -> Result<(), String> {
         let Settings { large, corrupt, subscribers, log_records_max, .. } = self.settings;
         let mut kinds = self.faults.iter().map(|fault| fault.kind);
-        let is_listed = !self.operations.is_empty() || !self.faults.is_empty();
-        let is_special = self.settings.rate + corrupt + large > 0 || self.is_end_to_end();
-        if self.settings.changes > 0 && (is_listed || is_special) {
-            return Err("a run with changes has no `do`, `fault`, `rate`, `corrupt`, `large` or \
-                 `gateways`: set changes to 0"
-                .into());
-        }
-        if self.settings.lease_ms > 0 && (is_listed || is_special || self.settings.changes > 0) {
+        let Settings { spares, backlog, audit_s, lease_ms, holders, ordered, .. } = self.settings;
+        if (self.serves == STORE) != (lease_ms > 0) || holders > 0 && lease_ms == 0 {
             return Err(
-                "a run with leases has no `do`, `fault`, `rate`, `corrupt`, `large`, `changes` or \
-                 `gateways`: set lease_ms to 0"
-                    .into(),
+                "`service store` and `lease_ms` need each other, and `holders` needs both".into()
             );
         }
         if log_records_max > 0 && kinds.clone().any(|kind| kind == Kind::Sever) {
@@ -249,9 +253,10 @@ impl Plan {
         }
         if !self.is_end_to_end() {
             let has_http = self.operations.iter().any(|operation| operation.action.is_end_to_end());
-            if has_http || subscribers > 0 || kinds.any(Kind::is_end_to_end) {
+            let has_settings = subscribers + spares + backlog + audit_s + lease_ms + ordered > 0;
+            if has_http || has_settings || kinds.any(Kind::is_end_to_end) {
                 return Err(
-                    "only an end-to-end run has these operations and faults: set gateways to 1"
+                    "only an end-to-end run has these settings, operations and faults: set gateways to 1"
                         .into(),
                 );
             }

@@ -5,7 +5,7 @@
 use crate::{
     End, Feature, PLAN_BEGINS, Plan, RunResult,
     campaign::{self, Search, Summary},
-    generate,
+    generate, known,
     mutations::{self, Mutation},
     run, shrink,
 };
@@ -27,15 +27,14 @@ const AFTER: &str = "Examples:
   simulate --seed 7 --story              the same, event by event
   simulate --seeds 10000 --threads 2     many runs, with a first seed from the clock
   simulate --seeds 20 --large            runs of thousands of updates
-  simulate --seeds 20 --changes          runs in which the members change
-  simulate --seeds 20 --leases           runs of the store with leases, conditions and batches
+  simulate --seeds 20 --end-to-end       only runs with users, an operator and a mix of features
   simulate --plan FILE                   repeat the plan that a failing run printed
   simulate --mutants                     how soon the seeded bugs are found
   simulate --mutant \"scans blocked\" --seeds 100
                                          the smallest plan that finds one
 
 Exit codes:
-  0  no violation; with --mutants, all bugs were found except the harmless ones
+  0  no violation, or among many seeds only known faults; with --mutants, all harmful bugs were found
   1  a violation; with --mutants, a bug was missed or a harmless one was reported
   2  error in the command line or in a file that it names
   3  cut off: the timeout expired before all seeds were run
@@ -63,12 +62,9 @@ struct Cli {
     /// Use ordered updates in every run, and cut the power of their leaders again and again.
     #[arg(long, conflicts_with = "plan")]
     kill_leaders: bool,
-    /// Let replicas join, leave and be removed in every run.
+    /// Make every run end-to-end, instead of every third one.
     #[arg(long, conflicts_with_all = ["plan", "large", "kill_leaders"])]
-    changes: bool,
-    /// Run the store with leases, keys that expire, conditions and batches.
-    #[arg(long, conflicts_with_all = ["plan", "large", "kill_leaders", "changes"])]
-    leases: bool,
+    end_to_end: bool,
     /// The number of threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
@@ -94,11 +90,8 @@ struct Cli {
 
 impl Cli {
     fn generate(&self, seed: u64) -> Plan {
-        if self.changes {
-            return generate::with_changes(seed);
-        }
-        if self.leases {
-            return generate::with_leases(seed);
+        if self.end_to_end {
+            return generate::end_to_end(seed);
         }
         let generate =
             if self.kill_leaders { generate::with_crashing_leaders } else { generate::plan };
@@ -217,10 +210,13 @@ fn one(plan: &Plan, mutation: Option<Mutation>, cli: &Cli) -> Result<u8, Failure
         }
     }
     show(&outcome);
+    if let Some(fault) = known::fault_in(plan, &outcome) {
+        println!("This looks like a known fault: {}", fault.name);
+    }
     if !matches!(outcome.end, End::Violated(_)) {
         return Ok(0);
     }
-    if !cli.no_shrink && plan.settings.changes == 0 && plan.settings.lease_ms == 0 {
+    if !cli.no_shrink {
         let (small, runs) = shrink::shrink(plan, mutation);
         let with = cli.mutant.as_ref().map(|name| format!(" --mutant \"{name}\""));
         println!("\n# the smallest plan found in {runs} runs; again by");
@@ -267,8 +263,7 @@ fn write_json(path: &Path, summary: &Summary, first: u64, cli: &Cli) -> Result<(
     };
     let size = if cli.large { ", large" } else { "" };
     let leaders = if cli.kill_leaders { ", killing leaders" } else { "" };
-    let leaders = if cli.changes { ", changing members" } else { leaders };
-    let leaders = if cli.leases { ", with leases" } else { leaders };
+    let leaders = if cli.end_to_end { ", end-to-end" } else { leaders };
     let bug = cli.mutant.as_ref().map_or_else(String::new, |bug| format!(" with \"{bug}\""));
     let broken =
         summary.failures.iter().take(100).map(|(seed, what)| json!({ "seed": seed, "what": what }));
@@ -280,6 +275,7 @@ fn write_json(path: &Path, summary: &Summary, first: u64, cli: &Cli) -> Result<(
         "exit": exit,
         "runs": summary.runs,
         "not_run": summary.not_run,
+        "known": summary.known,
         "broken": broken.collect::<Vec<_>>(),
     });
     let failed = |error| (4, format!("--json {}: {error}", path.display()));
@@ -311,13 +307,40 @@ fn report(summary: &Summary, took: Duration) {
     for (feature, name) in Feature::ALL {
         println!("  {:>12}  {name}", summary.features.get(feature).unwrap_or(&0));
     }
+    if !summary.pairs.is_empty() {
+        report_pairs(summary);
+    }
+    for (name, seeds) in &summary.known {
+        println!(
+            "KNOWN FAULT in {} runs, such as {:?}: {name}",
+            seeds.len(),
+            &seeds[..seeds.len().min(5)]
+        );
+    }
     if summary.not_run > 0 {
         println!("CUT OFF: {} seeds were not run", summary.not_run);
     }
-    for (seed, what) in summary.failures.iter().take(20) {
+    for (seed, what) in summary.failures.iter().take(200) {
         println!("VIOLATED, seed {seed}: {what}");
     }
-    println!("{} of {} runs failed", summary.failures.len(), summary.runs);
+    let known: usize = summary.known.values().map(Vec::len).sum();
+    let beside =
+        if known > 0 { format!(", beside {known} with a known fault") } else { String::new() };
+    println!("{} of {} runs failed{beside}", summary.failures.len(), summary.runs);
+}
+
+/// Prints a triangle. Its columns have the order of its rows, and each row ends with the feature alone.
+fn report_pairs(summary: &Summary) {
+    println!("runs in which two features have met:");
+    let numbers: String =
+        (1..=Feature::PAIRED.len()).map(|number| format!("{number:>6}")).collect();
+    println!("{:19}{numbers}", "");
+    for (number, row) in (1..).zip(Feature::PAIRED) {
+        let cell =
+            |column: &Feature| format!("{:>6}", summary.pairs.get(&(row, *column)).unwrap_or(&0));
+        let cells: String = Feature::PAIRED[..number].iter().map(cell).collect();
+        println!("{number:>4} {:<14}{cells}", format!("{row:?}"));
+    }
 }
 
 fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {

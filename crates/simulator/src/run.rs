@@ -2,11 +2,9 @@
 
 pub use crate::outcome::{Counts, End, RunResult};
 use crate::{
-    changes,
     checker::{Checker, Phase, full::FullChecker, incremental::IncrementalChecker},
     cluster::Cluster,
     end_to_end::EndToEnd,
-    leases,
     mutations::Mutation,
     plan::Plan,
 };
@@ -44,13 +42,16 @@ pub(crate) trait Simulation {
         self.cluster().end_faults();
     }
 
-    /// Returns the number of requests that are not sent or not answered yet.
+    /// Returns the number of requests and tasks that have not ended yet.
     fn left(&self) -> usize;
 
     /// Returns the property that would be violated if the run ended now.
     fn unfinished(&mut self) -> Option<String> {
         self.cluster().unfinished()
     }
+
+    /// Makes further checks after everything has ended.
+    fn check_rest(&mut self) {}
 }
 
 impl<C: Checker> Simulation for Cluster<C> {
@@ -73,16 +74,11 @@ pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunRes
         _ => None,
     };
     let variant = match mutation {
-        Some(Mutation::Protocol(mutant)) => mutant.variant,
+        Some(Mutation::Protocol(variant)) => variant,
         _ => Variant::CORRECT,
     };
     let _steps = crate::mutations::seed_steps(variant);
-    let rules = variant.rules;
-    if plan.settings.lease_ms > 0 {
-        leases::run(plan.seed, plan.settings, rules, logs_events)
-    } else if plan.settings.changes > 0 {
-        changes::run(plan.seed, plan.settings, rules, logs_events)
-    } else if plan.is_end_to_end() {
+    if plan.is_end_to_end() {
         complete(EndToEnd::new(plan, mutation, logs_events))
     } else if plan.settings.large == 1 {
         complete(Cluster::<IncrementalChecker>::new(plan, mutation, logs_events))
@@ -117,6 +113,11 @@ fn complete(mut simulation: impl Simulation) -> RunResult {
 fn run_phases(simulation: &mut impl Simulation) -> Option<u64> {
     let faults_end = simulation.cluster().plan.settings.faults_end_ms * 1_000;
     run_until(simulation, faults_end)?;
+    finish(simulation)
+}
+
+/// Ends the faults, and runs until convergence. Returns how long this took.
+pub(crate) fn finish(simulation: &mut impl Simulation) -> Option<u64> {
     simulation.end_faults();
     let mut healed = heal(simulation)?;
     if simulation.cluster().join() {
@@ -127,6 +128,7 @@ fn run_phases(simulation: &mut impl Simulation) -> Option<u64> {
     let latest = cluster.last_arrival.min(cluster.now + LATEST_MS * 1_000);
     run_until(simulation, latest + 1)?;
     heal(simulation)?;
+    simulation.check_rest();
     simulation.cluster().check(Phase::Any);
     simulation.cluster().compare_values();
     Some(healed)
@@ -134,13 +136,17 @@ fn run_phases(simulation: &mut impl Simulation) -> Option<u64> {
 
 /// Processes all events before this time. Returns `None` if the run has ended.
 fn run_until(simulation: &mut impl Simulation, time: u64) -> Option<()> {
-    while simulation.next(time) {
-        let cluster = simulation.cluster();
-        if cluster.counts.events > EVENTS_MAX[cluster.is_large()] {
-            cluster.fail("no messages circulate without a pause");
-        }
-    }
+    while advance(simulation, time) {}
     simulation.cluster().end.is_none().then_some(())
+}
+
+/// Does [`Simulation::next`], and ends a run with too many events.
+pub(crate) fn advance(simulation: &mut impl Simulation, before: u64) -> bool {
+    let cluster = simulation.cluster();
+    if cluster.counts.events > EVENTS_MAX[cluster.is_large()] {
+        cluster.fail("no messages circulate without a pause");
+    }
+    simulation.next(before)
 }
 
 /// Runs until nothing is unfinished. Returns how long this took, in milliseconds.
@@ -163,7 +169,8 @@ fn heal(simulation: &mut impl Simulation) -> Option<u64> {
                 .cluster()
                 .fail(format!("{what} (within {CONVERGE_WITHIN_MS} ms after the faults)"));
         }
-        elapsed_ms += CHECK_INTERVAL_MS;
+        // The commands of an operator take time too.
+        elapsed_ms = (simulation.cluster().now - since) / 1_000 + CHECK_INTERVAL_MS;
     }
 }
 

@@ -189,5 +189,6 @@ fn cluster_config(manager: &ReplicaManager) -> ClusterConfig {
         mutation: None,
         missing_dependencies: Default::default(),
         log_records_max: None,
+        maintenance: None,
     }
 }

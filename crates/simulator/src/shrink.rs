@@ -86,7 +86,7 @@ impl Shrinker {
     }
 
     fn settings(&mut self) {
-        const SIMPLER: [(&str, u64); 16] = [
+        const SIMPLER: [(&str, u64); 20] = [
             ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
@@ -102,6 +102,10 @@ impl Shrinker {
             ("log_records_max", 0),
             ("reject_missing", 0),
             ("subscribers", 0),
+            ("holders", 0),
+            ("ordered", 0),
+            ("backlog", 0),
+            ("audit_s", 0),
             ("gateways", 1),
         ];
         for (name, value) in SIMPLER {

@@ -1,8 +1,13 @@
-//! Runs with the HTTP server's sessions, subscribers, upgrades, old copies and restores.
+//! Runs in which all features meet.
 
-use crate::support::{find, mutation, violation};
+use crate::support::{SEEDS_MAX, find_in, mutation, violation};
 use chinwag_models::shard::Shard;
-use chinwag_simulator::{End, Feature, Plan, campaign, run, shrink::shrink};
+use chinwag_simulator::{
+    End, Feature, Plan, campaign, generate,
+    known::{self, KNOWN},
+    run,
+    shrink::shrink,
+};
 
 /// Returns a plan of three replicas, two users, two gateways and one subscriber.
 fn plan(rest: &str) -> Plan {
@@ -28,40 +33,70 @@ fn assert_passes_with(plan: &Plan, features: &[Feature]) {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn small_campaign_exercises_every_feature() {
-    let plan = |seed| Plan::of_seed(seed, false);
-
-    let summary = campaign::run_seeds(0..=299, Shard::ALL, plan, None, 2, None, false);
+    let summary =
+        campaign::run_seeds(0..=399, Shard::ALL, generate::end_to_end, None, 2, None, false);
 
     assert_eq!(summary.failures, []);
     let is_unused = |feature| summary.features.get(feature).is_none_or(|count| *count == 0);
     let unused: Vec<_> = Feature::ALL.iter().filter(|(feature, _)| is_unused(feature)).collect();
     assert!(unused.is_empty(), "{unused:?}");
+    assert_eq!(summary.pairs.len(), Feature::PAIRED.len().pow(2), "two features have not met");
+}
+
+/// These are expected failures. Delete each one with the repair of its fault.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn random_runs_find_the_known_faults() {
+    for fault in KNOWN {
+        let shows = |seed: &u64| {
+            let plan = generate::end_to_end(*seed);
+            known::fault_in(&plan, &run(&plan, None, false))
+                .is_some_and(|found| found.name == fault.name)
+        };
+
+        let seed = (fault.seed..fault.seed + SEEDS_MAX).find(shows);
+
+        println!("seed {seed:?} shows: {}", fault.name);
+        assert!(seed.is_some(), "no seed shows any more: {}", fault.name);
+    }
 }
 
 /// The bug, the seed at which the search begins, and the consequence.
-const REPAIRED: [(&str, u64, &str); 5] = [
-    ("pool: numbers requests by loans", 60, "a client gets the result of its own request"),
-    ("pool: key omits the dependencies", 99, "replicas with equal timestamps have equal data"),
-    ("session: trusts every token", 15, "no acknowledged update is lost"),
-    ("host: compares only counts of records", 18, "replicas with equal timestamps have equal data"),
-    ("stops collection at a blocked record", 18, "only blocked records stay in the logs"),
+const BUGS: &[(&str, u64, &str)] = &[
+    ("pool: numbers requests by loans", 3, "a client gets the result of its own request"),
+    ("pool: key omits the dependencies", 159, "replicas with equal timestamps have equal data"),
+    ("session: trusts every token", 11, "only updates with false dependencies stay blocked"),
+    (
+        "host: compares only counts of records",
+        277,
+        "replicas with equal timestamps have equal data",
+    ),
+    ("stops collection at a blocked record", 2, "only blocked records stay in the logs"),
+    ("records updates while it leaves", 2, "no healthy replica stops"),
+    ("never resumes after a failed leave", 115, "every leave ends"),
+    ("reuses an entry without a gap", 15, "each number and position has one record"),
+    ("keeps its votes in a new epoch", 0, "no healthy replica stops"),
+    ("keeps its value before a gap", 18, "the cluster accepts updates again"),
+    ("compares all records since its capture", 8, "no audit raises a false alarm"),
+    ("serves sessions with lost updates", 36, "a session that has seen a lost update"),
+    ("keeps its measured time after the tick of another leader", 9, "nothing expires early"),
+    ("keeps its measured time after its own tick", 4, "nothing expires early"),
+    ("measures no time", 4, "every deadline eventually passes"),
 ];
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn random_runs_find_the_repaired_bugs() {
-    for (name, hint, property) in REPAIRED {
-        let plan = find(name, hint, property);
-
-        assert_eq!(run(&plan, None, false).end, End::Passed, "without `{name}`");
+fn random_runs_find_the_seeded_bugs() {
+    for (name, hint, property) in BUGS {
+        find_in(generate::end_to_end, name, *hint, property);
     }
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn failing_run_is_reduced_and_replayed_from_its_text() {
-    let (name, hint, property) = REPAIRED[3];
-    let plan = find(name, hint, property);
+    let (name, hint, property) = BUGS[3];
+    let plan = find_in(generate::end_to_end, name, hint, property);
 
     let (small, _) = shrink(&plan, Some(mutation(name)));
 
@@ -80,7 +115,9 @@ fn forged_token_is_refused() {
     );
     let lost = violation(&plan, "session: trusts every token");
     assert!(
-        lost.as_ref().is_some_and(|what| what.starts_with("no acknowledged update is lost")),
+        lost.as_ref().is_some_and(
+            |what| what.starts_with("only updates with false dependencies stay blocked")
+        ),
         "{lost:?}"
     );
 }

@@ -149,3 +149,13 @@ fn immediate_update_without_a_fence_stops_nothing() {
     client.update(false).unwrap();
     assert_eq!(client.query(()).unwrap(), 2);
 }
+
+#[test]
+fn timeout_of_an_ordered_update_names_the_majority() {
+    let cluster = bank();
+    cluster.isolate(&[2]);
+
+    let error = cluster.client_of(2, TIMEOUT).update(BankOp::Withdraw(5)).unwrap_err();
+
+    assert!(error.to_string().contains("until its replica reaches a majority"), "{error}");
+}

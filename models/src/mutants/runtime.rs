@@ -1,6 +1,6 @@
 //! Changes of seeded bugs outside the protocol: in hosts, the wire format, storage, disks and clients.
 
-use super::Mutant;
+use super::Variant;
 
 /// A seeded bug of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ pub enum RuntimeMutation {
 #[derive(Clone, Copy, Debug)]
 pub enum Mutation {
     /// A bug of the catalogue, in the protocol or in a client's session.
-    Protocol(&'static Mutant),
+    Protocol(Variant),
     /// A bug of a host.
     Host(HostMutation),
     /// A bug of the wire format.

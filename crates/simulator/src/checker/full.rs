@@ -316,7 +316,7 @@ impl FullChecker {
 
     fn variant(&self) -> Variant {
         match self.config.mutation {
-            Some(Mutation::Protocol(mutant)) => mutant.variant,
+            Some(Mutation::Protocol(variant)) => variant,
             _ => Variant::CORRECT,
         }
     }

@@ -12,7 +12,10 @@ impl<C: Checker> Cluster<C> {
         for feature in &messages.features {
             self.counts.add(*feature);
         }
-        if node.suspect.is_some() {
+        let gossip = messages.sent.iter().filter(|(_, sent)| matches!(sent, Message::Gossip(_)));
+        self.counts.gossip += gossip.count() as u64;
+        // An end-to-end run takes the changes itself, when they are durable.
+        if node.suspect.is_some() || self.plan.is_end_to_end() {
             return unreadable;
         }
         let written = node.written.take();

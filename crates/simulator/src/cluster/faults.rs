@@ -6,7 +6,7 @@ use chinwag_node::protocol::Update;
 use chinwag_proto::{Phase, RequestId, Serial};
 
 impl<C: Checker> Cluster<C> {
-    pub(super) fn fault(&mut self, fault: Fault) {
+    pub(crate) fn fault(&mut self, fault: Fault) {
         let Fault { kind, target, amount, duration_ms, .. } = fault;
         let now = self.now;
         let until = self.now + duration_ms * 1_000;
@@ -26,12 +26,11 @@ impl<C: Checker> Cluster<C> {
                 self.counts.skipped += 1;
                 return;
             }
-            self.log(|| format!("sever: rm{target} and rm{amount}"));
+            self.log(|| format!("sever: machine {target} and machine {amount}"));
             *self.counts.faults.entry(kind).or_default() += 1;
             return self.network.sever((target, amount as u16));
         }
-        let victim =
-            if kind == Kind::CrashLeader { self.leader() } else { Some(ReplicaId(target)) };
+        let victim = if kind.targets_leader() { self.leader() } else { Some(ReplicaId(target)) };
         let Some(id @ ReplicaId(target)) = victim else {
             self.counts.skipped += 1;
             return;
@@ -39,11 +38,11 @@ impl<C: Checker> Cluster<C> {
         // An operator who restores a disk watches this replica, and its peers that know its lost updates.
         let is_up = self.nodes[id.index()].host.is_some();
         let watched = self.nodes.iter().any(|node| node.suspect.is_some());
-        if watched || !is_up {
+        if watched || !is_up && kind != Kind::Isolate {
             self.counts.skipped += 1;
             return;
         }
-        self.log(|| format!("{}: rm{target}, {amount}, {duration_ms} ms", kind.name()));
+        self.log(|| format!("{}: machine {target}, {amount}, {duration_ms} ms", kind.name()));
         *self.counts.faults.entry(kind).or_default() += 1;
         let node = &mut self.nodes[id.index()];
         node.down_ms = duration_ms;
@@ -75,7 +74,7 @@ impl<C: Checker> Cluster<C> {
                 }
                 self.at(until, Scheduled::FaultEnds(id, kind));
             }
-            Kind::Pause => node.idle_until = node.idle_until.max(until),
+            Kind::Pause | Kind::PauseLeader => node.idle_until = node.idle_until.max(until),
             Kind::Slow => node.slow = (amount, until),
             Kind::Jump => {
                 node.jump(now, amount * 1_000);
@@ -86,28 +85,37 @@ impl<C: Checker> Cluster<C> {
                 self.due(id, now);
             }
             Kind::Partition | Kind::OneWay | Kind::Clog => self.part(fault, until),
+            Kind::Isolate | Kind::IsolateLeader => {
+                self.split(self.nodes.len() as Endpoint, 1 << target | amount, until)
+            }
             Kind::Disconnect => self.network.disconnect_all(now, target),
             Kind::Checkpoint => self.checkpoint(id),
             Kind::CopyDisk => {
                 node.backup = node.disk().map(|disk| disk.lose_power(64, || true));
             }
             Kind::SwapDisk | Kind::Wipe => self.swap_disk(id, kind),
-            Kind::Sever | Kind::Roam | Kind::Vanish | Kind::Return | Kind::Renew => {}
-            Kind::OldCopy
-            | Kind::Backup
-            | Kind::Restore
-            | Kind::Upgrade
-            | Kind::KillGateway
-            | Kind::Resubscribe
-            | Kind::BlockedUpdate => unreachable!("an end-to-end run begins these faults itself"),
+            _ => unreachable!("{kind:?} is handled above, or by the operator of an end-to-end run"),
         }
     }
 
-    /// Returns the running replica that leads the highest view, or tries to.
-    fn leader(&self) -> Option<ReplicaId> {
-        let states = self.nodes.iter().filter_map(|node| Some(node.host.as_ref()?.state()));
-        let leading = states.filter(|state| state.sequencer.phase != Phase::Follower);
-        Some(leading.map(|state| state.replica.votes().view).max()?.leader)
+    /// Returns the machine whose replica leads the highest view, or tries to.
+    pub fn leader(&self) -> Option<ReplicaId> {
+        let view = |node: &Node| {
+            let state = node.host.as_ref()?.state();
+            let leads = state.sequencer.phase != Phase::Follower;
+            leads.then_some((state.replica.epoch(), state.replica.votes().view, node.id))
+        };
+        self.nodes.iter().filter_map(view).max().map(|(_, _, machine)| machine)
+    }
+
+    /// Cuts the links between the first `count` endpoints that are in a set and those that are not.
+    fn split(&mut self, count: Endpoint, set: u64, until: u64) {
+        let side = |place: Endpoint| set >> (place % 16) & 1;
+        for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
+            if side(a) != side(b) {
+                self.network.cut((a, b), until);
+            }
+        }
     }
 
     fn client_fault(&mut self, fault: Fault) {
@@ -170,14 +178,7 @@ impl<C: Checker> Cluster<C> {
     fn part(&mut self, fault: Fault, until: u64) {
         let everyone = self.everyone() + self.external_machines();
         match fault.kind {
-            Kind::Partition => {
-                let side = |place: Endpoint| fault.amount >> (place % 16) & 1;
-                for (a, b) in (0..everyone).flat_map(|a| (0..everyone).map(move |b| (a, b))) {
-                    if side(a) != side(b) {
-                        self.network.cut((a, b), until);
-                    }
-                }
-            }
+            Kind::Partition => self.split(everyone, fault.amount, until),
             Kind::OneWay => self.network.cut((fault.target, fault.amount as u16), until),
             _ => self.network.clog((fault.target, fault.amount as u16), until),
         }
@@ -197,7 +198,7 @@ impl<C: Checker> Cluster<C> {
         self.on_step(id, done.is_err());
         match done {
             Err(HostError::Storage(StorageError::NoSpace { .. })) | Ok(()) => {}
-            Err(error) => self.stopped(id, &error),
+            Err(error) => self.stopped(id, error),
         }
     }
 
@@ -219,7 +220,7 @@ impl<C: Checker> Cluster<C> {
         let mut file = host.into_storage::<SimStorage>().file;
         let own = file.disk().lose_power(1, || true);
         let has_faked_sync = own.has_faked_sync;
-        let opened = node.open(&self.config, disk, first, self.now, node_address);
+        let opened = node.open(&self.config, disk, first, self.now, &self.group);
         let knows_better = opened.is_ok() && !has_faked_sync && self.peer_knows_lost_updates(id);
         let node = &mut self.nodes[id.index()];
         if !knows_better {

@@ -6,28 +6,63 @@ use chinwag_node::storage::FaultyDisk;
 
 impl<C: Checker> Cluster<C> {
     /// Handles a host that has stopped with an error.
-    pub(super) fn stopped(&mut self, id: ReplicaId, error: &HostError) {
-        self.log(|| format!("rm{} stops: {error}", id.0));
+    pub(super) fn stopped(&mut self, id: ReplicaId, error: HostError) {
+        self.log(|| format!("machine {} stops: {error}", id.0));
         let node = &self.nodes[id.index()];
-        let is_loss = matches!(
-            error,
-            HostError::StateLost { .. }
-                | HostError::OtherDirectory { .. }
-                | HostError::NumbersReused { .. }
-                | HostError::VotesLost { .. }
-                | HostError::RestoredApart { .. }
-        );
-        match (error, node.suspect) {
-            _ if is_loss && self.has_foreign_disk => {
-                self.nodes[id.index()].host = None;
-                self.has_external_event = true;
+        let is_loss = is_loss(&error);
+        match (&error, node.suspect) {
+            (HostError::Storage(_), _) if node.may_stop => self.lose_power(id),
+            (HostError::Joined(name), _) => self.promote(id, *name),
+            // The owner of the cluster judges the error.
+            _ if self.plan.is_end_to_end() || is_loss && self.has_foreign_disk => {
+                self.stop(id, self.now);
+                self.nodes[id.index()].is_on = false;
+                self.nodes[id.index()].error = Some(error);
+                self.changed = Some(id);
             }
             (_, Some(suspect)) if is_loss => self.refused(id, suspect),
             (_, None) if is_loss => {
                 self.fail("a replica without data loss is never refused");
             }
-            (HostError::Storage(_), _) if node.may_stop => self.lose_power(id),
             (error, _) => self.fail(format!("a replica runs as long as its disk works: {error}")),
+        }
+    }
+
+    /// Restarts a reader as the member that it has become. The power often fails in between.
+    fn promote(&mut self, id: ReplicaId, name: MemberName) {
+        let fails_at = self.nodes[id.index()].disk().and_then(|disk| disk.disk.fails_at);
+        self.stop(id, self.now + 1_000);
+        let node = &mut self.nodes[id.index()];
+        let mut disk = node.disk.take().expect("the reader has run");
+        let left = SharedCell::default();
+        disk.left = Some(left.clone());
+        disk.disk.fails_at = fails_at;
+        if fails_at.is_none() && !self.network.is_healed && self.random.chance(300) {
+            disk.disk.fails_at = Some(disk.disk.steps() + self.random.between(1, 40));
+        }
+        match (node.promote(&self.config, disk.clone(), name), left.take()) {
+            (_, Some(left)) => {
+                self.counts.add(Feature::CutPromotion);
+                self.lose_power_in_recovery(id, SimDisk { disk: left, ..disk });
+            }
+            (Ok(disk), None) => node.disk = Some(disk),
+            (Err(error), None) => self.fail(format!("a reader can become a member: {error}")),
+        }
+    }
+
+    /// Cuts the power of a machine until [`Cluster::switch_on`].
+    pub(crate) fn switch_off(&mut self, id: ReplicaId) {
+        self.lose_power(id);
+        self.nodes[id.index()].is_on = false;
+    }
+
+    /// Starts the process of a machine after this time, unless it has no disk or runs already.
+    pub(crate) fn switch_on(&mut self, id: ReplicaId, after_ms: u64) {
+        let node = &mut self.nodes[id.index()];
+        if node.disk.is_some() {
+            node.is_on = true;
+            node.error = None;
+            self.at(self.now + after_ms * 1_000, Scheduled::Start(id));
         }
     }
 
@@ -67,7 +102,9 @@ impl<C: Checker> Cluster<C> {
 
     pub(super) fn restart(&mut self, id: ReplicaId) {
         let node = &mut self.nodes[id.index()];
-        if let Some(disk) = node.disk.take() {
+        if node.is_on
+            && let Some(disk) = node.disk.take()
+        {
             self.start(id, disk, None);
         }
     }
@@ -80,19 +117,17 @@ impl<C: Checker> Cluster<C> {
         self.start(id, disk.unwrap_or_default(), first);
     }
 
-    /// Kills a replica, and starts it with this disk after some time. Returns its previous disk. From now on,
-    /// a replica that detects lost data stops, and the run continues.
+    /// Kills a replica, and starts it with this disk after some time. Returns its previous disk.
     pub(crate) fn exchange_disk(
         &mut self,
         id: ReplicaId,
         disk: SimDisk,
         after_ms: u64,
     ) -> Option<SimDisk> {
-        let until = self.now + after_ms * 1_000;
-        self.has_foreign_disk = true;
-        self.stop(id, until);
-        self.at(until, Scheduled::Start(id));
-        self.nodes[id.index()].disk.replace(disk)
+        self.stop(id, self.now + after_ms * 1_000);
+        let previous = self.nodes[id.index()].disk.replace(disk);
+        self.switch_on(id, after_ms);
+        previous
     }
 
     /// Starts a host on this disk.
@@ -103,25 +138,27 @@ impl<C: Checker> Cluster<C> {
         let fails = self.nodes[id.index()].start_fails.take();
         disk.disk.fails_at = fails.map(|step| disk.disk.steps() + step);
         disk.left = disk.disk.fails_at.is_some().then(|| left.clone());
-        self.log(|| format!("rm{} starts", id.0));
+        self.log(|| format!("machine {} starts", id.0));
         let config = self.config;
         let has_faked_sync = disk.has_faked_sync;
         let kept = disk.clone();
         let node = &mut self.nodes[id.index()];
-        let mut opened = node.open(&config, disk, first, now, node_address);
+        node.is_on = true;
+        node.disk = None;
+        let mut opened = node.open(&config, disk, first, now, &self.group);
         let nothing =
             matches!(&opened, Err(HostError::Storage(StorageError::Uninitialised { .. })));
         if nothing && first.is_none() && !node.was_up {
-            // Power was lost before the first start was complete, so the directory is created again.
-            let number = Some(u64::from(id.0) + 1);
-            opened = node.open(&config, kept.clone(), number, now, node_address);
+            // The replica is new, or power was lost before its first start was complete.
+            let number = Some(u64::from(node.directory).max(u64::from(id.0) + 1));
+            opened = node.open(&config, kept.clone(), number, now, &self.group);
         }
         let left: Option<FaultyDisk> = left.take();
         if let (Err(HostError::Storage(_)), Some(left)) = (&opened, left) {
             return self.lose_power_in_recovery(id, SimDisk { disk: left, ..kept });
         }
         if let Err(error) = opened {
-            self.log(|| format!("rm{} does not start: {error}", id.0));
+            self.log(|| format!("machine {} does not start: {error}", id.0));
             if has_faked_sync {
                 self.end = Some(End::DetectedLoss);
             } else {
@@ -138,7 +175,7 @@ impl<C: Checker> Cluster<C> {
 
     /// Cuts the power of a replica while it recovers its state, and schedules its restart.
     fn lose_power_in_recovery(&mut self, id: ReplicaId, disk: SimDisk) {
-        self.log(|| format!("rm{} loses power while it recovers", id.0));
+        self.log(|| format!("machine {} loses power while it recovers", id.0));
         self.counts.recoveries_cut += 1;
         let left = self.after_power_loss(&disk);
         let node = &mut self.nodes[id.index()];
@@ -185,4 +222,16 @@ impl<C: Checker> Cluster<C> {
             self.nodes.iter().filter(|node| node.id != id && node.idle_until <= self.now);
         peers.any(|peer| count(peer) > own)
     }
+}
+
+/// Returns whether a replica has stopped because its peers know that it has lost state.
+pub(crate) fn is_loss(error: &HostError) -> bool {
+    matches!(
+        error,
+        HostError::StateLost { .. }
+            | HostError::OtherDirectory { .. }
+            | HostError::NumbersReused { .. }
+            | HostError::VotesLost { .. }
+            | HostError::RestoredApart { .. }
+    )
 }

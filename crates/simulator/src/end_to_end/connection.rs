@@ -1,12 +1,15 @@
 //! A deployed session with a simulated socket.
 
 use super::Replicas;
-use crate::cluster::clients::ClientProcess;
+use crate::{
+    cluster::{clients::ClientProcess, machine_of, node_address},
+    node::{ClusterConfig, Node},
+};
 use chinwag_node::{
     pool::{ANSWER_TIMEOUT, Reusable},
     session::{ClientError, ClientSetup, Operation, OperationId, Output, Session},
 };
-use chinwag_proto::ClientId;
+use chinwag_proto::{ClientId, Membership};
 use std::{net::SocketAddr, time::Duration};
 
 /// The result of an operation of a session.
@@ -29,9 +32,29 @@ impl Connection {
     /// Opens a new session on this machine.
     pub fn open(cluster: &mut Replicas, machine: u16) -> Self {
         let (id, address) = cluster.open_socket(machine);
-        let setup = ClientProcess::new(machine).setup(&cluster.plan, &cluster.config);
-        let setup = ClientSetup { client: id, give_up_after: ANSWER_TIMEOUT, ..setup };
-        let mut session = Session::new(setup, cluster.config.membership.zero());
+        // The operator edits the file of the clients only when it names no running member any more.
+        let mut listed: Vec<_> = cluster.config.membership.members().collect();
+        if !listed.iter().any(|id| is_running_member(cluster, &cluster.nodes[id.index()])) {
+            listed = cluster.group.members().map(|(_, member)| machine_of(member)).collect();
+        }
+        let membership = Membership::of(listed.len() as u16);
+        for node in &cluster.nodes {
+            if node.is_on
+                && node.name.is_none()
+                && !node.is_applying()
+                && !listed.contains(&node.id)
+            {
+                listed.push(node.id);
+            }
+        }
+        let config = ClusterConfig { membership, ..cluster.config };
+        let setup = ClientSetup {
+            client: id,
+            give_up_after: ANSWER_TIMEOUT,
+            replicas: listed.into_iter().map(|id| Some(node_address(id))).collect(),
+            ..ClientProcess::new(machine).setup(&cluster.plan, &config)
+        };
+        let mut session = Session::new(setup, membership.zero());
         session.build_on_latest(true);
         session.begin_at_nearest();
         let now = Duration::from_micros(cluster.now);
@@ -75,8 +98,8 @@ impl Connection {
     /// Handles the messages that wait in the socket.
     fn receive(&mut self, cluster: &mut Replicas) {
         self.now = Duration::from_micros(cluster.now);
-        while let Some(bytes) = cluster.receive(self.address) {
-            self.session.handle_message(self.now, &bytes);
+        while let Some((from, bytes)) = cluster.receive(self.address) {
+            self.session.handle_message_from(self.now, from, &bytes);
         }
     }
 
@@ -88,6 +111,13 @@ impl Connection {
             self.session.cancel(self.now, running);
             self.session.poll_completion().expect("a cancelled operation ends at once");
         }
+    }
+
+    /// Returns whether the session knows no address of a present member, so that it cannot find the cluster.
+    pub fn is_stranded(&self, cluster: &Replicas) -> bool {
+        let known = self.session.known_replicas();
+        let is_known = |address: &String| known.iter().any(|one| one.address == *address);
+        !cluster.group.members().any(|(_, member)| is_known(&member.address))
     }
 
     pub fn is_idle(&self) -> bool {
@@ -108,4 +138,8 @@ impl Reusable for Connection {
     fn restart(&mut self) {
         self.session.restart(self.now, self.id);
     }
+}
+
+fn is_running_member(cluster: &Replicas, node: &Node) -> bool {
+    node.is_on && node.name_in(&cluster.group).is_some()
 }

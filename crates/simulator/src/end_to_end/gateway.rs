@@ -8,6 +8,7 @@ use super::{
 use crate::{
     ledger::{Entry, First},
     outcome::Feature,
+    random::Random,
 };
 use chinwag_node::{
     pool::{
@@ -144,7 +145,24 @@ impl Gateway {
     }
 
     fn borrow(&mut self, cluster: &mut Replicas) -> Connection {
-        if let Some(connection) = self.pool.lend() {
+        let mut random = Random::of(&[cluster.now, self.number.into()]);
+        while let Some(mut connection) = self.pool.lend() {
+            // Only the identifiers of ended sessions need periods.
+            if cluster.plan.settings.backlog > 0 && random.chance(400) {
+                connection.close(cluster);
+                break;
+            }
+            if connection.is_stranded(cluster) {
+                cluster.counts.add(Feature::Stranded);
+                connection.close(cluster);
+                continue;
+            }
+            // Otherwise readers, new members and removed ones would hardly get a request.
+            if cluster.plan.settings.spares > 0 && random.chance(300) {
+                let known: Vec<_> =
+                    connection.session.known_replicas().iter().map(|one| one.name.id).collect();
+                connection.session.prefer(random.pick(&known));
+            }
             cluster.counts.add(Feature::PooledSession);
             return connection;
         }

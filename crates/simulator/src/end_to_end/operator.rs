@@ -1,42 +1,61 @@
-//! The operator of a cluster: upgrades replicas, takes and restores backups, starts old copies of directories
-//! by mistake, and repairs the damage as `docs/recovery.md` advises.
+//! The operator of a cluster: starts and stops processes, runs commands, and follows the advice of their
+//! errors and of `docs/recovery.md`. The operator knows which machines are gone, but the commands do not.
 
 use super::{
-    Replicas,
+    EndToEnd, Replicas,
+    console::Console,
     oracle::{Oracle, updates_of},
 };
 use crate::{
-    cluster::node_address,
+    cluster::{machine_of, node_address, restarts::is_loss},
     disk::SimDisk,
     fault::{Fault, Kind},
-    ledger::{Second, Tags},
+    ledger::{Entry, Ledger, Second, Tags, WRONG},
+    node::{EXTENT, Node},
     outcome::Feature,
     plan::Plan,
     random::Random,
 };
+use chinwag_models::application::Payload;
 use chinwag_node::{
-    protocol::{Message, ServiceTable, Update},
-    storage::{Backup, BackupWriter},
-    wire::{Conflict, IncomingSnapshot, Packet},
+    host::{Applicant, HostError, conversion},
+    operator::{CommandError, Environment, Recover, Remedy, Remove, Repair, Survey},
+    protocol::{ErasedOp, Message, ServiceTable, Update},
+    storage::{Backup, FileStorage},
+    wire::{Conflict, Packet},
 };
-use chinwag_proto::{ClientId, ReplicaId, RequestId, Sender, Serial};
-use std::{net::SocketAddr, path::Path, time::Duration};
-
-/// How long the operator waits for a backup, in microseconds.
-const BACKUP_TIMEOUT: u64 = 8_000_000;
+use chinwag_proto::{
+    ClientId, Group, LogRecord, Member, MemberName, ReplicaId, RequestId, Sender, Serial, Timestamp,
+};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 /// The time of the run's start in microseconds since 1970, from which a restored cluster counts its updates.
-const EPOCH: u64 = 1_800_000_000_000_000;
+pub(super) const EPOCH: u64 = 1_800_000_000_000_000;
 
+/// How long each command waits for its outcome.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// The number of commands that the operator tries for one problem, each on the advice of the one before.
+const REMEDIES_MAX: usize = 4;
+
+/// The memory of the operator.
 pub(super) struct Operator {
     random: Random,
-    /// The latest backup, and the updates in it.
-    backup: Option<(Backup, Tags)>,
-    download: Option<Download>,
+    /// The tasks that wait for the cluster.
+    running: Vec<Kind>,
+    /// The number of the newest data directory. Founding members have the lowest ones.
+    directory: u32,
+    backup: Option<Backup>,
+    /// The machines that the operator has given up in a recovery.
+    abandoned: BTreeSet<ReplicaId>,
+    /// The newest group before the last recovery.
+    before_recovery: Option<Group>,
     /// The replica that has started from an old copy since the last restore.
     old_copy: Option<OldCopy>,
     /// Whether only a restore can make the replicas equal again.
     must_restore: bool,
+    /// Whether all replicas need the second version of the service in the end.
+    must_upgrade: bool,
 }
 
 struct OldCopy {
@@ -45,255 +64,503 @@ struct OldCopy {
     newest: Option<SimDisk>,
 }
 
-/// A backup in transfer.
-struct Download {
-    source: ReplicaId,
-    client: ClientId,
-    address: SocketAddr,
-    transfer: IncomingSnapshot,
-    writer: BackupWriter<Vec<u8>>,
-    deadline: u64,
-    /// Whether the cluster is restored from this backup.
-    is_for_restore: bool,
-}
-
 impl Operator {
     pub fn new(plan: &Plan) -> Self {
-        let random = Random::of(&[plan.seed, 0x09e2]);
-        Self { random, backup: None, download: None, old_copy: None, must_restore: false }
+        Self {
+            random: Random::of(&[plan.seed, 0x09e2]),
+            running: Vec::new(),
+            directory: 100,
+            backup: None,
+            abandoned: BTreeSet::new(),
+            before_recovery: None,
+            old_copy: None,
+            must_restore: false,
+            must_upgrade: false,
+        }
     }
 
-    /// Returns whether the fault could begin.
-    pub fn begin_fault(
-        &mut self,
-        cluster: &mut Replicas,
-        oracle: &mut Oracle,
-        fault: Fault,
-    ) -> bool {
-        let id = ReplicaId(fault.target);
-        match fault.kind {
-            Kind::Upgrade => upgrade(cluster, id, fault.duration_ms),
-            Kind::Backup if self.download.is_none() => {
-                self.begin_backup(cluster, id);
-                true
-            }
-            Kind::Restore => self.restore(cluster, oracle, fault.duration_ms),
-            Kind::OldCopy => self.start_old_copy(cluster, oracle, id),
-            Kind::BlockedUpdate => send_blocked_update(cluster, oracle, id),
+    /// Returns whether a task can begin now. Two operators can work at once, except in a disaster.
+    pub fn is_free_for(&self, kind: Kind) -> bool {
+        let is_disaster = |kind| matches!(kind, Kind::Recover | Kind::UndoRecover | Kind::Restore);
+        match self.running[..] {
+            [] => true,
+            [first] => !is_disaster(first) && !is_disaster(kind),
             _ => false,
         }
     }
+}
 
-    /// Upgrades the remaining replicas, if an upgrade has begun.
-    pub fn finish_upgrade(&mut self, cluster: &mut Replicas) {
-        if newest_version(cluster).version > 1 {
-            for id in cluster.config.membership.members() {
-                upgrade(cluster, id, self.random.between(1, 1_000));
+// ---- the plan ----
+
+/// Does a task of the plan to its end. Returns whether it could begin.
+pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
+    let Fault { kind, amount, duration_ms, .. } = fault;
+    let id = ReplicaId(fault.target);
+    let node = &world.cluster.nodes[id.index()];
+    let name = node.name_in(&world.cluster.group);
+    let is_free = !node.is_on && name.is_none();
+    let is_on = node.is_on;
+    let runs = node.host.is_some() && node.name.is_some();
+    let mut has_begun = true;
+    world.operator.running.push(kind);
+    match (kind, name) {
+        (Kind::Off, _) if is_on => world.cluster.switch_off(id),
+        (Kind::On, _) if may_return(world, id) => world.cluster.switch_on(id, 0),
+        (Kind::Follow, _) if is_free => install(world, id),
+        (Kind::Join, _) if is_free && amount == 0 => join(world, id, node_address(id), None),
+        (Kind::Join, _) if is_free => {
+            join(world, id, ([10, 9, 9, 9], node_address(id).port()).into(), None)
+        }
+        (Kind::Replace, _) if is_free || amount == u64::from(id.0) => {
+            has_begun = replace(world, id, ReplicaId(amount as u16))
+        }
+        (Kind::Leave, Some(name)) => drop(run(world, Remedy::Leave, name)),
+        (Kind::RemoveLost, _) => match member_at(&world.cluster, id) {
+            Some(name) => drop(run(world, Remedy::RemoveLost, name)),
+            None => has_begun = false,
+        },
+        (Kind::Recover, Some(name)) if is_on => {
+            for other in machines(&world.cluster, |node| {
+                !is_reader(node) && node.id != id && amount >> node.id.0 & 1 == 0
+            }) {
+                world.cluster.switch_off(other);
+            }
+            world.pass(duration_ms);
+            drop(run(world, Remedy::Recover, name));
+        }
+        (Kind::UndoRecover, _) => has_begun = undo_recovery(world),
+        (Kind::Backup, _) if runs => has_begun = back_up(world, id),
+        (Kind::Restore, _) => has_begun = restore(world, duration_ms),
+        (Kind::WrongValue, Some(_)) if runs => has_begun = change_value(world, id),
+        (Kind::Repair, Some(name)) => drop(repair(world, name, None)),
+        (Kind::Upgrade, _) => upgrade(world, id, duration_ms),
+        (Kind::Poison, _) => {
+            world.oracle.poisons_next = true;
+            world.operator.must_upgrade = true;
+        }
+        (Kind::OldCopy, _) if runs => has_begun = start_old_copy(world, id),
+        (Kind::BlockedUpdate, _) => {
+            has_begun = send_blocked_update(&mut world.cluster, &mut world.oracle, id)
+        }
+        _ => has_begun = false,
+    }
+    world.operator.running.pop();
+    has_begun
+}
+
+/// Handles a process that has ended with an error. Errors: it had no reason to end.
+pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String> {
+    let node = &world.cluster.nodes[id.index()];
+    let error = node.error.as_ref().expect("the process has ended");
+    let is_member = node.name_in(&world.cluster.group).is_some();
+    let is_misplaced =
+        node.applicant.as_ref().is_some_and(|own| own.address.parse() != Ok(node_address(id)));
+    let has_old_copy = world.operator.old_copy.as_ref().is_some_and(|old| old.replica == id);
+    match error {
+        HostError::Unreached { .. } if is_misplaced => {}
+        HostError::Unreached { .. } => world.cluster.switch_on(id, 500),
+        HostError::AddressInUse { .. }
+        | HostError::NoSuchMember(_)
+        | HostError::NotLost(_)
+        | HostError::Left
+            if !is_member => {}
+        HostError::Removed { .. } if !is_member && !world.oracle.members.has_left(node) => {}
+        _ if is_loss(error) && has_old_copy => on_refused_copy(world, id),
+        _ if is_loss(error)
+            && (world.operator.must_restore || world.operator.abandoned.contains(&id)) => {}
+        _ => return Err(format!("no healthy replica stops: {error}")),
+    }
+    Ok(())
+}
+
+// ---- after the faults ----
+
+/// Finishes an upgrade, and starts half of the machines that are off. The others are gone for good.
+pub(super) fn end_faults(world: &mut EndToEnd) {
+    let members = machines(&world.cluster, |node| node.name_in(&world.cluster.group).is_some());
+    let best = members.into_iter().max_by_key(|id| {
+        let node = &world.cluster.nodes[id.index()];
+        (!world.operator.abandoned.contains(id), world.oracle.members.epoch_of(node), node.is_on)
+    });
+    for id in machines(&world.cluster, |_| true) {
+        if world.operator.must_upgrade {
+            let down_ms = world.operator.random.between(1, 1_000);
+            upgrade(world, id, down_ms);
+        }
+        // No command helps if no member is left.
+        let returns = Some(id) == best || world.operator.random.chance(500);
+        if returns && may_return(world, id) && world.cluster.nodes[id.index()].error.is_none() {
+            world.cluster.switch_on(id, 0);
+        }
+    }
+}
+
+/// Does the next piece of the work that chinwag leaves to an operator. Errors: work is left, and this
+/// property is violated if it never ends.
+pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
+    if world.cluster.nodes.iter().any(|node| node.is_on && node.host.is_none()) {
+        return Err("every replica restarts".into());
+    }
+    restore_after_old_copy(world)?;
+    help_stranded(world);
+    if let Some(name) = gone(&world.cluster).first() {
+        let mut tried = Vec::new();
+        let mut next = Some(Remedy::Leave);
+        let mut last = String::new();
+        while let Some(remedy) = next.take()
+            && tried.len() < REMEDIES_MAX
+        {
+            tried.push(remedy);
+            if let Err(error) = run(world, remedy, *name) {
+                next = error.remedy.inspect(|_| world.cluster.counts.add(Feature::Remedy));
+                last = error.message;
             }
         }
+        let mut hosts =
+            world.cluster.nodes.iter().filter_map(|node| node.name.and(node.host.as_ref()));
+        let starts =
+            if hosts.any(|host| host.status().recovering) { "a member still starts, " } else { "" };
+        return Err(format!(
+            "the recommended commands lead to a writable cluster: {starts}{tried:?}: {last}"
+        ));
     }
-
-    pub fn poll(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
-        for id in cluster.config.membership.members() {
-            let node = &cluster.nodes[id.index()];
-            if node.host.is_none() && node.disk.is_none() && !self.must_restore {
-                self.on_refused(cluster, oracle, id);
-            }
+    let cluster = &world.cluster;
+    if cluster.group.members().count() < cluster.config.ack_replicas.into() {
+        let free = cluster.nodes.iter().filter(|node| node.name_in(&cluster.group).is_none());
+        if !cluster.nodes.iter().any(Node::is_applying)
+            && let Some(id) = free.min_by_key(|node| node.is_on).map(|node| node.id)
+        {
+            join(world, id, node_address(id), None);
         }
-        if self.must_restore && self.download.is_none() {
-            let running =
-                cluster.nodes.iter().filter(|node| node.host.is_some() || node.disk.is_some());
-            let running: Vec<_> = running.map(|node| node.id).collect();
-            if running.is_empty() {
-                return cluster.fail("only a replica that has lost state stops");
-            }
-            let source = self.random.pick(&running);
-            self.begin_backup(cluster, source);
-        }
-        self.continue_backup(cluster, oracle);
+        return Err("every join ends".into());
     }
+    repair_values(world)
+}
 
-    /// Decides on a restore if `chinwag doctor` would advise one.
-    pub fn resolve_conflicts(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
-        let hosts = cluster.nodes.iter().filter_map(|node| node.host.as_ref());
-        let mut conflicts = hosts.flat_map(|host| host.status().conflicts);
-        if !self.must_restore && conflicts.any(|(_, conflict)| conflict == Conflict::OtherHistory) {
-            oracle.expect(!oracle.is_causal(), "only an old copy causes different histories");
-            self.must_restore = self.old_copy.is_some();
-        }
-    }
+/// Returns the members whose machines are off, or have another data directory.
+pub(super) fn gone(cluster: &Replicas) -> Vec<MemberName> {
+    let gone = cluster.group.members().filter(|(name, member)| {
+        let node = &cluster.nodes[machine_of(member).index()];
+        !node.is_on || node.name_in(&cluster.group) != Some(*name)
+    });
+    gone.map(|(name, _)| name).collect()
+}
 
-    pub fn is_idle(&self) -> bool {
-        !self.must_restore && self.download.is_none()
-    }
-
-    pub fn next_deadline(&self) -> Option<u64> {
-        let download = self.download.as_ref()?;
-        Some(download.deadline.min(download.transfer.ask_at().as_micros() as u64))
-    }
-
-    fn start_old_copy(
-        &mut self,
-        cluster: &mut Replicas,
-        oracle: &mut Oracle,
-        id: ReplicaId,
-    ) -> bool {
-        let node = &mut cluster.nodes[id.index()];
-        if self.old_copy.is_some() || node.host.is_none() {
-            return false;
-        }
-        let Some(copy) = node.backup.take() else { return false };
-        cluster.stop(id, cluster.now + 1_000);
-        oracle.on_old_copy(&held_by_running_replicas(cluster));
-        cluster.counts.add(Feature::OldCopy);
-        let newest = cluster.exchange_disk(id, copy, 1);
-        self.old_copy = Some(OldCopy { replica: id, newest });
-        true
-    }
-
-    /// Handles a replica that has stopped because it has lost state.
-    fn on_refused(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaId) {
-        let Some(old_copy) = self.old_copy.as_mut().filter(|old_copy| old_copy.replica == id)
-        else {
-            return cluster.fail("a replica without data loss is never refused");
+/// Restarts the readers and subscribers, and stops the former members, that know too few present members.
+fn help_stranded(world: &mut EndToEnd) {
+    let cluster = &mut world.cluster;
+    for id in machines(cluster, |node| node.name_in(&cluster.group).is_none()) {
+        let node = &cluster.nodes[id.index()];
+        let Some(host) = &node.host else { continue };
+        let is_present = |(name, known): &(MemberName, &Member)| {
+            cluster
+                .group
+                .members()
+                .any(|(present, member)| present == *name && member.address == known.address)
         };
-        cluster.counts.add(Feature::RefusedOldCopy);
-        match old_copy.newest.take() {
-            Some(newest) => {
-                oracle.on_old_copy(&held_by_running_replicas(cluster));
-                cluster.exchange_disk(id, newest, self.random.between(1, 1_000));
-            }
-            // Peers have taken updates or confirmations from the copy, so now both directories lack some.
-            None => self.must_restore = true,
+        let known = host.group().members().filter(is_present).count();
+        let has_left = host.state().replica.leave().is_some();
+        let needed = if has_left { cluster.group.members().count() / 2 + 1 } else { 1 };
+        if known >= needed {
+            continue;
+        }
+        cluster.counts.add(Feature::Stranded);
+        if node.name.is_some() {
+            cluster.switch_off(id);
+        } else {
+            cluster.stop(id, cluster.now + 1_000);
         }
     }
+    world.subscribers.iter_mut().for_each(|subscriber| subscriber.restart_if_stranded(cluster));
+}
 
-    fn begin_backup(&mut self, cluster: &mut Replicas, source: ReplicaId) {
-        let (client, address) = cluster.open_socket(0);
-        let identity = cluster.config.identity_of(cluster.config.service, source);
-        self.download = Some(Download {
-            source,
-            client,
-            address,
-            transfer: IncomingSnapshot::new(client.0, 0),
-            writer: BackupWriter::new(
-                ServiceTable::of::<Second>(),
-                identity,
-                Vec::new(),
-                Path::new("backup"),
-            ),
-            deadline: cluster.now + BACKUP_TIMEOUT,
-            is_for_restore: self.must_restore,
-        });
-    }
+// ---- members ----
 
-    fn continue_backup(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
-        let Some(download) = &mut self.download else { return };
-        let is_complete = download.poll(cluster);
-        if !is_complete && cluster.now < download.deadline {
-            return;
+/// Runs the command that removes a member. `recover` keeps this member if it answers, or else any other.
+fn run(world: &mut EndToEnd, command: Remedy, name: MemberName) -> Result<(), CommandError> {
+    with_survey(world, |console, survey| {
+        if command != Remedy::Recover {
+            let lost = command == Remedy::RemoveLost;
+            return Remove { name, lost, patience: PATIENCE }.run(console, survey).map(drop);
         }
-        let Some(Download { source, address, is_for_restore, writer, .. }) = self.download.take()
-        else {
-            return;
-        };
-        cluster.external_clients.remove(&address);
-        cluster.has_external_event = true;
-        if !is_complete {
-            return;
-        }
-        let backup =
-            Backup::parse(Path::new("backup"), &writer.into_inner()).expect("a backup can be read");
-        let updates =
-            updates_of(&backup.replica(newest_version(cluster)).expect("a backup can be read"));
-        cluster.log(|| format!("the backup of rm{} has {updates:?}", source.0));
-        cluster.counts.add(Feature::Backup);
-        self.backup = Some((backup, updates));
-        if is_for_restore {
-            self.restore(cluster, oracle, 1_000);
-        }
-    }
+        let survivors = survey.answering();
+        let keeper = survivors.iter().copied().max_by_key(|one| *one == name).unwrap_or(name);
+        let kept: Vec<_> =
+            survivors.iter().map(|one| machine_of(&survey.group.entries[one.id.index()])).collect();
+        console.on_confirm = Some(Box::new(move |world| abandon_all_except(world, &kept)));
+        Recover { keeper, patience: PATIENCE }.run(console, survey).map(drop)
+    })
+}
 
-    /// Stops all replicas, and starts each within this time on a new directory from the latest backup.
-    fn restore(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, within_ms: u64) -> bool {
-        let Some((backup, updates)) = &self.backup else { return false };
-        cluster.log(|| "the cluster is restored".into());
-        let newest = newest_version(cluster);
-        for id in cluster.config.membership.members() {
-            let after_ms = self.random.between(1, within_ms.max(1));
-            let identity = cluster.config.identity_of(newest, id);
-            let directory = self.random.below(u64::MAX);
-            let start = EPOCH + cluster.now + u64::from(id.0);
-            let disk = backup.restore_on(newest, SimDisk::default(), &identity, directory, start);
-            cluster.nodes[id.index()].service = newest;
-            cluster.nodes[id.index()].backup = None;
-            cluster.exchange_disk(id, disk.expect("a backup can be restored"), after_ms);
-        }
-        oracle.on_restore(updates);
-        cluster.counts.add(Feature::Restore);
-        if let Some(download) = self.download.take() {
-            cluster.external_clients.remove(&download.address);
-        }
-        self.old_copy = None;
-        self.must_restore = false;
-        true
+fn with_survey<T>(
+    world: &mut EndToEnd,
+    command: impl FnOnce(&mut Console<'_>, Survey) -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    let mut console = Console::open(world);
+    let result = Survey::take(&mut console).and_then(|survey| command(&mut console, survey));
+    console.tell(
+        result.as_ref().map_or_else(|error| &error.message[..], |_| "the command has succeeded"),
+    );
+    result
+}
+
+/// Stops the other members, as the prompt of `recover` demands.
+fn abandon_all_except(world: &mut EndToEnd, survivors: &[ReplicaId]) {
+    world.oracle.members.on_recovery_confirmed();
+    world.operator.before_recovery = Some(world.cluster.group.clone());
+    for id in machines(&world.cluster, |node| !is_reader(node) && !survivors.contains(&node.id)) {
+        world.cluster.switch_off(id);
+        world.operator.abandoned.insert(id);
     }
 }
 
-impl Download {
-    /// Handles the chunks that have arrived, and asks for more. Returns whether the backup is complete.
-    fn poll(&mut self, cluster: &mut Replicas) -> bool {
-        let now = Duration::from_micros(cluster.now);
-        let codec = cluster.codec.with_types();
-        while let Some(bytes) = cluster.receive(self.address) {
-            if let Ok((_, Packet::BackupChunk(chunk))) = codec.decode(&bytes)
-                && self.transfer.take(now, &chunk)
-            {
-                match self.writer.push(&chunk.bytes) {
-                    Ok(Some(_)) => return true,
-                    Ok(None) if !chunk.bytes.is_empty() => {}
-                    // The replica has restarted.
-                    Ok(None) | Err(_) => {
-                        self.deadline = cluster.now;
-                        return false;
-                    }
-                }
-            }
-        }
-        if let Some(request) = self.transfer.ask(now) {
-            let bytes =
-                codec.encode(Sender::FrontEnd(self.client), &Packet::BackupRequest(request));
-            cluster.send(
-                self.address,
-                node_address(self.source),
-                bytes.expect("the request is short"),
-            );
-        }
-        false
-    }
+/// Returns whether a machine is off and may start. One that was given up must wait for the end of the
+/// recovery, and two of them could be a second cluster.
+fn may_return(world: &EndToEnd, id: ReplicaId) -> bool {
+    let Replicas { nodes, group, .. } = &world.cluster;
+    let Operator { abandoned, before_recovery, .. } = &world.operator;
+    let is_recovered = before_recovery.as_ref().is_none_or(|before| before.floor < group.floor);
+    let is_alone = abandoned.iter().all(|other| !nodes[other.index()].is_on);
+    let node = &nodes[id.index()];
+    !node.is_on && node.disk.is_some() && (!abandoned.contains(&id) || is_recovered && is_alone)
 }
 
-fn newest_version(cluster: &Replicas) -> &'static ServiceTable {
-    let all = cluster.nodes.iter().map(|node| node.service);
-    all.max_by_key(|service| service.version).expect("a cluster has replicas")
-}
-
-/// Restarts a replica with the next version of the service. Returns whether it had the first one.
-fn upgrade(cluster: &mut Replicas, id: ReplicaId, down_ms: u64) -> bool {
-    if cluster.nodes[id.index()].service.version > 1 {
+fn undo_recovery(world: &mut EndToEnd) -> bool {
+    let Some(before) = world.operator.before_recovery.clone() else { return false };
+    let cluster = &mut world.cluster;
+    let old = machines(cluster, |node| {
+        world.operator.abandoned.contains(&node.id)
+            && node.name_in(&before).is_some()
+            && !node.is_on
+            && node.error.is_none()
+    });
+    if before.floor == cluster.group.floor || 2 * old.len() <= before.members().count() {
         return false;
     }
-    cluster.stop(id, cluster.now + down_ms * 1_000);
-    cluster.nodes[id.index()].service = ServiceTable::of::<Second>();
+    for id in machines(cluster, |node| !old.contains(&node.id)) {
+        cluster.nodes[id.index()] = Node::new(id, newest_version(cluster));
+    }
+    world.oracle.members.on_undo(&before, &old);
+    old.into_iter().for_each(|id| cluster.switch_on(id, 0));
+    cluster.group = before;
+    cluster.counts.add(Feature::UndoneRecovery);
+    world.operator.abandoned.clear();
     true
 }
 
-fn held_by_running_replicas(cluster: &Replicas) -> Tags {
-    let mut held = Tags::default();
-    for host in cluster.nodes.iter().filter_map(|node| node.host.as_ref()) {
-        held.merge(&updates_of(&host.state().replica));
+/// Deletes the data directory of a machine, and starts a reader there.
+fn install(world: &mut EndToEnd, id: ReplicaId) {
+    world.operator.directory += 1;
+    world.operator.abandoned.remove(&id);
+    let mut node = Node::new(id, newest_version(&world.cluster));
+    node.directory = world.operator.directory;
+    world.cluster.nodes[id.index()] = node;
+    world.cluster.exchange_disk(id, SimDisk::default(), 0);
+}
+
+fn join(world: &mut EndToEnd, id: ReplicaId, address: SocketAddr, replacing: Option<MemberName>) {
+    install(world, id);
+    let node = &mut world.cluster.nodes[id.index()];
+    let replacing = replacing.map(|name| name.to_string());
+    node.applicant =
+        Some(Applicant { address: address.to_string(), directory: node.directory, replacing });
+}
+
+/// Starts the successor of the member on the machine `old`, unless no other member has the newest group.
+fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
+    let group = &world.cluster.group;
+    let has_other = world.cluster.nodes.iter().any(|node| {
+        node.id != old
+            && node.is_on
+            && node.name_in(group).is_some()
+            && world.oracle.members.epoch_of(node) == Some(group.epoch)
+    });
+    let Some(name) = member_at(&world.cluster, old) else { return false };
+    if has_other {
+        join(world, id, node_address(id), Some(name));
     }
-    held
+    has_other
+}
+
+// ---- wrong values ----
+
+/// Restarts a member with a changed value in its checkpoint.
+fn change_value(world: &mut EndToEnd, id: ReplicaId) -> bool {
+    let cluster = &mut world.cluster;
+    cluster.stop(id, cluster.now + 1_000);
+    let node = &mut cluster.nodes[id.index()];
+    let entry = Entry { version: node.service.version, ..Entry::new(WRONG, Payload::Noop) };
+    let op = if entry.version == 1 { entry.erased() } else { ErasedOp::new::<Second>(entry) };
+    let zero = cluster.config.membership.zero();
+    let record = LogRecord::new(
+        ReplicaId(0),
+        zero.with(ReplicaId(0), 1),
+        plain_update(ClientId(0), zero, op),
+    );
+    let identity = cluster.config.identity_of(node.service, node.entry());
+    let disk = node.disk.clone().expect("the member has run");
+    let storage =
+        FileStorage::on(disk, &identity, None).expect("it has just served").with_extent(EXTENT);
+    let manager = node.manager(&cluster.config);
+    // This fails if the service panics on a stored update.
+    let Ok(disk) = conversion::rewrite(node.service, storage, &manager, &identity, |replica| {
+        replica.causal.value.apply(&record)
+    }) else {
+        return false;
+    };
+    node.disk = Some(disk);
+    world.oracle.members.on_wrong_value();
+    true
+}
+
+/// Runs `chinwag repair`. Returns whether it has replaced the value.
+fn repair(
+    world: &mut EndToEnd,
+    name: MemberName,
+    from: Option<MemberName>,
+) -> Result<bool, CommandError> {
+    let repair = Repair { name, from, patience: PATIENCE };
+    let is_replaced =
+        with_survey(world, |console, survey| repair.run(console, &survey))?.backup.is_some();
+    if is_replaced {
+        world.cluster.counts.add(Feature::Repair);
+    }
+    Ok(is_replaced)
+}
+
+/// Gives all replicas the right value, if any member still has it.
+fn repair_values(world: &mut EndToEnd) -> Result<(), String> {
+    let cluster = &world.cluster;
+    let is_wrong = |node: &Node| node.replica().is_some_and(|own| Ledger::of(own.value()).is_wrong);
+    let find = |wrong| {
+        let mut members =
+            cluster.nodes.iter().filter(|node| node.name.is_some() && is_wrong(node) == wrong);
+        members.find_map(|node| node.name_in(&cluster.group))
+    };
+    let right = find(false);
+    if let (Some(name), Some(_)) = (find(true), right) {
+        // The wrong value can have a majority, or none can.
+        let result = match repair(world, name, None) {
+            Ok(true) => Ok(true),
+            Ok(false) | Err(_) => repair(world, name, right),
+        };
+        return Err(format!("`repair` replaces a wrong value: {result:?}"));
+    }
+    // No audit covers a reader, and no command repairs one.
+    let has_data = |node: &Node| node.host.as_ref().is_some_and(|host| !host.awaits_data());
+    let differing = machines(cluster, |node| {
+        is_reader(node) && has_data(node) && is_wrong(node) == right.is_some()
+    });
+    differing.iter().for_each(|id| install(world, *id));
+    if differing.is_empty() {
+        Ok(())
+    } else {
+        Err("a new reader gets the value of the members".into())
+    }
+}
+
+// ---- backups, old copies and upgrades ----
+
+fn back_up(world: &mut EndToEnd, source: ReplicaId) -> bool {
+    let Some(backup) = Console::open(world).backup(source) else { return false };
+    world.cluster.counts.add(Feature::Backup);
+    world.operator.backup = Some(backup);
+    true
+}
+
+/// Stops all members, and starts each founder within this time on a new directory from the latest backup.
+fn restore(world: &mut EndToEnd, within_ms: u64) -> bool {
+    let EndToEnd { cluster, oracle, operator, .. } = world;
+    let Some(backup) = &operator.backup else { return false };
+    // Only the corrected service can restore an update on which the first one panics.
+    let service =
+        if operator.must_upgrade { ServiceTable::of::<Second>() } else { cluster.config.service };
+    let updates = updates_of(&backup.replica(service).expect("a backup can be read"));
+    cluster.log(|| format!("the cluster is restored with {updates:?}"));
+    for id in machines(cluster, |node| !is_reader(node)) {
+        cluster.nodes[id.index()] = Node::new(id, service);
+    }
+    for id in cluster.config.membership.members() {
+        let after_ms = operator.random.between(1, within_ms.max(1));
+        let identity = cluster.config.identity_of(service, id);
+        let directory = operator.random.below(u64::MAX);
+        let start = EPOCH + cluster.now + u64::from(id.0);
+        let disk = backup.restore_on(service, SimDisk::default(), &identity, directory, start);
+        cluster.nodes[id.index()] = Node::founder(id, service);
+        cluster.exchange_disk(id, disk.expect("a backup can be restored"), after_ms);
+    }
+    oracle.on_restore(&updates);
+    cluster.group = cluster.config.founding_group();
+    cluster.counts.add(Feature::Restore);
+    operator.abandoned.clear();
+    operator.before_recovery = None;
+    operator.old_copy = None;
+    operator.must_restore = false;
+    true
+}
+
+fn start_old_copy(world: &mut EndToEnd, id: ReplicaId) -> bool {
+    let EndToEnd { cluster, oracle, operator, .. } = world;
+    if operator.old_copy.is_some() {
+        return false;
+    }
+    let Some(copy) = cluster.nodes[id.index()].backup.take() else { return false };
+    cluster.stop(id, cluster.now + 1_000);
+    oracle.on_old_copy(&held_by_running_replicas(cluster));
+    cluster.counts.add(Feature::OldCopy);
+    let newest = cluster.exchange_disk(id, copy, 1);
+    operator.old_copy = Some(OldCopy { replica: id, newest });
+    true
+}
+
+/// Puts the newest directory back, after the peers have refused the old copy.
+fn on_refused_copy(world: &mut EndToEnd, id: ReplicaId) {
+    let EndToEnd { cluster, oracle, operator, .. } = world;
+    cluster.counts.add(Feature::RefusedOldCopy);
+    match operator.old_copy.as_mut().and_then(|old_copy| old_copy.newest.take()) {
+        Some(newest) => {
+            oracle.on_old_copy(&held_by_running_replicas(cluster));
+            cluster.exchange_disk(id, newest, operator.random.between(1, 1_000));
+        }
+        // Peers have taken updates or confirmations from the copy, so now both directories lack some.
+        None => operator.must_restore = true,
+    }
+}
+
+/// Restores the cluster if `chinwag doctor` would advise that.
+fn restore_after_old_copy(world: &mut EndToEnd) -> Result<(), String> {
+    let members =
+        world.cluster.nodes.iter().filter(|node| node.name_in(&world.cluster.group).is_some());
+    let mut conflicts =
+        members.filter_map(|node| node.host.as_ref()).flat_map(|host| host.status().conflicts);
+    if conflicts.any(|(_, conflict)| conflict == Conflict::OtherHistory) {
+        world
+            .oracle
+            .expect(!world.oracle.is_causal(), "only an old copy causes different histories");
+        world.operator.must_restore |= world.operator.old_copy.is_some();
+    }
+    if !world.operator.must_restore {
+        return Ok(());
+    }
+    let running = machines(&world.cluster, |node| node.is_on);
+    if running.is_empty() {
+        return Err("only a replica that has lost state stops".into());
+    }
+    let source = world.operator.random.pick(&running);
+    if back_up(world, source) {
+        restore(world, 1_000);
+    }
+    Err("a running member gives a backup".into())
+}
+
+/// Restarts a machine with the second version of the service, unless it has that already.
+fn upgrade(world: &mut EndToEnd, id: ReplicaId, down_ms: u64) {
+    let cluster = &mut world.cluster;
+    world.operator.must_upgrade = true;
+    if cluster.nodes[id.index()].service.version == 1 {
+        cluster.stop(id, cluster.now + down_ms * 1_000);
+        cluster.nodes[id.index()].service = ServiceTable::of::<Second>();
+    }
 }
 
 /// Sends an update that depends on updates which another replica will never make, as any holder of a client
@@ -304,19 +571,51 @@ fn send_blocked_update(cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaI
         return false;
     }
     let (client, address) = cluster.open_socket(0);
-    let other = ReplicaId((id.0 + 1) % membership.replicas);
-    let serial = Serial::default();
-    let update = Update {
-        id: RequestId { client, serial },
-        period: 0,
-        acknowledged: serial,
-        prev: membership.zero().with(other, 2 * EPOCH),
-        op: oracle.new_blocked_update().erased(),
-        time_ms: 0,
-    };
+    let prev = membership.zero().with(ReplicaId((id.0 + 1) % membership.replicas), 2 * EPOCH);
+    let update = plain_update(client, prev, oracle.new_blocked_update().erased());
     let codec = cluster.codec.with_types();
     let bytes = codec.encode(Sender::FrontEnd(client), &Packet::Message(Message::Update(update)));
     cluster.send(address, node_address(id), bytes.expect("the update is short"));
     cluster.external_clients.remove(&address);
     true
+}
+
+// ---- helpers ----
+
+fn machines(cluster: &Replicas, is_wanted: impl Fn(&Node) -> bool) -> Vec<ReplicaId> {
+    cluster.nodes.iter().filter(|node| is_wanted(node)).map(|node| node.id).collect()
+}
+
+/// Returns the member with the address of a machine, even if its data directory is gone.
+fn member_at(cluster: &Replicas, id: ReplicaId) -> Option<MemberName> {
+    cluster.group.find(&node_address(id).to_string())
+}
+
+fn is_reader(node: &Node) -> bool {
+    node.name.is_none() && node.applicant.is_none()
+}
+
+fn plain_update(client: ClientId, prev: Timestamp, op: ErasedOp) -> Update {
+    let serial = Serial::default();
+    Update {
+        id: RequestId { client, serial },
+        period: 0,
+        acknowledged: serial,
+        prev,
+        op,
+        time_ms: 0,
+    }
+}
+
+fn newest_version(cluster: &Replicas) -> &'static ServiceTable {
+    let all = cluster.nodes.iter().map(|node| node.service);
+    all.max_by_key(|service| service.version).expect("a cluster has replicas")
+}
+
+fn held_by_running_replicas(cluster: &Replicas) -> Tags {
+    let mut held = Tags::default();
+    for replica in cluster.nodes.iter().filter_map(Node::replica) {
+        held.merge(&updates_of(replica));
+    }
+    held
 }

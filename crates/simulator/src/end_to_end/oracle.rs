@@ -1,35 +1,57 @@
 //! The guarantees that users and subscribers can observe, and the comparison of the final data.
 //!
-//! Only documented limits excuse a loss: a restore loses the updates after its backup, and an old copy of a
-//! directory loses those that no peer holds (`docs/recovery.md`).
+//! Only a decision of the operator excuses a loss. A restore loses the updates after its backup, a removal or
+//! a recovery those that no remaining member holds, and an old copy of a directory those that no peer holds.
 
+mod members;
+mod store;
+
+pub(super) use members::{unfinished_change, unfinished_work};
+
+use super::{Replicas, holder::Grants};
 use crate::{
     ledger::{Entry, FENCE, First, Ledger, Reading, Tags, entry},
-    plan::Plan,
+    node::Node,
+    outcome::{Counts, Feature},
+    plan::{Plan, STORE, Settings},
 };
-use chinwag_models::model::ServiceKind;
+use chinwag_models::{application::Payload, model::ServiceKind};
 use chinwag_node::{
     protocol::Replica,
     wire::{Notification, NotificationKind},
 };
-use chinwag_proto::{Order, Service};
+use chinwag_proto::{Order, ReplicaId, Service};
+use chinwag_services::StoreOp;
+use members::Members;
+use store::StoreOracle;
 
 pub(super) const OWN_RESULT: &str = "a client gets the result of its own request";
 
 pub(super) struct Oracle {
+    /// The true time, in microseconds.
+    pub now: u64,
+    pub members: Members,
+    pub grants: Grants,
+    store: StoreOracle,
+    /// Whether the service will panic on the next update of a user.
+    pub poisons_next: bool,
     serves: ServiceKind,
+    settings: Settings,
     /// For each update, the updates that its user knew.
     dependencies: Vec<Tags>,
+    /// For each update, the time at which it was first sent.
+    sent_at: Vec<u64>,
     queries: u32,
     /// The updates that were acknowledged, or were in a restored backup.
     durable: Tags,
     acknowledged_ordered: Tags,
     refused: Tags,
-    /// The updates that a restore or an old copy may have lost.
+    /// The updates that the operator may have given up.
     excused: Tags,
+    /// The updates that a restore has given up. A late copy can bring one back, but without any promise.
+    before_restore: Tags,
     /// The updates with false dependencies from a holder of a client key.
     blocked: Tags,
-    has_restored: bool,
     has_old_copy: bool,
     violation: Option<&'static str>,
 }
@@ -37,35 +59,66 @@ pub(super) struct Oracle {
 impl Oracle {
     pub fn new(plan: &Plan) -> Self {
         Self {
+            now: 0,
+            grants: Grants::default(),
+            members: Members::default(),
+            store: StoreOracle::default(),
+            poisons_next: false,
             serves: plan.serves,
+            settings: plan.settings,
             dependencies: Vec::new(),
+            sent_at: Vec::new(),
             queries: 0,
             durable: Tags::default(),
             acknowledged_ordered: Tags::default(),
             refused: Tags::default(),
             excused: Tags::default(),
+            before_restore: Tags::default(),
             blocked: Tags::default(),
-            has_restored: false,
             has_old_copy: false,
             violation: None,
         }
     }
 
     /// Returns the next update of a user that knows these updates.
-    pub fn new_update(&mut self, known: &Tags) -> Entry {
-        self.dependencies.push(known.clone());
-        let tag = self.dependencies.len() as u32 - 1;
-        // Every ninth operation writes the same register. Only there do dependencies decide the value.
-        let step = if self.serves == ServiceKind::Registers { 9 } else { 1 };
-        Entry { tag, ..entry(self.serves, step * tag) }
+    pub fn new_update(&mut self, user: u16, known: &Tags) -> Entry {
+        // A user that waits for the vote makes no causal updates, so only some users do so.
+        let orders = self.settings.ordered == 1 && user.is_multiple_of(3);
+        let tag = self.new_tag(known);
+        let entry = match tag % 5 {
+            1 if orders => Entry::new(tag, Payload::Ordered),
+            3 if orders => Entry::new(tag, Payload::Immediate),
+            _ if self.serves == STORE => {
+                Entry::of_store(tag, self.store.new_op(tag, self.settings.lease_ms))
+            }
+            // Each register gets a few writes, because only then do dependencies decide its last value.
+            _ if self.serves == ServiceKind::Registers => {
+                let put = StoreOp::Put { key: (tag / 4).to_string(), value: tag.to_string() };
+                Entry::new(tag, Payload::Register(put))
+            }
+            _ => entry(self.serves, tag),
+        };
+        Entry { tag, is_poison: std::mem::take(&mut self.poisons_next), ..entry }
+    }
+
+    /// Returns the next update of a program that uses the lock.
+    pub fn new_lock_update(&mut self, op: StoreOp) -> Entry {
+        self.store.on_sent(&op);
+        Entry::of_store(self.new_tag(&Tags::default()), op)
     }
 
     /// Returns the next causal update, which may stay blocked forever.
     pub fn new_blocked_update(&mut self) -> Entry {
-        let tag = self.new_update(&Tags::default()).tag;
+        let tag = self.new_tag(&Tags::default());
         self.blocked.add(tag);
         // The first operation of every service is causal.
         Entry { tag, ..entry(self.serves, 0) }
+    }
+
+    fn new_tag(&mut self, known: &Tags) -> u32 {
+        self.dependencies.push(known.clone());
+        self.sent_at.push(self.now);
+        self.dependencies.len() as u32 - 1
     }
 
     /// Returns a query that no other request has.
@@ -74,7 +127,11 @@ impl Oracle {
         self.queries
     }
 
-    pub fn on_acknowledged(&mut self, entry: &Entry) {
+    pub fn on_acknowledged(&mut self, counts: &mut Counts, entry: &Entry) {
+        counts.add(Feature::Acknowledgement);
+        if let Some(op) = entry.store_op() {
+            self.store.on_granted(counts, entry.tag, op, self.sent_at[entry.tag as usize]);
+        }
         self.durable.add(entry.tag);
         if First::order(entry) != Order::Causal {
             self.acknowledged_ordered.add(entry.tag);
@@ -87,7 +144,28 @@ impl Oracle {
 
     pub fn on_session_refused(&mut self) {
         // An old copy can be from before the cluster had its secret.
-        self.expect(self.has_restored || self.has_old_copy, "only a restore ends a session");
+        self.expect(self.members.has_lost() || self.has_old_copy, "only a loss ends a session");
+    }
+
+    /// Checks the state of a machine after a step of its host.
+    pub fn check_step(&mut self, cluster: &mut Replicas, id: ReplicaId) -> Result<(), String> {
+        if !self.members.check_step(cluster, id, self.has_old_copy)? {
+            return Ok(());
+        }
+        self.excused.merge(self.members.given_up());
+        let replica = cluster.nodes[id.index()].replica().expect("the host has taken a step");
+        let ledger = Ledger::of(replica.value());
+        let applied = ledger.applied();
+        if applied.iter().count() < ledger.ran.len() {
+            return Err("an update is applied at most once".into());
+        }
+        let Some(store) = ledger.store() else { return Ok(()) };
+        self.store.check(cluster.now, store, &applied.without(&self.excused))
+    }
+
+    /// Returns the number of acknowledged updates that this replica lacks.
+    pub fn lost_count(&self, replica: &Replica) -> u64 {
+        self.durable.without(&updates_of(replica)).iter().count() as u64
     }
 
     /// Notes that a directory was exchanged, while the other replicas hold these updates.
@@ -98,8 +176,9 @@ impl Oracle {
 
     /// Notes that the cluster continues with these updates.
     pub fn on_restore(&mut self, restored: &Tags) {
-        self.has_restored = true;
+        self.members.on_restore();
         self.excuse_all_except(restored);
+        self.before_restore = self.excused.clone();
         self.durable.merge(restored);
     }
 
@@ -120,14 +199,25 @@ impl Oracle {
         self.acknowledged_ordered.without(&self.excused)
     }
 
+    /// Checks that a fresh read reflects the ordered updates that were acknowledged when it began.
+    pub fn check_fresh(&mut self, answer: &Reading, acknowledged: &Tags) {
+        let is_fresh = acknowledged.without(&self.excused).within(&answer.applied);
+        self.expect(
+            is_fresh || !self.is_causal(),
+            "a fresh read reflects all acknowledged ordered updates",
+        );
+    }
+
     pub fn check_answer(&mut self, query: u32, answer: &Reading, required: &Tags) {
         self.expect(answer.query == query, OWN_RESULT);
         if self.is_causal() {
-            // A fresh read can have begun before a restore.
-            let required = required.without(&self.acknowledged_ordered.meet(&self.excused));
+            self.expect(
+                required.without(&self.excused).within(&answer.applied),
+                "a read reflects everything its session has seen",
+            );
             self.expect(
                 required.within(&answer.applied),
-                "a read reflects everything its session has seen",
+                "a session that has seen a lost update gets an error",
             );
             let is_closed =
                 answer.applied.iter().all(|tag| self.has_dependencies(tag, &answer.applied));
@@ -144,6 +234,10 @@ impl Oracle {
     ) {
         let mut seen = before.cloned().unwrap_or_default();
         let Some(answer) = &notification.answer else { return };
+        if notification.kind == NotificationKind::TooOld && self.is_causal() {
+            let has_all = seen.meet(&self.excused).within(&answer.applied);
+            self.expect(has_all, "a subscriber that has seen a lost update gets an error");
+        }
         self.check_answer(query, answer, &seen);
         if !self.is_causal() {
             return;
@@ -174,7 +268,11 @@ impl Oracle {
     }
 
     /// Returns the property that would be violated if the run ended with these replicas.
-    pub fn check_final_data(&self, replicas: &[&Replica]) -> Option<&'static str> {
+    pub fn check_final_data(
+        &self,
+        cluster: &Replicas,
+        replicas: &[&Replica],
+    ) -> Option<&'static str> {
         let digest = |replica: &Replica| replica.value().digest(&replica.applied_ts()).ok();
         let first = replicas[0];
         let applied = Ledger::of(first.value()).applied();
@@ -183,26 +281,48 @@ impl Oracle {
         // An update stays blocked if it depends on one that an old copy has lost.
         let present = if self.is_causal() { &applied } else { &held };
         let all = |holds: &dyn Fn(&Replica) -> bool| replicas.iter().all(|replica| holds(replica));
+        let mut required = self.durable.without(&self.excused);
+        let mut promised = Tags::default();
+        if self.is_causal() {
+            required.merge(&self.durable.meet(&self.members.kept(&cluster.group)));
+            promised = self
+                .durable
+                .meet(&self.members.of_present_history(&cluster.group))
+                .without(&self.before_restore);
+        }
+        let has_spare_copies = self.members.removals() < self.settings.ack_replicas;
+        let members =
+            cluster.nodes.iter().filter(|node| node.name.is_some()).filter_map(Node::replica);
+        let blocked_max = members.map(Replica::pending_count).max();
         let properties = [
             (
-                all(&|r| {
-                    Ledger::of(r.value()).ran.len()
-                        == Ledger::of(r.value()).applied().iter().count()
-                }),
-                "an update is applied at most once",
+                all(&|r| Some(r.pending_count()) <= blocked_max),
+                "a reader applies all that the members apply",
             ),
             (all(&|r| r.value_ts() == first.value_ts()), "idle replicas are equal"),
             (
                 all(&|r| digest(r) == digest(first)),
                 "replicas with equal timestamps have equal data",
             ),
-            (self.durable.without(&self.excused).within(present), "no acknowledged update is lost"),
-            (self.refused.meet(&held).iter().count() == 0, "a refused update has no effect"),
             (
                 !self.is_causal() || waiting.within(&self.blocked),
                 "only updates with false dependencies stay blocked",
             ),
+            (required.without(&self.blocked).within(present), "no acknowledged update is lost"),
+            (
+                promised.meet(&self.acknowledged_ordered).within(present),
+                "an ordered update survives the loss of a minority",
+            ),
+            (
+                !has_spare_copies || promised.without(&self.blocked).within(present),
+                "an update survives fewer losses than `ack_replicas`",
+            ),
+            (self.refused.meet(&held).iter().count() == 0, "a refused update has no effect"),
             (all(&|r| r.log_len() == r.pending_count()), "only blocked records stay in the logs"),
+            (
+                Ledger::of(first.value()).store().is_none_or(store::has_expired),
+                "every deadline eventually passes",
+            ),
         ];
         properties.into_iter().find(|(holds, _)| !holds).map(|(_, name)| name)
     }

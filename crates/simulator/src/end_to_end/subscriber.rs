@@ -83,6 +83,14 @@ impl Subscriber {
         }
     }
 
+    /// Starts the process again with an edited file, if it cannot find the cluster.
+    pub fn restart_if_stranded(&mut self, cluster: &mut Replicas) {
+        if self.connection.is_stranded(cluster) {
+            cluster.counts.add(Feature::Stranded);
+            self.restart(cluster, 0);
+        }
+    }
+
     pub fn has_seen(&self, applied: &Tags) -> bool {
         self.seen.as_ref().is_some_and(|seen| applied.within(seen))
     }

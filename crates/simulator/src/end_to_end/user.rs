@@ -6,11 +6,12 @@ use super::{
     oracle::{OWN_RESULT, Oracle},
 };
 use crate::{
-    ledger::{First, Tags},
+    ledger::{Entry, First, Tags},
     outcome::Feature,
     plan::{Action, Plan},
     random::Random,
 };
+use chinwag_models::application::Payload;
 use chinwag_node::{
     session::{ClientError, Output},
     wire::{SessionError, SessionToken},
@@ -39,7 +40,7 @@ pub(super) struct User {
     random: Random,
     session: UserSession,
     queue: VecDeque<Action>,
-    /// Whether the last update, which must succeed, is still to be sent.
+    /// Whether the last request, which must succeed, is still to be sent.
     has_probe: bool,
     call: Option<Call>,
     /// The number in the last idempotency key.
@@ -52,6 +53,8 @@ struct Call {
     request: Request,
     /// The updates that an answer must reflect.
     required: Tags,
+    /// The ordered updates of all users that were acknowledged before the call.
+    ordered: Tags,
     purpose: Purpose,
     attempts: u32,
     is_sent: bool,
@@ -123,7 +126,13 @@ impl User {
             } else if std::mem::take(&mut self.has_probe) {
                 // The session can depend on lost updates.
                 self.session = UserSession::default();
-                let call = self.prepare(Action::KeyedUpdate, oracle);
+                let mut call = self.prepare(self.probe(), oracle);
+                // A write could replace the very values in which the replicas differ.
+                if let Some(call) = &mut call
+                    && let Body::Update { entry, .. } = &mut call.request.body
+                {
+                    *entry = Entry::new(entry.tag, Payload::Noop);
+                }
                 self.call = call.map(|call| Call { purpose: Purpose::Probe, ..call });
             } else {
                 return;
@@ -153,29 +162,31 @@ impl User {
         gateways[self.gateway].accept(cluster, self.number, &call.request);
     }
 
+    /// A fresh read needs an ordered update, so it shows that a majority votes.
+    fn probe(&self) -> Action {
+        if self.number == 1 { Action::FreshQuery } else { Action::KeyedUpdate }
+    }
+
     fn prepare(&mut self, action: Action, oracle: &mut Oracle) -> Option<Call> {
         let mut tokens = self.session.tokens.clone();
-        let mut required = self.session.known.clone();
+        let required = self.session.known.clone();
         let mut purpose = Purpose::Ordinary;
         let body = match action {
             Action::Update | Action::Independent => {
-                Body::Update { entry: oracle.new_update(&required), key: None }
+                Body::Update { entry: oracle.new_update(self.number, &required), key: None }
             }
             Action::KeyedUpdate | Action::ReusedKey => {
                 self.key_number += u64::from(action == Action::KeyedUpdate);
                 let key = format!("user-{};n={}", self.number, self.key_number);
-                Body::Update { entry: oracle.new_update(&required), key: Some(key) }
+                Body::Update { entry: oracle.new_update(self.number, &required), key: Some(key) }
             }
             Action::ForgedUpdate => {
                 forge(tokens.first_mut()?);
                 purpose = Purpose::Forgery;
-                Body::Update { entry: oracle.new_update(&required), key: None }
+                Body::Update { entry: oracle.new_update(self.number, &required), key: None }
             }
             Action::Query => Body::Query { query: oracle.new_query(), is_fresh: false },
-            Action::FreshQuery => {
-                required.merge(&oracle.acknowledged_ordered_updates());
-                Body::Query { query: oracle.new_query(), is_fresh: true }
-            }
+            Action::FreshQuery => Body::Query { query: oracle.new_query(), is_fresh: true },
             Action::NewSession => {
                 self.session = UserSession::default();
                 return None;
@@ -183,7 +194,8 @@ impl User {
             Action::Tell(_) => return None,
         };
         let request = Request { tokens, body };
-        Some(Call { request, required, purpose, attempts: 0, is_sent: false, deadline: 0 })
+        let ordered = oracle.acknowledged_ordered_updates();
+        Some(Call { request, required, ordered, purpose, attempts: 0, is_sent: false, deadline: 0 })
     }
 
     pub fn on_response(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, response: Response) {
@@ -240,7 +252,7 @@ impl User {
         let mut known = Tags::default();
         match (&call.request.body, output) {
             (Body::Update { entry, .. }, Some(Output::Acknowledged(_))) => {
-                oracle.on_acknowledged(entry);
+                oracle.on_acknowledged(&mut cluster.counts, entry);
                 known.add(entry.tag);
                 if call.attempts > 2 || call.attempts == 2 && !self.session.tokens.is_empty() {
                     cluster.counts.add(Feature::RepeatedKey);
@@ -249,10 +261,11 @@ impl User {
             (Body::Query { query, is_fresh }, Some(Output::Answer { answer, .. })) => {
                 let answer = answer.into_typed::<First>();
                 oracle.check_answer(*query, &answer, &call.required);
-                known = answer.applied;
                 if *is_fresh {
+                    oracle.check_fresh(&answer, &call.ordered);
                     cluster.counts.add(Feature::FreshRead);
                 }
+                known = answer.applied;
             }
             (Body::Update { .. }, None) => {}
             _ => oracle.expect(false, OWN_RESULT),

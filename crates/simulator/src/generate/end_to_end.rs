@@ -1,9 +1,9 @@
 //! Generates the plans of end-to-end runs.
 
-use super::{BANK, SMALL_MS, faults, late_ms, log_limit};
+use super::{BANK, SMALL_MS, faults, late_ms, log_limit, operator::Schedule};
 use crate::{
     fault::{Fault, Kind},
-    plan::{Action, GATEWAYS_MAX, Operation, Plan, Settings},
+    plan::{Action, GATEWAYS_MAX, Operation, Plan, STORE, Settings},
     random::Random,
 };
 use chinwag_models::model::ServiceKind;
@@ -11,17 +11,17 @@ use chinwag_node::wire::DurabilityLevel;
 
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::of(&[seed, 0xe2e]);
-    let replicas = random.pick(&[1, 2, 2, 3, 3, 3, 3, 4, 5]);
-    // The tests name seeds that were found with this number drawn.
-    if replicas > 2 {
-        random.chance(150);
-    }
+    let replicas = random.pick(&[1, 2, 2, 3, 3, 3, 3, 4, 5, 5]);
     let mut settings = Settings {
         replicas,
         clients: random.between(2, 5),
         copies: random.pick(&[1, 1, 1, 2]),
         batch: random.pick(&[0, 0, 0, 1, 4]),
-        ack_replicas: if random.chance(100) { random.between(1, replicas) } else { 1 },
+        ack_replicas: if random.chance(200) {
+            replicas.min(random.pick(&[2, 2, 2, 3, 5]))
+        } else {
+            1
+        },
         faults_end_ms: SMALL_MS,
         loss: random.pick(&[0, 0, 20, 100, 300]),
         duplicate: random.pick(&[0, 0, 50, 300]),
@@ -32,8 +32,17 @@ pub(super) fn plan(seed: u64) -> Plan {
         reject_missing: random.chance(100).into(),
         gateways: random.between(1, GATEWAYS_MAX.into()),
         subscribers: random.below(3),
+        fragment: random.pick(&[0, 0, 0, 0, 1, 3]),
+        backlog: random.pick(&[0, 0, 0, 5, 15]),
+        audit_s: random.chance(200).into(),
+        ordered: random.chance(400).into(),
         ..Settings::default()
     };
+    if settings.backlog > 0 {
+        // Requests arrive when their periods have ended.
+        settings.late = 20;
+    }
+    let of_operator = Schedule::generate(random, &mut settings);
     if random.chance(300) {
         settings.log_records_max = log_limit(random, &settings);
     }
@@ -44,12 +53,24 @@ pub(super) fn plan(seed: u64) -> Plan {
         ServiceKind::Set,
         ServiceKind::Counter,
         BANK,
+        STORE,
+        STORE,
+        STORE,
     ]);
+    if serves == STORE {
+        settings.lease_ms = random.pick(&[300, 1_000, 2_500, 2_500, 6_000]);
+        settings.holders = random.between(1, 3);
+    }
     // A fresh read is an ordered update, and these need this level.
     let level = DurabilityLevel::Fsync;
     let operations = operations(random, &settings);
-    let mut faults = faults(random, &settings, level, SMALL_MS);
+    let mut faults = faults(random, &settings, level, settings.faults_end_ms);
     faults.retain(|fault| !fault.kind.needs_checker() && fault.kind != Kind::CopyDisk);
+    if serves == STORE {
+        // Leases assume that the clock of the leader does not run fast.
+        faults.retain(|fault| ![Kind::Jump, Kind::Drift].contains(&fault.kind));
+    }
+    faults.extend(of_operator);
     add_faults(random, &settings, &mut faults);
     faults.sort_by_key(|fault| fault.at_ms);
     Plan { seed, settings, serves, level, operations, faults }
@@ -66,8 +87,8 @@ fn operations(random: &mut Random, settings: &Settings) -> Vec<Operation> {
     // Some programs keep their session, and others make a new client for each request.
     let new_sessions = random.pick(&[0, 100, 900]);
     let mut operations = Vec::new();
-    for _ in 0..random.between(20, 100) {
-        let at_ms = random.below(SMALL_MS);
+    for _ in 0..random.between(20, 100) * settings.faults_end_ms / SMALL_MS {
+        let at_ms = random.below(settings.faults_end_ms);
         let client = random.below(settings.clients) as u16;
         let action = match random.pick(&actions) {
             Action::Tell(_) => Action::Tell((client + 1) % settings.clients as u16),
@@ -84,18 +105,22 @@ fn operations(random: &mut Random, settings: &Settings) -> Vec<Operation> {
 
 fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
     let any = |random: &mut Random, kind| Fault {
-        at_ms: random.between(1_000, SMALL_MS),
+        at_ms: random.between(1_000, settings.faults_end_ms),
         kind,
         target: random.below(settings.replicas) as u16,
         amount: 0,
-        duration_ms: random.pick(&[10, 300, 2_000]),
+        duration_ms: random.pick(&[10, 300, 2_000, 4_000]),
     };
     for (kind, permille) in [
         (Kind::KillGateway, 400),
         (Kind::Resubscribe, 600),
         (Kind::BlockedUpdate, 200),
         (Kind::CrashStart, 150),
-        (Kind::Upgrade, 250),
+        (Kind::Upgrade, 200),
+        (Kind::Poison, 150),
+        (Kind::CrashLeader, 300),
+        (Kind::PauseLeader, 300),
+        (Kind::IsolateLeader, 300),
     ] {
         let count = if random.chance(permille) { random.between(1, 4) } else { 0 };
         for _ in 0..count {
@@ -109,27 +134,22 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
         let amount = isolating(fault.target, settings);
         faults.push(Fault { amount, duration_ms: random.between(1_000, 5_000), ..fault });
     }
-    for (saving, using) in [(Kind::Backup, Kind::Restore), (Kind::CopyDisk, Kind::OldCopy)] {
-        if !random.chance(250) {
-            continue;
-        }
-        let saved = Fault { at_ms: random.between(1_000, SMALL_MS / 2), ..any(random, saving) };
-        let used =
-            Fault { at_ms: saved.at_ms + random.between(200, SMALL_MS / 3), kind: using, ..saved };
-        faults.extend([saved, used]);
-        if using == Kind::Restore && random.chance(300) {
-            faults.push(Fault { at_ms: used.at_ms + random.between(1, 3_000), ..used });
-        }
-        if using == Kind::OldCopy && random.chance(600) {
+    // An old copy ends the guarantees that the checks of group records and leases rely on.
+    if settings.spares + settings.backlog + settings.lease_ms == 0 && random.chance(700) {
+        let saved =
+            Fault { at_ms: random.between(1_000, SMALL_MS / 2), ..any(random, Kind::CopyDisk) };
+        let at_ms = saved.at_ms + random.between(200, SMALL_MS / 3);
+        faults.extend([saved, Fault { at_ms, kind: Kind::OldCopy, ..saved }]);
+        if random.chance(600) {
             // Without its peers, the copy soon accepts updates.
-            let amount = isolating(used.target, settings);
+            let amount = isolating(saved.target, settings);
             let duration_ms = random.between(1_000, 5_000);
             faults.push(Fault {
-                at_ms: used.at_ms - 1,
+                at_ms: at_ms - 1,
                 kind: Kind::Partition,
                 amount,
                 duration_ms,
-                ..used
+                ..saved
             });
         }
     }
@@ -137,5 +157,5 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
 
 /// Returns the side of a partition that has this replica and every second process outside the cluster.
 fn isolating(replica: u16, settings: &Settings) -> u64 {
-    1 << replica | 0x5555 << settings.replicas & 0xffff
+    1 << replica | 0x5555 << settings.machines() & 0xffff
 }

@@ -4,7 +4,7 @@ use crate::{
     fault::{Fault, Kind},
     plan::{
         Action, BANK, CLIENTS_MAX, INTEREST, LINES_MAX, MILLISECONDS_MAX, Operation, PLAN_BEGINS,
-        Plan, Settings,
+        Plan, STORE, Settings,
     },
 };
 use chinwag_models::model::ServiceKind;
@@ -19,6 +19,7 @@ const SERVICES: &[(ServiceKind, &str)] = &[
     (ServiceKind::Board, "board"),
     (BANK, "bank"),
     (INTEREST, "interest"),
+    (STORE, "store"),
 ];
 
 const LEVELS: &[(DurabilityLevel, &str)] = &[

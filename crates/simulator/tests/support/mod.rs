@@ -2,7 +2,9 @@
 
 pub mod blocking;
 pub mod typed;
+pub mod world;
 
+use chinwag_models::mutants::Variant;
 use chinwag_simulator::{
     End, Plan,
     mutations::{self, Mutation},
@@ -12,7 +14,7 @@ use chinwag_simulator::{
 /// The seeded bug of this name.
 pub fn mutation(name: &str) -> Mutation {
     let found = mutations::all().into_iter().find(|(known, ..)| *known == name);
-    found.expect("the table has it").1
+    found.map_or_else(|| Mutation::Protocol(Variant::with_bug(name)), |(_, mutation, _)| mutation)
 }
 
 /// Returns the property that the plan violates with this bug, if any.
@@ -24,16 +26,22 @@ pub fn violation(plan: &Plan, name: &str) -> Option<String> {
 }
 
 /// How many seeds [`find`] tries.
-const SEEDS_MAX: u64 = 1_000;
+pub const SEEDS_MAX: u64 = 1_000;
 
 /// Returns the first random plan from the seed `hint` on that violates this property with this bug.
 ///
 /// Every change of a schedule changes the seeds that find a bug. A good hint only saves time, and the output
 /// names the best one.
 pub fn find(name: &str, hint: u64, property: &str) -> Plan {
-    let mut plans = (hint..hint + SEEDS_MAX).map(|seed| Plan::of_seed(seed, false));
-    let found =
-        plans.find(|plan| violation(plan, name).is_some_and(|what| what.starts_with(property)));
+    find_in(|seed| Plan::of_seed(seed, false), name, hint, property)
+}
+
+/// Does [`find`] among the plans of this generator. A plan counts only if it passes without the bug.
+pub fn find_in(generate: fn(u64) -> Plan, name: &str, hint: u64, property: &str) -> Plan {
+    let found = (hint..hint + SEEDS_MAX).map(generate).find(|plan| {
+        violation(plan, name).is_some_and(|what| what.starts_with(property))
+            && !matches!(run(plan, None, false).end, End::Violated(_))
+    });
     let plan = found
         .unwrap_or_else(|| panic!("no seed from {hint} shows that `{name}` violates `{property}`"));
     println!("seed {} finds `{name}`", plan.seed);

@@ -1,0 +1,407 @@
+//! The checks of group records, and of the data that each member has made durable.
+
+use super::updates_of;
+use crate::{
+    cluster::{machine_of, node_address},
+    end_to_end::Replicas,
+    ledger::{Entry, FENCE, Ledger, Tags},
+    node::Node,
+    outcome::Feature,
+};
+use chinwag_node::protocol::{Change, Replica};
+use chinwag_proto::{
+    Group, Member, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timestamp,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// More equal renewals in a row mean a loop.
+const IDLE_RENEWALS_MAX: u32 = 100;
+
+/// A machine, and the number of a data directory on it.
+type Directory = (ReplicaId, u32);
+
+/// The facts since the last restore.
+#[derive(Default)]
+pub struct Members {
+    /// Each recovery begins a further history. The key is its [`Group::floor`].
+    histories: BTreeMap<u64, History>,
+    /// The last durable state of each directory, also of deleted ones.
+    stored: BTreeMap<Directory, Stored>,
+    given_up: Tags,
+    /// The names of all members that have joined.
+    names: BTreeSet<MemberName>,
+    /// The members that have left since the last recovery, and so have handed over their updates.
+    left: BTreeSet<Directory>,
+    /// The number of members that were removed as lost since the last recovery.
+    removals: u64,
+    /// The number of restores, and of beginnings and ends of recoveries.
+    disasters: u64,
+    /// The number of group records in a row that differ only in their epochs.
+    idle_renewals: u32,
+    has_wrong_value: bool,
+    /// The newest directory at the time when an audit outvoted a wrong value.
+    outvoted_at: Option<u32>,
+}
+
+/// The decisions on which all members must agree.
+#[derive(Default)]
+struct History {
+    groups: BTreeMap<u64, Group>,
+    records: BTreeMap<RecordKey, RequestId>,
+    /// The longest [`Ledger::ordered`].
+    ordered: Vec<(u32, u64)>,
+    /// The updates that were first stored in this history.
+    updates: Tags,
+    /// Whether the operator has agreed to a recovery. The survivors can then decide a position again.
+    is_given_up: bool,
+}
+
+#[derive(Clone, PartialEq)]
+struct Stored {
+    epoch: u64,
+    replica_ts: Timestamp,
+    value_ts: Timestamp,
+    /// The updates that the replica has stored as a member, before it began to leave.
+    updates: Tags,
+    is_member: bool,
+}
+
+impl Members {
+    /// Checks the changes of a machine as soon as they are durable. Returns whether there were any. After an
+    /// old copy, members can differ and go back.
+    pub(super) fn check_step(
+        &mut self,
+        cluster: &mut Replicas,
+        id: ReplicaId,
+        has_old_copy: bool,
+    ) -> Result<bool, String> {
+        let node = &mut cluster.nodes[id.index()];
+        if node.disk().is_none_or(|disk| disk.dirty) {
+            return Ok(false);
+        }
+        let changes: Vec<_> = node.written.take().into_iter().flatten().collect();
+        if !has_old_copy && cluster.plan.settings.audit_s > 0 {
+            self.check_audit(cluster, id)?;
+        }
+        let node = &cluster.nodes[id.index()];
+        let replica = node.replica().expect("a running host has the disk");
+        let before = self.stored.get(&(id, node.directory)).cloned();
+        let mut now = Stored {
+            epoch: replica.epoch(),
+            replica_ts: replica.replica_ts().clone(),
+            value_ts: replica.value_ts().clone(),
+            updates: before.as_ref().map(|before| before.updates.clone()).unwrap_or_default(),
+            is_member: node.name.is_some(),
+        };
+        if changes.is_empty() && before.as_ref() == Some(&now) {
+            return Ok(false);
+        }
+        let Some(name) = node.name else {
+            let was_empty = before.is_none_or(|before| before.value_ts.weight() == 0);
+            if was_empty && now.value_ts.weight() > 0 && !node.is_applying() {
+                cluster.counts.add(Feature::Reader);
+            }
+            self.stored.insert((id, node.directory), now);
+            return Ok(true);
+        };
+        let updates = updates_of(replica);
+        let new =
+            self.histories.values().fold(updates.clone(), |new, old| new.without(&old.updates));
+        let history = self.histories.entry(floor_of(replica)).or_default();
+        history.updates.merge(&new);
+        history.is_given_up |= has_old_copy;
+        if !history.is_given_up {
+            history.check(replica, &changes)?;
+        }
+        if replica.leave().is_none() {
+            now.updates = updates;
+        }
+        if let Some(before) = before
+            && before.is_member
+            && !has_old_copy
+        {
+            if !now.replica_ts.covers(&before.replica_ts) {
+                return Err(format!("a member never loses a record: {name}"));
+            }
+            if changes.is_empty() && before.epoch < now.epoch && before.replica_ts != now.replica_ts
+            {
+                cluster.counts.add(Feature::Copy);
+            }
+        }
+        let directory = (id, node.directory);
+        let last_group = replica.group().cloned();
+        for change in changes {
+            match change {
+                Change::Enter { group, .. } => self.check_group(cluster, &group)?,
+                Change::Trim { .. } => cluster.counts.add(Feature::Trim),
+                Change::Log { records, .. } => {
+                    let entries = records.iter().map(|record| Entry::of(&record.update.op));
+                    for _ in
+                        entries.filter(|entry| entry.tag == FENCE && entry.store_op().is_some())
+                    {
+                        cluster.counts.add(Feature::Tick);
+                    }
+                }
+                _ => {}
+            }
+        }
+        if let Some(group) = last_group {
+            self.check_group(cluster, &group)?;
+        }
+        // This comes first, because the step of a recovery can give a lost ordered update a new position.
+        self.give_up_lost(&cluster.group);
+        self.stored.insert(directory, now);
+        self.give_up_lost(&cluster.group);
+        Ok(true)
+    }
+
+    fn check_audit(&mut self, cluster: &mut Replicas, id: ReplicaId) -> Result<(), String> {
+        let Node { host: Some(host), name: Some(_), directory, .. } = &cluster.nodes[id.index()]
+        else {
+            return Ok(());
+        };
+        let is_wrong = Ledger::of(host.state().replica.value()).is_wrong;
+        if is_wrong && self.outvoted_at.is_some_and(|newest| *directory > newest) {
+            return Err("an outvoted value never reaches a new member".into());
+        }
+        let Some(divergence) = host.status().divergence else { return Ok(()) };
+        if !self.has_wrong_value {
+            return Err(format!("no audit raises a false alarm: {divergence:?}"));
+        }
+        if is_wrong && divergence.is_outvoted && self.outvoted_at.is_none() {
+            self.outvoted_at = cluster.nodes.iter().map(|node| node.directory).max();
+            cluster.counts.add(Feature::Outvoted);
+        }
+        Ok(())
+    }
+
+    fn check_group(&mut self, cluster: &mut Replicas, group: &Group) -> Result<(), String> {
+        let history = self.histories.entry(group.floor).or_default();
+        let known = history.groups.entry(group.epoch).or_insert_with(|| group.clone());
+        if known != group && !history.is_given_up {
+            return Err(format!("each epoch has one group: {known} and {group}"));
+        }
+        if (group.floor, group.epoch) <= (cluster.group.floor, cluster.group.epoch) {
+            return Ok(());
+        }
+        cluster.log(|| format!("the group is {group}"));
+        let before = std::mem::replace(&mut cluster.group, group.clone());
+        if group.floor > before.floor {
+            cluster.counts.add(Feature::Recovery);
+            self.left.clear();
+            self.removals = 0;
+            self.disasters += 1;
+            // The operator has chosen the survivors with their values.
+            self.outvoted_at = None;
+            return Ok(());
+        }
+        let is_idle = Group { epoch: group.epoch, ..before.clone() } == *group;
+        self.idle_renewals = if is_idle { self.idle_renewals + 1 } else { 0 };
+        if self.idle_renewals > IDLE_RENEWALS_MAX {
+            return Err("renewals do not repeat without a change".into());
+        }
+        if group.period > before.period {
+            cluster.counts.add(Feature::Period);
+        }
+        for (name, member) in
+            before.members().filter(|(name, _)| group.name_of(name.id) != Some(*name))
+        {
+            if group.entries.get(name.id.index()).is_some_and(|now| now.state == MemberState::Free)
+            {
+                cluster.counts.add(Feature::Leave);
+                self.left.insert(directory_of(member));
+            } else {
+                cluster.counts.add(Feature::LostMember);
+                self.removals += 1;
+            }
+        }
+        for (name, member) in
+            group.members().filter(|(name, _)| before.name_of(name.id) != Some(*name))
+        {
+            if member.address.parse() != Ok(node_address(machine_of(member))) {
+                return Err("a wrong address never becomes a member".into());
+            }
+            if !self.names.insert(name) {
+                return Err(format!("a name is given only once: {name}"));
+            }
+            cluster.counts.add(Feature::Join);
+            if name.generation > 0 {
+                cluster.counts.add(Feature::ReusedEntry);
+            }
+        }
+        Ok(())
+    }
+
+    // ---- the decisions of the operator ----
+
+    pub(super) fn on_restore(&mut self) {
+        let Self { disasters, has_wrong_value, .. } = *self;
+        *self = Self { disasters: disasters + 1, has_wrong_value, ..Self::default() };
+    }
+
+    /// Notes that the operator has accepted the losses of a recovery.
+    pub fn on_recovery_confirmed(&mut self) {
+        self.histories.values_mut().for_each(|history| history.is_given_up = true);
+        self.disasters += 1;
+    }
+
+    /// Notes that the operator has deleted the directories of all other machines, to undo a recovery.
+    pub fn on_undo(&mut self, group: &Group, machines: &[ReplicaId]) {
+        self.on_recovery_confirmed();
+        let deleted: Vec<_> =
+            self.stored.extract_if(.., |(machine, _), _| !machines.contains(machine)).collect();
+        for (_, stored) in deleted {
+            self.given_up.merge(&stored.updates.without(&self.kept(group)));
+        }
+    }
+
+    pub fn on_wrong_value(&mut self) {
+        self.has_wrong_value = true;
+        self.outvoted_at = None;
+    }
+
+    // ---- the facts ----
+
+    pub fn disasters(&self) -> u64 {
+        self.disasters
+    }
+
+    pub(super) fn removals(&self) -> u64 {
+        self.removals
+    }
+
+    /// Returns whether the operator has ever accepted a loss.
+    pub(super) fn has_lost(&self) -> bool {
+        self.removals + self.disasters > 0
+    }
+
+    pub fn has_left(&self, node: &Node) -> bool {
+        self.left.contains(&(node.id, node.directory))
+    }
+
+    /// Returns the newest epoch that the data directory of a machine has reached as a member.
+    pub fn epoch_of(&self, node: &Node) -> Option<u64> {
+        let stored = self.stored.get(&(node.id, node.directory))?;
+        stored.is_member.then_some(stored.epoch)
+    }
+
+    /// Returns the updates that the members of this group have stored, or those that have left it.
+    pub(super) fn kept(&self, group: &Group) -> Tags {
+        let members = group.members().map(|(_, member)| directory_of(member));
+        let mut kept = Tags::default();
+        for stored in
+            members.chain(self.left.iter().copied()).filter_map(|one| self.stored.get(&one))
+        {
+            kept.merge(&stored.updates);
+        }
+        kept
+    }
+
+    /// Returns the updates that only lost members had at some time.
+    pub(super) fn given_up(&self) -> &Tags {
+        &self.given_up
+    }
+
+    fn give_up_lost(&mut self, group: &Group) {
+        if self.has_lost() {
+            let kept = self.kept(group);
+            for stored in self.stored.values() {
+                self.given_up.merge(&stored.updates.without(&kept));
+            }
+        }
+    }
+
+    /// Returns the updates that were made after the last recovery.
+    pub(super) fn of_present_history(&self, group: &Group) -> Tags {
+        match self.histories.get(&group.floor) {
+            Some(history) if !history.is_given_up => history.updates.clone(),
+            _ => Tags::default(),
+        }
+    }
+}
+
+impl History {
+    fn check(&mut self, replica: &Replica, changes: &[Change]) -> Result<(), String> {
+        let ordered = &Ledger::of(replica.value()).ordered;
+        self.ordered.extend(ordered.iter().skip(self.ordered.len()));
+        if !self.ordered.starts_with(ordered) {
+            return Err("ordered updates have one order, and immediate ones one place".into());
+        }
+        for change in changes {
+            let Change::Log { records, .. } = change else { continue };
+            for record in records {
+                let key = record.key();
+                if *self.records.entry(key).or_insert(record.update.id) != record.update.id {
+                    return Err(format!("each number and position has one record: {key:?}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the property about the members that would be violated if the run ended now.
+pub fn unfinished_change(cluster: &Replicas) -> Option<String> {
+    let group = &cluster.group;
+    first_violated(cluster, |node, replica| {
+        [
+            (node.name.is_none() || node.name == node.name_in(group), "a former member ends"),
+            (!node.is_applying(), "every join ends"),
+            (replica.epoch() == group.epoch, "all replicas enter the newest group"),
+            (replica.leave().is_none(), "every leave ends"),
+            (group.membership().lost == 0, "the entries of lost members are closed"),
+        ]
+    })
+}
+
+/// Returns the property about the work in the background that would be violated if the run ended now.
+pub fn unfinished_work(cluster: &Replicas) -> Option<String> {
+    let group = &cluster.group;
+    first_violated(cluster, |node, replica| {
+        let mut state = node.host.as_ref().expect("it has the replica").state().clone();
+        let manager = node.manager(&cluster.config);
+        // These requests wait for no vote. The host drops them after up to a minute.
+        for id in manager.stalled_requests(&state).collect::<Vec<_>>() {
+            state.give_up(id);
+        }
+        let mut peers = group.members().map(|(name, _)| name.id).filter(|id| *id != manager.id);
+        let is_reader = node.name.is_none();
+        // A reader can keep identifiers that all members have forgotten, and cannot end their period.
+        let awaits_period = is_reader
+            && replica.kept_periods().all(|period| group.is_live(manager.rules(), period));
+        let may_keep = cluster.plan.settings.backlog == 0 || awaits_period;
+        [
+            (!node.service.scope(|| manager.awaits_order(&state)), "every vote ends"),
+            (
+                may_keep || replica.recently_executed_count() < 2,
+                "the identifiers of old sessions expire",
+            ),
+            (
+                replica.period_of(manager.id) == replica.period(),
+                "all members reach the newest period",
+            ),
+            (is_reader || peers.all(|to| !manager.has_reason(&state, to)), "gossip ends"),
+        ]
+    })
+}
+
+/// Returns the earliest property that any running replica violates, because it is the most likely cause.
+fn first_violated<const N: usize>(
+    cluster: &Replicas,
+    properties: impl Fn(&Node, &Replica) -> [(bool, &'static str); N],
+) -> Option<String> {
+    let violated = cluster.nodes.iter().filter_map(|node| {
+        let all = properties(node, node.replica()?);
+        let rank = all.iter().position(|(holds, _)| !holds)?;
+        Some((rank, all[rank].1, node.id.0))
+    });
+    violated.min().map(|(_, property, machine)| format!("{property}: machine {machine}"))
+}
+
+fn floor_of(replica: &Replica) -> u64 {
+    replica.group().map_or(0, |group| group.floor)
+}
+
+fn directory_of(member: &Member) -> Directory {
+    (machine_of(member), member.directory)
+}

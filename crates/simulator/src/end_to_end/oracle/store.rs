@@ -1,0 +1,136 @@
+//! The updates of users of the store, and the checks of expiry, locks, conditions and batches. The checks use
+//! the replies, the values of replicas and the true time, and read no tick.
+
+use crate::{
+    ledger::Tags,
+    outcome::{Counts, Feature},
+};
+use chinwag_models::store::{LOCK, PAIR, PRESENCE, SETTING, texts, write};
+use chinwag_proto::Service;
+use chinwag_services::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The updates that have taken effect. Times are in microseconds of true time.
+#[derive(Default)]
+pub struct StoreOracle {
+    timed_writes: Vec<TimedWrite>,
+    /// The holders that have sent a release.
+    released: BTreeSet<String>,
+    /// The version that each granted write of [`SETTING`] has named. `None` stands for the absent key.
+    replaced: BTreeMap<u32, Option<Version>>,
+    /// The version of [`SETTING`] at the replica that was checked last.
+    version: Option<Version>,
+}
+
+/// An acknowledged write with a duration.
+struct TimedWrite {
+    tag: u32,
+    key: String,
+    text: String,
+    /// The end of the duration, from the moment at which the client first sent the write.
+    until: u64,
+}
+
+impl StoreOracle {
+    /// Returns the operation of a user.
+    pub(super) fn new_op(&self, tag: u32, ttl_ms: u64) -> StoreOp {
+        let changes = PAIR.map(|key| write(key, &tag.to_string(), None)).to_vec();
+        match tag % 9 {
+            0 | 3 | 6 => write(&format!("{PRESENCE}/{}", tag % 2), "here", Some(ttl_ms)),
+            1 | 7 => StoreOp::Batch { conditions: Vec::new(), changes },
+            2 => StoreOp::DeletePrefix("pair/".into()),
+            8 => StoreOp::Batch { conditions: vec![Condition::Absent(PAIR[0].into())], changes },
+            // The text stays the same, so only the version shows that another user has written.
+            _ => {
+                let condition = match self.version {
+                    Some(version) => {
+                        Condition::Version { key: SETTING.into(), any_of: vec![version] }
+                    }
+                    None => Condition::Absent(SETTING.into()),
+                };
+                StoreOp::Batch {
+                    conditions: vec![condition],
+                    changes: vec![write(SETTING, "on", None)],
+                }
+            }
+        }
+    }
+
+    /// Notes an update of the lock. After a release is sent, the lock can be free at any time.
+    pub(super) fn on_sent(&mut self, op: &StoreOp) {
+        if let (Some(Condition::Equals { value, .. }), StoreOp::Delete(_)) = parts(op) {
+            self.released.insert(value.clone());
+        }
+    }
+
+    /// Notes an update that has taken effect.
+    pub(super) fn on_granted(&mut self, counts: &mut Counts, tag: u32, op: &StoreOp, sent_at: u64) {
+        if matches!(op, StoreOp::Batch { changes, .. } if changes.len() > 1) {
+            counts.add(Feature::Batch);
+        }
+        match parts(op) {
+            (_, StoreOp::Write { key, value: Blob::Text(text), ttl_ms: Some(ttl_ms) }) => {
+                let until = sent_at + ttl_ms * 1_000;
+                self.timed_writes.push(TimedWrite {
+                    tag,
+                    key: key.clone(),
+                    text: text.clone(),
+                    until,
+                });
+            }
+            (Some(Condition::Absent(key)), _) if key == SETTING => {
+                self.replaced.insert(tag, None);
+            }
+            (Some(Condition::Version { any_of, .. }), _) => {
+                self.replaced.insert(tag, any_of.first().copied());
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks the store of a replica that has applied these updates.
+    pub(super) fn check(&mut self, now: u64, store: &Store, applied: &Tags) -> Result<(), String> {
+        if let StoreAnswer::Items(items) = store.answer(&StoreQuery::Read(vec![SETTING.into()])) {
+            self.version = items.first().map(|item| item.version);
+        }
+        let [left, right] = PAIR.map(|key| texts(store, key));
+        if left != right {
+            return Err(format!(
+                "a batch takes effect whole or not at all: {left:?} and {right:?}"
+            ));
+        }
+        let holders = texts(store, LOCK);
+        if holders.len() > 1 {
+            return Err(format!("a lock has one holder at each position: {holders:?}"));
+        }
+        let mut named = BTreeSet::new();
+        if self.replaced.iter().any(|(tag, version)| applied.has(*tag) && !named.insert(version)) {
+            return Err("a conditional write replaces only its version".into());
+        }
+        // A write that replaces another one has the same text, and a later end.
+        for TimedWrite { tag, key, text, until } in &self.timed_writes {
+            let must_last = now < *until && applied.has(*tag) && !self.released.contains(text);
+            if must_last && !texts(store, key).contains(text) {
+                return Err(format!(
+                    "nothing expires early: {key} lacks {text:?} {} µs too soon",
+                    until - now
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether all keys with a duration are gone.
+pub(super) fn has_expired(store: &Store) -> bool {
+    let keys = [LOCK.into(), format!("{PRESENCE}/0"), format!("{PRESENCE}/1")];
+    keys.iter().all(|key| texts(store, key).is_empty())
+}
+
+/// Returns the first condition and the first change of an update.
+fn parts(op: &StoreOp) -> (Option<&Condition>, &StoreOp) {
+    match op {
+        StoreOp::Batch { conditions, changes } => (conditions.first(), &changes[0]),
+        op => (None, op),
+    }
+}

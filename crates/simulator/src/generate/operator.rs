@@ -1,0 +1,302 @@
+//! Generates the work of the operator in an end-to-end run, with the faults that make it necessary or risky.
+
+use crate::{
+    fault::{Fault, Kind},
+    plan::Settings,
+    random::Random,
+};
+
+/// The number of machines beside those of the founding members.
+const SPARES: u64 = 3;
+
+/// The time after which members take a silent peer for lost, with a margin, in milliseconds.
+const LOST_AFTER_MS: u64 = 6_500;
+
+/// Adds one task of the operator to a schedule.
+type Task = fn(&mut Schedule<'_>);
+
+/// The tasks so far. The schedule assumes that each one succeeds, and a run skips those that do not fit.
+pub(super) struct Schedule<'a> {
+    random: &'a mut Random,
+    settings: &'a mut Settings,
+    faults: Vec<Fault>,
+    now_ms: u64,
+    /// The machines of the members.
+    members: Vec<u16>,
+    /// The machines without a process, those first that have been free for longest.
+    free: Vec<u16>,
+    /// A member that misses all tasks since this time.
+    absent: Option<(u16, u64)>,
+    has_backup: bool,
+}
+
+impl Schedule<'_> {
+    /// Chooses a subset of the kinds of tasks, and then the tasks. Adapts the settings to them.
+    pub fn generate(random: &mut Random, settings: &mut Settings) -> Vec<Fault> {
+        let all: [(Task, u64); 8] = [
+            (|schedule| schedule.join(), 700),
+            (|schedule| schedule.leave(), 500),
+            (|schedule| schedule.lose(), 500),
+            (|schedule| schedule.follow(), 300),
+            (|schedule| schedule.absence(), 400),
+            (|schedule| schedule.recover(), 300),
+            (|schedule| schedule.restore(), 300),
+            (|schedule| schedule.wrong_value(), 250),
+        ];
+        let tasks: Vec<_> = all.iter().filter(|(_, permille)| random.chance(*permille)).collect();
+        if tasks.is_empty() || random.chance(250) {
+            return Vec::new();
+        }
+        settings.spares = SPARES;
+        let mut schedule = Schedule {
+            members: (0..settings.replicas as u16).collect(),
+            free: (settings.replicas as u16..settings.machines() as u16).collect(),
+            now_ms: 2_500 + 4 * settings.delay_ms,
+            faults: Vec::new(),
+            absent: None,
+            has_backup: false,
+            random,
+            settings,
+        };
+        for _ in 0..schedule.random.pick(&[2, 3, 4, 6, 6, 9]) {
+            let (task, _) = schedule.random.pick(&tasks);
+            task(&mut schedule);
+            schedule.pause();
+        }
+        schedule.end_absence();
+        schedule.settings.faults_end_ms =
+            schedule.settings.faults_end_ms.max(schedule.now_ms + 2_000);
+        schedule.faults
+    }
+
+    fn join(&mut self) {
+        if self.free.is_empty() {
+            return;
+        }
+        let is_misplaced = self.random.chance(50);
+        let machine = self.free.remove(0);
+        self.add(Kind::Join, machine, is_misplaced.into(), 0);
+        if !is_misplaced {
+            self.members.push(machine);
+            self.disturb(machine);
+        }
+    }
+
+    fn follow(&mut self) {
+        if self.free.len() > 1 {
+            let machine = self.free.remove(0);
+            self.add(Kind::Follow, machine, 0, 0);
+        }
+    }
+
+    fn leave(&mut self) {
+        let machine = self.any_member();
+        self.add(Kind::Leave, machine, 0, 0);
+        if self.members.len() as u64 <= self.settings.ack_replicas {
+            return;
+        }
+        // The member is cut off with its request, and another change may overtake it.
+        if self.members.len() > 2 && self.random.chance(300) {
+            self.add(Kind::Isolate, machine, 0, 3_000);
+            return if self.random.chance(500) { self.join() } else { self.remove(machine) };
+        }
+        self.remove(machine);
+        if self.members.len() < 3 || self.random.chance(500) {
+            return self.disturb(machine);
+        }
+        // The site of the member is cut off during the vote, and another machine there never returns.
+        let neighbour = self.any_member();
+        self.wait(2 * self.settings.delay_ms, 4 * self.settings.delay_ms);
+        self.add(Kind::Isolate, machine, 1 << neighbour, 4_000);
+        self.wait(2_000, 4_000);
+        self.add(Kind::Off, neighbour, 0, 0);
+        self.remove_lost(neighbour);
+        // Only with this setting does the cluster promise to keep the updates of that machine.
+        if self.random.chance(700) {
+            self.settings.ack_replicas = self.settings.replicas.min(2);
+        }
+    }
+
+    /// Makes a member unreachable, and has it removed. Before that, only some others get its records.
+    fn lose(&mut self) {
+        if self.members.len() < 3 {
+            return self.join();
+        }
+        let machine = self.any_member();
+        let permille = self.random.pick(&[500, 1_000]);
+        for other in self.members.clone() {
+            if self.random.chance(permille) {
+                self.add(Kind::OneWay, machine, other.into(), 4_000);
+            }
+        }
+        self.wait(0, 3_000);
+        let kind = self.random.pick(&[Kind::Off, Kind::Off, Kind::Isolate]);
+        let duration_ms = self.random.between(4_000, 15_000);
+        self.add(kind, machine, 0, duration_ms);
+        // `remove --lost` refuses a member that answers the operator.
+        if kind == Kind::Off && self.random.chance(500) {
+            return self.remove_lost(machine);
+        }
+        self.remove(machine);
+        let place = self.random.pick(&[0, self.free.len() - 1]);
+        let successor = self.free.remove(place);
+        self.members.push(successor);
+        self.add(Kind::Replace, successor, machine.into(), 0);
+        self.wait(5_000, LOST_AFTER_MS);
+        self.disturb(successor);
+        self.return_later(machine);
+    }
+
+    fn remove_lost(&mut self, machine: u16) {
+        self.add(Kind::RemoveLost, machine, 0, 0);
+        self.remove(machine);
+        self.wait(5_000, LOST_AFTER_MS);
+        self.disturb(machine);
+        self.return_later(machine);
+    }
+
+    /// Keeps a member away from its peers, so that it misses changes, or needs a copy.
+    fn absence(&mut self) {
+        if let Some(machine) = self.end_absence() {
+            self.wait(1_000, 2_500);
+            self.disturb(machine);
+        } else if self.members.len() > 2 {
+            self.absent = Some((self.any_member(), self.now_ms));
+            self.wait(0, if self.settings.backlog > 0 { 12_000 } else { 0 });
+        }
+    }
+
+    fn end_absence(&mut self) -> Option<u16> {
+        let (target, at_ms) = self.absent.take()?;
+        let kind = self.random.pick(&[Kind::Isolate, Kind::Isolate, Kind::Kill]);
+        self.faults.push(Fault {
+            at_ms,
+            kind,
+            target,
+            amount: 0,
+            duration_ms: self.now_ms - at_ms,
+        });
+        Some(target)
+    }
+
+    /// The most difficult survivor is one that has missed changes of the members.
+    fn recover(&mut self) {
+        if self.members.len() < 2 {
+            return self.join();
+        }
+        if self.members.len() > 2 && self.absent.is_none() && self.random.chance(400) {
+            self.absence();
+            if self.members.len() > 3 {
+                let machine = self.any_member();
+                self.add(Kind::Leave, machine, 0, 0);
+                self.remove(machine);
+                self.pause();
+            }
+            self.join();
+            // The sessions need time to find the new member.
+            self.now_ms += 6_000;
+            self.pause();
+        }
+        let keeper = self.end_absence().unwrap_or_else(|| self.any_member());
+        let second = if self.members.len() > 3 { self.any_member() } else { keeper };
+        self.add(Kind::Recover, keeper, 1 << second, 3_000);
+        self.wait(LOST_AFTER_MS, LOST_AFTER_MS + 3_000);
+        let (survivors, lost): (Vec<_>, Vec<_>) =
+            self.members.iter().partition(|machine| [keeper, second].contains(machine));
+        if lost.len() > survivors.len() && self.random.chance(150) {
+            self.add(Kind::UndoRecover, keeper, 0, 0);
+            return survivors.into_iter().for_each(|machine| self.remove_lost(machine));
+        }
+        lost.iter().for_each(|machine| self.remove(*machine));
+        if self.random.chance(500) {
+            self.join();
+        }
+        let machine = self.random.pick(&lost);
+        self.return_later(machine);
+    }
+
+    fn restore(&mut self) {
+        if !std::mem::replace(&mut self.has_backup, true) || self.random.chance(500) {
+            let source = self.any_member();
+            self.add(Kind::Backup, source, 0, 0);
+            self.wait(200, 4_000);
+        }
+        self.end_absence();
+        let within_ms = self.random.pick(&[10, 300, 2_000]);
+        self.add(Kind::Restore, 0, 0, within_ms);
+        self.wait(0, 2 * within_ms);
+        self.free.append(&mut self.members);
+        self.members.extend(0..self.settings.replicas as u16);
+        self.free.retain(|machine| !self.members.contains(machine));
+    }
+
+    /// The operator repairs the value at once, or only after the faults.
+    fn wrong_value(&mut self) {
+        self.settings.audit_s = 1;
+        let machine = self.any_member();
+        self.add(Kind::WrongValue, machine, 0, 0);
+        self.wait(1_000, 4_000);
+        if self.random.chance(600) {
+            self.add(Kind::Repair, machine, 0, 0);
+            self.disturb(machine);
+        }
+    }
+
+    /// Faults are most dangerous during a copy and a vote. So is a second operator.
+    fn disturb(&mut self, machine: u16) {
+        use Kind::{Crash, Full, Isolate, Kill, Leave, Pause, RemoveLost};
+        if self.random.chance(500) {
+            return;
+        }
+        let other = self.any_member();
+        let kind = self
+            .random
+            .pick(&[Crash, Crash, Crash, Kill, Isolate, Pause, Full, Leave, Leave, RemoveLost]);
+        let duration_ms = self.random.pick(&[200, 1_000, 3_000, 8_000]);
+        self.faults.push(Fault {
+            at_ms: self.now_ms
+                + self.random.below(10 * self.settings.delay_ms)
+                    / if kind == Leave { 4 } else { 1 },
+            kind,
+            target: self.random.pick(&[machine, other]),
+            amount: if kind == Crash { self.random.pick(&[1, 1, 2, 3, 5, 8, 13, 21]) } else { 0 },
+            duration_ms: self.random.between(1, duration_ms),
+        });
+    }
+
+    /// Sometimes starts a removed member again with its old data directory.
+    fn return_later(&mut self, target: u16) {
+        if self.random.chance(400) {
+            let at_ms = self.now_ms + self.random.below(5_000);
+            self.faults.push(Fault { at_ms, kind: Kind::On, target, amount: 0, duration_ms: 0 });
+        }
+    }
+
+    /// Returns a member that is not absent, if there is one.
+    fn any_member(&mut self) -> u16 {
+        if self.members.len() == 1 {
+            self.end_absence();
+        }
+        let mut present = self.members.clone();
+        present.retain(|machine| self.absent.is_none_or(|(absent, _)| absent != *machine));
+        self.random.pick(&present)
+    }
+
+    fn remove(&mut self, machine: u16) {
+        self.members.retain(|other| *other != machine);
+        self.free.push(machine);
+    }
+
+    fn add(&mut self, kind: Kind, target: u16, amount: u64, duration_ms: u64) {
+        self.faults.push(Fault { at_ms: self.now_ms, kind, target, amount, duration_ms });
+    }
+
+    /// Lets the time between two tasks pass.
+    fn pause(&mut self) {
+        self.wait(500, 3_000 + 10 * self.settings.delay_ms);
+    }
+
+    fn wait(&mut self, least_ms: u64, most_ms: u64) {
+        self.now_ms += self.random.between(least_ms, most_ms);
+    }
+}
