@@ -165,11 +165,13 @@ Record safe (w : world) : Prop := {
   (** Causal order: the value of a replica is the result of its history, with each update at most once. *)
   safe_value : forall i, replica i -> explains w (history w i) (val (data w i)) (vts (data w i));
   (** Each record belongs to an update of a client. A forced one was decided on a value that includes the
-      dependencies of the client, and the record depends on all updates in that value. *)
+      dependencies of the client, and the record depends on all updates in that value. The forced updates in
+      the value, followed by [earlier], are exactly those that any replica applies before the record. *)
   safe_record : forall r, somewhere w r -> exists q, In q (issued w) /\ q_cid q = r_cid r /\
     if is_forced (q_op q)
-    then r_org r = SEQ /\ exists h v t earlier, explains w h v t /\ r_op r = decide v earlier (q_op q) /\
-      within (q_prev q) t /\ within t (r_prev r)
+    then r_org r = SEQ /\ exists h v t earlier, explains w h v t /\
+      r_op r = decide v (map r_op earlier) (q_op q) /\ within (q_prev q) t /\ within t (r_prev r) /\
+      forall i l1 l2, replica i -> forced (history w i) = l1 ++ r :: l2 -> l1 = forced h ++ earlier
     else r_org r <> SEQ /\ q_prev q = r_prev r /\ q_op q = r_op r;
   (** One order: of the forced updates that two replicas have applied, one sequence begins with the other. *)
   safe_order : forall i j, replica i -> replica j -> exists l,

@@ -1,4 +1,5 @@
-(** A run that meets the assumptions of [ForcedClaim], and broken handlers for which the claim is false. *)
+(** A run that meets the assumptions of [ForcedClaim], a lock that has one holder because of the claim, and
+    broken handlers for which the claim is false. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Local Sequencer Ordering Ordered ForcedClaim ForcedSafety
@@ -37,9 +38,13 @@ Inductive action :=
 | Sends (i : nat) (q : request) | Asks (i : nat) (c : cid) (prev : vec) | TimesOut (i : nat)
 | Says (i j : nat) | Gossips (i j : nat).
 
+(** The configuration of scripts lets two requests wait, so that they can share a proposal. *)
+Definition config : cfg := mkcfg (seq 0 nM) 0 true false 2 1 0 [SEQ] [] None.
+
 Section Scripts.
 Variable h : handlers.
-Definition give (w : world) (i : nat) (x : input) : world := if i <? 3 then after (H := h) full w i x else w.
+Definition give (w : world) (i : nat) (x : input) : world :=
+  if i <? 3 then after (H := h) config w i x else w.
 Definition issue (w : world) (q : request) : world :=
   mkworld (at_ w) (history w) (q :: issued w) (asked w) (told w) (votes w).
 Definition act (w : world) (a : action) : world := match a with
@@ -102,24 +107,59 @@ Example mixed_run_exists : exists w : world, possible w /\
      OReply (1, 1) [0; 0; 0; 1]].
 Proof. exists (play protocol story). split; [apply play_possible|]. vm_compute. auto. Qed.
 
+(** ** Consequences of the claim for the lock *)
+Definition causal_ops (h : list urec) : list nat := map r_op (filter (fun r => negb (r_org r =? 3)) h).
+Lemma lock_result {H : handlers} (w : world) h : safe w -> (forall r, In r h -> somewhere w r) -> forall ex v,
+  result ex v h = (Nat.max (fst v) (list_max (causal_ops h)), snd v ++ map r_op (forced h)).
+Proof.
+  intros Safe. induction h as [|r h IH]; intros S ex [n l]; [simpl; now rewrite Nat.max_0_r, app_nil_r|].
+  assert (E : (10 <=? r_op r) = (r_org r =? 3)).
+  { destruct (safe_record w Safe r) as (q & _ & _ & X); [apply S; now left|].
+    destruct (is_forced (q_op q)) eqn:Fq.
+    2:{ destruct X as (N & _ & <-). now rewrite (proj2 (Nat.eqb_neq (r_org r) 3) N). }
+    destruct X as (-> & _ & v & _ & e & _ & -> & _). cbn [decide lock]. now destruct (snd v ++ _). }
+  cbn [result]. change (existsb _ ex) with (memc (r_cid r) ex). rewrite !IH by auto using in_cons.
+  unfold causal_ops, forced. cbn [apply also three SEQ lock filter]. unfold run_op. rewrite E.
+  destruct (memc (r_cid r) ex), (r_org r =? 3); simpl; rewrite <- ?app_assoc; f_equal; lia.
+Qed.
+
+(** The requests for the lock that were granted, according to the value of replica [i]. *)
+Definition holders (w : world) (i : nat) : list nat := remove Nat.eq_dec 10 (snd (val (data w i))).
+
+(** Only the first position can get the lock. *)
+Lemma first_holds {H : handlers} (w : world) i : safe w -> replica i ->
+  holders w i = remove Nat.eq_dec 10 (map r_op (firstn 1 (forced (history w i)))).
+Proof.
+  intros Safe Hi. assert (V : forall h v t, explains w h v t -> snd v = map r_op (forced h)).
+  { intros h v t (-> & _ & M). rewrite (lock_result w); auto. now intros r []%M. }
+  unfold holders. rewrite (V _ _ _ (safe_value w Safe i Hi)).
+  destruct (forced (history w i)) as [|first l] eqn:E; auto. cbn [map firstn remove].
+  destruct (remove _ _ (map r_op l)) as [|o k] eqn:R; auto.
+  destruct (in_remove Nat.eq_dec (map r_op l) o 10) as [(r & <- & Hr)%in_map_iff []]; [rewrite R; now left|].
+  assert (In r (forced (history w i))) as [Hh O%Nat.eqb_eq]%filter_In by (rewrite E; now right).
+  destruct (safe_record w Safe r) as (q & _ & _ & X); [exists i; unfold has; auto|].
+  destruct (is_forced (q_op q)); [|tauto]. destruct X as (_ & h & v & t & e & Ev%V & -> & _ & _ & Before).
+  apply in_split in Hr as (l1 & l2 & ->). cbn [decide lock].
+  now rewrite Ev, <- map_app, <- (Before i (first :: l1) l2 Hi E).
+Qed.
+
+(** With any handlers that satisfy the claim: if one replica shows a holder, no replica shows a second one. *)
+Theorem lock_has_one_holder (H : handlers) (w : world) i j o : claim_of H -> possible w ->
+  replica i -> replica j -> In o (holders w i) -> holders w j = [] \/ holders w j = [o].
+Proof.
+  intros C Safe%(safety C) Hi Hj. rewrite !first_holds by assumption.
+  destruct (safe_order w Safe i j Hi Hj) as (l & E).
+  destruct (forced (history w i)) as [|a k], (forced (history w j)) as [|b m]; auto; [easy|].
+  replace b with a by now destruct E as [[=]|[=]]. cbn [firstn map remove].
+  destruct (Nat.eq_dec _ _); auto. intros [->|[]]. auto.
+Qed.
+
 (** The service is lawful, although its forced updates do not commute. *)
 Example lock_is_lawful (w : world) : possible w -> lawful w.
 Proof.
-  intros Hw h1 h2 Sw Same _ _ Fo.
-  set (ops := fun h => map (@r_op nat) (filter (fun r => negb (r_org r =? 3)) h)).
-  assert (R : forall h, (forall r, In r h -> somewhere w r) -> forall ex v,
-    result ex v h = (Nat.max (fst v) (list_max (ops h)), snd v ++ map r_op (forced h))).
-  { induction h as [|r h IH]; intros S ex [n l]; [simpl; now rewrite Nat.max_0_r, app_nil_r|].
-    assert (E : (10 <=? r_op r) = (r_org r =? 3)).
-    { destruct (safe_record w (safety lock_claim w Hw) r) as (q & _ & _ & X); [apply S; now left|].
-      destruct (is_forced (q_op q)) eqn:Fq.
-      2:{ destruct X as (N & _ & <-). now rewrite (proj2 (Nat.eqb_neq (r_org r) 3) N). }
-      destruct X as (-> & _ & v & _ & e & _ & -> & _). cbn [decide lock]. now destruct (snd v ++ e). }
-    cbn [result]. change (existsb _ ex) with (memc (r_cid r) ex). rewrite !IH by auto using in_cons.
-    unfold ops, forced. cbn [apply also three SEQ lock filter]. unfold run_op. rewrite E.
-    destruct (memc (r_cid r) ex), (r_org r =? 3); simpl; rewrite <- ?app_assoc; f_equal; lia. }
-  assert (M : forall a b, incl a b -> list_max (ops a) <= list_max (ops b)).
-  { intros a b S. apply list_max_le, (incl_Forall (l1 := ops b)); [|now apply list_max_le].
+  intros Hw h1 h2 Sw Same _ _ Fo. pose proof (fun h => lock_result w h (safety lock_claim w Hw)) as R.
+  assert (M : forall a b, incl a b -> list_max (causal_ops a) <= list_max (causal_ops b)).
+  { intros a b S. apply list_max_le, (incl_Forall (l1 := causal_ops b)); [|now apply list_max_le].
     apply incl_map. intros r. rewrite !filter_In. intros []. auto. }
   rewrite !R, Fo; [|intros r Hr; now apply Sw, Same|exact Sw]. do 2 f_equal.
   apply Nat.le_antisymm; apply M; intros r; apply Same.
@@ -155,6 +195,26 @@ Proof.
   intros C. destruct (safe_order _ (play_safe _ (Sends 0 ann :: vote 0 1 ++ Sends 2 bob :: vote 2 1) C) 0 2)
     as (l & E); try now apply is_replica.
   revert E. vm_compute. now intros [|].
+Qed.
+
+(** Decisions: the leader uses [f] in place of [decide], and both Ann and Bob get the lock. *)
+Definition decides_with (f : value -> list nat -> nat -> nat) : handlers :=
+  protocol (F := {| SEQ := SEQ; is_forced := is_forced; batch_max := batch_max; decide := f |}).
+Lemma two_holders h l : holders (play h l) 0 = [11; 12] -> ~ claim_of h.
+Proof.
+  intros E C. pose proof (is_replica 0 eq_refl) as R.
+  generalize (lock_has_one_holder h _ 0 0 11 C (play_possible h l) R R). rewrite E. intros [|]; now try left.
+Qed.
+
+(** The leader ignores the earlier decisions of the same proposal. *)
+Theorem ignored_decisions_refuted : ~ claim_of (decides_with (fun v _ => decide v [])).
+Proof. apply (two_holders _ (Sends 0 ann :: Sends 0 bob :: vote 0 1)). now vm_compute. Qed.
+
+(** The leader decides on a stale value, which lacks the earlier proposals. *)
+Theorem stale_value_refuted : ~ claim_of (decides_with (fun _ => decide v0)).
+Proof.
+  apply (two_holders _ (Sends 0 ann :: vote 0 1 ++ [Says 0 1; Sends 0 bob; Says 0 1; Says 1 0])).
+  now vm_compute.
 Qed.
 
 (** Sessions: a forced update gets a position before its dependencies. Here, Ann's lock overtakes her own

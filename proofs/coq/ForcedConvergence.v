@@ -77,7 +77,7 @@ Proof. intros [] []. constructor; eauto using incl_tran, vle_trans. Qed.
 Lemma happens_precedes w w' : possible w -> happens w w' -> precedes w w'.
 Proof.
   intros Hw H. destruct (possible_is place w Hw) as (z & s & V & K).
-  destruct (is_next place w s K z w' V H) as (_ & s' & _ & K' & E). constructor.
+  destruct (is_next place w s K z w' V H) as (_ & s' & _ & [K' E] & _). constructor.
   - destruct H; simpl; auto using incl_refl, incl_appr.
   - intros i Hi. rewrite <- (is_data w s K), <- (is_data w' s' K') by assumption. apply E.
   - intros i Hi. rewrite <- (is_data w s K), <- (is_data w' s' K') by assumption. apply E.
@@ -159,8 +159,10 @@ Qed.
 Lemma honest_applied i : replica i -> honest w -> forall r, In r (acc s) -> In r (history w i).
 Proof.
   intros Hi Ho r. induction r as [r IH] using (induction_ltof1 _ (fun r : urec => vsum nR (r_prev r))).
-  unfold ltof in IH. intros Hr. destruct (record_requested w s K r Hr) as (q & Hq & _ & X).
-  destruct (is_forced (q_op q)); [now apply forced_applied|]. destruct X as (_ & Ep & _).
+  unfold ltof in IH. intros Hr. destruct (G_requested s K r Hr) as (q & Hq & _ & _ & X).
+  rewrite (S_reqs w s K) in Hq. destruct (is_forced (q_op q)).
+  { apply forced_applied; auto. now destruct X as (? & ? & ? & ? & _ & _ & _ & ->). }
+  destruct X as (_ & Ep & _).
   apply applied_if_stable; auto. intros k Hk. unfold get at 1. rewrite <- Ep.
   destruct (Ho q k Hq Hk) as [->|(t & c & T & L & <-)]; [lia|]. rewrite Ep in L.
   assert (G : Gen (acc s) t) by (destruct T as [T|(v & T)]; apply (S_told w s K _ T)).

@@ -5,7 +5,7 @@
     acknowledged it. The deduplication table is safe nevertheless, because such a request has one record. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local Preserve ForcedClaim.
+From Chinwag Require Import Vec Core Handlers Local Preserve Positions ForcedClaim.
 
 Section ForcedInvariant.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -24,7 +24,7 @@ Definition acks (a : urec) (c : cid) : Prop := fst (r_cid a) = fst c /\ snd c < 
 (** Some replica has had the value [v] with the timestamp [t]. *)
 Definition snapshot (s : st) (v : Val) (t : vec) : Prop :=
   (exists j, replica j /\ vle t (vts (rms s j))) /\ Gen (acc s) t /\
-  exists h, v = replay [] v0 h /\ NoDup h /\ ordered (acc s) h /\
+  exists h, v = replay [] v0 h /\ NoDup h /\ ordered (acc s) h /\ turns SEQ h = seq 1 (get t SEQ) /\
     forall r, In r h <-> In r (acc s) /\ vle (r_ts r) t.
 
 Definition decision (s : st) (q : req) (r : urec) : Prop := exists v t earlier n,
@@ -130,11 +130,46 @@ Proof.
   induction (pend (rms s i)) as [|r l IH]; [now rewrite app_nil_r in N|now apply NoDup_remove_1, IH in N].
 Qed.
 
-Lemma snapshot_now s i : Inv s -> replica i -> LF (rms s i) -> snapshot s (val (rms s i)) (vts (rms s i)).
+Lemma gen_bound (h : list urec) v k n : k < nR -> Forall (fun r => get (r_ts r) k <= n) h -> Gen h v ->
+  get v k <= n.
+Proof. rewrite Forall_forall. intros Hk B G. destruct (G k Hk) as [|(r & Hr%B & X)]; lia. Qed.
+
+(** A history has the forced updates by position, without a gap. *)
+Lemma history_turns s i : SEQ < nR -> Inv s -> replica i ->
+  turns SEQ (hist s i) = seq 1 (get (vts (rms s i)) SEQ).
 Proof.
-  intros I Hi Fx. pose proof (O_log _ _ _ _ (I_own s I i Hi)) as L. split; [eauto using vle_refl|]. split.
+  intros place I Hi. pose proof (O_log _ _ _ _ (I_own s I i Hi)) as L.
+  assert (X : forall h l, hist s i = h ++ l ->
+    exists n, turns SEQ h = seq 1 n /\ Forall (fun r => get (r_ts r) SEQ <= n) h).
+  { induction h as [|r h IH] using rev_ind; intros l E; [now exists 0|]. rewrite <- app_assoc in E.
+    destruct (IH _ E) as (n & T & B), (L_past _ _ _ _ L h r l E) as (v & G & Le).
+    apply (gen_bound _ _ _ _ place B) in G. specialize (Le SEQ place).
+    pose proof (hist_acc s i I Hi) as A. pose proof (history_once s i I Hi) as N. rewrite E in A, N.
+    assert (Hr : In r (acc s)) by apply A, in_elt. rewrite turns_app, T. unfold turns, is_ordered. cbn [filter].
+    destruct (G_wf s I r Hr) as (_ & W & Pos), (Nat.eqb_spec (r_org r) SEQ) as [O|O].
+    2:{ exists n. rewrite app_nil_r, Forall_app. repeat constructor; auto. rewrite W; auto. lia. }
+    assert (Free : ~ In (r_seq r) (turns SEQ h)).
+    { rewrite turns_in. intros (x & Hx & Ox%Nat.eqb_eq & Sx). apply (NoDup_remove_2 _ _ _ N).
+      rewrite <- (G_unique s I x r); auto using in_or_app. split; [congruence|auto]. }
+    assert (Sq : r_seq r = S n).
+    { destruct (G_requested s I r Hr) as (q & _ & _ & _ & D). destruct (is_forced _); [|tauto].
+      destruct D as (u & t & e & k & _ & _ & _ & ->). revert Free Le. rewrite T, in_seq. unfold r_seq. simpl.
+      rewrite !get_vset_eq by assumption. lia. }
+    exists (S n). rewrite seq_S, Forall_app. cbn [map]. rewrite Sq. splits; auto.
+    - revert B. apply Forall_impl. auto.
+    - constructor; auto. now rewrite <- Sq, <- O. }
+  destruct (X _ [] (app_nil_end _)) as (n & T & B). rewrite T. f_equal.
+  apply Nat.le_antisymm; [|apply (gen_bound _ _ _ _ place B), L]. destruct n as [|n]; [lia|].
+  assert (H : In (S n) (turns SEQ (hist s i))) by (rewrite T, in_seq; lia).
+  apply turns_in in H as (r & Hr & O%Nat.eqb_eq & <-). unfold r_seq. rewrite O. now apply (L_hv _ _ _ _ L).
+Qed.
+
+Lemma snapshot_now s i : SEQ < nR -> Inv s -> replica i -> LF (rms s i) ->
+  snapshot s (val (rms s i)) (vts (rms s i)).
+Proof.
+  intros place I Hi Fx. pose proof (O_log _ _ _ _ (I_own s I i Hi)) as L. split; [eauto using vle_refl|split].
   - apply (Gen_incl (hist s i)); [now apply hist_acc|apply L].
-  - exists (hist s i). splits; [apply L|now apply history_once|apply L|].
+  - exists (hist s i). splits; [apply L|now apply history_once|apply L|now apply history_turns|].
     exact (hist_is_downset _ _ (G_wf s I) _ _ L Fx).
 Qed.
 
@@ -219,7 +254,7 @@ Qed.
 
 Lemma snapshot_later v t : snapshot s v t -> snapshot s' v t.
 Proof.
-  intros ((j & Hj & L) & G & h & V & N & O & M). split; [|split].
+  intros ((j & Hj & L) & G & h & V & N & O & T & M). split; [|split].
   - exists j. split; auto. eapply vle_trans; [exact L|apply E].
   - eapply Gen_incl; [apply E|exact G].
   - exists h. splits; auto.

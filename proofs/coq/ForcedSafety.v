@@ -65,9 +65,15 @@ Proof.
   now rewrite A, B.
 Qed.
 
+(** Each vote in [z] was for a proposal that satisfies [Q]. *)
+Definition votes_for (z : @Sequencer.state Op Val) (Q : list urec -> Prop) : Prop :=
+  forall j b, In (j, b) (voted z) -> exists p, In (b, p) (proposed z) /\ Q p.
+
 Lemma voted_after C w z i x : Voted full w z -> replica i -> proper C -> arrives w x ->
   (forall g r, x = Gossip g -> In r (g_log g) -> somewhere w r) ->
-  exists z', Voted full (after C w i x) z' /\ forall r, elected z r -> elected z' r.
+  exists z', Voted full (after C w i x) z' /\ (forall r, elected z r -> elected z' r) /\
+    forall Q, votes_for z Q -> (forall p, In (Accept p) (promises (react C (at_ w i) x)) -> Q (snd p)) ->
+      votes_for z' Q.
 Proof.
   intros V Hi HC Hx Hg. apply (voted_with full C) in V; [|easy|easy].
   assert (X : exists y, react C (at_ w i) x = handle SEQ decide batch_max C (at_ w i) y /\
@@ -76,12 +82,14 @@ Proof.
     intros r Hr. destruct (Hg g r) as (k & _ & H); eauto. }
   destruct X as (y & E & Hy).
   destruct (is_after SEQ place decide batch_max _ _ (fun _ => same_voters C HC) _ z i y V (proj2 Hi) Hy)
-    as (z' & V' & S).
-  exists z'. split.
+    as (z' & V' & Z).
+  pose proof (Z_steps _ _ _ _ _ _ Z) as S. exists z'. splits.
   - apply (voted_with C); [easy|easy|]. unfold Voted, after. rewrite E. exact V'.
   - intros r El O. destruct (El O) as (b & p & Hp & Ch & Hr). exists b, p. rewrite <- (same_voters C HC) in *.
     splits; auto; [exact (steps_said _ _ _ _ i (Propose (b, p)) S Hp)|].
     exact (steps_said _ _ _ _ i (Chosen b) S Ch).
+  - rewrite E. intros Q Old New j b [(p & Hp & X)%Old|(p & Hp & X%New)]%(Z_voted _ _ _ _ _ _ Z); eauto.
+    exists p. split; auto. exact (steps_said _ _ _ _ i (Propose (b, p)) S Hp).
 Qed.
 
 (** ** The logs *)
@@ -101,6 +109,9 @@ Record Is (w : world) (s : st) : Prop := {
   S_queries : queries s = asked w;
   S_told : forall o, In o (told w) -> shown s o;
   S_votes : forall j x, In (j, x) (votes w) -> valid_note s x }.
+
+Lemma votes_for_later z s s' : Inv s -> ext s s' -> votes_for z (valid s) -> votes_for z (valid s').
+Proof. intros I E A j b (p & Hp & V)%A. eauto using valid_later. Qed.
 
 Section Facts.
 Variables (w : world) (s : st).
@@ -152,8 +163,8 @@ Proof.
   assert (Old : forall r, In r (acc s) -> New r) by auto.
   assert (Causal : forall f m0, does i New s s (f (causal m)) -> patient (now (f (causal m))) ->
     answers m0 (f (causal m)) -> exists s', Ok i New s m0 (on_causal f m) s').
-  { intros f m0 (s' & E & D) Pf A. exists s'. constructor; auto; [now apply (votes_later s)|easy]. }
-  assert (Kb : Ok i New s (causal m) (begin m) s) by (constructor; auto; [split; auto; now left|easy]).
+  { intros f m0 (s' & E & D) Pf A. exists s'. constructor; auto; [now apply (votes_later s)|easy..]. }
+  assert (Kb : Ok i New s (causal m) (begin m) s) by (constructor; auto; [split; auto; now left|easy..]).
   assert (Gb : Good i New s (causal m) (begin m)) by (intros _; eauto).
   assert (Fin : forall r, holds (base (react C m x)) r -> New r) by auto.
   assert (Mine : forall r, r_org r = i -> New r) by auto. clear N.
@@ -224,11 +235,12 @@ Proof.
 Qed.
 
 Lemma handled z i C x : Voted full w z -> replica i -> proper C -> arrives w x -> exists z' New s',
-  Voted full (after C w i x) z' /\ Ok i New s (pending (at_ w i) x) (react C (at_ w i) x) s'.
+  Voted full (after C w i x) z' /\ Ok i New s (pending (at_ w i) x) (react C (at_ w i) x) s' /\
+  (votes_for z (valid s') -> votes_for z' (valid s')).
 Proof.
-  intros V Hi HC Hx. destruct (voted_after C w z i x V Hi HC Hx) as (z' & V' & El).
+  intros V Hi HC Hx. destruct (voted_after C w z i x V Hi HC Hx) as (z' & V' & El & Vo).
   { intros g r -> Hr. apply somewhere_iff. now apply (arrived_shown g Hx). }
-  destruct (reacts_ok i C x (elected z') Hi HC Hx) as (s' & K'); [| |eauto].
+  destruct (reacts_ok i C x (elected z') Hi HC Hx) as (s' & K').
   - intros r [Hr|[O|Hr]].
     + apply somewhere_iff in Hr as (j & _ & Hr). now apply El, (has_elected w z j).
     + intros X. destruct Hi. congruence.
@@ -237,16 +249,18 @@ Proof.
   - intros y r Ey Er O [Oy Co].
     apply (elect_one SEQ (voters full) place z'); auto; [|apply Ey; congruence|tauto].
     now apply (voted_inv _ _ V').
+  - exists z', (elected z'), s'. splits; auto. intros A. apply (Vo _ A), K'.
 Qed.
 
-Lemma is_next z w' : Voted full w z -> happens w w' -> exists z' s', Voted full w' z' /\ Is w' s' /\ ext s s'.
+Lemma is_next z w' : Voted full w z -> happens w w' -> exists z' s',
+  Voted full w' z' /\ (Is w' s' /\ ext s s') /\ (votes_for z (valid s') -> votes_for z' (valid s')).
 Proof.
   pose proof (G_names s K) as N. rewrite (S_reqs w s K) in N. intros V [q Hq|c prev|i C x Hi HC Hx].
-  - destruct (is_after_clients (q :: issued w) (asked w)) as (s' & X); eauto using incl_refl, incl_tl.
+  - destruct (is_after_clients (q :: issued w) (asked w)) as (s' & X); eauto 6 using incl_refl, incl_tl.
     intros a b [<-|Ha] [<-|Hb] E; auto; destruct Hq; [rewrite E|rewrite <- E]; now apply in_map.
-  - destruct (is_after_clients (issued w) ((c, prev) :: asked w)) as (s' & X); eauto using incl_refl, incl_tl.
-  - destruct (handled z i C x V Hi HC Hx) as (z' & New & s' & V' & K'). exists z', s'.
-    splits; [auto|eapply is_after_reaction; eauto|apply K'].
+  - destruct (is_after_clients (issued w) ((c, prev) :: asked w)) as (s' & X); eauto 6 using incl_refl, incl_tl.
+  - destruct (handled z i C x V Hi HC Hx) as (z' & New & s' & V' & K' & Vo). exists z', s'.
+    splits; [auto|eapply is_after_reaction; eauto|apply K'|auto].
 Qed.
 End Facts.
 
@@ -259,18 +273,34 @@ Proof.
   - intros [|k] _; now apply knows_nil.
 Qed.
 
-Lemma possible_is w : possible w -> exists z s, Voted full w z /\ Is w s.
+Lemma possible_valid w : possible w -> exists z s, Voted full w z /\ Is w s /\ votes_for z (valid s).
 Proof.
-  induction 1 as [|w w' _ (z & s & V & K) H].
-  - eexists. eexists. split; [apply is_empty|apply is_initial].
-  - destruct (is_next w s K z w' V H) as (z' & s' & V' & K' & _). eauto.
+  induction 1 as [|w w' _ (z & s & V & K & A) H].
+  - eexists. eexists. splits; [apply is_empty|apply is_initial|easy].
+  - destruct (is_next w s K z w' V H) as (z' & s' & V' & [K' E] & Vo).
+    apply (votes_for_later z s s' K E) in A. eauto 6.
 Qed.
+Lemma possible_is w : possible w -> exists z s, Voted full w z /\ Is w s.
+Proof. intros (z & s & V & K & _)%possible_valid. eauto. Qed.
 
 (** ** Safety *)
 Lemma result_replay h : forall ex (v : Val), result ex v h = replay ex v h.
 Proof.
   induction h as [|r h IH]; intros ex v; [reflexivity|]. cbn [result replay].
   change (existsb _ ex) with (memc (r_cid r) ex). now rewrite !IH.
+Qed.
+
+(** Two lists that are numbered alike, and agree on each number, agree before a common element. *)
+Lemma same_before {A} (f : A -> nat) r b d a : forall c n k m,
+  map f (a ++ r :: b) = seq n k -> map f (c ++ r :: d) = seq n m ->
+  (forall x y, In x a -> In y c -> f x = f y -> x = y) -> a = c.
+Proof.
+  assert (Lt : forall a b n k, map f (a ++ r :: b) = seq (S n) k -> n < f r).
+  { intros u v n k E. apply (in_seq k (S n)). rewrite <- E. apply in_map, in_elt. }
+  induction a as [|x a IH]; intros [|y c] n [|k] [|m]; try easy; simpl; intros [= X Ea] [= Y Ec] U.
+  - apply Lt in Ec. lia.
+  - apply Lt in Ea. lia.
+  - f_equal; [apply U; auto; congruence|apply (IH _ _ _ _ Ea Ec); auto].
 Qed.
 
 Section Safe.
@@ -285,7 +315,7 @@ Proof.
   - intros r. rewrite (somewhere_iff w s K). apply M.
 Qed.
 Lemma snapshot_explained v t : snapshot s v t -> exists h, explains w h v t.
-Proof. intros (_ & _ & h & V & N & O & M). exists h. now apply explained. Qed.
+Proof. intros (_ & _ & h & V & N & O & _ & M). exists h. now apply explained. Qed.
 
 Lemma value_explained i : replica i -> explains w (history w i) (val (data w i)) (vts (data w i)).
 Proof.
@@ -294,18 +324,43 @@ Proof.
   - apply (hist_is_downset _ _ (G_wf s K) _ _ L), (S_runs w s K i Hi).
 Qed.
 
-Lemma record_requested r : In r (acc s) -> exists q, In q (issued w) /\ q_cid q = r_cid r /\
+Lemma forced_elected z h r : Voted full w z -> incl h (acc s) -> In r (forced h) -> elect (voters full) z r.
+Proof.
+  intros V A [(j & _ & H)%A%(somewhere_iff w s K) O%Nat.eqb_eq]%filter_In. now apply (has_elected w z j).
+Qed.
+
+(** A forced record is part of a chosen proposal, so the records before it there have their positions too. *)
+Lemma record_requested z r : Voted full w z -> votes_for z (valid s) -> In r (acc s) ->
+  exists q, In q (issued w) /\ q_cid q = r_cid r /\
   if is_forced (q_op q)
-  then r_org r = SEQ /\ exists h v t earlier, explains w h v t /\ r_op r = decide v earlier (q_op q) /\
-    within (q_prev q) t /\ within t (r_prev r)
+  then r_org r = SEQ /\ exists h v t earlier, explains w h v t /\
+    r_op r = decide v (map r_op earlier) (q_op q) /\ within (q_prev q) t /\ within t (r_prev r) /\
+    forall i l1 l2, replica i -> forced (history w i) = l1 ++ r :: l2 -> l1 = forced h ++ earlier
   else r_org r <> SEQ /\ q_prev q = r_prev r /\ q_op q = r_op r.
 Proof.
-  intros Hr. destruct (G_requested s K r Hr) as (q & Hq & E & _ & X). rewrite (S_reqs w s K) in Hq.
-  exists q. splits; auto. destruct (is_forced (q_op q)); auto.
-  destruct X as (v & t & l & n & Sn & L & Ln & ->).
-  split; auto. destruct (snapshot_explained v t Sn) as (h & X). exists h, v, t, l. splits; auto.
-  intros k Hk. change (get t k <= get (vset nR t SEQ n) k). rewrite get_vset by assumption.
-  now destruct (Nat.eqb_spec k SEQ) as [->|].
+  intros V Vo Hr. pose proof (voted_inv w z V) as I. rewrite <- (S_reqs w s K).
+  destruct (G_requested s K r Hr) as (q0 & Hq0 & E0 & _ & X).
+  destruct (is_forced (q_op q0)) eqn:F0; [|exists q0; now rewrite F0].
+  assert (O : r_org r = SEQ) by now destruct X as (? & ? & ? & ? & _ & _ & _ & ->).
+  apply (somewhere_iff w s K) in Hr as (j & _ & Hr).
+  destruct (has_elected w z j r V Hr O) as (b & p & Hp & Ch & (e & rest & E)%in_split).
+  assert (Vp : valid s p).
+  { destruct Ch as (l & M & A), (majorities_meet SEQ _ place l l M M) as (k & (p' & Hp' & Vp)%A%Vo & _).
+    now rewrite (I_one _ _ _ I b p p'). }
+  destruct Vp as (v & t & l & (_ & _ & h & Ev & N & Or & T & M) & Q & Ep & _).
+  pose proof E as Er. rewrite Ep in Er. apply decided_after in Er as (q & [[Hq Fq] L]%Q & Er).
+  exists q. rewrite Fq. splits; auto; [now rewrite Er|]. exists h, v, t, e.
+  splits; [now apply explained|now rewrite Er|exact L| |].
+  - rewrite Er. intros k Hk. change (get t k <= get (vset nR t SEQ (get t SEQ + length e)) k).
+    rewrite get_vset by assumption. destruct (Nat.eqb_spec k SEQ) as [->|]; lia.
+  - intros i l1 l2 Hi Eh. rewrite <- (S_hist w s K i Hi) in Eh. eapply (same_before r_seq r l2 rest).
+    + rewrite <- Eh. exact (history_turns s i place K Hi).
+    + rewrite <- app_assoc, <- E, map_app, Ep, decided_positions by assumption.
+      change (map r_seq (forced h)) with (turns SEQ h). rewrite T. symmetry. apply seq_app.
+    + intros x y Hx Hy Sq. apply (elect_one SEQ _ place z x y I); auto.
+      * apply (forced_elected z _ x V (hist_acc s i K Hi)). rewrite Eh. auto using in_or_app.
+      * apply in_app_or in Hy as [Hy|Hy]; [apply (forced_elected z h); auto; now intros u []%M|].
+        exists b, p. splits; auto. rewrite E. auto using in_or_app.
 Qed.
 
 Lemma not_finished i c : replica i -> ~ acknowledged w c -> finished (data w i) c = false.
@@ -341,11 +396,11 @@ Proof.
   apply N1, in_or_app. left. apply filter_In. auto.
 Qed.
 
-Lemma is_safe z : Voted full w z -> safe w.
+Lemma is_safe z : Voted full w z -> votes_for z (valid s) -> safe w.
 Proof.
-  intros V. pose proof (somewhere_iff w s K) as Sw. pose proof (S_inv w s K) as I. constructor.
+  intros V Vo. pose proof (somewhere_iff w s K) as Sw. pose proof (S_inv w s K) as I. constructor.
   - exact value_explained.
-  - intros r Hr. now apply record_requested, Sw.
+  - intros r Hr. now apply (record_requested z), Sw.
   - intros i j _ _. now apply (one_sequence z).
   - intros r r' Hr Hr' O E. symmetry. apply (one_record s); auto; try (now apply Sw). apply I.
   - intros Law i j Hi Hj A B. destruct (value_explained i Hi) as (-> & Ci & Mi).
@@ -362,11 +417,11 @@ Proof.
       simpl in *; auto.
     + intros i l1 u l2 Hi E Ec. destruct (value_explained i Hi) as (_ & [_ Ca] & _).
       apply (Ca l1 u l2 r E Hr).
-      destruct (record_requested u) as (p & Hp & Ep & Y);
+      destruct (record_requested z u V Vo) as (p & Hp & Ep & Y);
         [apply (history_acc w s K i u Hi); rewrite E; apply in_elt|].
       rewrite (G_names s I p q) in Y by (rewrite ?(S_reqs w s K); congruence). apply (vle_trans nR _ _ _ X).
       destruct (is_forced (q_op q)); [|destruct Y as (_ & -> & _); apply vle_refl].
-      destruct Y as (_ & h & v & t & l & _ & _ & A & B). exact (vle_trans nR _ _ _ A B).
+      destruct Y as (_ & h & v & t & l & _ & _ & A & B & _). exact (vle_trans nR _ _ _ A B).
     + destruct T as [Ho Hp]. destruct (S_told w s K _ Ho) as ((p & Q & Lp) & _).
       rewrite (S_queries w s K) in Q. rewrite (Hp p Q) in Lp. exact (vle_trans nR _ _ _ X Lp).
   - intros i j r Hi Hj M Hr N. pose proof (history_acc w s K i r Hi Hr) as Ha. apply (has_iff w s K j r Hj).
@@ -394,7 +449,7 @@ Proof.
   - intros i c prev Hi W. split.
     + intros L. apply (R_patient _ _ _ (S_runs w s K i Hi)) in W. unfold on_query in W.
       apply (vleb_spec nR) in L. unfold data in L. now rewrite L in W.
-    + intros C x HC Hx. destruct (handled w s K z i C x V Hi HC Hx) as (_ & New & s' & _ & [_ [_ A] _ _]).
+    + intros C x HC Hx. destruct (handled w s K z i C x V Hi HC Hx) as (_ & New & s' & _ & [_ [_ A] _ _ _] & _).
       unfold waits, output. cbn [after at_]. rewrite Nat.eqb_refl.
       destruct x as [|d p| | | | | |]; auto; try (right; right; exact (A c prev W)).
       destruct (ceqb d c) eqn:E; [apply ceqb_spec in E as ->; eauto|]. right; right; left.
@@ -403,5 +458,5 @@ Qed.
 End Safe.
 
 Theorem forced_safety w : possible w -> safe w.
-Proof. intros H. destruct (possible_is w H) as (z & s & V & K). exact (is_safe w s K z V). Qed.
+Proof. intros (z & s & V & K & Vo)%possible_valid. exact (is_safe w s K z V Vo). Qed.
 End ForcedSafety.

@@ -16,11 +16,13 @@ Notation owork := (@owork Op Val).
 Hypothesis place : SEQ < nR.
 
 (** ** Proposals *)
-Definition valid (s : st) (p : list urec) : Prop :=
-  (exists t n l, p = decided SEQ t n l /\ l <> []) /\ forall r, In r p -> requested s r.
+Definition forced_request (s : st) (q : req) : Prop := In q (reqs s) /\ is_forced (q_op q) = true.
+(** A proposal was decided on one value, and begins after the last position in that value. *)
+Definition valid (s : st) (p : list urec) : Prop := exists v t l, snapshot s v t /\
+  (forall q, In q l -> forced_request s q /\ vle (q_prev q) t) /\
+  p = decided SEQ t (get t SEQ) (decide_all decide v [] batch_max l) /\ p <> [].
 (** A replica accepts or proposes only records whose dependencies it has. *)
 Definition backed (s : st) (i : nat) (p : list urec) : Prop := valid s p /\ vle (depends p) (rts (rms s i)).
-Definition forced_request (s : st) (q : req) : Prop := In q (reqs s) /\ is_forced (q_op q) = true.
 
 Definition valid_note (s : st) (x : @note Op) : Prop := match x with
   | Forward q => forced_request s q
@@ -43,12 +45,15 @@ Section Later.
 Variables s s' : st.
 Hypothesis I : Inv s.
 Hypothesis E : ext s s'.
-Lemma valid_later p : valid s p -> valid s' p.
-Proof. intros [A B]. split; auto. intros r Hr. apply (requested_later s); auto. Qed.
-Lemma backed_later i p : backed s i p -> backed s' i p.
-Proof. intros [A B]. split; [now apply valid_later|eapply vle_trans; [exact B|apply E]]. Qed.
 Lemma request_later q : forced_request s q -> forced_request s' q.
 Proof. intros [A B]. split; auto. now apply E. Qed.
+Lemma valid_later p : valid s p -> valid s' p.
+Proof.
+  intros (v & t & l & Sn & Q & X). exists v, t, l. split; [now apply (snapshot_later s)|]. split; auto.
+  intros q [A B]%Q. auto using request_later.
+Qed.
+Lemma backed_later i p : backed s i p -> backed s' i p.
+Proof. intros [A B]. split; [now apply valid_later|eapply vle_trans; [exact B|apply E]]. Qed.
 Lemma note_later x : valid_note s x -> valid_note s' x.
 Proof. destruct x; simpl; auto using valid_later, request_later. Qed.
 Lemma votes_later i a l o : Votes s i a l o -> Votes s' i a l o.
@@ -64,14 +69,24 @@ Proof.
   rewrite !get_vset_eq by assumption. splits; auto. intros j Hj N. now rewrite !get_vset_neq.
 Qed.
 
-Lemma decided_requested s v t l : snapshot s v t ->
-  (forall q, In q l -> forced_request s q /\ vle (q_prev q) t) -> forall earlier k n r, get t SEQ <= n ->
-  In r (decided SEQ t n (decide_all decide v earlier k l)) -> requested s r.
+Lemma decided_positions t (l : list req) : forall n, map r_seq (decided SEQ t n l) = seq (S n) (length l).
+Proof. induction l as [|q l IH]; intros n; simpl; f_equal; auto. now apply get_vset_eq. Qed.
+
+Lemma decided_after v t r rest e : forall l ops k n,
+  decided SEQ t n (decide_all decide v ops k l) = e ++ r :: rest -> exists q, In q l /\
+  r = mkrec SEQ (vset nR t SEQ (S (n + length e))) (q_cid q) (q_ack q) (vset nR t SEQ (n + length e))
+    (decide v (ops ++ map r_op e) (q_op q)).
 Proof.
-  intros Sn. induction l as [|q l IH]; intros H earlier [|k] n r L; try easy. intros [<-|Hr].
-  - destruct (H q) as [[A B] D]; [now left|]. exists q. rewrite B. splits; auto. exists v, t, earlier, n.
-    auto.
-  - revert Hr. apply IH; auto. intros x Hx. apply H. now right.
+  induction e as [|x e IH]; intros [|q l] ops [|k] n; try easy; simpl; intros [= <- E].
+  - exists q. rewrite Nat.add_0_r, app_nil_r. auto.
+  - apply IH in E as (q' & Hq & ->). exists q'. rewrite <- app_assoc, Nat.add_succ_r. auto.
+Qed.
+
+Lemma valid_requested s p r : valid s p -> In r p -> requested s r.
+Proof.
+  intros (v & t & l & Sn & Q & -> & _) (e & rest & E)%in_split.
+  apply decided_after in E as (q & [[A B] D]%Q & ->). exists q. rewrite B. splits; auto.
+  exists v, t, (map r_op e), (get t SEQ + length e). auto using Nat.le_add_r.
 Qed.
 
 Lemma vset_twice v k a b : vset nR (vset nR v k a) k b = vset nR v k b.
@@ -314,7 +329,8 @@ Record Ok (w : owork) (s : st) : Prop := {
   K_did : Did (base w) s;
   K_queries : patient (now (base w)) /\ answers m0 (base w);
   K_votes : Votes s i (seat_ w) (wanted_ w) (offered_ w);
-  K_notes : forall k x, In (k, x) (notes w) -> valid_note s x }.
+  K_notes : forall k x, In (k, x) (notes w) -> valid_note s x;
+  K_promises : forall p, In (Accept p) (promises w) -> valid s (snd p) }.
 
 Definition holds (b : work) (r : urec) : Prop := In r (ran b) \/ In r (pend (core_of b)).
 Definition Good (w : owork) : Prop := (forall r, holds (base w) r -> New r) -> exists s, Ok w s.
@@ -337,9 +353,12 @@ Qed.
 Lemma ok_role r w s : Ok w s -> valid_role s i r -> Ok (with_role r w) s.
 Proof. intros [D Q [] N] H. now do 2 (constructor; auto). Qed.
 Lemma ok_join v w s : Ok w s -> Ok (promise_to (Join v) w) s.
-Proof. intros [D Q [] N]. now do 2 (constructor; auto). Qed.
+Proof. intros [D Q [] N]. constructor; auto; [now constructor|]. intros p [|[[=]|[]]]%in_app_or. auto. Qed.
 Lemma ok_accept p w s : Ok w s -> backed s i (snd p) -> Ok (promise_to (Accept p) w) s.
-Proof. intros [D Q [] N] H. do 2 (constructor; auto). now intros q [= <-]. Qed.
+Proof.
+  intros [D Q [] N] H. constructor; auto; [constructor; auto; now intros q [= <-]|].
+  intros q [|[[= <-]|[]]]%in_app_or; [auto|apply H].
+Qed.
 Lemma ok_wanted l w s : Ok w s -> (forall x, In x l -> In x (wanted_ w) \/ forced_request s (fst (snd x))) ->
   Ok (with_wanted l w) s.
 Proof. intros [D Q [] N] H. do 2 (constructor; auto). intros x Hx. destruct (H x Hx); auto. Qed.
@@ -425,7 +444,10 @@ Lemma did_choose p b s : Did b s -> backed s i p -> let l :=
   filter (fun r => held SEQ (core_of b) <? r_seq r) p in
   l <> [] -> (forall r, In r l -> New r) -> does s (do_commit (choose SEQ (core_of b) p) b).
 Proof.
-  intros D [[(t & n & qs & Ep & Ne) Rq] L] l Nl N. apply did_log; auto. fold l. specialize (L SEQ place).
+  intros D [V L] l Nl N. pose proof (fun r => valid_requested s p r V) as Rq.
+  destruct V as (v & t & ready & _ & _ & Ep & Np). set (n := get t SEQ) in Ep.
+  set (qs := decide_all _ _ _ _ _) in Ep. assert (Ne : qs <> []) by (intros E; now rewrite E in Ep).
+  apply did_log; auto. fold l. specialize (L SEQ place).
   fold (begins SEQ p) in L. rewrite Ep, decided_begins, (did_rm b s D) in L by assumption.
   assert (W : forall r, In r l -> In r p /\ WF r /\ r_org r = SEQ).
   { intros r Hr. apply filter_In in Hr as [Hr _]. split; auto. rewrite Ep in Hr. now apply decided_wf in Hr. }
@@ -475,6 +497,7 @@ Proof.
     unfold b1, do_commit. now destruct (commit _ _).
   - now apply (votes_later s).
   - intros k x Hx. apply (note_later s); eauto.
+  - intros x Hx. apply (valid_later s); auto.
 Qed.
 
 Lemma good_choose w : Good w -> Good (choose_if_accepted C record_next w).
@@ -498,9 +521,9 @@ Proof.
   destruct (Nat.eqb_spec (get (vts (rm_of w)) SEQ) (held SEQ (rm_of w))) as [V|]; auto. cbn [negb].
   destruct (decide_all _ _ _ _ _) as [|q qs] eqn:Dq; auto. apply good_propose; auto. intros s K. cbn [snd].
   pose proof (K_did w s K) as D. pose proof (did_inv _ _ D) as I. pose proof (D_stable _ _ D) as Fx.
-  unfold rm_of in *. rewrite <- (did_rm _ _ D) in *. split; [split|].
-  - now exists (vts (rms s i)), (held SEQ (rms s i)), (q :: qs).
-  - rewrite <- Dq. intros r. apply decided_requested; [now apply snapshot_now| |lia]. intros x Hx.
+  unfold rm_of in *. rewrite <- (did_rm _ _ D) in *. split.
+  - eexists (val (rms s i)), (vts (rms s i)), _. splits; [now apply snapshot_now| |now rewrite V, <- Dq|easy].
+    intros x Hx.
     apply filter_In in Hx as [Hx L]. apply andb_true_iff in L as [L _]. split; [|now apply vleb_spec].
     apply in_map_iff in Hx as (y & <- & Hy).
     now apply (V_wanted _ _ _ _ _ (K_votes w s K)), in_turn_in with (1 := Hy).

@@ -130,6 +130,11 @@ Proof.
   rewrite A, (G l D y Hy), E in B. unfold before in B. lia.
 Qed.
 
+(** The work [w] has promised to accept the proposal with ballot [b]. *)
+Definition promised (s : state) (w : owork) (b : ballot) : Prop :=
+  exists p, In (b, p) (proposed s) /\ In (Accept (b, p)) (promises w).
+Local Hint Extern 1 (incl (promises _) _) => simpl; repeat apply incl_appl; apply incl_refl : core.
+
 (** From [s0], the work [w] of replica [i] has led to [s]. *)
 Record Sim (s0 : state) (i : nat) (w : owork) (s : state) : Prop := {
   Z_steps : steps s0 s;
@@ -139,7 +144,8 @@ Record Sim (s0 : state) (i : nat) (w : owork) (s : state) : Prop := {
   Z_others : forall j, j <> i -> rms s j = rms s0 j /\ hist s j = hist s0 j /\ seats s j = seats s0 j;
   Z_notes : forall k x, In (k, x) (notes w) -> said s i x;
   Z_offered : forall p, offered_ w = Some p -> In p (proposed s);
-  Z_wanted : ascending (wanted_ w) }.
+  Z_wanted : ascending (wanted_ w);
+  Z_voted : forall j b, In (j, b) (voted s) -> In (j, b) (voted s0) \/ promised s w b }.
 
 Section One.
 Variables (s0 : state) (i : nat).
@@ -152,27 +158,37 @@ Proof. intros Z. apply reachable_inv; auto. eapply steps_reach; [apply Z|exact R
 Lemma sim_me w s : Sim w s -> me (rm_of w) = i.
 Proof. intros Z. rewrite <- (Z_rm _ _ _ _ Z). apply (I_sound _ _ _ (sim_inv w s Z) i). Qed.
 
+Lemma sim_voted w w' s s' l : Sim w s -> incl (promises w) (promises w') -> Forall (promised s w') l ->
+  incl (proposed s) (proposed s') -> voted s' = map (pair i) l ++ voted s ->
+  forall j b, In (j, b) (voted s') -> In (j, b) (voted s0) \/ promised s' w' b.
+Proof.
+  intros Z Pr V Ip -> j b H. rewrite Forall_forall in V. unfold promised. apply in_app_or in H as [H|H].
+  - apply in_map_iff in H as (c & [= _ ->] & H). destruct (V b H) as (p & A & B). eauto 6.
+  - destruct (Z_voted _ _ _ _ Z j b H) as [|(p & A & B)]; eauto 6.
+Qed.
+
 (** The state and the relevant part of the work are unchanged. *)
 Lemma sim_same w w' s : Sim w s -> still (base w) (base w') -> seat_ w' = seat_ w ->
   (forall k x, In (k, x) (notes w') -> In (k, x) (notes w) \/ said s i x) ->
   (forall p, offered_ w' = Some p -> offered_ w = Some p \/ In p (proposed s)) ->
-  (ascending (wanted_ w) -> ascending (wanted_ w')) -> Sim w' s.
+  (ascending (wanted_ w) -> ascending (wanted_ w')) -> incl (promises w) (promises w') -> Sim w' s.
 Proof.
-  intros Z [A B] E N O W. constructor; try apply Z; try (apply W, Z).
+  intros Z [A B] E N O W Pr. constructor; try apply Z; try (apply W, Z).
   - rewrite (Z_rm _ _ _ _ Z). symmetry. exact A.
   - rewrite B. apply Z.
   - rewrite E. apply Z.
   - intros k x H. destruct (N k x H); auto. eapply Z; eauto.
   - intros p H. destruct (O p H); auto. eapply Z; eauto.
+  - apply (sim_voted w w' s s []); auto using incl_refl.
 Qed.
 
 (** A step of the seat only. *)
 Lemma sim_sits w w' s a x p b : Sim w s -> step s (sits s i a x p b) -> still (base w) (base w') -> seat_ w' = a ->
   (forall k n, In (k, n) (notes w') -> In (k, n) (notes w) \/ said (sits s i a x p b) i n) ->
   (forall q, offered_ w' = Some q -> offered_ w = Some q) -> (ascending (wanted_ w) -> ascending (wanted_ w')) ->
-  Sim w' (sits s i a x p b).
+  incl (promises w) (promises w') -> Forall (promised s w') b -> Sim w' (sits s i a x p b).
 Proof.
-  intros Z H [A B] E N O W. constructor; try (apply W, Z).
+  intros Z H [A B] E N O W Pr V. constructor; try (apply W, Z).
   - eapply one_more; [apply Z|exact H].
   - simpl. rewrite (Z_rm _ _ _ _ Z). symmetry. exact A.
   - simpl. rewrite B. apply Z.
@@ -180,15 +196,16 @@ Proof.
   - intros j Hj. simpl. rewrite at_neq by assumption. now apply Z.
   - intros k n Hn. destruct (N k n Hn) as [K|]; auto. eapply said_more; [exact H|]. eapply Z; eauto.
   - intros q Hq. simpl. apply in_or_app. right. eapply Z; eauto.
+  - apply (sim_voted w w' s _ b); auto. apply (step_more _ _ H).
 Qed.
 
 (** A step that changes the log. *)
 Lemma sim_changes w w' s c a b : Sim w s -> step s (changes s i c a b) -> still (do_commit c (base w)) (base w') ->
   seat_ w' = a -> (forall k n, In (k, n) (notes w') -> In (k, n) (notes w) \/ said (changes s i c a b) i n) ->
   (forall q, offered_ w' = Some q -> offered_ w = Some q) -> (ascending (wanted_ w) -> ascending (wanted_ w')) ->
-  Sim w' (changes s i c a b).
+  incl (promises w) (promises w') -> Forall (promised s w') b -> Sim w' (changes s i c a b).
 Proof.
-  intros Z H [A B] E N O W. pose proof (step_more _ _ H) as (_ & Ip & _).
+  intros Z H [A B] E N O W Pr V. pose proof (step_more _ _ H) as (_ & Ip & _).
   assert (X : rms (changes s i c a b) i = core_of (do_commit c (base w)) /\
     hist (changes s i c a b) i = hist s0 i ++ ran (do_commit c (base w)) /\ seats (changes s i c a b) i = a /\
     forall j, j <> i -> rms (changes s i c a b) j = rms s j /\ hist (changes s i c a b) j = hist s j /\
@@ -203,6 +220,7 @@ Proof.
   - intros j Hj. destruct (X4 j Hj) as (-> & -> & ->). now apply Z.
   - intros k n Hn. destruct (N k n Hn) as [K|]; auto. eapply said_more; [exact H|]. eapply Z; eauto.
   - intros q Hq. apply Ip. eapply Z; eauto.
+  - apply (sim_voted w w' s _ b); auto. unfold changes. now destruct (commit _ _).
 Qed.
 
 Lemma sim_base f w s : Sim w s -> still (base w) (f (base w)) -> Sim (with_base f w) s.
@@ -261,10 +279,10 @@ Proof.
     rewrite <- Es in R.
   pose proof (sim_inv w s Z) as I. pose proof (votes_all SEQ voters s i n b p m I R) as Va.
   set (a := mkseat (joined (seats s i)) (Some (b, p)) (Leader n None m)). cbn [fst].
-  assert (Ej : fst b = joined (seat_ w)).
-  { pose proof (S_leads _ _ _ _ _ (I_seat _ _ _ I i)) as L. unfold leads_well in L. rewrite R in L.
-    destruct L as (_ & _ & -> & _). now rewrite Es. }
+  pose proof (S_leads _ _ _ _ _ (I_seat _ _ _ I i)) as L. unfold leads_well in L. rewrite R in L.
+  destruct L as (_ & _ & Eb & Hp & D & _). assert (Ej : fst b = joined (seat_ w)) by now rewrite Eb, Es.
   set (w1 := say _ _ _). assert (E1 : seat_ w1 = a) by (unfold w1, a; simpl; now rewrite Ej, Es).
+  assert (Pr : promised s w1 b) by (exists p; split; [exact Hp|apply in_elt]).
   assert (N1 : forall s', voted s' = (i, b) :: voted s -> forall k x, In (k, x) (notes w1) -> In (k,
     x) (notes w) \/ said s' i x).
   { intros s' E k x Hx. simpl in Hx. apply in_app_or in Hx as [Hx|Hx]; auto. apply in_map_iff in Hx as (j & X & _).
@@ -272,9 +290,7 @@ Proof.
   unfold record_with. replace (accepted (seat_ w1)) with (Some (b, p)) by (now rewrite E1).
   change (rm_of w1) with (rm_of w). destruct (choose SEQ (rm_of w) p) as [v [|r l]|u] eqn:E; [| |discriminate].
   - apply (next_good w1 (sits s i a [] [] [b])). apply (sim_sits w); auto; [|apply still_refl].
-    apply confirms; auto. pose proof (S_leads _ _ _ _ _ (I_seat _ _ _ I i)) as L. unfold leads_well in L.
-      rewrite R in L.
-    destruct L as (_ & _ & _ & Hp & D & _). destruct (I_proposed _ _ _ I _ _ Hp) as (_ & K & _).
+    apply confirms; auto. destruct (I_proposed _ _ _ I _ _ Hp) as (_ & K & _).
     destruct (choose_next SEQ voters place s p (rms s i) K D) as (v' & l' & E' & (T & _) & Ev & _).
     rewrite (Z_rm _ _ _ _ Z) in E', Ev, T |- *. rewrite E in E'. injection E' as <- <-.
       apply (f_equal (@length nat)) in T.
@@ -382,6 +398,8 @@ Proof.
       eauto. }
   destruct (G mine w1) as (A & B & D & E & F). rewrite A, B, D, E. splits; auto. apply ascending_filter.
 Qed.
+Lemma follow_promises k (w : owork) : promises (follow k w) = promises w.
+Proof. unfold follow. rewrite <- fold_left_rev_right. now induction (rev _). Qed.
 
 Lemma on_proposal_good p w s : Sim w s -> In p (proposed s) -> does (on_proposal p w).
 Proof.
@@ -408,10 +426,12 @@ Proof.
     { unfold w2. rewrite Es. destruct (same (fst b) (joined (seat_ w))); [splits; auto|].
       destruct (follow_spec (snd (fst b)) w) as (F1 & _ & F3 & F4 & F5). rewrite F3. splits; auto. }
     destruct F as (F1 & F3 & F4 & F5). eexists. apply (sim_sits w _ s _ [] [] [b] Z K); simpl; auto;
-      [|now rewrite F3| |easy].
+      [|now rewrite F3| |easy| |].
     + rewrite F1. apply still_refl.
     + intros j x Hx. apply in_app_or in Hx as [Hx|[Hx|[]]]; [|injection Hx as <- <-; right; simpl; auto].
       destruct (F5 j x Hx) as [|(q & ->)]; simpl; auto.
+    + apply incl_appl. unfold w2. destruct (same _ (joined (seat_ w))); now rewrite ?follow_promises.
+    + repeat constructor. exists p. split; [exact Hp|apply in_elt].
 Qed.
 
 Lemma answer_wanted_good w s : Sim w s -> Sim (answer_wanted w) s.
@@ -424,7 +444,8 @@ Proof.
     destruct (IH (with_base (reply (fst x) (timestamp_of (rm_of w) (fst x))) v)) as (A & B & D & E).
     splits; auto. eapply still_trans; [|exact A]. apply still_reply. }
   destruct (G (filter (fun x => known (rm_of w) (fst x) && snd (snd x)) (wanted_ w)) w) as (A & B & D & E).
-  apply (sim_same w); simpl; rewrite ?D, ?E; auto. apply ascending_filter.
+  apply (sim_same w); simpl; rewrite ?D, ?E; auto; [apply ascending_filter|].
+  rewrite <- fold_left_rev_right. now induction (rev _).
 Qed.
 
 Lemma continue_good next w s : (forall w s, Sim w s -> does (next w)) -> Sim w s ->
@@ -484,6 +505,7 @@ Proof.
       * destruct (F5 j y Hy) as [K|(q & ->)]; simpl in *; auto.
       * injection Hy as <- <-. right. simpl. auto.
     + simpl. rewrite F2. easy.
+    + unfold w2. cbn [say promises]. rewrite follow_promises. auto.
   - assert (v = joined (seats s i)) as ->.
     { rewrite Es. apply not_earlier in E1, E2. unfold view_upto in *. destruct v, (joined (seat_ w)). simpl in *.
       f_equal; lia. }
@@ -568,6 +590,7 @@ Proof.
   - simpl. rewrite at_eq. apply Z.
   - simpl. rewrite at_eq. apply Z.
   - intros j Hj. simpl. rewrite !at_neq by assumption. now apply Z.
+  - apply Z.
   - apply Z.
   - apply Z.
   - apply Z.
@@ -723,7 +746,7 @@ Lemma is_empty : Is empty initial.
 Proof. constructor; [constructor| |easy]. intros i. splits; simpl; auto; easy. Qed.
 
 Lemma is_after G s i x : Is G s -> i <> SEQ -> arrives G x ->
-  exists s', Is (after G i x) s' /\ steps SEQ (config i) s s'.
+  exists s', Is (after G i x) s' /\ Sim SEQ (config i) s i (handle (config i) (at_ G i) x) s'.
 Proof.
   intros K Hi Ha. destruct (Is_at _ _ K i) as (A & B & D & E & F).
   assert (Z : Sim SEQ (config i) s i (begin (at_ G i)) s).
