@@ -104,7 +104,10 @@ pub const KNOWN: &[KnownFault] = &[
     KnownFault {
         name: "a gap lets queries pass a record on which the service has panicked",
         seed: 921,
-        symptoms: &["a read reflects everything its session has seen"],
+        symptoms: &[
+            "a read reflects everything its session has seen",
+            "an answer contains the dependencies of its updates",
+        ],
         is_possible: |_, counts| {
             counts.of(Feature::Panic) > 0
                 && counts.of(Feature::LostMember) + counts.of(Feature::Recovery) > 0

@@ -68,6 +68,8 @@ pub struct FileStorage<D> {
     end: usize,
     /// Up to where the journal is filled with zeros, durably.
     capacity: usize,
+    /// Whether this process has loaded the state before.
+    has_loaded: bool,
     extent: usize,
     /// The size of the reserve that this process has written and not used, in bytes.
     reserve_bytes: u64,
@@ -146,6 +148,7 @@ impl<D: Disk> FileStorage<D> {
             synced: 0,
             end: HEADER_BYTES,
             capacity: 0,
+            has_loaded: false,
             extent: JOURNAL_EXTENT,
             reserve_bytes: 0,
             is_short_of_space: false,
@@ -361,8 +364,12 @@ impl<D: Disk> Storage for FileStorage<D> {
         // A killed process may have left the checkpoint or the next file visible, but not durable.
         self.on_journal("sync its directory", |disk, _| disk.sync_directory())?;
         self.remove_files_before(position.file);
-        for name in names_on(&self.disk)?.iter().filter(|name| [COPY, SPOOL].contains(&&***name)) {
-            let _ = self.disk.remove(name);
+        // A host loads again after a panic of the service, and can be writing these files then.
+        let is_start = !std::mem::replace(&mut self.has_loaded, true);
+        for name in names_on(&self.disk)? {
+            if is_start && [COPY, SPOOL].contains(&&*name) {
+                let _ = self.disk.remove(&name);
+            }
         }
         self.capacity = 0;
         for file in &journal.files {
