@@ -91,6 +91,14 @@ pub struct Op {
     pub payload: Payload,
 }
 
+impl Op {
+    /// Returns the operation of the store, in a model of the store.
+    pub(crate) fn of_store(&self) -> Option<&StoreOp> {
+        let Payload::Store(update) = &self.payload else { return None };
+        Some(&update.op)
+    }
+}
+
 /// The operation for each tag.
 #[derive(Clone, Copy, Debug)]
 pub enum Operations {
@@ -158,7 +166,7 @@ pub enum ServiceKind {
     /// The store, with a letter for each update. `e` writes a key that expires, and `p` writes it without a
     /// duration. `A` and `B` acquire a lock for Ann and Bob, and `a` and `b` renew it. `c` creates a key, and
     /// `v` replaces the version of the first update. `w` writes two keys, `W` does so if they are absent, and
-    /// `d` deletes them.
+    /// `d` deletes them. `m` writes more keys that expire than fit into one tick.
     Store(&'static str),
 }
 
@@ -399,9 +407,8 @@ impl Value {
             *self = Self::fresh(&update.op.payload);
         }
         match (self, &update.op.payload) {
-            (Value::Order, Payload::Noop)
-            | (Value::Settled(_), Payload::Settling)
-            | (_, Payload::Ordered | Payload::Immediate) => {}
+            (Value::Settled(_), Payload::Settling)
+            | (_, Payload::Noop | Payload::Ordered | Payload::Immediate) => {}
             (Value::Count(value), Payload::Count(op)) => value.apply(update.with_op(op)),
             (Value::Set(value), Payload::Set(op)) => value.apply(update.with_op(op)),
             (Value::Registers(value), Payload::Register(op)) => value.apply(update.with_op(op)),

@@ -1,5 +1,14 @@
 //! Models, properties and seeded bugs of the protocol in `chinwag-proto`, and the tools that check them.
 
+/// Returns a formatted text as the error, unless the condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($text:tt)+) => {
+        if !$condition {
+            return Err(format!($($text)+));
+        }
+    };
+}
+
 pub mod actors;
 pub mod application;
 pub mod catalogue;

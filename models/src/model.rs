@@ -5,7 +5,7 @@ use crate::{
     application::{TAGS_MAX, Tag, Tags, operation},
     changes::{Changes, GroupChange},
     mutants::{DriverMutation, Variant},
-    node::{ChangeRole, ClientAction, ClientNode, Clock, Node, ReplicaNode, Role},
+    node::{ChangeRole, ClientAction, ClientNode, Clock, Node, ReplicaNode, Role, Trials},
     view::Constants,
 };
 use chinwag_proto::{
@@ -227,6 +227,8 @@ pub struct Model {
     /// Whether each single step is checked, too. With a seeded bug that violates another property, the search
     /// continues to the more serious violation.
     pub step_properties: bool,
+    /// The further inputs that are tried on a copy of a replica. They count as step properties.
+    pub trials: Trials,
     /// Whether the properties of nodes and pairs are also judged where a run without further faults ends.
     /// Nodes remember violated step properties, so these are judged for the whole run.
     pub final_invariants: bool,
@@ -282,6 +284,7 @@ pub const DEFAULTS: Model = Model {
     service: ServiceKind::Transcript,
     forges_dependencies: false,
     step_properties: true,
+    trials: Trials::None,
     final_invariants: true,
     states_max: None,
     histories: false,
@@ -410,6 +413,7 @@ impl Model {
             updates: asked,
             step_properties: self.step_properties && self.changes.is_empty(),
             outage: !self.outage.is_empty(),
+            durable_fields: self.step_properties,
         }
     }
 
@@ -480,6 +484,7 @@ impl Model {
             tracks_late_duplicates: self.tracks_late_duplicates,
             driver: variant.driver,
             role,
+            trials: if self.step_properties { self.trials } else { Trials::None },
             ack_replicas: self.ack_replicas,
             subscribers: self.subscribers,
             handshakes: self.restart != Restart::AtOnce && !is_reader,

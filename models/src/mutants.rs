@@ -291,6 +291,8 @@ pub const BUGS: &[Bug] = bugs! {
         { confirms_epoch: |_, _| true } => killed("remove-fragments", "gossip terminates");
     "lets a reader keep lost records", "more records do no harm",
         {} on Copy(CopyBug::ReaderKeepsLost) => killed("replace", "gossip terminates");
+    "takes the table of another epoch", "a row belongs to its entry",
+        { takes_table: |_, _| true } => killed("trim", "removed members and lost updates have no effect");
     "carries out stale commands", "the operator still wants it",
         { is_command_current: |_, _| true } => killed("leave-and-join", "gossip terminates");
     "records updates while it leaves", "gossip will hand them over",
@@ -347,6 +349,12 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Copy(CopyBug::DropsOwnLog) => killed("absence", "only a lost member loses records");
     "takes over the votes in a copy", "the copy replaces the whole state",
         {} on Copy(CopyBug::TakesBarrier) => killed("repair-immediate", "an immediate update has one place among all updates");
+    "expires identifiers of blocked records", "the period is over",
+        {} on Commit(CommitBug::ExpiresBlocked) => killed("periods", "an identifier stays while a record of it can be applied");
+    "restores without the blocked records", "their dependencies are lost",
+        {} on Copy(CopyBug::RestoreDropsBlocked) => killed("recover", "a restore keeps its backup and reuses no number");
+    "does not note finished requests", "the table still has their identifiers",
+        {} on Commit(CommitBug::IgnoresAcknowledgements) => killed("periods", "each durable field agrees with the records");
     "leads although it is outvoted", "the others only apply its decisions",
         {} on Replica(ReplicaBug::LeadsWhenOutvoted) => killed("outvoted", "a new leader completes the newest proposal of a majority");
 
@@ -369,6 +377,10 @@ pub const BUGS: &[Bug] = bugs! {
         { measured_ms: |elapsed_ms, _| elapsed_ms } => killed("lease-leader-change", "nothing expires early");
     "measures no time", "ticks happen by themselves",
         { measured_ms: |_, _| 0 } => killed("expiry", "gossip terminates");
+    "restarts its stopwatch at each position", "any position can be a tick",
+        { is_own_proposal: |_| false } => killed("lease-competing", "measured time enters exactly one tick");
+    "keeps the identifiers of ticks", "only clients acknowledge",
+        {} on Commit(CommitBug::NeverForgets) => killed("expiry-periods", "each durable field ends within its bound");
     "drops the duration of a write", "a write is a put",
         {} on Store(StoreBug::DropsDuration) => killed("expiry", "every deadline eventually passes");
     "puts a whole outage into one tick", "the time has really passed",
@@ -382,11 +394,13 @@ pub const BUGS: &[Bug] = bugs! {
     "applies conditional batches without a vote", "a batch is a causal update",
         {} on Store(StoreBug::CausalConditions) => killed("lease-competing", "a lock has one holder at each position");
     "tests conditions without the rest of the proposal", "the value has all earlier updates",
-        {} on Store(StoreBug::IgnoresEarlierBatches) => killed("versions", "a conditional write replaces only its version");
+        {} on Store(StoreBug::IgnoresEarlierBatches) => killed("versions", "the store acts as a plain sequential store");
     "renews the lease of another holder", "the key is still there",
         {} on Store(StoreBug::IgnoresHolder) => killed("lease-competing", "a lock has one holder at each position");
     "compares texts in place of versions", "an equal text means that nobody has written",
-        {} on Store(StoreBug::ComparesTexts) => killed("versions", "a conditional write replaces only its version");
+        {} on Store(StoreBug::ComparesTexts) => killed("versions", "the store acts as a plain sequential store");
+    "tests only the first condition", "a batch has one condition",
+        {} on Store(StoreBug::TestsFirstCondition) => killed("store-sequences", "the store acts as a plain sequential store");
     "applies only the first change of a batch", "an update has one key",
         {} on Store(StoreBug::AppliesFirstChange) => killed("batches", "a batch takes effect whole or not at all");
     "merges a second record into one change of a batch", "the changes share their timestamps",
@@ -547,7 +561,6 @@ pub const BUGS: &[Bug] = bugs! {
     "applies each compared record", { is_fresh_in_capture: |_, _| true } => test;
 
     // ---- found by tests: changes of the members ----
-    "takes the table of another epoch", { takes_table: |_, _| true } => test;
     "discards before a lost entry is closed", { blocks_discard: |peer, membership| membership.is_member(peer) } => test;
     "enters an epoch without its cut", { may_enter: |_, _| true } => test;
     "votes for a recovery that loses its own ordered update", { may_vote_for_gaps: |_| true } => test;
@@ -562,7 +575,6 @@ pub const BUGS: &[Bug] = bugs! {
     "drops a member's present window", { may_have_recorded: |period, _, previous| period.abs_diff(previous) <= 1 } => test;
     "drops identifiers of later periods", { is_recent: |period, newest| period.abs_diff(newest) <= 1 } => test;
     "drops the window of a lost member", { keeps_window: |state| state == MemberState::Active } => test;
-    "expires identifiers of blocked records", {} on Commit(CommitBug::ExpiresBlocked) => test;
     "orders expired updates", { may_order: |_| true } => test;
 
     // ---- found by the simulator ----

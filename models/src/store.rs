@@ -1,6 +1,9 @@
 //! The operations of the models of the store: keys that expire, leases, conditions and batches.
 //! `node/clock.rs` lets time pass, and `properties/store.rs` judges the results.
 
+pub(crate) mod plain;
+pub(crate) mod sequences;
+
 use crate::application::{Tag, name};
 use chinwag_proto::{Order, RequestId, Service};
 use chinwag_services::{Blob, Condition, Store, StoreOp, StoreQuery, Version};
@@ -46,6 +49,8 @@ pub enum StoreBug {
     IgnoresHolder,
     /// A condition on a version compares the text that this version had.
     ComparesTexts,
+    /// The leader tests only the first condition of a batch.
+    TestsFirstCondition,
     /// A replica applies only the first change of a batch.
     AppliesFirstChange,
     /// Only the first change of a batch learns of a further record of its update.
@@ -77,6 +82,7 @@ impl StoreUpdate {
                 let is_first = Condition::Version { key: SETTING.into(), any_of };
                 batch(vec![is_first], vec![write(SETTING, "on", None)])
             }
+            b'm' => sequences::import(),
             b'w' => batch(Vec::new(), both()),
             b'W' => batch(vec![Condition::Absent(PAIR[0].into())], both()),
             b'd' => StoreOp::DeletePrefix("pair/".into()),
@@ -96,6 +102,9 @@ impl StoreUpdate {
     pub(crate) fn decide(&self, store: &Store, so_far: &[StoreOp]) -> Self {
         let mut tested = self.op.clone();
         if let StoreOp::Batch { conditions, .. } = &mut tested {
+            if self.bug == Some(StoreBug::TestsFirstCondition) {
+                conditions.truncate(1);
+            }
             for condition in conditions {
                 *condition = match (self.bug, condition.clone()) {
                     (Some(StoreBug::IgnoresHolder), Condition::Equals { key, .. }) => {

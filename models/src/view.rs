@@ -23,6 +23,8 @@ pub struct Constants {
     pub step_properties: bool,
     /// Whether a minority of the replicas stops forever, while the others reach each other.
     pub outage: bool,
+    /// Whether each field of the durable state is compared with the ghost state.
+    pub durable_fields: bool,
 }
 
 /// Some or all nodes at one moment. A property over nodes or pairs holds of a view if it holds of each node

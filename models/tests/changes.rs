@@ -7,7 +7,7 @@ use chinwag_models::{
     engine::{Envelope, Evaluation, Expectation, System as _, Transition},
     model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind},
     mutants::Variant,
-    node::{MembershipEvent, NodeState},
+    node::{MembershipEvent, NodeState, Trials},
     properties::TERMINATION,
     system::{NodeEvent, System},
 };
@@ -179,6 +179,10 @@ impl Walk {
         if model.copies > 1 || random.random() {
             let homes = (0..3).map(|_| random.random_range(0..model.replicas)).collect::<Vec<_>>();
             model.replica_choice = ReplicaChoice::Home(homes.leak());
+        }
+        // Trials multiply the cost of a run.
+        if seed.is_multiple_of(5) {
+            model.trials = Trials::OfSteps;
         }
         let system = System::new(&model, variant);
         let starts: Vec<_> = (0..system.nodes()).map(|node| system.start(node)).collect();

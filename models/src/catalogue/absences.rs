@@ -3,9 +3,10 @@
 use crate::{
     changes::{
         Changes,
-        GroupChange::{EndPeriod, Leave, Renew},
+        GroupChange::{EndPeriod, Expel, Join, Leave, Renew},
     },
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
+    node::Trials,
 };
 
 /// After the renewal, each member can have a record that the other one lacks.
@@ -15,6 +16,7 @@ pub const TRIM: Model = Model {
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     changes: Changes::of(&[Renew.at(0)]).with_trims(&[0, 1]).with_gossip(&[(0, 1)]),
+    trials: Trials::OfSteps,
     expected_size: (2_250, 18),
     ..DEFAULTS
 };
@@ -92,6 +94,7 @@ pub const PERIODS: Model = Model {
     scripts: &["uu"],
     retries: 2,
     changes: Changes::of(&[EndPeriod.at(0), EndPeriod.at(0), EndPeriod.at(0)]),
+    trials: Trials::OfSteps,
     expected_size: (568, 12),
     ..DEFAULTS
 };
@@ -132,4 +135,45 @@ pub const OUTVOTED: Model = Model {
     changes: Changes::of(&[Renew.at(0)]).with_outvoted(0).with_gossip(&[]),
     expected_size: (68_872, 36),
     ..DEFAULTS
+};
+
+/// The second member stays behind by more than a window, and moves when its gossip arrives.
+pub const PERIODS_ABSENT: Model = Model {
+    name: "periods-absent",
+    purpose: "periods that end while a member confirms none of them",
+    scripts: &[],
+    changes: Changes::of(&[EndPeriod.at(0); 4]).with_gossip(&[(1, 0)]).with_prompt_votes(),
+    trials: Trials::OfSteps,
+    expected_size: (589, 15),
+    ..DEFAULTS
+};
+
+/// A lost member keeps its window until its entry is closed, and a new member begins in the newest period.
+pub const PERIODS_MEMBERS: Model = Model {
+    name: "periods-members",
+    purpose: "periods that end before, during and after the replacement of a member",
+    replicas: 3,
+    scripts: &[],
+    changes: Changes::of(&[
+        EndPeriod.at(1),
+        EndPeriod.at(1),
+        EndPeriod.at(1),
+        Expel(0).at(1),
+        Join.at(1).after(1),
+    ])
+    .with_gossip(&[])
+    .with_prompt_votes(),
+    trials: Trials::OfSteps,
+    expected_size: (34, 5),
+    ..DEFAULTS
+};
+
+/// A decision must leave together with its identifier, by an acknowledgement or with its period.
+pub const PERIODS_DECISIONS: Model = Model {
+    name: "periods-decisions",
+    purpose: "a single member whose periods end between two withdrawals",
+    retries: 0,
+    service: ServiceKind::Bank("w"),
+    expected_size: (64, 7),
+    ..PERIODS
 };

@@ -6,6 +6,7 @@ use crate::{
         GroupChange::{Expel, Join, Leave, Lose, Recover, Renew},
     },
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
+    node::Trials,
 };
 
 /// The founding member discards records while the new replica catches up.
@@ -67,6 +68,7 @@ pub const JOIN_FORCED: Model = Model {
     replica_choice: ReplicaChoice::Home(&[1]),
     service: ServiceKind::Bank("w"),
     changes: Changes::of(&[Join.at(0)]).with_gossip(&[]),
+    trials: Trials::OfSteps,
     expected_size: (262, 16),
     ..DEFAULTS
 };
@@ -99,6 +101,7 @@ pub const LEAVE_AND_JOIN: Model = Model {
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     changes: Changes::of(&[Leave(0).at(0), Join.at(1)]).with_gossip(&[]),
+    trials: Trials::OfSteps,
     expected_size: (402, 17),
     ..DEFAULTS
 };
@@ -124,6 +127,7 @@ pub const LEAVE_IMMEDIATE: Model = Model {
     service: ServiceKind::Bank("id"),
     restarts: 1,
     changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
+    trials: Trials::OfSteps,
     expected_size: (1_396, 18),
     ..DEFAULTS
 };
@@ -152,6 +156,7 @@ pub const LEAVE_ONLY_COPY: Model = Model {
     changes: Changes::of(&[Renew.at(2), Leave(1).at(1), Expel(0).at(2).after(1)])
         .with_gossip(&[(0, 1)])
         .with_prompt_votes(),
+    trials: Trials::OfSteps,
     expected_size: (73, 8),
     ..DEFAULTS
 };
@@ -236,6 +241,7 @@ pub const REMOVE_IMMEDIATE: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("di"),
     changes: Changes::of(&[Expel(0).at(1)]).with_gossip(&[(0, 3), (1, 3)]).with_prompt_votes(),
+    trials: Trials::OfSteps,
     expected_size: (1_892, 20),
     ..DEFAULTS
 };
@@ -250,6 +256,7 @@ pub const REMOVE_TWICE: Model = Model {
     changes: Changes::of(&[Expel(0).at(2), Expel(1).at(2).after(1)])
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
+    trials: Trials::OfSteps,
     expected_size: (10, 5),
     ..DEFAULTS
 };
@@ -263,6 +270,7 @@ pub const REPLACE: Model = Model {
     changes: Changes::of(&[Expel(0).at(1), Join.at(1).after(1)])
         .with_gossip(&[(0, 2), (1, 2)])
         .with_prompt_votes(),
+    trials: Trials::OfSteps,
     expected_size: (3_961, 29),
     ..DEFAULTS
 };
@@ -272,6 +280,7 @@ pub const RECOVER: Model = Model {
     name: "recover",
     purpose: "one of two members continues alone, while a session uses both",
     changes: Changes::of(&[Recover(&[1]).at(1)]),
+    trials: Trials::OfSteps,
     expected_size: (5_956, 27),
     ..REMOVE
 };
@@ -284,6 +293,7 @@ pub const RECOVER_FOUR: Model = Model {
     changes: Changes::of(&[Recover(&[2, 3]).at(2), Recover(&[2, 3]).at(3)])
         .with_gossip(&[(0, 3), (3, 2)])
         .with_prompt_votes(),
+    trials: Trials::OfSteps,
     expected_size: (384, 13),
     ..REMOVE_THREE
 };
@@ -302,6 +312,7 @@ pub const RECOVER_FORCED: Model = Model {
     name: "recover-forced",
     purpose: "one of two members continues alone, during withdrawals at both",
     changes: Changes::of(&[Recover(&[1]).at(1)]).with_gossip(&[(0, 1)]),
+    trials: Trials::OfSteps,
     expected_size: (4_095, 22),
     ..LEAVE_FORCED
 };
@@ -315,6 +326,58 @@ pub const RECOVER_AND_JOIN: Model = Model {
     changes: Changes::of(&[Recover(&[1]).at(1), Join.at(1).after(1), Join.at(1).after(2)])
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
+    trials: Trials::OfSteps,
     expected_size: (1_193, 25),
+    ..DEFAULTS
+};
+
+/// The renewal must leave the request to leave valid.
+pub const LEAVE_RENEW: Model = Model {
+    name: "leave-renew",
+    purpose: "a leave that competes with a renewal",
+    scripts: &[],
+    changes: Changes::of(&[Leave(0).at(0), Renew.at(1)]).with_gossip(&[]),
+    trials: Trials::OfSteps,
+    expected_size: (81, 13),
+    ..DEFAULTS
+};
+
+/// The new replica must not take the entry of the lost member before that is closed.
+pub const REPLACE_EARLY: Model = Model {
+    name: "replace-early",
+    purpose: "a join while a member has not confirmed a removal",
+    replicas: 3,
+    scripts: &[],
+    changes: Changes::of(&[Expel(0).at(1), Join.at(1).after(1)])
+        .with_gossip(&[])
+        .with_prompt_votes(),
+    trials: Trials::OfSteps,
+    expected_size: (3, 2),
+    ..DEFAULTS
+};
+
+/// The lost member can have given the free entry to a further one.
+pub const RECOVER_AFTER_LEAVE: Model = Model {
+    name: "recover-after-leave",
+    purpose: "a recovery after a leave",
+    replicas: 3,
+    scripts: &[],
+    changes: Changes::of(&[Leave(0).at(0), Recover(&[2]).at(2).after(1)])
+        .with_gossip(&[])
+        .with_prompt_votes(),
+    trials: Trials::OfSteps,
+    expected_size: (3, 2),
+    ..DEFAULTS
+};
+
+/// The survivor can have proposed to close the entry, which it must not choose alone.
+pub const RECOVER_AFTER_REMOVE: Model = Model {
+    name: "recover-after-remove",
+    purpose: "a recovery before or after the entry of a removed member is closed",
+    replicas: 3,
+    scripts: &[],
+    changes: Changes::of(&[Expel(0).at(2), Recover(&[2]).at(2).after(1)]).with_gossip(&[(1, 2)]),
+    trials: Trials::OfSteps,
+    expected_size: (293, 19),
     ..DEFAULTS
 };

@@ -1,6 +1,10 @@
 //! The models of the store: keys that expire, leases, conditions and batches.
 
-use crate::model::{DEFAULTS, Model, ReplicaChoice, ServiceKind};
+use crate::{
+    changes::{Changes, GroupChange::EndPeriod},
+    model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
+    node::Trials,
+};
 
 /// A step of a clock is shorter than the interval of ticks, as long as it, or longer than every timeout.
 pub const EXPIRY: Model = Model {
@@ -27,6 +31,7 @@ pub const EXPIRY_CONCURRENT: Model = Model {
     clock_steps: &[4],
     elapsed_ms: &[60_000],
     eager: true,
+    trials: Trials::OfSteps,
     expected_size: (245, 18),
     ..EXPIRY
 };
@@ -63,6 +68,7 @@ pub const LEASE_COMPETING: Model = Model {
     scripts: &["uu", "u"],
     service: ServiceKind::Store("AaB"),
     clock_steps: &[0],
+    trials: Trials::OfSteps,
     expected_size: (457, 18),
     ..LEASE
 };
@@ -106,6 +112,7 @@ pub const VERSIONS: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 0, 0]),
     late_gossip: true,
     eager: true,
+    trials: Trials::OfSteps,
     expected_size: (1_027, 18),
     ..DEFAULTS
 };
@@ -118,6 +125,7 @@ pub const BATCHES: Model = Model {
     service: ServiceKind::Store("wdW"),
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     eager: true,
+    trials: Trials::OfSteps,
     expected_size: (9_932, 30),
     ..DEFAULTS
 };
@@ -131,5 +139,59 @@ pub const BATCHES_SENT_TWICE: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
     expected_size: (87_590, 36),
+    ..DEFAULTS
+};
+
+/// A tick must start only the time of the text that its leader has seen.
+pub const EXPIRY_TWICE: Model = Model {
+    name: "expiry-twice",
+    purpose: "a key that two replicas write at once, each with a duration",
+    service: ServiceKind::Store("ee"),
+    expected_size: (245, 18),
+    ..EXPIRY_CONCURRENT
+};
+
+/// The leader must not wait a second for the next tick.
+pub const EXPIRY_URGENT: Model = Model {
+    name: "expiry-urgent",
+    purpose: "more keys that expire than fit into one tick",
+    service: ServiceKind::Store("m"),
+    clock_steps: &[0],
+    takeovers: false,
+    eager: true,
+    trials: Trials::OfSteps,
+    expected_size: (2, 1),
+    ..EXPIRY
+};
+
+/// A tick must belong to the newest period.
+pub const EXPIRY_PERIODS: Model = Model {
+    name: "expiry-periods",
+    purpose: "a key that expires after its period has ended",
+    replicas: 1,
+    clock_steps: &[0],
+    changes: Changes::of(&[EndPeriod.at(0); 3]),
+    expected_size: (24, 5),
+    ..EXPIRY
+};
+
+/// The renewal is declined, and must not count for the acquisition in the same proposal.
+pub const CONDITIONS: Model = Model {
+    name: "conditions",
+    purpose: "a condition behind a declined batch",
+    service: ServiceKind::Store("cbA"),
+    expected_size: (1_027, 18),
+    ..VERSIONS
+};
+
+/// The model only starts the trials in `store/sequences.rs`.
+pub const STORE_SEQUENCES: Model = Model {
+    name: "store-sequences",
+    purpose: "all short sequences of the operations of the store, compared with a plain store",
+    replicas: 1,
+    scripts: &["u"],
+    service: ServiceKind::Store("w"),
+    trials: Trials::OfStore,
+    expected_size: (3, 2),
     ..DEFAULTS
 };

@@ -31,6 +31,7 @@ pub enum CommitBug {
     ForgetsBlocked,
     ForgetsWithTrimmedRecord,
     ExpiresBlocked,
+    IgnoresAcknowledgements,
     NeverForgets,
     SettlesApplied,
     NeverSettles,
@@ -89,7 +90,9 @@ impl CommitBug {
     ) {
         for record in records {
             replica.causal.log.insert(Arc::clone(record));
-            replica.causal.executed.note_acknowledgement(&record.update);
+            if self != Self::IgnoresAcknowledgements {
+                replica.causal.executed.note_acknowledgement(&record.update);
+            }
         }
         replica.causal.replica_ts.merge(replica_ts);
         if self == Self::ForgetsOnAcknowledgement {

@@ -51,6 +51,8 @@ pub enum CopyBug {
     ReaderTakesVotes,
     /// A reader that holds a lost record gets no copy.
     ReaderKeepsLost,
+    /// A restore drops the blocked records of its backup.
+    RestoreDropsBlocked,
 }
 
 /// An effect of a handler, except the journal.

@@ -34,7 +34,8 @@ impl ClientStep<'_> {
         let of_cancelling = violation::REPORTED | violation::NEEDLESS_WAIT | violation::TIMERS;
         let queued = (0..self.after.outbox.len()).map(|index| Cancel::Queued { index });
         let sent = self.after.in_flight.keys().map(|&number| Cancel::InFlight { number });
-        queued.chain(sent).fold(self.check_alone(), |found, cancel| {
+        let periods = if self.follows_periods() { 0 } else { violation::SAME_REQUEST };
+        queued.chain(sent).fold(self.check_alone() | periods, |found, cancel| {
             let input = &Input::Cancel(cancel);
             let mut after = self.after.clone();
             let mut fx = Effects::default();
@@ -60,6 +61,28 @@ impl ClientStep<'_> {
             .iter()
             .filter(|(holds, _)| !holds)
             .fold(0, |found, (_, invariant)| found | invariant)
+    }
+
+    /// A refusal sets the period of later updates, and a reply only raises it. A refused request can move to
+    /// that period. Only a session makes the last two calls, so they are tried on a copy.
+    fn follows_periods(&self) -> bool {
+        let Input::Message(_, Message::Refused { id, reason: Refusal::OutsideWindow { period } }) =
+            *self.input
+        else {
+            return self.issued().all(|(_, sent)| sent.label == self.before.label);
+        };
+        let mut state = self.after.clone();
+        self.node.on_period(&mut state, period + 1);
+        self.node.on_period(&mut state, period);
+        let moved = self.node.renew(&mut state, id.serial.number);
+        self.node.on_refused(
+            &mut state,
+            id,
+            Refusal::OutsideWindow { period },
+            &mut Effects::default(),
+        );
+        state.label.period == period
+            && matches!(moved, Some(Message::Update(update)) if update.period == period + 1)
     }
 
     /// Requests that this step issued.

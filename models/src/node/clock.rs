@@ -11,8 +11,11 @@ use crate::{
     store::TTL_MS,
     view::Record,
 };
-use chinwag_proto::{Input, Message, Phase, Sequencing, Service};
-use std::collections::{BTreeMap, btree_map::Entry};
+use chinwag_proto::{Input, ManagerState, Message, Phase, Proposal, Sequencing, Service};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
 
 /// The time of a step of the clock after the last fault, in milliseconds.
 const FAIR_STEP_MS: u16 = 1_000;
@@ -93,19 +96,27 @@ pub(super) fn observe_time(
             clock.recent = clock.recent.with(tag);
         }
     }
-    // A new leader can complete the tick of an earlier one.
-    let mut earlier: Vec<_> = before.state.replica.votes().accepted.iter().collect();
-    earlier.extend(open(&before.state));
-    if let Phase::Candidate { joined } = &before.state.sequencer.phase {
-        earlier.extend(joined.values().flatten());
-    }
-    if let Input::Message(_, Message::Sequencing(Sequencing::Joined { accepted, .. })) = input {
-        earlier.extend(accepted);
-    }
+    let earlier = known_proposals(&before.state, input);
     let proposed = open(&next.state).into_iter().flat_map(|proposal| &proposal.records);
     for record in proposed.filter(|record| is_tick(record)) {
         if earlier.iter().all(|proposal| !proposal.records.contains(record)) {
             clock.ticks.push((Record::clone(record), clock.ages.clone()));
         }
     }
+}
+
+/// Returns the proposals from before a step, one of which a new leader can complete.
+pub(super) fn known_proposals<'a>(
+    before: &'a ManagerState<Application>,
+    input: &'a Input<Application>,
+) -> Vec<&'a Arc<Proposal<Application>>> {
+    let mut earlier: Vec<_> = before.replica.votes().accepted.iter().collect();
+    earlier.extend(open(before));
+    if let Phase::Candidate { joined } = &before.sequencer.phase {
+        earlier.extend(joined.values().flatten());
+    }
+    if let Input::Message(_, Message::Sequencing(Sequencing::Joined { accepted, .. })) = input {
+        earlier.extend(accepted);
+    }
+    earlier
 }

@@ -4,16 +4,13 @@
 //! A model submits only a few commands, and trims without a limit. Further inputs are therefore tried on a
 //! copy of the state, which adds no states to the search.
 
-use super::{ReplicaNodeState, violation, vote_step::open};
+use super::{ReplicaNodeState, trials::STRANGER, violation, vote_step::open};
 use crate::application::Application;
 use chinwag_proto::{
     Change, Effects, GAP_NUMBERS, Group, GroupAction, GroupCommand, Input, MEMBERS_MAX,
     ManagerState, MemberState, Message, Phase, ReplicaId, ReplicaManager, Sender, Sequencing,
     Timestamp,
 };
-
-/// An entry that no model uses.
-const STRANGER: ReplicaId = ReplicaId(MEMBERS_MAX - 1);
 
 /// One step of a replica.
 pub(super) struct GroupStep<'a> {
@@ -51,9 +48,28 @@ impl GroupStep<'_> {
             Change::Accept { proposal } => proposal.group.as_ref().is_none_or(|new| {
                 let first = self.node.group(&self.before.state.replica);
                 let old = entered.unwrap_or(&first);
-                counts_one_change(old, new) && places_new_member(old, new) && skips_lost(old, new)
+                counts_one_change(old, new)
+                    && places_new_member(old, new)
+                    && skips_lost(old, new)
+                    && self.moves_safely(old, new)
             }),
             _ => true,
+        })
+    }
+
+    /// A member that moves to the newest period keeps its last window, and the cut has its older records.
+    fn moves_safely(&self, old: &Group, new: &Group) -> bool {
+        let mut staying = new.members().filter(|(name, _)| old.name_of(name.id) == Some(*name));
+        staying.all(|(name, member)| {
+            let last = &old.entries[name.id.index()];
+            let has_handed_over = self.after.records().all(|record| {
+                record.origin != name.id
+                    || record.update.period.abs_diff(last.period) <= 1
+                    || record.key().seq <= new.cut.get(name.id)
+            });
+            member == last
+                || [member.previous_period, member.period] == [last.period, new.period]
+                    && has_handed_over
         })
     }
 
@@ -194,13 +210,14 @@ fn places_new_member(old: &Group, new: &Group) -> bool {
     joined.all(|(name, member)| {
         !old.has_had(name)
             && name.id.index() == taken
-            && member.period == new.period
+            && [member.period, member.previous_period] == [new.period; 2]
+            && old.entries.get(taken).is_none_or(|last| last.start == member.start)
             && (taken < old.entries.len() || member.start >= old.floor)
     })
 }
 
 /// A closed entry skips all numbers that its lost member can have used. After a recovery, the positions do so
-/// too, and the lost members can have closed an entry once for each member.
+/// too, and the lost members can have closed an entry once for each member, and have reused a free one.
 fn skips_lost(old: &Group, new: &Group) -> bool {
     let has_gap = |origin| {
         let last = new.cut.get(origin);
@@ -213,5 +230,7 @@ fn skips_lost(old: &Group, new: &Group) -> bool {
     let is_far_below = |(_, count)| count + u64::from(MEMBERS_MAX) * GAP_NUMBERS <= new.floor;
     closed.all(|(id, _)| has_gap(id))
         && (new.floor == old.floor
-            || has_gap(ReplicaId::SEQUENCER) && new.cut.entries().all(is_far_below))
+            || has_gap(ReplicaId::SEQUENCER)
+                && new.cut.entries().all(is_far_below)
+                && new.entries.iter().all(|member| member.state != MemberState::Free))
 }

@@ -17,6 +17,7 @@ pub(crate) mod panics;
 mod reader;
 mod replica;
 mod replica_step;
+mod trials;
 pub(crate) mod vote_step;
 
 pub use changes::{ChangeRole, ChangeState, Goal};
@@ -30,6 +31,7 @@ pub use life_cycle::{MemberState, MembershipEvent, Role, describe_membership_mes
 pub use panics::is_panic_judged;
 pub use reader::ReaderState;
 pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
+pub use trials::Trials;
 
 use crate::application::Application;
 use chinwag_proto::{Destination, Input, Message};
@@ -178,4 +180,14 @@ pub mod violation {
     pub const COMMAND: u64 = 1 << 44;
     /// A member kept other records for readers than its latest ones, or made a reader take a needless copy.
     pub const READER: u64 = 1 << 45;
+    /// The store differs from the plain store.
+    pub const STORE: u64 = 1 << 46;
+    /// Measured time entered no tick, or two.
+    pub const STOPWATCH: u64 = 1 << 47;
+    /// A removed member, another epoch or a lost update had an effect.
+    pub const EPOCH: u64 = 1 << 48;
+    /// A replica forgot an identifier too early, or took an update of the wrong period.
+    pub const PERIOD: u64 = 1 << 49;
+    /// A restore lost an update of its backup, or used a number again.
+    pub const RESTORE: u64 = 1 << 50;
 }

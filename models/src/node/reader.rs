@@ -13,8 +13,8 @@ use crate::{
     mutants::{CopyBug, DriverMutation},
 };
 use chinwag_proto::{
-    Change, Destination, Input, Message, ReaderProgress, ReaderReply, RecentRecords, RecordKey,
-    Replica, ReplicaId, Sender, Timestamp,
+    Change, Destination, Gap, Input, Message, ReaderProgress, ReaderReply, RecentRecords,
+    RecordKey, Replica, ReplicaId, Sender, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -22,8 +22,8 @@ use std::collections::BTreeMap;
 /// The beginning of each of these messages.
 pub(super) const READER: &[u8] = b"reader";
 
-/// The memory for the latest records of a member, in bytes. One record fits.
-const RECENT_BYTES_MAX: usize = 500;
+/// The memory into which one of the latest records of a member fits, in bytes.
+pub(super) const RECORD_BYTES: usize = 450;
 
 /// The state for the exchange with a reader, at either end. A crash loses it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -198,7 +198,7 @@ impl ReplicaNode {
             _ => &[],
         });
         let latest = recent.keys().chain(logged.map(|record| record.key())).last();
-        recent.note(journal, RECENT_BYTES_MAX);
+        recent.note(journal, RECORD_BYTES);
         if self.step_properties && !recent.keys().eq(latest) {
             next.violations |= violation::READER;
         }
@@ -211,13 +211,18 @@ impl ReplicaNode {
 }
 
 /// Returns whether a member has all records that a reader lacks, and can tell it of each gap between them.
-fn can_send_records(
+pub(super) fn can_send_records(
     replica: &Replica<Application>,
     recent: &RecentRecords<Application>,
     mut received: impl Iterator<Item = RecordKey>,
     reader_ts: &Timestamp,
 ) -> bool {
-    let is_named = |gap| replica.group().is_some_and(|group| group.gaps.contains(gap));
+    let is_named = |gap: &Gap| {
+        replica.group().is_some_and(|group| {
+            let start = group.entries.get(gap.origin.index()).map(|member| member.start);
+            group.gaps.contains(gap) || gap.last == 0 && start == Some(gap.end)
+        })
+    };
     let is_kept = |key: RecordKey| {
         key.seq > replica.discarded().get(key.origin) || recent.keys().any(|kept| kept == key)
     };

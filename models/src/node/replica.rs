@@ -8,6 +8,7 @@ use super::{
     handshake::add_digests,
     panics,
     replica_step::{ReplicaStep, check_start_timers},
+    trials::{Trial, Trials},
     violation,
 };
 use crate::{
@@ -43,6 +44,8 @@ pub struct ReplicaNode {
     pub role: Role,
     /// Is each step checked by itself?
     pub step_properties: bool,
+    /// The further inputs that are tried after each step.
+    pub trials: Trials,
     /// How many replicas must have an update before its client gets the reply.
     pub ack_replicas: u16,
     /// Whether the replica keeps a feed for subscribers.
@@ -105,8 +108,8 @@ pub struct ReplicaNodeState {
     pub late: bool,
     /// Ghost: properties broken in a step.
     pub violations: u64,
-    /// Ghost: the message of a handler that has panicked.
-    pub panic: Option<Box<str>>,
+    /// Ghost: the message of a handler that has panicked, or of the first trial that has failed.
+    pub failure: Option<Box<str>>,
 }
 
 impl ReplicaNodeState {
@@ -186,7 +189,7 @@ impl ReplicaNode {
             forgotten: BTreeSet::new(),
             late: false,
             violations: 0,
-            panic: None,
+            failure: None,
         };
         self.restart_from_disk(&mut local);
         local
@@ -213,7 +216,7 @@ impl ReplicaNode {
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
         panics::catch(self.step_properties, step).unwrap_or_else(|message| {
             let violations = local.violations | violation::PANIC;
-            (ReplicaNodeState { violations, panic: Some(message), ..local.clone() }, Vec::new())
+            (ReplicaNodeState { violations, failure: Some(message), ..local.clone() }, Vec::new())
         })
     }
 
@@ -295,6 +298,14 @@ impl ReplicaNode {
         if self.step_properties && self.changes.is_some() {
             next.violations |=
                 GroupStep { node, before: local, after: &next, journal: &fx.journal }.check();
+        }
+        if self.trials != Trials::None
+            && next.violations == 0
+            && let Err((bit, failure)) =
+                Trial::of(self, &local.state, &input, &next).check(self.trials)
+        {
+            next.violations |= bit;
+            next.failure = Some(failure.into());
         }
         observe_time(local, &mut next, &input);
         next.violations |= self.check_sends(local, &next, &input, &sends);

@@ -9,6 +9,7 @@ mod bookkeeping;
 mod causality;
 pub mod changes;
 mod convergence;
+pub mod fields;
 pub mod ordered;
 mod premises;
 mod sessions;
@@ -152,7 +153,12 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Pair "nothing expires early"                                                          => store::nothing_expires_early;
     Always Node "a tick reports at most two seconds"                                             => store::ticks_are_short;
     Always Node "a lock has one holder at each position"                                         => store::locks_have_one_holder;
-    Always Node "a conditional write replaces only its version"                                  => store::versions_are_compared;
+    Always Node "the store acts as a plain sequential store"                                     => step_properties::store_is_plain;
+    Always Node "measured time enters exactly one tick"                                          => step_properties::time_enters_one_tick;
+    Always Node "removed members and lost updates have no effect"                                => step_properties::removed_members_have_no_effect;
+    Always Node "an identifier stays while a record of it can be applied"                        => step_properties::identifiers_stay;
+    Always Node "a restore keeps its backup and reuses no number"                                => step_properties::restores_are_safe;
+    Always Node "each durable field agrees with the records"                                     => fields::agree_with_records;
     Always Node "a batch takes effect whole or not at all"                                       => store::batches_are_atomic;
     Always Node "each request gets the correct reply"                                            => step_properties::replies_are_correct;
     Always Idle "idle replicas are equal"                                                        => convergence::idle_is_equal;
@@ -165,6 +171,7 @@ pub const PROPERTIES: &[Property] = properties! {
     Always End  "a majority makes progress while a minority stays down"                         => ordered::majority_makes_progress;
     Always End  "only a lost member loses records"                                              => changes::only_lost_members_lose_records;
     Always End  "old identifiers eventually expire"                                             => absences::old_identifiers_expire;
+    Always End  "each durable field ends within its bound"                                       => fields::end_within_bounds;
     Always End  "every deadline eventually passes"                                               => store::deadlines_pass;
     Always End  "every change of the members is finished"                                       => changes::changes_are_finished;
 

@@ -81,6 +81,8 @@ const PREMISES: &[(Premise, &[&str])] = &[
         Premise::Witness("a member is removed"),
         &[
             "each epoch has one group",
+            "a restore keeps its backup and reuses no number",
+            "removed members and lost updates have no effect",
             "a group record makes one change",
             "an invalid command has no effect",
             "only a lost member loses records",
@@ -94,22 +96,23 @@ const PREMISES: &[(Premise, &[&str])] = &[
     (Premise::Witness("a log is trimmed"), &["one of two members can give the other a copy"]),
     (
         Premise::Witness("the identifiers of a period expire"),
-        &["old identifiers eventually expire"],
+        &[
+            "old identifiers eventually expire",
+            "an identifier stays while a record of it can be applied",
+        ],
     ),
     (
         Premise::Witness("a key expires"),
         &[
             "nothing expires early",
+            "measured time enters exactly one tick",
             "a tick reports at most two seconds",
             "every deadline eventually passes",
         ],
     ),
     (
         Premise::Witness("a batch is declined"),
-        &[
-            "a lock has one holder at each position",
-            "a conditional write replaces only its version",
-        ],
+        &["a lock has one holder at each position", "the store acts as a plain sequential store"],
     ),
     (
         Premise::Witness("a batch of two changes is applied"),
@@ -195,6 +198,8 @@ const PREMISES: &[(Premise, &[&str])] = &[
             "a log record is discarded only after every replica has it",
             "a log record is discarded only after it is applied",
             "logs are eventually empty",
+            "each durable field ends within its bound",
+            "each durable field agrees with the records",
             "a log record is discarded once every replica is known to have it",
         ],
     ),

@@ -104,6 +104,23 @@ holds_in_steps! {
     /// A member keeps its latest records within their limit, and sends records whenever they suffice.
     /// See `docs/properties.md#a-reader-takes-a-copy-only-if-records-are-gone`.
     readers_get_records => READER;
+    /// The values, versions, decisions and ticks of the store are those of a list of writes.
+    /// See `docs/properties.md#the-store-acts-as-a-plain-sequential-store`.
+    store_is_plain => STORE;
+    /// A leader neither drops nor repeats the time that it has measured, and ticks when that is due.
+    /// See `docs/properties.md#measured-time-enters-exactly-one-tick`.
+    time_enters_one_tick => STOPWATCH;
+    /// A replica believes only whole messages of its members, and refuses requests after a lost update.
+    /// See `docs/properties.md#removed-members-and-lost-updates-have-no-effect`.
+    removed_members_have_no_effect => EPOCH;
+    /// A member takes only updates of its window, and keeps the identifiers of all windows and blocked
+    /// records.
+    /// See `docs/properties.md#an-identifier-stays-while-a-record-of-it-can-be-applied`.
+    identifiers_stay => PERIOD;
+    /// A restore applies each update of its backup once, and refuses the sessions that have seen further
+    /// ones.
+    /// See `docs/properties.md#a-restore-keeps-its-backup-and-reuses-no-number`.
+    restores_are_safe => RESTORE;
 }
 
 /// Returns whether no node has violated this step property, including replicas that have lost their state

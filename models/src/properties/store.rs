@@ -2,12 +2,12 @@
 
 use super::ordered::ordered;
 use crate::{
-    application::{Payload, Tag, Value, name},
+    application::{Tag, Value, name},
     node::ReplicaNodeState,
-    store::{FIRST_TICK, LOCK, PAIR, PRESENCE, SETTING, TTL_MS, texts},
+    store::{FIRST_TICK, LOCK, PAIR, PRESENCE, TTL_MS, texts},
     view::{Record, View},
 };
-use chinwag_services::{Blob, Condition, Store, StoreOp, Version};
+use chinwag_services::{Blob, Condition, Store, StoreOp};
 
 /// The longest time that one tick may report, in milliseconds.
 const TICK_MS_MAX: u64 = 2_000;
@@ -84,26 +84,6 @@ pub fn locks_have_one_holder(view: &View<'_>) -> bool {
             _ => true,
         };
         ordered(m).all(is_in_turn) && texts_at(m, LOCK).len() <= 1
-    })
-}
-
-/// A write with a condition on the version follows directly on the write that has made this version.
-/// See `docs/properties.md#a-conditional-write-replaces-only-its-version`.
-pub fn versions_are_compared(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| {
-        let mut last = None;
-        ordered(m).all(|record| {
-            let version = Some(Version::of_write(record.update.id));
-            match condition(record) {
-                Some(Condition::Absent(key)) if key == SETTING => {
-                    std::mem::replace(&mut last, version).is_none()
-                }
-                Some(Condition::Version { any_of, .. }) => {
-                    std::mem::replace(&mut last, version).is_some_and(|old| any_of.contains(&old))
-                }
-                _ => true,
-            }
-        })
     })
 }
 
@@ -203,9 +183,8 @@ fn applied(m: &ReplicaNodeState) -> impl Iterator<Item = &Record> {
     m.records().filter(|r| operation(r).is_some() && m.order().contains(&r.update.op.tag))
 }
 
-fn operation(record: &Record) -> Option<&StoreOp> {
-    let Payload::Store(update) = &record.update.op.payload else { return None };
-    Some(&update.op)
+pub(crate) fn operation(record: &Record) -> Option<&StoreOp> {
+    record.update.op.of_store()
 }
 
 /// Returns the condition of a batch that the leader has not declined.

@@ -65,7 +65,8 @@ fn unseen(replica: &ReplicaNodeState, seen: Tags) -> impl Iterator<Item = Tag> {
     replica.order().iter().copied().filter(move |tag| !seen.contains(*tag))
 }
 
-/// Every replica has applied the updates that [`Service::settled`](chinwag_proto::Service::settled) has reported.
+/// Every replica has applied the updates that [`Service::settled`](chinwag_proto::Service::settled) has
+/// reported.
 /// Of a trimmed update, this is only true for the reporting replica.
 /// See `docs/properties.md#a-settled-update-is-applied-everywhere`.
 pub fn settled_updates_are_applied(view: &View<'_>) -> bool {

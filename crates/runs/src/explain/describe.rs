@@ -198,6 +198,11 @@ pub(super) fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::COPY, "did not trim or install a copy as it should"),
         (violation::GROUP, "accepted a group record that cannot follow its own"),
         (violation::COMMAND, "would act on a command that it must ignore"),
+        (violation::STORE, "differs from a plain sequential store"),
+        (violation::STOPWATCH, "dropped or repeated measured time"),
+        (violation::EPOCH, "followed a removed member, another epoch or a lost update"),
+        (violation::PERIOD, "mishandled the identifiers of a period or of a blocked record"),
+        (violation::RESTORE, "cannot be restored correctly"),
         (violation::READER, "kept the wrong records for readers, or did not send them"),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()

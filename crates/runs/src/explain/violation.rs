@@ -13,7 +13,10 @@ use super::{capitalised, describe::order};
 use chinwag_models::{
     application::{TAGS_MAX, Tag, Tags, name, names},
     node::{ClientNodeState, Dependencies, ReplicaNodeState},
-    properties::subscriptions::{settled, wrong_poll},
+    properties::{
+        fields,
+        subscriptions::{settled, wrong_poll},
+    },
     view::View,
 };
 
@@ -66,10 +69,11 @@ pub fn explain_violation(
         "one of two members can give the other a copy" => members::impossible_copies(view),
         "old identifiers eventually expire" => members::old_periods(view),
         "nothing expires early" => chinwag_models::properties::store::early_expiries(view),
+        "each durable field agrees with the records" => fields::wrong_fields(view),
+        "each durable field ends within its bound" => fields::large_fields(view),
         "a tick reports at most two seconds" => store::ticks(view),
         "every deadline eventually passes" => [store::keys(view), store::ticks(view)].concat(),
-        "a lock has one holder at each position"
-        | "a conditional write replaces only its version" => {
+        "a lock has one holder at each position" => {
             [ordered::positions(view), store::keys(view)].concat()
         }
         "a batch takes effect whole or not at all" => store::keys(view),
@@ -131,6 +135,7 @@ pub fn explain_violation(
         "gossip terminates" => final_states::busy_nodes(&restless()),
         _ => well_formedness::step_violations(was, view),
     };
+    found.extend(well_formedness::failed_trials(view));
     // Two pairs can yield the same explanation.
     found.dedup();
     if found.is_empty() {

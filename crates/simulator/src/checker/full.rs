@@ -66,6 +66,7 @@ impl Checker for FullChecker {
             updates: asked,
             step_properties: false,
             outage: false,
+            durable_fields: false,
         };
         let local = |id| {
             let empty = Replica::empty(membership.replicas.into());
@@ -89,7 +90,7 @@ impl Checker for FullChecker {
                 handshake: None,
                 reader: None,
                 has_copied: false,
-                panic: None,
+                failure: None,
                 violations: 0,
             }
         };

@@ -250,8 +250,17 @@ pub fn step_violations(was: &View<'_>, view: &View<'_>) -> Vec<String> {
         .collect()
 }
 
+pub fn failed_trials(view: &View<'_>) -> Vec<String> {
+    let replicas = view.every_replica().filter(|(_, m)| m.violations & violation::PANIC == 0);
+    replicas
+        .filter_map(|(id, m)| {
+            Some(format!("In a trial on a copy, {id:?} {}.", m.failure.as_ref()?))
+        })
+        .collect()
+}
+
 pub fn panics(view: &View<'_>) -> Vec<String> {
-    let replicas = view.every_replica().map(|(id, m)| (format!("{id:?}"), &m.panic));
+    let replicas = view.every_replica().map(|(id, m)| (format!("{id:?}"), &m.failure));
     let clients = view.clients.iter().enumerate().map(|(n, c)| (format!("fe{n}"), &c.panic));
     let all = replicas.chain(clients);
     all.filter_map(|(who, panic)| Some(format!("{who} panicked: {}.", panic.as_ref()?))).collect()

@@ -1,0 +1,138 @@
+//! Trials of commands: each state must lead to a recovery, to the end of a period, and out of a leave.
+
+use super::{Outcome, Trial, vote};
+use crate::node::{clock::known_proposals, vote_step::open};
+use chinwag_proto::{
+    GroupAction, GroupCommand, Input, MEMBERS_MAX, Member, MemberState, Message, Phase, Sequencer,
+    Sequencing, Timer, Timestamp,
+};
+
+/// The lowest floor of a recovery, which is above that of the recoveries of the models.
+const FLOOR: u64 = 1 << 50;
+
+impl Trial<'_> {
+    pub(super) fn try_commands(&self) -> Outcome {
+        self.check_leave()?;
+        let [before, after] = [&self.before, &self.after];
+        let is_new =
+            before.sequencer != after.sequencer || before.replica.leave() != after.replica.leave();
+        if self.ghost.changes.is_none() || !self.is_member() || !is_new && !self.has_entered() {
+            return Ok(());
+        }
+        self.try_recovery()?;
+        if after.sequencer.command.is_none() && after.replica.leave().is_none() {
+            self.try_renewal()?;
+        }
+        if self.has_entered() {
+            self.try_group()?;
+        }
+        Ok(())
+    }
+
+    fn submit(&self, action: GroupAction) -> Self {
+        let changes = self.node.group(&self.after.replica).changes;
+        self.then(vote(self.node.id, Sequencing::Command(GroupCommand { changes, action })))
+    }
+
+    /// A single survivor needs no message for its recovery, whatever vote or change it was busy with.
+    fn try_recovery(&self) -> Outcome {
+        let step =
+            self.submit(GroupAction::Recover { survivors: vec![self.node.id], floor: FLOOR });
+        let step = step.then(Input::Timer(Timer::Order));
+        let group = self.node.group(&step.after.replica);
+        // An open recovery comes first, because its survivors can have chosen it.
+        let mut proposals = known_proposals(&self.after, &self.input);
+        proposals.extend(&self.after.sequencer.offered);
+        let mut floors =
+            proposals.iter().flat_map(|proposal| &proposal.group).map(|other| other.floor);
+        if group.floor > self.node.group(&self.after.replica).floor
+            && floors.any(|floor| floor == group.floor)
+        {
+            return Ok(());
+        }
+        let is_alone =
+            step.is_member() && group.members().count() == 1 && group.membership().lost == 0;
+        ensure!(
+            is_alone && group.floor == FLOOR,
+            "ends in {group} after the command to recover alone"
+        );
+        Ok(())
+    }
+
+    /// A follower passes a renewal on or tries to lead, and an idle leader proposes the next period.
+    fn try_renewal(&self) -> Outcome {
+        let replica = &self.after.replica;
+        let step = self.submit(GroupAction::Renew { epoch: replica.epoch(), ends_period: true });
+        let is_taken = match self.after.sequencer.phase {
+            Phase::Leader { proposal: None, count, .. } if self.node.deputies.is_empty() => {
+                let proposal = step.accepted().chain(open(&step.after)).next();
+                proposal.is_some_and(|new| {
+                    new.ballot.count > count
+                        && new.group.iter().any(|group| group.period == replica.period() + 1)
+                })
+            }
+            Phase::Follower => {
+                step.after.replica.votes().view > replica.votes().view
+                    || step
+                        .sent()
+                        .any(|sent| matches!(sent, Message::Sequencing(Sequencing::Command(_))))
+            }
+            Phase::Leader { .. } | Phase::Candidate { .. } => true,
+        };
+        ensure!(is_taken, "does not carry out the command to end period {}", replica.period());
+        Ok(())
+    }
+
+    /// Tries a new group without a leader, with another configuration, without a free entry, and with a trim
+    /// of nothing.
+    fn try_group(&self) -> Outcome {
+        let replica = &self.after.replica;
+        let mut group = self.node.group(replica).into_owned();
+        let mut state = self.after.clone();
+        state.sequencer = Sequencer::default();
+        state.epoch_by_peer.fill(group.epoch);
+        let is_due = group.membership().lost != 0
+            || group.members().any(|(_, member)| member.period < group.period);
+        ensure!(!is_due || self.node.awaits_order(&state), "would leave {group} unfinished");
+
+        let mut moved = self.node.clone();
+        moved.addresses = vec!["moved".into()];
+        let follows = moved.group(replica).entries[0].address == "moved";
+        ensure!(follows == (group.changes == 0), "takes the wrong addresses for {group}");
+
+        let member = Member { state: MemberState::Lost, ..group.entries[0].clone() };
+        group.entries = vec![member; MEMBERS_MAX.into()];
+        let action = GroupAction::Join { address: "new".into(), directory: u32::MAX };
+        let join = GroupCommand { changes: group.changes, action };
+        ensure!(
+            group.objection(self.node.rules(), &join).is_some(),
+            "exceeds the number of entries"
+        );
+
+        let trim = self.then(Input::Trim(Timestamp::zero(1)));
+        ensure!(trim.fx.journal.is_empty(), "trims more than it was asked to");
+        Ok(())
+    }
+
+    /// A request to leave lasts until another change, and its member ends once the others can do without it.
+    fn check_leave(&self) -> Outcome {
+        let Some(leave) = self.before.replica.leave() else {
+            ensure!(
+                self.node.may_end(&self.before.replica, 1, 3),
+                "would not end if it was removed as lost"
+            );
+            return Ok(());
+        };
+        let replica = &self.after.replica;
+        let group = self.node.group(replica);
+        let is_void = self.is_member() && group.changes > leave.changes;
+        ensure!(replica.leave() == (!is_void).then_some(leave), "misjudges its leave in {group}");
+        let peers = group.members().filter(|(name, _)| name.id != self.node.id).count();
+        let ends_in_time = !self.node.may_end(replica, peers / 2, peers)
+            && self.node.may_end(replica, peers, 2 * peers)
+            && !self.node.is_superseded(replica, leave.changes + 1)
+            && self.node.is_superseded(replica, leave.changes + 2);
+        ensure!(is_void || ends_in_time, "would end too early or never after its leave");
+        Ok(())
+    }
+}

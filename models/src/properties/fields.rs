@@ -1,0 +1,297 @@
+//! An invariant and a bound for each field of the durable state. A test fails if a field has no row here.
+//!
+//! The invariants compare the fields with the records that the replica has ever received, which only the
+//! ghost state has.
+
+use crate::{
+    application::{Application, Tags},
+    node::ReplicaNodeState,
+    view::{Record, View},
+};
+use chinwag_proto::{
+    ClientId, MEMBERS_MAX, Replica, ReplicaId, Timestamp, encoding, rules::STANDARD,
+};
+
+struct Field {
+    /// The paths in [`Replica`].
+    paths: &'static [&'static str],
+    /// Holds after each step.
+    invariant: fn(&Durable<'_>) -> bool,
+    /// Holds at the end of a run.
+    bound: fn(&Durable<'_>) -> bool,
+}
+
+struct Durable<'a> {
+    replica: &'a Replica<Application>,
+    ghost: &'a ReplicaNodeState,
+    applied: Vec<&'a Record>,
+}
+
+const FIELDS: &[Field] = &[
+    Field {
+        paths: &["causal.value.data"],
+        invariant: |d| {
+            d.ghost.applied() == d.applied.iter().map(|r| r.update.op.tag).collect::<Tags>()
+        },
+        bound: |d| d.ghost.order().len() <= d.applied.len(),
+    },
+    Field {
+        paths: &["causal.value_ts"],
+        invariant: |d| *d.replica.value_ts() == d.timestamp_of(&d.applied),
+        bound: |d| d.replica.value_ts().len() <= d.entries(),
+    },
+    Field {
+        paths: &["causal.replica_ts"],
+        invariant: |d| d.replica.count_beyond(&Timestamp::zero(1)) == d.ghost.received.len() as u64,
+        bound: |d| d.replica.replica_ts().len() <= d.entries(),
+    },
+    Field {
+        paths: &["causal.everywhere", "causal.log.discarded"],
+        invariant: |d| {
+            d.replica.everywhere() <= d.replica.discarded()
+                && d.replica.discarded() <= d.replica.replica_ts()
+        },
+        bound: |d| d.replica.everywhere() == d.replica.replica_ts(),
+    },
+    Field {
+        paths: &["causal.log.records", "causal.log.bytes"],
+        invariant: |d| {
+            d.replica.log().all(|r| d.ghost.received.get(&r.key()) == Some(&r))
+                && d.replica.log_bytes()
+                    == d.replica
+                        .log()
+                        .flat_map(|r| encoding::size::<Application, _>(&r.update.op))
+                        .sum::<usize>()
+        },
+        bound: |d| d.replica.log_len() == d.replica.pending_count(),
+    },
+    Field {
+        paths: &["causal.log.pending", "causal.log.applied_late"],
+        invariant: |d| {
+            d.replica.pending_count() + d.applied.len() == d.ghost.received.len()
+                && !d.replica.causal.log.has_applied_late()
+        },
+        bound: |d| d.replica.pending().all(|r| !d.replica.replica_ts().covers(&r.ts)),
+    },
+    Field {
+        paths: &["causal.log.gaps"],
+        invariant: |d| d.ghost.records().all(|r| !d.ghost.has_skipped(r)),
+        // Each change closes or opens each entry at most once, and a recovery skips positions.
+        bound: |d| d.replica.gaps().len() as u64 <= d.changes() * (d.entries() as u64 + 1),
+    },
+    Field {
+        paths: &["causal.executed.executed"],
+        invariant: |d| {
+            d.replica.executed().all(|(id, _)| d.applied.iter().any(|r| r.update.id == id))
+                && d.applied.iter().all(|r| {
+                    d.replica.timestamp_of(r.update.id).is_some_and(|ts| r.ts <= ts)
+                        || d.may_forget(r)
+                })
+        },
+        // `convergence.rs` has the bound for clients. Nobody repeats a tick, so the next one must end it.
+        bound: |d| {
+            let ticks = d.replica.executed().filter(|(id, _)| id.client == ClientId::LEADER);
+            ticks.count() <= d.replica.kept_periods().count()
+                || d.ghost.changes.as_ref().is_some_and(|state| state.has_trimmed)
+        },
+    },
+    Field {
+        paths: &["causal.executed.finished"],
+        invariant: |d| {
+            d.ghost.records().all(|r| {
+                !d.is_live(r) || r.update.acknowledged <= d.replica.finished(r.update.id.client)
+            }) && d.replica.watermarks().all(|mark| {
+                d.ghost.records().any(|r| mark == (r.update.id.client, r.update.acknowledged))
+            })
+        },
+        bound: |d| {
+            d.replica.watermarks().all(|(client, _)| {
+                d.ghost.records().any(|r| r.update.id.client == client && d.is_live(r))
+            })
+        },
+    },
+    Field {
+        paths: &["causal.executed.decided"],
+        invariant: |d| {
+            d.ghost.records().all(|r| {
+                let known = d.replica.known(r.update.id);
+                let is_kept = r.origin == ReplicaId::SEQUENCER && (known.executed || known.waiting);
+                d.replica.decided(r.update.id).as_ref() == is_kept.then_some(&r.update.op)
+            })
+        },
+        bound: |d| {
+            let decided = d.applied.iter().filter(|r| d.replica.decided(r.update.id).is_some());
+            decided.count() <= d.replica.executed_count()
+        },
+    },
+    Field {
+        paths: &["membership_state.group", "membership_state.generation"],
+        invariant: |d| {
+            d.replica.group().is_none_or(|group| {
+                group.cut <= *d.replica.replica_ts()
+                    && d.ghost.member_name().is_none_or(|name| group.has_had(name))
+            })
+        },
+        bound: |d| {
+            d.entries() <= MEMBERS_MAX.into()
+                && u64::from(d.replica.member_epoch().generation) <= d.changes()
+        },
+    },
+    Field {
+        paths: &["membership_state.leave"],
+        invariant: |d| {
+            let asked = d
+                .ghost
+                .changes
+                .as_ref()
+                .and_then(|state| Some((state.id, state.held_at_leave.as_ref()?)));
+            d.replica.leave().is_none()
+                || d.ghost.has_removed(d.ghost)
+                || asked.is_some_and(|(id, held)| held.get(id) == d.replica.count_of(id))
+        },
+        bound: |d| d.replica.leave().is_none(),
+    },
+    Field {
+        paths: &["votes.view", "votes.accepted", "votes.barrier"],
+        invariant: |d| {
+            let votes = d.replica.votes();
+            let accepted = votes.accepted.as_ref().map_or(votes.view, |last| last.ballot.view);
+            accepted <= votes.view
+                && [accepted.epoch(), votes.view.epoch()] == [d.replica.epoch(); 2]
+        },
+        bound: |d| d.replica.votes().barrier <= d.replica.replica_ts().ordered(),
+    },
+    // No step may change these. `node/trials/restores.rs` judges them after restores.
+    Field {
+        paths: &["restores", "causal.value.retired", "membership_state.first_period"],
+        invariant: |d| {
+            d.replica.applied_ts() == *d.replica.value_ts()
+                && (d.replica.epoch() > 0 || d.replica.period() == 0)
+        },
+        bound: |d| d.replica.restores().is_empty(),
+    },
+    // Only a host writes these. `node/handshake.rs` adds digests as a host does, but to the disk alone.
+    Field {
+        paths: &["history", "causal.value.failures"],
+        invariant: |d| d.replica.history.secret.is_none(),
+        bound: |d| {
+            d.replica.failures().is_empty() && d.replica.history.digests.len() <= d.entries() + 1
+        },
+    },
+];
+
+/// Each field of the durable state agrees with the records that the replica has received.
+/// See `docs/properties.md#each-durable-field-agrees-with-the-records`.
+pub fn agree_with_records(view: &View<'_>) -> bool {
+    wrong_fields(view).is_empty()
+}
+
+/// At the end of a run, each field of the durable state is within its bound.
+/// See `docs/properties.md#each-durable-field-ends-within-its-bound`.
+pub fn end_within_bounds(view: &View<'_>) -> bool {
+    large_fields(view).is_empty()
+}
+
+/// Describes the fields that violate their invariants.
+pub fn wrong_fields(view: &View<'_>) -> Vec<String> {
+    failures(view, "invariant", |field, durable| (field.invariant)(durable))
+}
+
+/// Describes the fields that exceed their bounds.
+pub fn large_fields(view: &View<'_>) -> Vec<String> {
+    failures(view, "bound", |field, durable| (field.bound)(durable))
+}
+
+fn failures(view: &View<'_>, kind: &str, holds: fn(&Field, &Durable<'_>) -> bool) -> Vec<String> {
+    let mut found = Vec::new();
+    if !view.constants.durable_fields {
+        return found;
+    }
+    for (id, ghost) in &view.replicas {
+        let replica = &ghost.state.replica;
+        let is_applied = |record: &&Record| replica.pending().all(|r| r.key() != record.key());
+        let durable =
+            Durable { replica, ghost, applied: ghost.records().filter(is_applied).collect() };
+        for field in FIELDS.iter().filter(|field| !holds(field, &durable)) {
+            found.push(format!("{id:?} violates the {kind} of `{}`.", field.paths.join("` and `")));
+        }
+    }
+    found
+}
+
+impl Durable<'_> {
+    fn entries(&self) -> usize {
+        self.ghost.state.causal.timestamp_table.len()
+    }
+
+    fn changes(&self) -> u64 {
+        self.replica.group().map_or(0, |group| group.changes)
+    }
+
+    /// Returns the least timestamp that covers these records and all gaps.
+    fn timestamp_of(&self, records: &[&Record]) -> Timestamp {
+        let mut ts = Timestamp::zero(self.entries());
+        self.replica.gaps().iter().for_each(|gap| ts.set(gap.origin, gap.end));
+        records.iter().for_each(|record| ts.merge(&record.ts));
+        ts
+    }
+
+    fn is_live(&self, record: &Record) -> bool {
+        self.replica.group().is_none_or(|group| group.is_live(&STANDARD, record.update.period))
+    }
+
+    /// Returns whether the period of an update has ended, or all members have an acknowledgement of it that
+    /// lasts as long as this period.
+    fn may_forget(&self, record: &Record) -> bool {
+        let is_proof = |later: &&Record| {
+            later.update.id.client == record.update.id.client
+                && later.update.period == record.update.period
+                && later.update.acknowledged > record.update.id.serial
+                && later.key().seq <= self.replica.everywhere().get(later.origin)
+        };
+        !self.is_live(record) || self.applied.iter().any(is_proof)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chinwag_proto::{RequestId, Service, Update};
+
+    #[test]
+    fn each_field_of_a_replica_has_a_row() {
+        let mut replica = Replica::<Application>::empty(1);
+        let id = RequestId::in_model(0, 0);
+        let op = Application::fence().unwrap();
+        let update = Update {
+            id,
+            period: 0,
+            time_ms: 0,
+            acknowledged: id.serial,
+            prev: Timestamp::zero(1),
+            op,
+        };
+        replica.causal.executed.note_acknowledgement(&update);
+
+        // Each field is a line `name: value`, and its indentation shows the fields around it.
+        let mut paths = Vec::new();
+        let mut around: Vec<(usize, String)> = Vec::new();
+        for line in format!("{replica:#?}").lines() {
+            let Some((name, _)) = line.trim_start().split_once(": ") else { continue };
+            if name.chars().all(|c| c.is_ascii_lowercase() || c == '_') {
+                let depth = line.len() - line.trim_start().len();
+                around.retain(|(outer, _)| *outer < depth);
+                let path = format!("{}{name}.", around.last().map_or("", |(_, path)| path));
+                around.push((depth, path.clone()));
+                paths.push(path);
+            }
+        }
+
+        let rows: Vec<_> =
+            FIELDS.iter().flat_map(|field| field.paths).map(|path| format!("{path}.")).collect();
+        assert!(rows.iter().all(|row| paths.contains(row)), "{paths:?}");
+        paths
+            .retain(|path| rows.iter().all(|row| !row.starts_with(path) && !path.starts_with(row)));
+        assert_eq!(paths, [""; 0]);
+    }
+}

@@ -1,0 +1,322 @@
+//! A plain store, with which the models compare the real one. `sequences.rs` tries many operations on both.
+//!
+//! The plain store keeps a list of writes for each key, and takes one change at a time. It has no index, no
+//! tally and no shortcut. If each update has seen all earlier ones, it is an ordinary sequential store.
+
+use chinwag_proto::{AppliedUpdate, RequestId, Service, Timestamp};
+use chinwag_services::{
+    Blob, Condition, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue, Version,
+    data::{Place, Tick},
+};
+use std::{collections::BTreeMap, mem::discriminant};
+
+/// The number of keys after which a list of a tick may end.
+pub(super) const TICK_KEYS: usize = 200;
+
+/// The writes that no later update has removed.
+#[derive(Clone, Default)]
+pub(crate) struct PlainStore {
+    keys: BTreeMap<String, Vec<Write>>,
+    now_ms: u64,
+    /// The versions that the real store has shown, each with its writes.
+    versions: Vec<(Version, Vec<(RequestId, Entry)>)>,
+}
+
+#[derive(Clone)]
+struct Write {
+    entry: Entry,
+    id: RequestId,
+    /// The order of concurrent writes: by their times, then by how much they have seen.
+    rank: (u64, u128, RequestId),
+    /// The timestamp of each record of the update.
+    stamps: Vec<Timestamp>,
+    ttl_ms: Option<u64>,
+    deadline_ms: Option<u64>,
+}
+
+#[derive(Clone, PartialEq)]
+enum Entry {
+    Whole(Blob),
+    Addition(i64),
+    Element(String),
+    Field { name: String, value: String },
+    Item { place: Place, value: String },
+}
+
+impl PlainStore {
+    /// Applies an update.
+    pub fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+        let is_seen = |write: &Write| {
+            write.id == update.id || write.stamps.iter().any(|ts| update.prev.covers(ts))
+        };
+        self.apply_seeing(update, &is_seen);
+    }
+
+    /// Notes a further record of an applied update.
+    pub fn add_record(&mut self, id: RequestId, ts: &Timestamp) {
+        for write in self.keys.values_mut().flatten().filter(|write| write.id == id) {
+            write.stamps.push(ts.clone());
+        }
+    }
+
+    /// Returns the store after the earlier operations of a proposal, each of which sees all writes.
+    pub fn after(&self, so_far: &[StoreOp]) -> Self {
+        let mut next = self.clone();
+        let ts = &Timestamp::zero(1);
+        for (number, op) in (0..).zip(so_far) {
+            // No client can know the versions of these writes yet.
+            let id = RequestId::in_model(u64::MAX, number);
+            next.apply_seeing(AppliedUpdate { op, id, prev: ts, ts, time_ms: 0 }, &|_| true);
+        }
+        next
+    }
+
+    /// Compares a decision of the real store with that of this one, which has applied `so_far`.
+    pub fn check_decision(
+        &self,
+        so_far: &[StoreOp],
+        asked: &StoreOp,
+        decided: &StoreOp,
+    ) -> Result<(), String> {
+        let conditions = match asked.clone() {
+            StoreOp::Batch { conditions, .. } => conditions,
+            StoreOp::CompareAndSet { key, expected: None, .. } => vec![Condition::Absent(key)],
+            StoreOp::CompareAndSet { key, expected: Some(value), .. } => {
+                vec![Condition::Equals { key, value }]
+            }
+            _ => Vec::new(),
+        };
+        let is_right = match decided {
+            StoreOp::Unexpected(key) => conditions.iter().any(|condition| {
+                condition.key() == key && (!self.holds(condition) || is_undecidable(so_far, key))
+            }),
+            _ => decided == asked && conditions.iter().all(|condition| self.holds(condition)),
+        };
+        ensure!(is_right, "decides {asked:?} as {decided:?}, behind {so_far:?} in one proposal");
+        Ok(())
+    }
+
+    /// Compares the values, the versions and the next tick of the real store with those of this one.
+    pub fn check(&mut self, store: &Store) -> Result<(), String> {
+        let StoreAnswer::Items(items) = store.answer(&StoreQuery::Scan(Page::default())) else {
+            return Err("answers a scan without items".into());
+        };
+        let keys: Vec<_> = self.keys.keys().collect();
+        let shown: Vec<_> = items.iter().map(|item| &item.key).collect();
+        ensure!(shown == keys, "has the keys {shown:?} in place of {keys:?}");
+        for Item { key, version, values, .. } in items {
+            let expected = self.values(&key);
+            ensure!(values == expected, "has {values:?} at {key:?} in place of {expected:?}");
+            let writes = self.writes_of(&key);
+            let known = self.version(&key);
+            let is_new = self.versions.iter().all(|(old, _)| *old != version);
+            // Two keys that one batch writes can share their version.
+            let is_shared = self.keys.len() > 1;
+            let is_right = known.map_or(is_new || is_shared, |known| known == version);
+            ensure!(is_right, "has a version at {key:?} that does not identify its writes");
+            if known.is_none() {
+                self.versions.push((version, writes));
+            }
+        }
+        let is_urgent = store.is_tick_urgent();
+        let is_behind = !self.overdue(self.now_ms).is_empty() || self.waiting().len() >= TICK_KEYS;
+        ensure!(is_urgent == is_behind, "says {is_urgent} when asked whether a tick is urgent");
+        self.check_tick(1_000, store.tick(1_000).as_ref())
+    }
+
+    /// Checks that a tick has exactly this time and the keys that are due, as far as they fit.
+    pub fn check_tick(&self, elapsed_ms: u64, tick: Option<&StoreOp>) -> Result<(), String> {
+        let has_deadlines = self.keys.values().flatten().any(|write| write.ttl_ms.is_some());
+        let lists = |listed: &[String], due: Vec<&String>| {
+            listed.len() <= TICK_KEYS
+                && listed.iter().all(|key| due.binary_search(&key).is_ok())
+                && (listed.len() == TICK_KEYS || due.iter().all(|key| listed.contains(key)))
+        };
+        let is_right = match tick {
+            Some(StoreOp::Tick(Tick { now_ms, started, expired, .. })) => {
+                has_deadlines
+                    && *now_ms == self.now_ms + elapsed_ms
+                    && lists(started, self.waiting())
+                    && lists(expired, self.overdue(*now_ms))
+            }
+            _ => !has_deadlines,
+        };
+        ensure!(is_right, "makes the tick {tick:?} for {elapsed_ms} ms after {} ms", self.now_ms);
+        Ok(())
+    }
+
+    /// Returns the version of a key, if a client can know it.
+    pub fn version(&self, key: &str) -> Option<Version> {
+        match &self.writes_of(key)[..] {
+            [(id, Entry::Whole(_))] => Some(Version::of_write(*id)),
+            writes => self.versions.iter().find(|(_, old)| old == writes).map(|(known, _)| *known),
+        }
+    }
+
+    fn apply_seeing(
+        &mut self,
+        update: AppliedUpdate<'_, StoreOp>,
+        is_seen: &dyn Fn(&Write) -> bool,
+    ) {
+        match update.op {
+            StoreOp::Unexpected(_) => {}
+            StoreOp::Batch { changes, .. } => {
+                for change in changes {
+                    self.apply_seeing(update.with_op(change), is_seen);
+                }
+            }
+            StoreOp::DeletePrefix(prefix) => {
+                for (_, writes) in self.keys.iter_mut().filter(|(key, _)| key.starts_with(prefix)) {
+                    writes.retain(|write| !is_seen(write));
+                }
+            }
+            StoreOp::Tick(Tick { now_ms, started, expired, .. }) => {
+                self.now_ms = *now_ms;
+                for key in expired {
+                    self.writes_mut(key).retain(|write| !write.is_overdue(*now_ms));
+                }
+                for key in started {
+                    for write in self.writes_mut(key).iter_mut().filter(|write| is_seen(write)) {
+                        write.deadline_ms =
+                            write.deadline_ms.or(write.ttl_ms.map(|ms| now_ms + ms));
+                    }
+                }
+            }
+            op => change_key(self.writes_mut(op.key()), update, is_seen),
+        }
+        self.keys.retain(|_, writes| !writes.is_empty());
+    }
+
+    fn holds(&self, condition: &Condition) -> bool {
+        let values = self.values(condition.key());
+        let version = self.version(condition.key());
+        match condition {
+            Condition::Absent(_) => values.is_empty(),
+            Condition::Present(_) => !values.is_empty(),
+            Condition::Equals { value, .. } => values == [StoreValue::from(value)],
+            Condition::Version { any_of, .. } => any_of.iter().any(|one| Some(*one) == version),
+            Condition::NotVersion { any_of, .. } => any_of.iter().all(|one| Some(*one) != version),
+        }
+    }
+
+    /// Returns the values of a key, in the order of an answer.
+    pub fn values(&self, key: &str) -> Vec<StoreValue> {
+        let mut sum = None;
+        let mut set = Vec::new();
+        let mut map = BTreeMap::new();
+        let mut list = Vec::new();
+        let mut wholes = Vec::new();
+        for (_, entry) in self.writes_of(key) {
+            match entry {
+                Entry::Whole(blob) => wholes.push(blob.into()),
+                Entry::Addition(amount) => *sum.get_or_insert(0) += i128::from(amount),
+                Entry::Element(element) => {
+                    if let Err(at) = set.binary_search(&element) {
+                        set.insert(at, element);
+                    }
+                }
+                Entry::Field { name, value } => map.extend([(name, value)]),
+                Entry::Item { place, value } => {
+                    list.insert(list.partition_point(|(other, _)| *other < place), (place, value));
+                }
+            }
+        }
+        let collections = [
+            sum.map(StoreValue::Counter),
+            (!set.is_empty()).then_some(StoreValue::Set(set)),
+            (!map.is_empty()).then_some(StoreValue::Map(map)),
+            (!list.is_empty()).then_some(StoreValue::List(list)),
+        ];
+        collections.into_iter().flatten().chain(wholes).collect()
+    }
+
+    fn writes_of(&self, key: &str) -> Vec<(RequestId, Entry)> {
+        let writes = self.keys.get(key).into_iter().flatten();
+        writes.map(|write| (write.id, write.entry.clone())).collect()
+    }
+
+    fn writes_mut(&mut self, key: &str) -> &mut Vec<Write> {
+        self.keys.entry(key.into()).or_default()
+    }
+
+    fn waiting(&self) -> Vec<&String> {
+        self.keys_with(&|write| write.ttl_ms.is_some() && write.deadline_ms.is_none())
+    }
+
+    fn overdue(&self, now_ms: u64) -> Vec<&String> {
+        self.keys_with(&|write| write.is_overdue(now_ms))
+    }
+
+    fn keys_with(&self, holds: &dyn Fn(&Write) -> bool) -> Vec<&String> {
+        self.keys
+            .iter()
+            .filter(|(_, writes)| writes.iter().any(holds))
+            .map(|(key, _)| key)
+            .collect()
+    }
+}
+
+impl Write {
+    fn is_overdue(&self, now_ms: u64) -> bool {
+        self.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms)
+    }
+}
+
+/// Applies the change of a single key. The writes stay in the order of their ranks.
+fn change_key(
+    writes: &mut Vec<Write>,
+    update: AppliedUpdate<'_, StoreOp>,
+    is_seen: &dyn Fn(&Write) -> bool,
+) {
+    let AppliedUpdate { op, id, time_ms, .. } = update;
+    let new = match op.clone() {
+        StoreOp::Put { value, .. } | StoreOp::CompareAndSet { value: Some(value), .. } => {
+            Some(Entry::Whole(Blob::Text(value)))
+        }
+        StoreOp::Write { value, .. } => Some(Entry::Whole(value)),
+        StoreOp::Add { amount, .. } => Some(Entry::Addition(amount)),
+        StoreOp::Insert { element, .. } => Some(Entry::Element(element)),
+        StoreOp::SetField { field, value, .. } => Some(Entry::Field { name: field, value }),
+        StoreOp::Push { value, .. } => {
+            let place = match writes.iter().rfind(|old| old.id == id).map(|old| &old.entry) {
+                Some(Entry::Item { place, .. }) => Place::between(Some(place), None, id),
+                _ => Place::end(update),
+            };
+            Some(Entry::Item { place, value })
+        }
+        _ => None,
+    };
+    let replaces = |old: &Entry| match (op, old) {
+        (
+            StoreOp::Insert { element: named, .. } | StoreOp::Remove { element: named, .. },
+            Entry::Element(name),
+        )
+        | (
+            StoreOp::SetField { field: named, .. } | StoreOp::DeleteField { field: named, .. },
+            Entry::Field { name, .. },
+        ) => named == name,
+        (StoreOp::Pull { place: named, .. }, Entry::Item { place, .. }) => **named == *place,
+        _ if removes_element(op) => false,
+        (_, Entry::Whole(_)) => true,
+        _ => new.as_ref().map(discriminant) != Some(discriminant(old)),
+    };
+    writes.retain(|old| !is_seen(old) || !replaces(&old.entry));
+    if let Some(entry) = new {
+        let ttl_ms = if let StoreOp::Write { ttl_ms, .. } = op { *ttl_ms } else { None };
+        let stamps = vec![update.ts.clone()];
+        let rank = (time_ms, update.prev.weight(), id);
+        let write = Write { entry, id, rank, stamps, ttl_ms, deadline_ms: None };
+        writes.insert(writes.partition_point(|old| old.rank <= rank), write);
+    }
+}
+
+fn removes_element(op: &StoreOp) -> bool {
+    matches!(op, StoreOp::Remove { .. } | StoreOp::DeleteField { .. } | StoreOp::Pull { .. })
+}
+
+/// The one known difference: if the last change of a key in the same proposal removes an element, the real
+/// store declines every condition on that key, because it would have to read the collection.
+fn is_undecidable(so_far: &[StoreOp], key: &str) -> bool {
+    let mut changes = so_far.iter().flat_map(StoreOp::changes);
+    changes.rfind(|change| change.key() == key).is_some_and(removes_element)
+}

@@ -1,0 +1,290 @@
+//! Tries all short sequences of operations on the store and on the plain store.
+//!
+//! A model can afford only three or four fixed updates, because it searches all of their messages. The store
+//! sees none of these messages, so the sequences here vary the operations, and what each one has seen.
+
+use super::{
+    StoreBug, StoreUpdate,
+    plain::{PlainStore, TICK_KEYS},
+    write,
+};
+use chinwag_proto::{
+    AppliedUpdate, Order, ReplicaId, RequestId, Service, Tables, Timestamp, validate,
+};
+use chinwag_services::{
+    Blob, Condition, Store, StoreOp, Version,
+    data::{Data, Expiring, Place, Tick},
+};
+
+const KEY: &str = "a";
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// An update that has seen all earlier ones.
+    Next(StoreOp),
+    /// An update that has seen none, from a client with a slow clock.
+    Concurrent(StoreOp),
+    /// An update with two records, of which later updates see only the second.
+    RecordedTwice(StoreOp),
+    /// A tick with this number of milliseconds.
+    Tick(u64),
+    /// A tick whose leader has not seen this update, which is applied before the tick.
+    TickPast(StoreOp),
+}
+
+/// Both stores after some steps.
+#[derive(Clone)]
+struct Run {
+    store: Store,
+    plain: PlainStore,
+    /// The map that shares its deadlines with the store, while it has all operations of the steps.
+    map: Option<Expiring<Blob>>,
+    bug: Option<StoreBug>,
+    seen: Timestamp,
+    /// The number of records so far. Each has an origin of its own.
+    records: u16,
+}
+
+/// Returns the first difference between the two stores.
+pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
+    let seen = Timestamp::zero(1);
+    let start = Run {
+        store: Store::default(),
+        plain: PlainStore::default(),
+        map: Some(Expiring::default()),
+        bug,
+        seen,
+        records: 0,
+    };
+    let causal = causal_changes();
+    let singles = [&causal[..], &[swap(None, Some("x")), swap(Some("x"), None)]].concat();
+    let in_turn = steps(&singles, &[Step::Next]);
+    let any = steps(&singles, &[Step::Next, Step::Concurrent, Step::RecordedTwice]);
+    start.search(&[&any, &any], &|run| run.check_decisions(&[]))?;
+
+    let pairs = extended(&causal, &causal);
+    start.search(&[&in_turn, &steps(&pairs, &[Step::Next, Step::Concurrent])], &|_| Ok(()))?;
+    let triples = steps(&extended(&pairs, &causal), &[Step::RecordedTwice]);
+    for op in causal.iter().chain(&pairs) {
+        ensure!(Store::order(op) == Order::Causal, "needs a majority for {op:?}");
+    }
+    start.search(&[&triples], &Run::check_leftovers)?;
+
+    let decided = [&singles[..], &[StoreOp::Unexpected(KEY.into())]].concat();
+    let proposals = extended(&decided, &decided);
+    start.search(&[&in_turn], &|run| {
+        proposals.iter().try_for_each(|proposal| run.check_decisions(proposal.changes()))
+    })?;
+    pairs.chunks(1).try_for_each(|proposal| start.check_decisions(proposal))?;
+
+    let expiry = [
+        Step::Next(write(KEY, "x", Some(2_000))),
+        Step::Concurrent(write(KEY, "y", Some(1_500))),
+        Step::TickPast(write(KEY, "z", Some(1_000))),
+        // The empty key is the least one, and its deadline is just after a tick.
+        Step::Concurrent(write("", "x", Some(1_001))),
+        Step::Concurrent(write(KEY, "forever", None)),
+        Step::Tick(1_000),
+    ];
+    start.search(&[&expiry[..]; 5], &Run::check_leftovers)?;
+    let ticks = [Step::Tick(0), Step::Tick(2_500)];
+    start.search(
+        &[&[Step::Next(import())], &ticks, &ticks, &ticks, &ticks],
+        &Run::check_leftovers,
+    )?;
+
+    let conditional =
+        StoreOp::Batch { conditions: vec![Condition::Absent(KEY.into())], changes: causal };
+    ensure!(validate::<Store>(&conditional).is_ok(), "refuses {conditional:?}");
+    let tick = Tick { now_ms: 1, swept_ms: 1, started: Vec::new(), expired: Vec::new() };
+    ensure!(validate::<Store>(&StoreOp::Tick(tick)).is_err(), "takes a tick from a client");
+    for inner in [swap(None, None), conditional, batch(Vec::new())] {
+        let nested = batch(vec![inner]);
+        ensure!(
+            validate::<Store>(&nested).is_err(),
+            "accepts {nested:?}, and ignores a part of it"
+        );
+    }
+    Ok(())
+}
+
+/// Returns a batch with more keys that expire than fit into two ticks.
+pub(super) fn import() -> StoreOp {
+    batch((0..=2 * TICK_KEYS).map(|key| write(&key.to_string(), "x", Some(2_000))).collect())
+}
+
+impl Run {
+    /// Takes one step of each level in all ways. Compares the stores after each step, and runs `further`.
+    fn search(
+        &self,
+        levels: &[&[Step]],
+        further: &dyn Fn(&Self) -> Result<(), String>,
+    ) -> Result<(), String> {
+        further(self)?;
+        let Some((steps, rest)) = levels.split_first() else { return Ok(()) };
+        for step in *steps {
+            let mut next = self.clone();
+            next.take(step);
+            let result = next.compare().and_then(|()| next.search(rest, further));
+            result.map_err(|difference| format!("takes {step:?}, and then {difference}"))?;
+        }
+        Ok(())
+    }
+
+    fn compare(&mut self) -> Result<(), String> {
+        self.plain.check(&self.store)?;
+        let Some(map) = &self.map else { return Ok(()) };
+        let is_alike = map.tick(1_000).map(StoreOp::Tick) == self.store.tick(1_000)
+            && map.get(&KEY.into()).map(Into::into) == self.plain.values(KEY).pop()
+            && map.is_empty() == map.range(..).next().is_none();
+        ensure!(is_alike, "differs from the map {map:?}");
+        Ok(())
+    }
+
+    fn take(&mut self, step: &Step) {
+        let seen = self.seen.clone();
+        let later_ms = 100 + u64::from(self.records);
+        match step {
+            Step::Next(op) => self.apply(op, &seen, later_ms, 1),
+            Step::Concurrent(op) => {
+                self.apply(op, &Timestamp::zero(1), 50 - 4 * u64::from(self.records), 1)
+            }
+            Step::RecordedTwice(op) => self.apply(op, &seen, later_ms, 2),
+            Step::Tick(elapsed_ms) => {
+                if let Some(tick) = self.store.tick(*elapsed_ms) {
+                    self.apply(&tick, &seen, 0, 1);
+                }
+            }
+            Step::TickPast(op) => {
+                let tick = self.store.tick(1_000);
+                self.apply(op, &seen, later_ms, 1);
+                if let Some(tick) = tick {
+                    self.apply(&tick, &seen, 0, 1);
+                }
+            }
+        }
+    }
+
+    fn apply(&mut self, op: &StoreOp, prev: &Timestamp, time_ms: u64, records: u16) {
+        let seeded = StoreUpdate { op: op.clone(), bug: self.bug };
+        let id = RequestId::in_model(0, self.records.into());
+        for record in 0..records {
+            let ts = prev.with(ReplicaId(self.records + record), 1);
+            let update = AppliedUpdate { op, id, prev, ts: &ts, time_ms };
+            match (&mut self.map, op) {
+                (Some(map), _) if record > 0 => map.merge_duplicate(id, &ts),
+                (Some(map), StoreOp::Write { key, value, ttl_ms }) => {
+                    map.set(update, key.clone(), value.clone(), *ttl_ms)
+                }
+                (Some(map), StoreOp::Delete(key)) => map.remove(update, key),
+                (Some(map), StoreOp::Tick(tick)) => map.apply_tick(update, tick),
+                _ => self.map = None,
+            }
+            if record == 0 {
+                self.store.apply(update.with_op(&seeded.applied()));
+                self.plain.apply(update);
+            } else {
+                self.store.merge_duplicate(update.with_op(&seeded.repeated()));
+                self.plain.add_record(id, &ts);
+            }
+        }
+        self.records += records;
+        self.seen.set(ReplicaId(self.records - 1), 1);
+    }
+
+    /// Tries each kind of condition, behind these operations of the same proposal.
+    fn check_decisions(&self, so_far: &[StoreOp]) -> Result<(), String> {
+        let key = || KEY.to_owned();
+        let first = Version::of_write(RequestId::in_model(0, 0));
+        let any_of: Vec<_> = [first].into_iter().chain(self.plain.version(KEY)).collect();
+        let conditions = [
+            vec![Condition::Present(key())],
+            vec![
+                Condition::Absent("ab".into()),
+                Condition::Equals { key: key(), value: "y".into() },
+            ],
+            vec![Condition::Version { key: key(), any_of: vec![first] }],
+            vec![Condition::Version { key: key(), any_of: any_of.clone() }],
+            vec![Condition::NotVersion { key: key(), any_of }],
+        ];
+        let batches =
+            conditions.map(|conditions| StoreOp::Batch { conditions, changes: Vec::new() });
+        let plain = self.plain.after(so_far);
+        for op in batches.into_iter().chain([swap(None, None), swap(Some("x"), None)]) {
+            let asked = StoreUpdate { op, bug: self.bug };
+            let decided = asked.decide(&self.store, so_far);
+            plain.check_decision(so_far, &asked.op, &decided.op)?;
+            let is_forced = [asked.order(), decided.order()] == [Order::Forced; 2];
+            let is_reported = Store::refusal(&decided.op).is_some() == (decided != asked);
+            ensure!(is_forced && is_reported, "does not order or report {:?}", decided.op);
+        }
+        Ok(())
+    }
+
+    /// Deletes all keys, after which no table may have a row.
+    fn check_leftovers(&self) -> Result<(), String> {
+        let mut run = self.clone();
+        run.take(&Step::Next(StoreOp::DeletePrefix(String::new())));
+        let mut filled = Vec::new();
+        run.store.tables(&mut Tables {
+            scope: None,
+            encoding: Store::ENCODING,
+            visit: &mut |name, table| {
+                if table.detach().len() > 0 {
+                    filled.push(name.to_owned());
+                }
+            },
+        });
+        ensure!(filled.is_empty(), "keeps rows in {filled:?} after the deletion of all keys");
+        Ok(())
+    }
+}
+
+/// Returns each kind of change for one key, and writes of a key with that prefix and of one without it.
+fn causal_changes() -> Vec<StoreOp> {
+    let key = || KEY.to_owned();
+    let prev = &Timestamp::zero(1);
+    let first =
+        AppliedUpdate { op: &(), id: RequestId::in_model(0, 0), prev, ts: prev, time_ms: 100 };
+    vec![
+        StoreOp::Put { key: key(), value: "x".into() },
+        write(KEY, "y", Some(1_000)),
+        StoreOp::Write { key: key(), value: Blob::Bytes(b"x".into()), ttl_ms: None },
+        StoreOp::Delete(key()),
+        StoreOp::DeletePrefix(key()),
+        StoreOp::Insert { key: "ab".into(), element: "e".into() },
+        write("b", "x", None),
+        StoreOp::Add { key: key(), amount: 2 },
+        StoreOp::Insert { key: key(), element: "e".into() },
+        StoreOp::Insert { key: key(), element: "f".into() },
+        StoreOp::Remove { key: key(), element: "e".into() },
+        StoreOp::SetField { key: key(), field: "e".into(), value: "x".into() },
+        StoreOp::DeleteField { key: key(), field: "e".into() },
+        StoreOp::Push { key: key(), value: "x".into() },
+        StoreOp::Pull { key: key(), place: Box::new(Place::end(first)) },
+    ]
+}
+
+fn steps(ops: &[StoreOp], ways: &[fn(StoreOp) -> Step]) -> Vec<Step> {
+    ways.iter().flat_map(|way| ops.iter().cloned().map(way)).collect()
+}
+
+/// Returns the batches of each operation or batch in `firsts`, followed by each one in `lasts`.
+fn extended(firsts: &[StoreOp], lasts: &[StoreOp]) -> Vec<StoreOp> {
+    let mut batches = Vec::new();
+    for first in firsts {
+        for last in lasts.chunks(1) {
+            batches.push(batch([first.changes(), last].concat()));
+        }
+    }
+    batches
+}
+
+fn batch(changes: Vec<StoreOp>) -> StoreOp {
+    StoreOp::Batch { conditions: Vec::new(), changes }
+}
+
+fn swap(expected: Option<&str>, value: Option<&str>) -> StoreOp {
+    let [expected, value] = [expected, value].map(|text| text.map(String::from));
+    StoreOp::CompareAndSet { key: KEY.into(), expected, value }
+}
