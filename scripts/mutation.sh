@@ -1,19 +1,12 @@
 #!/usr/bin/env bash
-# Mutates the protocol, one place at a time, and runs its tests (docs/internals/mutation.md). If cargo-mutants is
-# missing, the script compiles it into target/tools.
-#
-#   scripts/mutation.sh [options of `cargo mutants`]
-#
-# Each mutant needs a build of the test program `protocol`, so select a few with `--re` or `--shard`.
+# Measures the blind spots of `check` (docs/internals/mutation.md). Installs a parser for Rust into target/tools,
+# and passes its arguments to mutation.py.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-tools=$PWD/target/tools/cargo-mutants
-PATH=$PATH:$tools/bin
-command -v cargo-mutants >/dev/null ||
-  cargo install cargo-mutants --version 27.1.0 --locked --quiet --debug --root "$tools"
-
-export CARGO_INCREMENTAL=1
-# The excluded files make no decision of the protocol.
-exec cargo mutants --package chinwag-proto --exclude 'src/encoding/**' --exclude src/digests.rs \
-  --exclude src/actor.rs --baseline skip --timeout 600 --cargo-arg=--test=protocol "$@"
+tools=${CARGO_TARGET_DIR:-target}/tools/tree-sitter
+if [[ ! -d $tools/tree_sitter_rust ]]; then
+  scripts/install.sh pip3=python3-pip
+  pip3 install --quiet --disable-pip-version-check --target "$tools" tree-sitter==0.25.2 tree-sitter-rust==0.24.2
+fi
+PYTHONPATH=$tools exec python3 -B scripts/mutation.py "$@"
