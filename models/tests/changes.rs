@@ -180,8 +180,9 @@ impl Walk {
             let homes = (0..3).map(|_| random.random_range(0..model.replicas)).collect::<Vec<_>>();
             model.replica_choice = ReplicaChoice::Home(homes.leak());
         }
-        // Trials multiply the cost of a run.
-        if seed.is_multiple_of(5) {
+        // Trials multiply the cost of a run. An outvoted member would keep its deputies in the trial of a
+        // recovery, which removes them.
+        if seed.is_multiple_of(5) && model.changes.outvoted.is_none() {
             model.trials = Trials::OfSteps;
         }
         let system = System::new(&model, variant);
@@ -451,7 +452,7 @@ fn random_changes_find_their_seeded_bugs() {
     let bugs = [
         ("discards before a lost entry is closed", "a late duplicate is never recorded again"),
         ("enters an epoch without its cut", "replica state is well-formed"),
-        ("counts votes of other epochs", "a group record makes one change"),
+        ("counts votes of other epochs", "each durable field agrees with the records"),
         (
             "becomes a member before it has caught up",
             "a log record is discarded only after every replica has it",

@@ -118,17 +118,29 @@ impl Explorer {
 
     /// Returns the body of the response, as soon as the explorer listens.
     fn ask(&mut self, request: &str) -> String {
-        let mut stream = loop {
-            if let Ok(stream) = TcpStream::connect(&self.address) {
-                break stream;
+        let start = std::time::Instant::now();
+        loop {
+            assert!(start.elapsed() < Duration::from_secs(600), "the explorer does not answer");
+            if let Ok(response) = self.ask_once(request) {
+                return response
+                    .split_once("\r\n\r\n")
+                    .expect("a response has a head")
+                    .1
+                    .to_owned();
             }
             assert!(matches!(self.process.child.try_wait(), Ok(None)), "the explorer has ended");
             thread::sleep(Duration::from_millis(10));
-        };
-        write!(stream, "{request} HTTP/1.0\r\n\r\n").expect("it reads");
+        }
+    }
+
+    /// Fails if the explorer does not listen yet, or leaves this connection unanswered.
+    fn ask_once(&self, request: &str) -> std::io::Result<String> {
+        let mut stream = TcpStream::connect(&self.address)?;
+        stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+        write!(stream, "{request} HTTP/1.0\r\n\r\n")?;
         let mut response = String::new();
-        stream.read_to_string(&mut response).expect("it responds in UTF-8");
-        response.split_once("\r\n\r\n").expect("a response has a head").1.to_owned()
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     }
 
     fn get(&mut self, path: &str) -> Value {

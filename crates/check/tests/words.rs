@@ -49,7 +49,7 @@ fn gossip_termination_is_listed_as_a_property() {
     let (_, invariants) = said.split_once("\nProperties\n").expect("they are listed");
     let (invariants, _) = invariants.split_once("\nReachability checks\n").expect("and then these");
     assert!(invariants.contains("gossip terminates"), "{invariants}");
-    assert_eq!(invariants.lines().filter(|line| !line.is_empty()).count(), 97);
+    assert_eq!(invariants.lines().filter(|line| !line.is_empty()).count(), 103);
 }
 
 #[test]
