@@ -89,7 +89,9 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     }
     let explorer = Explorer::new(common);
     let start_page = start_page(args)?;
-    let stateright_port = next_port(port)?;
+    let no_port = |error| CliError(format!("no port for stateright's explorer: {error}"));
+    let reserved = reserve_port_after(args.port).map_err(no_port)?;
+    let stateright_port = reserved.local_addr().map_err(no_port)?.port();
     console.print_line(&start_page.about);
     console.print_line(&format!("http://127.0.0.1:{port}/{}  (Ctrl-C to stop)", start_page.hash));
     let model = start_page.model;
@@ -100,13 +102,11 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
         "http://127.0.0.1:{stateright_port}/  stateright's own explorer, of the model {name}"
     ));
     progress::end_on_interrupt();
-    std::thread::spawn(move || stateright::serve(model, mutant, stateright_port, threads));
     let StartPage { hash: start_page, opened, .. } = start_page;
     let setting = page::PageSettings { stateright_port, start_page, model, opened };
     page::serve(listener, setting, explorer).map_err(unusable)?;
-    loop {
-        std::thread::park();
-    }
+    stateright::serve(model, mutant, reserved, threads).map_err(no_port)?;
+    Ok(Exit::AsExpected)
 }
 
 /// Stateright's explorer searches on after a counterexample, and a seeded bug can make a model endless.
@@ -168,12 +168,9 @@ fn scenario_of(file: &Path) -> Result<PathBuf, String> {
     }
 }
 
-/// The next port if it is free, or else any.
-fn next_port(port: u16) -> Result<u16, CliError> {
-    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    let next = port.checked_add(1).map(bind).and_then(Result::ok);
-    let socket = next.map_or_else(|| bind(0), Ok);
-    let address = socket.and_then(|socket| socket.local_addr());
-    let complain = |error| CliError(format!("no port for stateright's explorer: {error}"));
-    Ok(address.map_err(complain)?.port())
+/// Binds the port after the requested one if that is free, or else any.
+fn reserve_port_after(port: u16) -> io::Result<TcpListener> {
+    let next = if port == 0 { 0 } else { port.wrapping_add(1) };
+    TcpListener::bind((Ipv4Addr::LOCALHOST, next))
+        .or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
 }

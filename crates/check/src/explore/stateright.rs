@@ -19,16 +19,27 @@ use stateright::{Model as _, Path, Property};
 use std::{
     fmt,
     hash::{Hash, Hasher},
-    net::Ipv4Addr,
+    io,
+    net::TcpListener,
     sync::Arc,
 };
 
 /// The search for the shortest counterexample ends after this number of states.
 const STATES_MAX: u64 = 2_000_000;
 
-/// Serves the explorer on this port of the loopback until the process ends.
-pub fn serve(model: &Model, mutant: Option<&'static Mutant>, port: u16, threads: usize) {
-    ExplorerModel::new(model, mutant).checker().threads(threads).serve((Ipv4Addr::LOCALHOST, port));
+/// Serves the explorer at the address of this socket until the process ends.
+pub fn serve(
+    model: &Model,
+    mutant: Option<&'static Mutant>,
+    reserved: TcpListener,
+    threads: usize,
+) -> io::Result<()> {
+    // Stateright binds the port itself. The model takes seconds, in which another socket could take the port.
+    let checker = ExplorerModel::new(model, mutant).checker().threads(threads);
+    let address = reserved.local_addr()?;
+    drop(reserved);
+    checker.serve(address);
+    Ok(())
 }
 
 /// Returns the properties that apply to a model: a property whose situation occurs there, with or without the
