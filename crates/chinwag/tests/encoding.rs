@@ -1,9 +1,6 @@
 //! Ordinary serde types in a service, changes of these types, and data that cannot be stored.
 
-use crate::common::{
-    hosts::{self, address},
-    typed::TypedConnection,
-};
+use crate::common::{blocking::Shared, hosts};
 use chinwag::{
     AppliedUpdate, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Timestamp,
     services::data::{List, Map, Register, Set, Sum},
@@ -22,6 +19,7 @@ use chinwag_proto::{
     WaitingQuery,
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
 };
+use chinwag_simulator::{cluster::clients::RETRY_AFTER, disk::SimStorage};
 use chrono::{DateTime, Utc};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
@@ -135,111 +133,29 @@ fn with_note() -> Item {
 }
 
 const GROUP: Membership = Membership::of(2);
-const CLIENT: u16 = 9;
+const CLIENT: u16 = 2;
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Two hosts, and the network and the clock of one client, which talks to the first host.
-struct Pair(RefCell<Network>);
-
-struct Network {
-    hosts: Vec<Host>,
-    now: Duration,
-    inbox: VecDeque<Vec<u8>>,
-    /// The party for which the field `note` is renamed, as if the sender had other types.
-    renames_for: Option<u16>,
-}
-
-impl Network {
-    fn handle(&mut self, id: u16, input: Input<'_>) {
-        let output = self.hosts[usize::from(id)].handle(self.now, input).unwrap();
-        for (to, bytes) in output.messages {
-            self.deliver(id, to.socket.port() - address(0).port(), bytes);
-        }
-    }
-
-    fn deliver(&mut self, from: u16, to: u16, mut bytes: Vec<u8>) {
-        if self.renames_for == Some(to)
-            && let Some(at) = bytes.windows(4).position(|name| name == b"note")
+/// Renames the field `note` in the messages to a replica or to clients, as if the sender had other types.
+fn rename_for(pair: &Shared<Shelf>, receiver: u16) {
+    pair.cluster().filter = Box::new(move |(_, to), parcel| {
+        if to == receiver
+            && let Some(at) = parcel.bytes.windows(4).position(|name| name == b"note")
         {
-            bytes[at] = b'v';
+            parcel.bytes[at] = b'v';
         }
-        match to {
-            CLIENT => self.inbox.push_back(bytes),
-            _ => self.handle(to, Input::Message { from: address(from).into(), bytes: &bytes }),
-        }
-    }
+        true
+    });
 }
 
-impl Pair {
-    fn new() -> Self {
-        let open = |id| {
-            hosts::open(
-                hosts::config_of::<Shelf>(id, GROUP),
-                MemoryStorage::default(),
-                Duration::ZERO,
-            )
-        };
-        let hosts = vec![open(0), open(1)];
-        let pair = Self(RefCell::new(Network {
-            hosts,
-            now: Duration::ZERO,
-            inbox: VecDeque::new(),
-            renames_for: None,
-        }));
-        pair.pass(hosts::GOSSIP_INTERVAL);
-        pair
-    }
-
-    fn client(&self) -> TypedConnection<Shelf, &Self, &Self> {
-        let setup = ClientSetup {
-            client: ClientId(2),
-            incarnation: 0,
-            codec: hosts::codec_of::<Shelf>(GROUP),
-            replicas: vec![Some(address(0)), None],
-            retry_after: Duration::from_secs(1),
-            give_up_after: Duration::from_secs(10),
-            sending: Default::default(),
-        };
-        TypedConnection::new(setup, self, self)
-    }
-
-    fn pass(&self, time: Duration) {
-        let mut network = self.0.borrow_mut();
-        network.now += time;
-        network.handle(0, Input::Tick);
-        network.handle(1, Input::Tick);
-    }
-
-    /// Returns the items that a host would have after a restart.
-    fn stored(&self, id: u16) -> Vec<Item> {
-        let storage = self.0.borrow().hosts[usize::from(id)].storage::<MemoryStorage>().clone();
-        let host = hosts::open(hosts::config_of::<Shelf>(id, GROUP), storage, Duration::ZERO);
-        host.state().replica.value().get::<Shelf>().0.clone()
-    }
-
-    fn problem(&self, id: usize) -> String {
-        self.0.borrow().hosts[id].status().data_problem.unwrap_or_default()
-    }
+/// Restarts a replica, and returns its items.
+fn stored(pair: &Shared<Shelf>, id: u16) -> Vec<Item> {
+    pair.restart(id);
+    pair.value(id).0
 }
 
-impl Clock for &Pair {
-    fn now(&self) -> Duration {
-        self.0.borrow().now
-    }
-}
-
-impl Transport for &Pair {
-    fn send(&mut self, _: Address, bytes: Vec<u8>) -> io::Result<()> {
-        self.0.borrow_mut().deliver(CLIENT, 0, bytes);
-        Ok(())
-    }
-
-    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
-        let Some(bytes) = self.0.borrow_mut().inbox.pop_front() else {
-            self.pass(wait);
-            return Ok(None);
-        };
-        Ok(Some((address(0).into(), bytes)))
-    }
+fn problem(pair: &Shared<Shelf>, id: u16) -> String {
+    pair.host(id).status().data_problem.unwrap_or_default()
 }
 
 #[test]
@@ -254,8 +170,8 @@ fn ordinary_types_survive_requests_gossip_and_storage() {
         Item::Numbers(1, i128::from(i64::MIN) - 1, 0.0, 0.1),
         nested(REQUEST_DEPTH_MAX - 1),
     ];
-    let pair = Pair::new();
-    let mut client = pair.client();
+    let pair = Shared::<Shelf>::new(2);
+    let mut client = pair.client_of(0, TIMEOUT);
     client.subscribe(&None, Since::Now).unwrap();
     client.next_notification(Duration::MAX).unwrap().unwrap();
 
@@ -264,24 +180,24 @@ fn ordinary_types_survive_requests_gossip_and_storage() {
         assert_eq!(client.query(Some(item.clone())).unwrap(), std::slice::from_ref(item));
     }
     let news = client.next_notification(Duration::MAX).unwrap().unwrap();
-    pair.0.borrow_mut().hosts[0].checkpoint().unwrap();
-    pair.pass(hosts::GOSSIP_INTERVAL);
+    pair.host(0).checkpoint().unwrap();
+    pair.pass(2 * hosts::GOSSIP_INTERVAL);
 
     assert!(news.updates.iter().map(|update| &*update.op).eq(&items));
-    assert_eq!(pair.stored(0), items);
-    assert_eq!(pair.stored(1), items);
+    assert_eq!(stored(&pair, 0), items);
+    assert_eq!(stored(&pair, 1), items);
 }
 
 /// `Decimal` writes this number as `-0.00`, and reads that as `0.00`.
 #[test]
 fn negative_zero_is_an_ordinary_decimal() {
     let refund = -Decimal::new(0, 2);
-    let pair = Pair::new();
+    let pair = Shared::<Shelf>::new(2);
 
-    pair.client().update(Item::Price(refund)).unwrap();
+    pair.client_of(0, TIMEOUT).update(Item::Price(refund)).unwrap();
 
     encoding::encode_checked::<Shelf, _>(&refund).unwrap();
-    assert_eq!(pair.stored(0), [Item::Price(refund)]);
+    assert_eq!(stored(&pair, 0), [Item::Price(refund)]);
 }
 
 #[test]
@@ -417,21 +333,21 @@ fn flattened_answers_count_towards_the_limit_of_a_step() {
 
 #[test]
 fn checkpoint_holds_nan_and_deep_values() {
-    let pair = Pair::new();
-    let mut client = pair.client();
+    let pair = Shared::<Shelf>::new(2);
+    let mut client = pair.client_of(0, TIMEOUT);
     client.update(Item::Numbers(0, 0, 0.0, f64::NAN)).unwrap();
     client.update(Item::Deep(DEPTH_MAX - 2)).unwrap();
 
-    pair.0.borrow_mut().hosts[0].checkpoint().unwrap();
+    pair.host(0).checkpoint().unwrap();
 
-    assert!(matches!(pair.stored(0)[..], [Item::Numbers(.., last), _] if last.is_nan()));
+    assert!(matches!(stored(&pair, 0)[..], [Item::Numbers(.., last), _] if last.is_nan()));
 }
 
 /// An answer inside a notification takes the way through `erased-serde`, which needs more stack.
 #[test]
 fn notification_holds_a_deep_answer() {
-    let pair = Pair::new();
-    let mut client = pair.client();
+    let pair = Shared::<Shelf>::new(2);
+    let mut client = pair.client_of(0, TIMEOUT);
     client.update(Item::Deep(DEPTH_MAX - 4)).unwrap();
     client.subscribe(&None, Since::Now).unwrap();
 
@@ -442,35 +358,30 @@ fn notification_holds_a_deep_answer() {
 
 #[test]
 fn unreadable_checkpoint_keeps_the_journal() {
-    let pair = Pair::new();
-    let mut client = pair.client();
+    let pair = Shared::<Shelf>::new(2);
+    let mut client = pair.client_of(0, TIMEOUT);
     let long = Item::Json("a".repeat(CHECKPOINT_BYTES_MIN / 8).into());
 
     for item in [vec![Item::Ambiguous], vec![long; 8]].concat() {
         client.update(item).unwrap();
     }
 
-    assert_eq!(pair.stored(0)[0], Item::Untagged(Untagged::Large(1)));
-    assert!(pair.problem(0).contains("Shelf` differs after decoding"), "{}", pair.problem(0));
+    assert!(problem(&pair, 0).contains("Shelf` differs after decoding"), "{}", problem(&pair, 0));
+    let failed = pair.disk(0);
 
     client.update(Item::Clear).unwrap();
     // The pause grows with the size of the data.
     pair.pass(10 * CHECKPOINT_RETRY_INTERVAL);
-    assert_eq!(pair.problem(0), "");
-    assert!(
-        pair.0.borrow_mut().hosts[0]
-            .storage_mut::<MemoryStorage>()
-            .load()
-            .unwrap()
-            .snapshot
-            .is_some()
-    );
+    assert_eq!(problem(&pair, 0), "");
+    assert!(pair.host(0).storage_mut::<SimStorage>().load().unwrap().snapshot.is_some());
+    pair.restart_on(0, Some(failed));
+    assert_eq!(pair.value(0).0[0], Item::Untagged(Untagged::Large(1)));
 }
 
 #[test]
 fn request_that_would_change_is_not_sent() {
-    let pair = Pair::new();
-    let mut client = pair.client();
+    let pair = Shared::<Shelf>::new(2);
+    let mut client = pair.client_of(0, TIMEOUT);
 
     for item in [Item::Untagged(Untagged::Large(1)), nested(REQUEST_DEPTH_MAX + 1)] {
         assert!(matches!(client.update(item.clone()), Err(ClientError::UnencodableRequest(_))));
@@ -480,15 +391,15 @@ fn request_that_would_change_is_not_sent() {
 
 #[test]
 fn unreadable_requests_and_answers_fail_at_once() {
-    let pair = &Pair::new();
-    let mut client = pair.client();
+    let pair = Shared::<Shelf>::new(2);
+    let mut client = pair.client_of(0, TIMEOUT);
     client.update(with_note()).unwrap();
     let start = pair.now();
 
-    pair.0.borrow_mut().renames_for = Some(0);
+    rename_for(&pair, 0);
     let update = client.update(with_note()).unwrap_err();
     let query = client.query(Some(with_note())).unwrap_err();
-    pair.0.borrow_mut().renames_for = Some(CLIENT);
+    rename_for(&pair, CLIENT);
     let answer = client.query(None).unwrap_err().to_string();
     client.update(Item::Deep(DEPTH_MAX)).unwrap();
     let deep_answer = client.query(None).unwrap_err();
@@ -497,19 +408,19 @@ fn unreadable_requests_and_answers_fail_at_once() {
         assert!(matches!(error, ClientError::Refused(Refusal::Encoding)), "{error}");
     }
     assert!(answer.contains("at `Flat.vote`: the type would drop"), "{answer}");
-    assert_eq!(pair.now(), start);
+    assert!(pair.now() < start + RETRY_AFTER);
 }
 
 #[test]
 fn unreadable_gossip_is_refused_and_reported() {
-    let pair = Pair::new();
-    pair.0.borrow_mut().renames_for = Some(1);
+    let pair = Shared::<Shelf>::new(2);
+    rename_for(&pair, 1);
 
-    pair.client().update(with_note()).unwrap();
-    pair.pass(hosts::GOSSIP_INTERVAL);
+    pair.client_of(0, TIMEOUT).update(with_note()).unwrap();
+    pair.pass(2 * hosts::GOSSIP_INTERVAL);
 
-    assert_eq!(pair.stored(1), []);
-    assert!(pair.problem(1).contains("at `Flat.vote`"), "{}", pair.problem(1));
+    assert!(problem(&pair, 1).contains("at `Flat.vote`"), "{}", problem(&pair, 1));
+    assert_eq!(stored(&pair, 1), []);
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Services that panic or refuse an operation, on deployed hosts with real clients.
 
 use crate::common::{
+    blocking::{Shared, TestClient, first_update},
     hosts::{self, GOSSIP_INTERVAL, MS, address},
-    typed::TypedConnection,
 };
 use chinwag::{
     AppliedUpdate, ClientError, Order, ReplicaId, RequestId, Route, Service, Timestamp,
@@ -11,13 +11,13 @@ use chinwag::{
 use chinwag_models::mutants::Variant;
 use chinwag_node::{
     host::{Host, Input},
-    protocol::{ErasedOp, Message, Update},
+    protocol::{ErasedOp, Message, ServiceTable},
     session::ClientSetup,
     storage::{Identity, MemoryStorage},
     transport::{Address, Clock, Transport},
     wire::{Packet, PanicReport},
 };
-use chinwag_proto::{ClientId, Membership, Refusal, Sender, Timer};
+use chinwag_proto::{ClientId, Membership, Refusal, Sender, Update};
 use chinwag_runtime::files;
 use chinwag_simulator::mutations::seed_steps;
 use proptest::{
@@ -114,206 +114,81 @@ type Corrected = Stock<true>;
 
 const CLIENT: u16 = 9;
 
-/// Hosts in memory. Datagrams arrive at once, and time passes while a client waits.
-struct Network<S: Service> {
-    membership: Membership,
-    hosts: Vec<Host>,
-    now: Duration,
-    inbox: VecDeque<(u16, Vec<u8>)>,
-    /// Whether datagrams between replicas are lost.
-    is_partitioned: bool,
-    /// A replica that gets no datagrams.
-    down: Option<u16>,
-    /// Whether clients get the newest datagram first.
-    reverses_replies: bool,
-    service: PhantomData<S>,
-}
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-impl<S: Service> Network<S> {
-    fn new(replicas: u16) -> Self {
-        Self::of(vec![hosts::founded::<S>(Membership::of(replicas)); replicas.into()])
+type Cluster = Shared<Faulty>;
+
+impl<S: Service> Shared<S> {
+    fn with_panics(replicas: u16) -> Self {
+        let cluster = Self::new(replicas);
+        cluster.cluster().expects_panics = true;
+        cluster
     }
 
-    fn of(storages: Vec<MemoryStorage>) -> Self {
-        let mut network = Self {
-            membership: Membership::of(storages.len() as u16),
-            hosts: Vec::new(),
-            now: Duration::ZERO,
-            inbox: VecDeque::new(),
-            is_partitioned: false,
-            down: None,
-            reverses_replies: false,
-            service: PhantomData,
-        };
-        network.hosts = (0..).zip(storages).map(|(id, saved)| network.open(id, saved)).collect();
-        network
-    }
-
-    fn open(&self, id: u16, storage: MemoryStorage) -> Host {
-        hosts::open(hosts::config_of::<S>(id, self.membership), storage, self.now)
-    }
-
-    fn restart(&mut self, id: u16) {
-        let storage = self.hosts[usize::from(id)].storage::<MemoryStorage>().clone();
-        self.hosts[usize::from(id)] = self.open(id, storage);
-    }
-
-    /// Starts all replicas with another program, and lets them exchange their updates.
-    fn upgraded<T: Service>(&self) -> Network<T> {
-        let storages =
-            self.hosts.iter().map(|host| host.storage::<MemoryStorage>().clone()).collect();
-        let mut network = Network::of(storages);
-        network.settle();
-        network
-    }
-
-    fn deliver(&mut self, from: u16, to: u16, bytes: Vec<u8>) {
-        if to == CLIENT {
-            self.inbox.push_back((from, bytes));
-        } else if self.down != Some(to) && (from == CLIENT || !self.is_partitioned) {
-            self.handle(to, Input::Message { from: address(from).into(), bytes: &bytes });
-        }
-    }
-
-    fn handle(&mut self, id: u16, input: Input<'_>) {
-        let output = self.hosts[usize::from(id)].handle(self.now, input).unwrap();
-        for (to, bytes) in output.messages {
-            self.deliver(id, to.socket.port() - address(0).port(), bytes);
-        }
-    }
-
-    fn pass(&mut self, time: Duration) {
-        self.now += time;
-        for id in 0..self.membership.replicas {
-            if self.down != Some(id) {
-                self.handle(id, Input::Tick);
-            }
-        }
-    }
-
-    fn settle(&mut self) {
-        self.is_partitioned = false;
-        for _ in 0..30 {
-            self.pass(GOSSIP_INTERVAL);
-        }
+    fn zero(&self) -> Timestamp {
+        self.cluster().config.membership.zero()
     }
 
     /// Sends an update without the checks of a client, and returns the timestamp or the refusal.
-    fn send(&mut self, to: u16, update: Update) -> Result<Timestamp, Refusal> {
-        let codec = hosts::codec_of::<S>(self.membership);
-        let sender = Sender::FrontEnd(update.id.client);
-        let packet = Packet::Message(Message::Update(update));
-        self.inbox.clear();
-        self.deliver(CLIENT, to, codec.encode(sender, &packet).unwrap());
-        match codec.decode(&self.inbox.pop_back().unwrap().1).unwrap().1 {
-            Packet::Message(Message::UpdateReply { ts, .. }) => Ok(ts),
-            Packet::Message(Message::Refused { reason, .. }) => Err(reason),
-            other => panic!("{other:?}"),
-        }
+    fn ask(&self, to: u16, update: Update<S>) -> Result<Timestamp, Refusal> {
+        self.take_replies();
+        self.send_update(to, update);
+        self.pass(20 * MS);
+        outcome(self.take_replies().pop().unwrap())
     }
 }
-
-impl<const CORRECTED: bool> Network<Stock<CORRECTED>> {
-    fn sums(&self) -> Vec<i32> {
-        self.hosts
-            .iter()
-            .map(|host| host.state().replica.value().get::<Stock<CORRECTED>>().sum)
-            .collect()
-    }
-}
-
-fn update(number: u64, prev: Timestamp, op: Op) -> Update {
-    let id = hosts::request(number);
-    Update {
-        id,
-        period: 0,
-        acknowledged: id.serial,
-        prev,
-        op: ErasedOp::new::<Faulty>(op),
-        time_ms: 0,
-    }
-}
-
-/// A network that its clients share.
-struct Cluster(RefCell<Network<Faulty>>);
 
 impl Cluster {
-    fn of(replicas: u16) -> Self {
-        let mut network = Network::new(replicas);
-        network.settle();
-        Self(RefCell::new(network))
+    fn ids(&self) -> std::ops::Range<u16> {
+        0..self.cluster().config.membership.replicas
     }
 
-    fn client(&self, number: u64) -> TypedConnection<Faulty, &Self, &Self> {
-        let membership = self.0.borrow().membership;
-        let setup = ClientSetup {
-            client: ClientId(number),
-            incarnation: 0,
-            codec: hosts::codec_of::<Faulty>(membership),
-            replicas: (0..membership.replicas).map(|id| Some(address(id))).collect(),
-            retry_after: Duration::from_millis(200),
-            give_up_after: Duration::from_secs(60),
-            sending: Default::default(),
-        };
-        TypedConnection::new(setup, self, self)
+    fn any_client(&self) -> TestClient<Faulty> {
+        self.client(0, TIMEOUT, Default::default())
     }
 
-    fn client_at(&self, number: u64, replica: u16) -> TypedConnection<Faulty, &Self, &Self> {
-        let mut client = self.client(number);
-        client.set_route(Route::Only(ReplicaId(replica)));
-        client
+    /// Lets the replicas exchange their updates.
+    fn settle(&self) {
+        self.isolate(&[]);
+        self.pass(30 * GOSSIP_INTERVAL);
     }
 
     /// Returns the sums after the replicas have exchanged their updates.
     fn final_sums(&self) -> Vec<i32> {
-        self.0.borrow_mut().settle();
-        self.0.borrow().sums()
+        self.settle();
+        self.ids().map(|id| self.value(id).sum).collect()
+    }
+
+    /// Starts all replicas with the corrected program. Returns their final sums.
+    fn correct(&self) -> Vec<i32> {
+        for id in self.ids() {
+            self.cluster().nodes[usize::from(id)].service = ServiceTable::of::<Corrected>();
+            self.restart(id);
+        }
+        self.settle();
+        self.ids().map(|id| self.host(id).state().replica.value().get::<Corrected>().sum).collect()
     }
 
     fn reports(&self) -> Vec<PanicReport> {
-        self.0.borrow().hosts.iter().filter_map(|host| Some(*host.status().panic?)).collect()
+        self.ids().filter_map(|id| Some(*self.host(id).status().panic?)).collect()
     }
 
     /// Lets rm0 and rm1 acknowledge two concurrent updates whose sum overflows.
-    fn overflow(&self) -> [TypedConnection<Faulty, &Self, &Self>; 2] {
-        self.0.borrow_mut().is_partitioned = true;
-        let mut clients = [self.client_at(1, 0), self.client_at(2, 1)];
+    fn overflow(&self) -> [TestClient<Faulty>; 2] {
+        self.isolate(&[0]);
+        let mut clients = [0, 1].map(|id| self.client_of(id, TIMEOUT));
         clients[0].update(Op::Add(200)).unwrap();
         clients[1].update(Op::Add(100)).unwrap();
-        self.0.borrow_mut().settle();
+        self.settle();
         clients
     }
 }
 
-impl Clock for &Cluster {
-    fn now(&self) -> Duration {
-        self.0.borrow().now
-    }
-}
-
-impl Transport for &Cluster {
-    fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
-        self.0.borrow_mut().deliver(CLIENT, to.socket.port() - address(0).port(), bytes);
-        Ok(())
-    }
-
-    /// As the real transport does, this one knows that nothing was sent to an empty set of addresses.
-    fn take_back(&mut self, from: &[SocketAddr]) -> bool {
-        from.is_empty()
-    }
-
-    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
-        let mut network = self.0.borrow_mut();
-        let next = if network.reverses_replies {
-            network.inbox.pop_back()
-        } else {
-            network.inbox.pop_front()
-        };
-        let Some((from, bytes)) = next else {
-            network.pass(wait.min(GOSSIP_INTERVAL));
-            return Ok(None);
-        };
-        Ok(Some((address(from).into(), bytes)))
+fn outcome(reply: Packet) -> Result<Timestamp, Refusal> {
+    match reply {
+        Packet::Message(Message::UpdateReply { ts, .. }) => Ok(ts),
+        Packet::Message(Message::Refused { reason, .. }) => Err(reason),
+        other => panic!("{other:?}"),
     }
 }
 
@@ -326,8 +201,8 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Refusal {
 
 #[test]
 fn panic_in_answer_fails_only_that_query() {
-    let cluster = Cluster::of(3);
-    let mut client = cluster.client(1);
+    let cluster = Cluster::with_panics(3);
+    let mut client = cluster.any_client();
     client.update(Op::Add(6)).unwrap();
 
     let failed = client.query(0);
@@ -343,21 +218,21 @@ fn panic_in_answer_fails_only_that_query() {
 
 #[test]
 fn panic_for_a_blocked_query_keeps_the_releasing_update() {
-    let cluster = Cluster::of(2);
-    let mut client = cluster.client_at(1, 0);
+    let cluster = Cluster::with_panics(2);
+    let mut client = cluster.client_of(0, TIMEOUT);
     client.update(Op::Add(6)).unwrap();
     client.set_route(Route::Only(ReplicaId(1)));
 
     let failed = client.query(0);
 
     assert_eq!(refusal(failed), Refusal::ServiceFailed);
-    assert_eq!(cluster.0.borrow().sums(), [6, 6]);
+    assert_eq!([0, 1].map(|id| cluster.value(id).sum), [6, 6]);
 }
 
 #[test]
 fn panic_ends_only_that_subscription() {
-    let cluster = Cluster::of(1);
-    let mut client = cluster.client(1);
+    let cluster = Cluster::with_panics(1);
+    let mut client = cluster.any_client();
 
     client.subscribe(&0, Since::Now).unwrap();
     let failed = client.notifications().next().unwrap();
@@ -370,16 +245,16 @@ fn panic_ends_only_that_subscription() {
 
 #[test]
 fn panic_in_decide_fails_only_that_update() {
-    let cluster = Cluster::of(3);
-    cluster.client_at(1, 0).update(Op::AddShare(50)).unwrap();
-    let mut at_follower = cluster.client_at(2, 2);
+    let cluster = Cluster::with_panics(3);
+    cluster.client_of(0, TIMEOUT).update(Op::AddShare(50)).unwrap();
+    let mut at_follower = cluster.client_of(2, TIMEOUT);
 
     let failed = at_follower.update(Op::AddShare(0));
 
     assert_eq!(refusal(failed), Refusal::DecisionFailed);
     at_follower.update(Op::AddShare(20)).unwrap();
     assert_eq!(cluster.final_sums(), [7, 7, 7]);
-    assert!(cluster.0.borrow().hosts[0].status().leads);
+    assert!(cluster.host(0).status().leads);
     assert_eq!(cluster.reports().len(), 1);
 }
 
@@ -407,40 +282,35 @@ impl Service for Padding {
 
 #[test]
 fn decision_that_no_message_can_carry_fails() {
-    let mut network = Network::<Padding>::new(2);
-    network.settle();
-    let zero = network.membership.zero();
-    let of = |number, length| {
-        update(number, zero.clone(), Op::Fence)
-            .with_op(ErasedOp::new::<Padding>((length, String::new())))
-    };
+    let cluster = Shared::<Padding>::with_panics(2);
+    let of = |number, length| first_update(number, cluster.zero(), (length, String::new()));
 
-    assert_eq!(network.send(0, of(1, 40 << 20)), Err(Refusal::DecisionFailed));
+    assert_eq!(cluster.ask(0, of(1, 40 << 20)), Err(Refusal::DecisionFailed));
 
-    assert!(network.send(0, of(2, 40)).is_ok());
+    assert!(cluster.ask(0, of(2, 40)).is_ok());
 }
 
 #[test]
 fn failed_decision_is_final_after_restarts() {
-    let mut network = Network::<Faulty>::new(1);
-    let failing = update(1, network.membership.zero(), Op::AddShare(0));
-    assert_eq!(network.send(0, failing.clone()), Err(Refusal::DecisionFailed));
+    let cluster = Cluster::with_panics(1);
+    let failing = first_update(1, cluster.zero(), Op::AddShare(0));
+    assert_eq!(cluster.ask(0, failing.clone()), Err(Refusal::DecisionFailed));
 
-    network.restart(0);
-    assert_eq!(network.send(0, failing.clone()), Err(Refusal::DecisionFailed));
-    network.hosts[0].checkpoint().unwrap();
-    network.restart(0);
+    cluster.restart(0);
+    assert_eq!(cluster.ask(0, failing.clone()), Err(Refusal::DecisionFailed));
+    cluster.host(0).checkpoint().unwrap();
+    cluster.restart(0);
 
-    assert_eq!(network.send(0, failing), Err(Refusal::DecisionFailed));
-    assert_eq!(network.hosts[0].status().panic, None, "the service is not asked again");
-    assert_eq!(network.hosts[0].state().replica.value().get::<Faulty>().applied, []);
+    assert_eq!(cluster.ask(0, failing), Err(Refusal::DecisionFailed));
+    assert_eq!(cluster.host(0).status().panic, None, "the service is not asked again");
+    assert_eq!(cluster.host(0).state().replica.value().get::<Faulty>().applied, []);
 }
 
 #[test]
 fn new_update_that_panics_is_refused_and_undone() {
     for (replicas, op) in [(3, Op::Add(300)), (1, Op::AddForced(300))] {
-        let cluster = Cluster::of(replicas);
-        let mut client = cluster.client(1);
+        let cluster = Cluster::with_panics(replicas);
+        let mut client = cluster.any_client();
         client.update(Op::Add(5)).unwrap();
 
         let failed = client.update(op);
@@ -455,9 +325,9 @@ fn new_update_that_panics_is_refused_and_undone() {
 
 #[test]
 fn session_continues_after_a_panic_with_unknown_outcome() {
-    let cluster = Cluster::of(2);
-    cluster.0.borrow_mut().down = Some(0);
-    let mut client = cluster.client(1);
+    let cluster = Cluster::with_panics(2);
+    cluster.cut_off(0);
+    let mut client = cluster.any_client();
     client.prefer(ReplicaId(0));
 
     let error = client.update(Op::Add(300)).unwrap_err();
@@ -468,13 +338,13 @@ fn session_continues_after_a_panic_with_unknown_outcome() {
 
 #[test]
 fn panic_is_not_reported_as_a_missing_dependency() {
-    let cluster = Cluster::of(2);
-    cluster.0.borrow_mut().is_partitioned = true;
-    let mut client = cluster.client(1);
+    let cluster = Cluster::with_panics(2);
+    cluster.isolate(&[0]);
+    let mut client = cluster.any_client();
     client.prefer(ReplicaId(0));
     client.update(Op::Add(1)).unwrap();
     // The client probes the other replica, whose status lacks the update and comes before the refusal.
-    cluster.0.borrow_mut().reverses_replies = true;
+    cluster.delays([5, 1]);
 
     let failed = client.update(Op::Add(300));
 
@@ -483,7 +353,8 @@ fn panic_is_not_reported_as_a_missing_dependency() {
 
 fn datagram(number: u64, op: Op) -> Vec<u8> {
     let membership = Membership::of(1);
-    let packet = Packet::Message(Message::Update(update(number, membership.zero(), op)));
+    let update = first_update::<Faulty>(number, membership.zero(), op);
+    let packet = Packet::Message(Message::Update(update.with_op(ErasedOp::new::<Faulty>(op))));
     hosts::codec_of::<Faulty>(membership)
         .encode(Sender::FrontEnd(ClientId(number)), &packet)
         .unwrap()
@@ -523,36 +394,40 @@ fn reload_keeps_other_updates_of_the_batch() {
 
 #[test]
 fn slow_reload_delays_only_its_own_client() {
-    let mut network = Network::<Faulty>::new(1);
-    let zero = network.membership.zero();
-    let stored = network.send(0, update(9, zero.clone(), Op::Add(4)));
-    let mut give = |at, port, number, amount| {
-        let from = address(port);
+    let membership = Membership::of(1);
+    let config = hosts::config_of::<Faulty>(0, membership);
+    let host = &mut hosts::open(config, hosts::founded::<Faulty>(membership), Duration::ZERO);
+    let give = |host: &mut Host, at, port, number, amount| {
         let bytes = &datagram(number, Op::Add(amount));
-        network.hosts[0].handle_input(at, Input::Message { from: from.into(), bytes }).unwrap();
+        host.handle_input(at, Input::Message { from: address(port).into(), bytes }).unwrap();
     };
+    let ask = |host: &mut Host, at, number, amount| {
+        give(host, at, CLIENT, number, amount);
+        let (_, reply) = host.commit(at).unwrap().messages.pop().unwrap();
+        outcome(hosts::codec_of::<Faulty>(membership).decode(&reply).unwrap().1)
+    };
+    let stored = ask(host, Duration::ZERO, 9, 4);
 
-    give(Duration::ZERO, CLIENT, 1, 300);
-    give(500 * MS, CLIENT + 1, 2, 10);
-    give(600 * MS, CLIENT + 1, 3, 2);
-    network.now = 600 * MS;
-    network.hosts[0].commit(network.now).unwrap();
+    give(host, Duration::ZERO, CLIENT, 1, 300);
+    give(host, 500 * MS, CLIENT + 1, 2, 10);
+    give(host, 600 * MS, CLIENT + 1, 3, 2);
+    host.commit(600 * MS).unwrap();
 
-    assert_eq!(network.sums(), [6], "other ports are refused only during the burst");
-    assert_eq!(network.send(0, update(4, zero.clone(), Op::Add(1))), Err(Refusal::Overloaded));
-    assert_eq!(network.send(0, update(9, zero.clone(), Op::Add(4))), stored, "a repetition");
-    network.pass(3_000 * MS);
-    assert!(network.send(0, update(4, zero, Op::Add(1))).is_ok());
+    let sum = host.state().replica.value().get::<Faulty>().sum;
+    assert_eq!(sum, 6, "other ports are refused only during the burst");
+    assert_eq!(ask(host, 600 * MS, 4, 1), Err(Refusal::Overloaded));
+    assert_eq!(ask(host, 600 * MS, 9, 4), stored, "a repetition");
+    assert!(ask(host, 3_600 * MS, 4, 1).is_ok());
 }
 
 #[test]
 fn client_and_replica_refuse_an_invalid_operation() {
-    let cluster = Cluster::of(1);
-    let zero = cluster.0.borrow().membership.zero();
+    let cluster = Cluster::with_panics(1);
+    let zero = cluster.zero();
 
     for (op, expected) in [(Op::Add(0), "the amount is zero"), (Op::HasNoOrder, "`order`")] {
-        let error = cluster.client(1).update(op).unwrap_err();
-        let refused = cluster.0.borrow_mut().send(0, update(2, zero.clone(), op));
+        let error = cluster.any_client().update(op).unwrap_err();
+        let refused = cluster.ask(0, first_update(2, zero.clone(), op));
 
         assert!(
             matches!(&error, ClientError::Invalid(reason) if reason.contains(expected)),
@@ -560,12 +435,12 @@ fn client_and_replica_refuse_an_invalid_operation() {
         );
         assert_eq!(refused, Err(Refusal::Invalid));
     }
-    assert_eq!(cluster.0.borrow().hosts[0].status().replica_ts, zero);
+    assert_eq!(cluster.host(0).status().replica_ts, zero);
 }
 
 #[test]
 fn stored_update_that_panics_waits_for_a_correction() {
-    let cluster = Cluster::of(2);
+    let cluster = Cluster::with_panics(2);
 
     let [mut ann, mut bob] = cluster.overflow();
 
@@ -577,14 +452,14 @@ fn stored_update_that_panics_waits_for_a_correction() {
     assert!(reports[1].contains("Add(200)"), "{reports:?}");
     ann.update(Op::Add(1)).unwrap();
     assert_eq!((ann.query(1).unwrap(), bob.query(1).unwrap()), (201, 100));
-    cluster.0.borrow_mut().restart(0);
+    cluster.restart(0);
     assert_eq!(cluster.final_sums(), [201, 100]);
-    assert_eq!(cluster.0.borrow().upgraded::<Corrected>().sums(), [301, 301]);
+    assert_eq!(cluster.correct(), [301, 301]);
 }
 
 #[test]
 fn request_behind_a_failed_update_is_refused() {
-    let cluster = Cluster::of(2);
+    let cluster = Cluster::with_panics(2);
     let [mut ann, bob] = cluster.overflow();
 
     ann.set_route(Route::Only(ReplicaId(1)));
@@ -596,44 +471,44 @@ fn request_behind_a_failed_update_is_refused() {
     assert_eq!(ann.query(1).unwrap(), 200, "the other replica has applied it");
 
     ann.merge_token(&bob.token()).unwrap();
-    let asked_at = (&cluster).now();
+    let asked_at = cluster.now();
     assert_eq!(refusal(ann.query(1)), Refusal::DependencyFailed);
-    assert!((&cluster).now() < asked_at + 10_000 * MS, "the client does not wait for its timeout");
+    assert!(cluster.now() < asked_at + 10_000 * MS, "the client does not wait for its timeout");
 }
 
 #[test]
 fn updates_behind_a_failed_one_fill_only_the_log() {
-    let cluster = Cluster::of(2);
+    let cluster = Cluster::with_panics(2);
     let [mut ann, _] = cluster.overflow();
-    for host in &mut cluster.0.borrow_mut().hosts {
-        host.set_log_records_max(20);
+    for id in cluster.ids() {
+        cluster.host(id).set_log_records_max(20);
     }
 
     let accepted = (0..50).take_while(|_| {
-        cluster.0.borrow_mut().settle();
+        cluster.settle();
         ann.update(Op::Add(1)).is_ok()
     });
     let accepted = accepted.count() as i32;
 
     assert!((20..50).contains(&accepted), "the peer discards until this log is full: {accepted}");
-    assert_eq!(cluster.0.borrow().hosts[1].status().log, 20);
-    assert_eq!(cluster.0.borrow().upgraded::<Corrected>().sums(), [300 + accepted; 2]);
+    assert_eq!(cluster.host(1).status().log, 20);
+    assert_eq!(cluster.correct(), [300 + accepted; 2]);
 }
 
 #[test]
 fn new_session_does_not_wait_for_a_failed_update() {
-    let cluster = Cluster::of(2);
+    let cluster = Cluster::with_panics(2);
     drop(cluster.overflow());
-    let asked_at = (&cluster).now();
+    let asked_at = cluster.now();
 
-    cluster.client(3).catch_up().unwrap();
+    cluster.any_client().catch_up().unwrap();
 
-    assert_eq!((&cluster).now(), asked_at);
+    assert!(cluster.now() < asked_at + GOSSIP_INTERVAL);
 }
 
 #[test]
 fn leader_with_a_failed_update_declines_immediate_ones() {
-    let cluster = Cluster::of(2);
+    let cluster = Cluster::with_panics(2);
     let [mut ann, _] = cluster.overflow();
 
     let error = ann.update(Op::AddImmediately(1)).unwrap_err();
@@ -643,29 +518,29 @@ fn leader_with_a_failed_update_declines_immediate_ones() {
 
 #[test]
 fn chosen_update_that_panics_stops_no_causal_update() {
-    let cluster = Cluster::of(3);
-    cluster.client(1).update(Op::AddForced(300)).unwrap();
-    cluster.0.borrow_mut().settle();
+    let cluster = Cluster::with_panics(3);
+    cluster.any_client().update(Op::AddForced(300)).unwrap();
+    cluster.settle();
 
-    let mut other = cluster.client(2);
+    let mut other = cluster.any_client();
     other.update(Op::Add(-100)).unwrap();
 
     assert_eq!(refusal(other.update(Op::AddForced(1))), Refusal::DependencyFailed);
     assert_eq!(cluster.final_sums(), [-100; 3]);
-    assert_eq!(cluster.0.borrow().upgraded::<Corrected>().sums(), [200; 3]);
+    assert_eq!(cluster.correct(), [200; 3]);
 }
 
 #[test]
 fn panic_in_settled_ends_only_further_calls() {
-    let cluster = Cluster::of(2);
-    let mut client = cluster.client(1);
+    let cluster = Cluster::with_panics(2);
+    let mut client = cluster.any_client();
 
     client.update(Op::BreakSettled).unwrap();
     client.update(Op::Add(4)).unwrap();
 
     assert_eq!(cluster.final_sums(), [4, 4]);
     assert!(matches!(cluster.reports()[..], [PanicReport::Settling(_), PanicReport::Settling(_)]));
-    assert_eq!(cluster.0.borrow().hosts[0].status().log, 0);
+    assert_eq!(cluster.host(0).status().log, 0);
 }
 
 #[derive(Clone, Debug)]
@@ -706,14 +581,15 @@ type Acknowledged = BTreeMap<RequestId, (Timestamp, Vec<Timestamp>)>;
 
 /// Checks that each value has exactly the updates that its timestamp covers, once and in causal order.
 fn check_values<const CORRECTED: bool>(
-    network: &Network<Stock<CORRECTED>>,
+    cluster: &Cluster,
     acknowledged: &Acknowledged,
 ) -> Result<(), TestCaseError> {
     let covered = |ts: &Timestamp| -> Vec<RequestId> {
         let is_covered = |stamps: &[Timestamp]| stamps.iter().any(|stamp| ts.covers(stamp));
         acknowledged.iter().filter(|(_, (_, all))| is_covered(all)).map(|(id, _)| *id).collect()
     };
-    for host in &network.hosts {
+    for id in cluster.ids() {
+        let host = cluster.host(id);
         let replica = &host.state().replica;
         let applied = &replica.value().get::<Stock<CORRECTED>>().applied;
         let mut sorted = applied.clone();
@@ -729,47 +605,46 @@ fn check_values<const CORRECTED: bool>(
 }
 
 fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
-    let mut network = Network::<Faulty>::new(3);
-    network.is_partitioned = true;
-    let mut sessions = vec![network.membership.zero(); 3];
+    let cluster = Cluster::with_panics(3);
+    // Without a grace period, a restarted replica answers at once.
+    cluster.restart_with(|config| config.grace = Duration::ZERO);
+    cluster.isolate(&[0, 1]);
+    let mut sessions = vec![cluster.zero(); 3];
     let mut acknowledged = Acknowledged::new();
     for (number, step) in (1..).zip(steps) {
         match step {
             Step::Update { session, mut to, amount } => {
-                let update = update(number, sessions[session].clone(), Op::Add(amount));
+                let update = first_update(number, sessions[session].clone(), Op::Add(amount));
                 to.dedup();
                 for replica in to {
-                    let Ok(ts) = network.send(replica, update.clone()) else { continue };
+                    let Ok(ts) = cluster.ask(replica, update.clone()) else { continue };
                     sessions[session].merge(&ts);
                     let new = (update.prev.clone(), Vec::new());
                     acknowledged.entry(update.id).or_insert(new).1.push(ts);
                 }
             }
             Step::Read { session, at } => {
-                sessions[session].merge(network.hosts[usize::from(at)].state().replica.value_ts());
+                sessions[session].merge(cluster.host(at).state().replica.value_ts());
             }
-            // The second message brings the records that an interrupted step has lost.
+            // Later messages bring the records that an interrupted step has lost.
             Step::Gossip { from, to } => {
-                for _ in 0..2 {
-                    network.now += 5 * GOSSIP_INTERVAL;
-                    let host = &mut network.hosts[usize::from(from)];
-                    host.fire_timer(network.now, Timer::Gossip { to: ReplicaId(to) }).unwrap();
-                    let sent = host.commit(network.now).unwrap().messages;
-                    for (_, bytes) in sent.iter().filter(|(at, _)| at.socket == address(to)) {
-                        network.handle(to, Input::Message { from: address(from).into(), bytes });
-                    }
-                }
+                cluster.isolate(&[3 - from - to]);
+                cluster.cut(to, from);
+                cluster.pass(10 * GOSSIP_INTERVAL);
+                cluster.network().reconnect();
+                cluster.isolate(&[0, 1]);
             }
-            Step::Checkpoint(id) => network.hosts[usize::from(id)].checkpoint().unwrap(),
-            Step::Restart(id) => network.restart(id),
+            Step::Checkpoint(id) => cluster.host(id).checkpoint().unwrap(),
+            Step::Restart(id) => cluster.restart(id),
         }
-        check_values(&network, &acknowledged)?;
+        check_values::<false>(&cluster, &acknowledged)?;
     }
-    network.settle();
-    check_values(&network, &acknowledged)?;
-    let corrected = network.upgraded::<Corrected>();
-    check_values(&corrected, &acknowledged)?;
-    for host in &corrected.hosts {
+    cluster.settle();
+    check_values::<false>(&cluster, &acknowledged)?;
+    cluster.correct();
+    check_values::<true>(&cluster, &acknowledged)?;
+    for id in cluster.ids() {
+        let host = cluster.host(id);
         prop_assert_eq!(
             host.state().replica.value().get::<Corrected>().applied.len(),
             acknowledged.len()

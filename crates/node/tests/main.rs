@@ -2,11 +2,9 @@
 
 mod common;
 
-mod audits;
 mod byzantine;
 mod erased;
 mod leading;
-mod readers;
 mod replication;
 mod tables;
 mod value_digests;

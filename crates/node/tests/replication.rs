@@ -3,13 +3,16 @@
 
 use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address, codec, config, open, request};
 use chinwag_node::{
-    host::{Host, Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL, WINDOW_BYTES_MIN},
+    host::{
+        Counters, DropReason, Host, Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL, READERS_MAX,
+        WINDOW_BYTES_MIN,
+    },
     protocol::{ErasedQuery, Message},
     storage::MemoryStorage,
     transport::Address,
-    wire::Packet,
+    wire::{Pace, Packet, ReaderPoll},
 };
-use chinwag_proto::{Membership, ReplicaId, Sender};
+use chinwag_proto::{Membership, ReaderProgress, ReplicaId, Sender};
 use chinwag_services::Counter;
 use std::time::Duration;
 
@@ -247,4 +250,19 @@ fn replica_never_pulls_from_itself() {
 
     assert_eq!(output.messages, []);
     assert!(output.wake_at > LATER);
+}
+
+#[test]
+fn member_holds_a_limited_number_of_polls() {
+    let mut member = host(0, 0);
+    let progress = ReaderProgress { replica_ts: GROUP.zero(), discarded: GROUP.zero(), epoch: 0 };
+    let poll = Packet::ReaderPoll(ReaderPoll { progress, pace: Pace::Round });
+    let bytes = codec(GROUP).encode(Sender::Replica(ReplicaId::READER), &poll).unwrap();
+
+    for node in (100..).take(READERS_MAX + 5).chain([100]) {
+        let input = Input::Message { from: address(node).into(), bytes: &bytes };
+        member.handle_input(MS, input).unwrap();
+    }
+
+    assert_eq!(member.observer::<Counters>().dropped[&DropReason::Overloaded], 5);
 }

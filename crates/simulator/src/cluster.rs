@@ -60,6 +60,10 @@ enum Scheduled {
     Wake(u16),
 }
 
+/// Gets each message with its link before the network does. It can change the message, and returns whether it
+/// is sent.
+pub type Filter = Box<dyn FnMut((Endpoint, Endpoint), &mut Parcel) -> bool>;
+
 /// The state of a run.
 pub struct Cluster<C: Checker> {
     /// The description of the run.
@@ -93,6 +97,10 @@ pub struct Cluster<C: Checker> {
     pub(crate) has_external_event: bool,
     /// Whether the owner has exchanged a disk itself. It then also checks which replicas stop.
     has_foreign_disk: bool,
+    /// The faults of a test that concern single messages.
+    pub filter: Filter,
+    /// Whether the service may panic. A deployed replica survives that, but a run must report it.
+    pub expects_panics: bool,
     checker: C,
     random: Random,
     /// A hash of all events.
@@ -138,6 +146,7 @@ impl<C: Checker> Cluster<C> {
                 audit_s: plan.settings.audit_s as u32,
                 backlog: NonZeroU64::new(plan.settings.backlog),
             }),
+            adjust: |_| {},
         };
         let checker = C::new(plan, &config);
         let clients: Vec<_> = (0..clients as u16).map(clients::ClientProcess::new).collect();
@@ -165,6 +174,8 @@ impl<C: Checker> Cluster<C> {
             sockets: 0,
             has_external_event: false,
             has_foreign_disk: false,
+            filter: Box::new(|_, _| true),
+            expects_panics: false,
             checker,
             random: Random::of(&[plan.seed, 0xd15c]),
             digest: 0xcbf2_9ce4_8422_2325,
@@ -344,11 +355,15 @@ impl<C: Checker> Cluster<C> {
         self.mix(&bytes);
         let (Some(source), Some(target)) = (self.endpoint(from), self.endpoint(to)) else { return };
         let link = (source, target);
+        let mut parcel = Parcel { from, to, bytes };
+        if !(self.filter)(link, &mut parcel) {
+            return;
+        }
         if self.network.uses_connection(link) {
-            self.network.enqueue(link, &codec, Parcel { from, to, bytes });
+            self.network.enqueue(link, &codec, parcel);
             return self.transmit_by(link, self.now);
         }
-        for (at, bytes) in self.network.send(self.now, link, &codec, bytes) {
+        for (at, bytes) in self.network.send(self.now, link, &codec, parcel.bytes) {
             self.at(at, Scheduled::Message { to, from, bytes });
         }
     }

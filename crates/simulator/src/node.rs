@@ -13,12 +13,18 @@ use chinwag_node::{
     host::{Applicant, DropReason, Host, HostConfig, HostError, Observer, conversion},
     protocol::{Event, Message, Replica, ServiceTable},
     storage::{Durability, DurabilityConfig, FileStorage, Identity},
-    wire::{ClusterId, Codec, LostPeer, Schema},
+    wire::{ClusterId, Codec, Divergence, LostPeer, Schema},
 };
 use chinwag_proto::{
     Destination, Group, Member, MemberName, Membership, ReplicaId, ReplicaManager, Sender,
 };
-use std::{collections::VecDeque, net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    num::NonZeroU64,
+    path::PathBuf,
+    time::Duration,
+};
 
 /// The journal grows by this many bytes at a time. The number is small, so that runs often reach the end of
 /// the reserved space.
@@ -44,6 +50,10 @@ pub struct Messages {
     pub unreadable: u64,
     /// The features that it used.
     pub features: Vec<Feature>,
+    /// The first panic of its service that no fault of the plan has caused.
+    pub panic: Option<String>,
+    /// The peers with which audits have compared its value.
+    pub compared: Vec<ReplicaId>,
 }
 
 /// An observer that notes the messages of a host.
@@ -75,12 +85,17 @@ impl Observer for MessageObserver {
         }
     }
 
-    /// A deployed replica survives a panic of its service, but a run must report one that it has not planned.
     fn event(&mut self, event: &Event) {
-        if let Event::Panicked(panic) = event {
-            assert!(panic.to_string().contains(POISON), "{panic}");
-            self.0.lock().features.push(Feature::Panic);
+        let Event::Panicked(panic) = event else { return };
+        let mut messages = self.0.lock();
+        messages.features.push(Feature::Panic);
+        if !panic.to_string().contains(POISON) {
+            messages.panic.get_or_insert(panic.to_string());
         }
+    }
+
+    fn audited(&mut self, peers: &[ReplicaId], _: Option<&Divergence>) {
+        self.0.lock().compared.extend(peers);
     }
 
     fn sent(&mut self, to: Destination, message: &Message, _messages: usize) {
@@ -111,6 +126,8 @@ pub struct ClusterConfig {
     pub mutation: Option<Mutation>,
     /// `None` turns audits, trimming and periods off, for the checkers that know no group records.
     pub maintenance: Option<Maintenance>,
+    /// Changes the settings of each host that starts, in ways that a plan cannot express.
+    pub adjust: fn(&mut HostConfig),
 }
 
 /// The settings for the work that members do without a request.
@@ -254,6 +271,8 @@ pub struct Node {
     pub backup: Option<SimDisk>,
     /// The messages of the host.
     pub messages: SharedCell<Messages>,
+    /// How often audits have compared its value with that of each peer.
+    pub comparisons: BTreeMap<ReplicaId, u32>,
     /// The changes that the host has written.
     pub written: Written,
     /// Messages that wait for the next step.
@@ -304,6 +323,7 @@ impl Node {
             own_disk: None,
             backup: None,
             messages: SharedCell::default(),
+            comparisons: BTreeMap::new(),
             written: SharedCell::default(),
             inbox: VecDeque::new(),
             suspect: None,
@@ -395,6 +415,7 @@ impl Node {
             config.first_group = Some(group.clone());
             config.applicant = self.applicant.clone();
         }
+        (cluster.adjust)(&mut config);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
         self.known_members.clear();
         update_addresses(&mut host, &mut self.known_members);

@@ -190,5 +190,6 @@ fn cluster_config(manager: &ReplicaManager) -> ClusterConfig {
         missing_dependencies: Default::default(),
         log_records_max: None,
         maintenance: None,
+        adjust: |_| {},
     }
 }

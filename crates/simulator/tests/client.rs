@@ -283,7 +283,7 @@ fn timeout_without_evidence_reports_no_lost_updates() {
 #[test]
 fn update_with_lost_dependencies_names_them() {
     let refusing = cluster(3);
-    refusing.restart_with(MissingDependencies::Reject);
+    refusing.restart_with(|config| config.missing_dependencies = MissingDependencies::Reject);
     let token = phantom(&refusing);
     let mut client = refusing.client(1, TIMEOUT, PLAIN);
     client.merge_token(&token).unwrap();

@@ -3,6 +3,7 @@
 mod support;
 
 mod absences;
+mod audits;
 mod blocked;
 mod changes;
 mod client;
@@ -12,6 +13,7 @@ mod leases;
 mod majority;
 mod ordered;
 mod program;
+mod readers;
 mod recovery;
 mod scenarios;
 mod simulation;

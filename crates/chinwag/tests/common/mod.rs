@@ -1,6 +1,8 @@
 //! The parts that several tests share.
 #![allow(dead_code, reason = "each test file uses its part")]
 
+#[path = "../../../simulator/tests/support/blocking.rs"]
+pub mod blocking;
 #[path = "../../../node/tests/common/hosts.rs"]
 pub mod hosts;
 #[path = "../../../simulator/tests/support/typed.rs"]

@@ -12,6 +12,12 @@ impl<C: Checker> Cluster<C> {
         for feature in &messages.features {
             self.counts.add(*feature);
         }
+        for peer in &messages.compared {
+            *node.comparisons.entry(*peer).or_default() += 1;
+        }
+        if let Some(panic) = &messages.panic {
+            assert!(self.expects_panics, "{panic}");
+        }
         let gossip = messages.sent.iter().filter(|(_, sent)| matches!(sent, Message::Gossip(_)));
         self.counts.gossip += gossip.count() as u64;
         // An end-to-end run takes the changes itself, when they are durable.

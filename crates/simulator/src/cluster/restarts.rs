@@ -51,13 +51,13 @@ impl<C: Checker> Cluster<C> {
     }
 
     /// Cuts the power of a machine until [`Cluster::switch_on`].
-    pub(crate) fn switch_off(&mut self, id: ReplicaId) {
+    pub fn switch_off(&mut self, id: ReplicaId) {
         self.lose_power(id);
         self.nodes[id.index()].is_on = false;
     }
 
     /// Starts the process of a machine after this time, unless it has no disk or runs already.
-    pub(crate) fn switch_on(&mut self, id: ReplicaId, after_ms: u64) {
+    pub fn switch_on(&mut self, id: ReplicaId, after_ms: u64) {
         let node = &mut self.nodes[id.index()];
         if node.disk.is_some() {
             node.is_on = true;

@@ -3,20 +3,20 @@
 use super::typed::TypedConnection;
 use chinwag_models::model::ServiceKind;
 use chinwag_node::{
-    config::{MissingDependencies, RequestPolicy},
-    host::Host,
+    config::RequestPolicy,
+    host::{Host, HostConfig},
     protocol::{ErasedOp, Message},
     session::{ClientSetup, Route},
     transport::{Address, Clock, Link, Transport},
     wire::{DurabilityLevel, Packet},
 };
-use chinwag_proto::{ReplicaId, Sender, Service};
+use chinwag_proto::{ClientId, ReplicaId, RequestId, Sender, Serial, Service, Timestamp, Update};
 use chinwag_simulator::{
     Plan,
     checker::Unchecked,
     cluster::{Cluster, clients::ClientProcess, node_address},
     disk::{SimDisk, SimStorage},
-    network::Network,
+    network::{Network, Parcel},
     plan::Settings,
 };
 use std::{
@@ -34,6 +34,32 @@ struct World<S: Service> {
     cluster: Cluster<Unchecked<S>>,
     /// The updates, queries and status requests of all clients, by replica.
     sent: [Vec<u64>; 3],
+}
+
+/// Selects messages by sender, receiver and content. The number after the last machine stands for all clients.
+pub type Selector = fn(u16, u16, &Packet) -> bool;
+
+/// The messages of a cluster, and the faults that a test has chosen for them.
+pub struct Traffic {
+    pub loses: Selector,
+    /// Selects the messages that wait for [`Shared::release`].
+    pub holds: Selector,
+    held: Vec<Parcel>,
+    /// The other messages so far, each with its sender.
+    pub sent: Vec<(u16, Packet)>,
+}
+
+impl Traffic {
+    /// Returns the sender of each such packet so far.
+    pub fn senders(&self, is_wanted: fn(&Packet) -> bool) -> Vec<u16> {
+        self.sent.iter().filter(|(_, packet)| is_wanted(packet)).map(|(from, _)| *from).collect()
+    }
+}
+
+/// Returns the first update of the client with this number.
+pub fn first_update<S: Service>(client: u64, prev: Timestamp, op: S::Op) -> Update<S> {
+    let id = RequestId { client: ClientId(client), serial: Serial::default() };
+    Update { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 }
 }
 
 /// The socket of a client.
@@ -84,6 +110,45 @@ impl<S: Service> Shared<S> {
         Self(Rc::new(RefCell::new(World { cluster, sent })))
     }
 
+    /// Returns the simulator.
+    pub fn cluster(&self) -> RefMut<'_, Cluster<Unchecked<S>>> {
+        RefMut::map(self.0.borrow_mut(), |world| &mut world.cluster)
+    }
+
+    /// Begins to note all messages.
+    pub fn watch(&self) -> Rc<RefCell<Traffic>> {
+        let traffic = Traffic {
+            loses: |_, _, _| false,
+            holds: |_, _, _| false,
+            held: Vec::new(),
+            sent: Vec::new(),
+        };
+        let traffic = Rc::new(RefCell::new(traffic));
+        let shared = Rc::clone(&traffic);
+        let codec = self.cluster().config.codec();
+        self.cluster().filter = Box::new(move |(from, to), parcel| {
+            let mut traffic = shared.borrow_mut();
+            let (_, packet) = codec.decode(&parcel.bytes).unwrap();
+            if (traffic.holds)(from, to, &packet) {
+                traffic.held.push(parcel.clone());
+            } else if !(traffic.loses)(from, to, &packet) {
+                traffic.sent.push((from, packet));
+                return true;
+            }
+            false
+        });
+        traffic
+    }
+
+    /// Sends the held messages, and holds no further ones.
+    pub fn release(&self, traffic: &RefCell<Traffic>) {
+        traffic.borrow_mut().holds = |_, _, _| false;
+        let held = std::mem::take(&mut traffic.borrow_mut().held);
+        for Parcel { from, to, bytes } in held {
+            self.cluster().send(from, to, bytes);
+        }
+    }
+
     /// Repairs all links, and then separates these replicas from their peers. Clients still reach them.
     pub fn isolate(&self, replicas: &[u16]) {
         let cluster = &mut self.0.borrow_mut().cluster;
@@ -102,16 +167,16 @@ impl<S: Service> Shared<S> {
 
     /// Restarts a replica on this disk, or on an empty one.
     pub fn restart_on(&self, replica: u16, disk: Option<SimDisk>) {
-        self.0.borrow_mut().cluster.restart_on(ReplicaId(replica), disk);
+        self.cluster().restart_on(ReplicaId(replica), disk);
     }
 
     pub fn restart(&self, replica: u16) {
         self.restart_on(replica, Some(self.disk(replica)));
     }
 
-    /// Restarts all replicas with this setting, and waits until they know each other.
-    pub fn restart_with(&self, missing_dependencies: MissingDependencies) {
-        self.0.borrow_mut().cluster.config.missing_dependencies = missing_dependencies;
+    /// Restarts all replicas with changed settings, and waits until they know each other.
+    pub fn restart_with(&self, adjust: fn(&mut HostConfig)) {
+        self.cluster().config.adjust = adjust;
         let membership = self.0.borrow().cluster.config.membership;
         for replica in membership.members() {
             self.restart(replica.0);
@@ -132,12 +197,12 @@ impl<S: Service> Shared<S> {
 
     /// From now on, one replica receives nothing from the other one.
     pub fn cut(&self, from: u16, to: u16) {
-        self.0.borrow_mut().cluster.network.cut((from, to), u64::MAX);
+        self.cluster().network.cut((from, to), u64::MAX);
     }
 
     /// Repairs all links. From now on, messages between clients and each replica take this long.
     pub fn delays<const N: usize>(&self, ms: [u64; N]) {
-        let network = &mut self.0.borrow_mut().cluster.network;
+        let network = &mut self.cluster().network;
         network.join();
         for (replica, ms) in (0..).zip(ms) {
             let links = [(replica, N as u16), (N as u16, replica)];
@@ -148,13 +213,13 @@ impl<S: Service> Shared<S> {
     /// From now on, messages between these replicas take this long.
     pub fn distance(&self, replicas: u16, ms: u64) {
         let links = (0..replicas).flat_map(|from| (0..replicas).map(move |to| (from, to)));
-        self.0.borrow_mut().cluster.network.fixed.extend(links.map(|link| (link, ms * 1_000)));
+        self.cluster().network.fixed.extend(links.map(|link| (link, ms * 1_000)));
     }
 
     /// From now on, two replicas do not hear each other. The number after the last replica stands for all
     /// clients.
     pub fn sever(&self, a: u16, b: u16) {
-        self.0.borrow_mut().cluster.network.sever((a, b));
+        self.cluster().network.sever((a, b));
     }
 
     /// From now on, the replica hears neither clients nor peers, and they do not hear it.
@@ -185,21 +250,37 @@ impl<S: Service> Shared<S> {
         (process.setup(&cluster.plan, &cluster.config), Socket(self.clone(), process.address))
     }
 
-    /// Sends an update to a replica once, without the checks of a client. Each client has its own address.
-    pub fn send_update(&self, replica: u16, update: chinwag_proto::Update<S>) {
-        let cluster = &mut self.0.borrow_mut().cluster;
-        let client = update.id.client;
-        let from = ClientProcess::new(client.0 as u16).address;
+    /// Sends an update to a replica once, without the checks of a client.
+    pub fn send_update(&self, replica: u16, update: Update<S>) {
+        let update = update.with_op(ErasedOp::new::<S>(update.op.clone()));
+        self.send(
+            Sender::FrontEnd(update.id.client),
+            replica,
+            &Packet::Message(Message::Update(update)),
+        );
+    }
+
+    /// Sends a packet to a replica once. Each client has its own address.
+    pub fn send(&self, sender: Sender, replica: u16, packet: &Packet) {
+        let mut cluster = self.cluster();
+        let number = if let Sender::FrontEnd(client) = sender { client.0 as u16 } else { 0 };
+        let from = ClientProcess::new(number).address;
         cluster.external_clients.entry(from).or_default();
-        let packet =
-            Packet::Message(Message::Update(update.with_op(ErasedOp::new::<S>(update.op.clone()))));
-        let bytes = cluster.config.codec().encode(Sender::FrontEnd(client), &packet).unwrap();
+        let bytes = cluster.config.codec().encode(sender, packet).unwrap();
         cluster.send(from, node_address(ReplicaId(replica)), bytes);
+    }
+
+    /// Takes the packets that wait for any client.
+    pub fn take_replies(&self) -> Vec<Packet> {
+        let mut cluster = self.cluster();
+        let codec = cluster.config.codec();
+        let replies = cluster.external_clients.values_mut().flat_map(std::mem::take);
+        replies.map(|(_, bytes)| codec.decode(&bytes).unwrap().1).collect()
     }
 
     /// Changes the delays or the faults of all links.
     pub fn set_network(&self, change: fn(&mut Settings)) {
-        change(&mut self.0.borrow_mut().cluster.network.settings);
+        change(&mut self.cluster().network.settings);
     }
 
     /// Returns the network.
@@ -283,6 +364,11 @@ impl<S: Service> Transport for Socket<S> {
                 return Ok(None);
             }
         }
+    }
+
+    /// As the real transport does, this one knows that nothing was sent to an empty set of addresses.
+    fn take_back(&mut self, from: &[SocketAddr]) -> bool {
+        from.is_empty()
     }
 
     fn link(&self, to: SocketAddr) -> Option<Link> {

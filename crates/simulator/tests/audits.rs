@@ -1,0 +1,425 @@
+//! Members compare their values under load, and are repaired. The random runs have audits during changes of the
+//! members.
+
+use crate::support::blocking::{Selector, Shared, Traffic, first_update};
+use chinwag_node::{
+    host::{FIRST_AUDIT_AFTER, HostConfig},
+    protocol::{Message, Sequencing},
+    transport::Clock,
+    wire::{
+        AuditMessage, ChunkRequest, Divergence, GroupReply, GroupRequest, NoDigest, Packet,
+        Readiness, RepairProgress, RepairRequest,
+    },
+};
+use chinwag_proto::{
+    AppliedUpdate, ClientId, Encoding, Membership, Order, ReplicaId, Sender, Service,
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
+
+mod votes;
+
+/// The time that each message takes, and the time between two updates at each member.
+const DELAY: Duration = Duration::from_millis(20);
+const SECOND: Duration = Duration::from_secs(1);
+
+const GROUP: Membership = Membership::of(3);
+const NOBODY: [u16; 0] = [];
+
+/// The only forced operation.
+const FORCED: i64 = 0;
+
+/// The operation that adds 1, and at its first replica also [`DAMAGE`].
+const DAMAGING: i64 = -1;
+
+/// A value from this amount on has deadlines.
+const TICKING: i64 = 1 << 40;
+
+thread_local! {
+    static DAMAGE: Cell<i64> = const { Cell::new(0) };
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Fragile(i64);
+
+impl Service for Fragile {
+    const ENCODING: Encoding = Encoding::Compact;
+    type Op = i64;
+    type Query = ();
+    type Answer = i64;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, i64>) {
+        self.0 += if *update.op == DAMAGING { 1 + DAMAGE.take() } else { *update.op };
+    }
+
+    fn answer(&self, (): &()) -> i64 {
+        self.0
+    }
+
+    fn order(op: &i64) -> Order {
+        if *op == FORCED { Order::Forced } else { Order::Causal }
+    }
+
+    fn tick(&self, _: u64) -> Option<i64> {
+        (self.0 >= TICKING).then_some(FORCED)
+    }
+}
+
+/// Three members, and the updates for them.
+struct Members {
+    cluster: Shared<Fragile>,
+    traffic: Rc<RefCell<Traffic>>,
+    /// The time at which the held messages are sent.
+    held_until: Duration,
+    /// The members that get an update in each step.
+    loaded: Vec<u16>,
+    updates: u64,
+    /// A member refuses updates while it installs a copy.
+    refused: u64,
+    /// The packets to clients in the last step.
+    replies: Vec<Packet>,
+}
+
+fn every<const SECONDS: u32>(config: &mut HostConfig) {
+    config.audit_interval = Some(SECONDS * SECOND);
+}
+
+fn is_audit(packet: &Packet) -> bool {
+    matches!(packet, Packet::Audit(_))
+}
+
+impl Members {
+    fn new(interval: fn(&mut HostConfig)) -> Self {
+        let cluster = Shared::starting(3);
+        cluster.distance(3, DELAY.as_millis() as u64);
+        cluster.restart_with(interval);
+        Self {
+            traffic: cluster.watch(),
+            cluster,
+            held_until: Duration::MAX,
+            loaded: vec![0, 1, 2],
+            updates: 0,
+            refused: 0,
+            replies: Vec::new(),
+        }
+    }
+
+    fn lose(&self, selector: Selector) {
+        self.traffic.borrow_mut().loses = selector;
+    }
+
+    fn senders(&self, is_wanted: fn(&Packet) -> bool) -> Vec<u16> {
+        self.traffic.borrow().senders(is_wanted)
+    }
+
+    fn add(&mut self, at: u16, amount: i64) {
+        self.updates += 1;
+        self.cluster.send_update(at, first_update(self.updates, GROUP.zero(), amount));
+    }
+
+    fn damage(&mut self, at: u16, amount: i64) {
+        DAMAGE.set(amount);
+        self.add(at, DAMAGING);
+        self.run_until(|_| DAMAGE.get() == 0);
+    }
+
+    fn step(&mut self) {
+        for at in self.loaded.clone() {
+            self.add(at, 1);
+        }
+        if self.cluster.now() >= self.held_until {
+            self.cluster.release(&self.traffic);
+        }
+        self.cluster.pass(DELAY);
+        self.replies = self.cluster.take_replies();
+        let is_refusal =
+            |reply: &&Packet| matches!(reply, Packet::Message(Message::Refused { .. }));
+        self.refused += self.replies.iter().filter(is_refusal).count() as u64;
+    }
+
+    #[track_caller]
+    fn run_until(&mut self, holds: impl Fn(&Self) -> bool) {
+        let end = self.cluster.now() + 2 * FIRST_AUDIT_AFTER;
+        while !holds(self) {
+            assert!(self.cluster.now() < end, "alarms: {:?}", self.alarms());
+            self.step();
+        }
+    }
+
+    fn comparisons(&self, at: u16, with: u16) -> u32 {
+        let node = &self.cluster.cluster().nodes[usize::from(at)];
+        node.comparisons.get(&ReplicaId(with)).copied().unwrap_or_default()
+    }
+
+    /// Runs until each member has been compared with the next one again.
+    #[track_caller]
+    fn audit(&mut self) {
+        let count = |members: &Self, id| members.comparisons(id, (id + 1) % 3);
+        let before = [0, 1, 2].map(|id| count(self, id));
+        self.run_until(|members| (0..).zip(before).all(|(id, known)| count(members, id) > known));
+    }
+
+    /// Returns for each member the numbers of the peers with another value.
+    fn alarms(&self) -> Vec<Vec<u16>> {
+        let peers = |found: Divergence| found.peers.iter().map(|peer| peer.0).collect();
+        (0..3)
+            .map(|id| self.cluster.host(id).status().divergence.map_or(Vec::new(), peers))
+            .collect()
+    }
+
+    fn unready(&self) -> Vec<u16> {
+        (0..3)
+            .filter(|id| self.cluster.host(*id).status().readiness() == Readiness::Diverged)
+            .collect()
+    }
+
+    /// Repeats the requests of `chinwag repair` until the repair has ended.
+    fn repair(&mut self, member: u16, source: u16) -> RepairProgress {
+        let request = RepairRequest {
+            member: ReplicaId(member),
+            source: ReplicaId(source),
+            ticket: self.updates,
+        };
+        let request = Packet::GroupRequest(GroupRequest::Repair(request));
+        for _ in 0..2_000 {
+            for to in [source, member] {
+                self.cluster.send(Sender::Replica(ReplicaId::READER), to, &request);
+            }
+            self.step();
+            for end in [RepairProgress::Installed, RepairProgress::Failed] {
+                if self.replies.contains(&Packet::GroupReply(GroupReply::Repair(end))) {
+                    return end;
+                }
+            }
+        }
+        panic!("the repair does not end");
+    }
+
+    /// Ends the load and the losses. Returns for each member by how much its final value is too high.
+    fn errors(&mut self) -> Vec<i64> {
+        self.loaded.clear();
+        self.lose(|_, _, _| false);
+        self.run_until(|members| {
+            let applied = (0..3).map(|id| members.cluster.host(id).status().value_ts.weight());
+            applied.min() == Some((members.updates - members.refused).into())
+        });
+        let updates = i64::try_from(self.updates - self.refused).unwrap();
+        (0..3).map(|id| self.cluster.value(id).0 - updates).collect()
+    }
+
+    /// Returns whether a member gives the first chunk of a copy to a reader, and of a backup to a client.
+    fn gives_chunks(&mut self, at: u16) -> [bool; 2] {
+        let request = ChunkRequest { transfer: [1; 16], offset: 0, length: 8 };
+        self.cluster.send(
+            Sender::Replica(ReplicaId::READER),
+            at,
+            &Packet::SnapshotRequest(request),
+        );
+        self.cluster.send(Sender::FrontEnd(ClientId(1)), at, &Packet::BackupRequest(request));
+        self.step();
+        let has = |is: fn(&Packet) -> bool| self.replies.iter().any(is);
+        [
+            has(|packet| matches!(packet, Packet::SnapshotChunk(_))),
+            has(|packet| matches!(packet, Packet::BackupChunk(_))),
+        ]
+    }
+}
+
+#[test]
+fn lowest_member_audits_once_in_each_interval() {
+    let mut members = Members::new(every::<4>);
+
+    members.run_until(|members| members.cluster.now() > 15 * SECOND);
+
+    let auditors = members.senders(|sent| matches!(sent, Packet::Audit(AuditMessage::Request(..))));
+    assert!(auditors.iter().all(|from| *from == 0));
+    assert_eq!([members.comparisons(0, 1), members.comparisons(2, 1)], [3, 3]);
+    assert_eq!(members.alarms(), [NOBODY; 3]);
+}
+
+/// etcd-io/etcd#15919. Each restart falls into another step of an audit.
+#[test]
+fn restarts_during_audits_raise_no_alarm() {
+    let mut members = Members::new(every::<1>);
+
+    for steps in 0..12 {
+        let known = members.senders(is_audit).len();
+        members.run_until(|members| members.senders(is_audit).len() > known);
+        for _ in 0..steps {
+            members.step();
+        }
+        members.cluster.restart(steps % 3);
+        members.audit();
+
+        assert_eq!(members.alarms(), [NOBODY; 3]);
+    }
+}
+
+/// etcd-io/etcd#14828 and #8313: the member that runs the audit has the wrong value.
+#[test]
+fn outvoted_member_is_unready_and_gives_no_copy() {
+    let mut members = Members::new(every::<1>);
+
+    members.damage(0, 100);
+    members.audit();
+
+    assert_eq!(members.alarms(), [vec![1, 2], vec![0], vec![0]]);
+    assert_eq!(members.unready(), [0]);
+    assert_eq!([0, 1].map(|at| members.gives_chunks(at)), [[false, true], [true, true]]);
+}
+
+#[test]
+fn all_stay_ready_if_no_majority_agrees() {
+    let mut members = Members::new(every::<1>);
+
+    members.damage(0, 100);
+    members.damage(1, 200);
+    members.audit();
+
+    assert_eq!(members.alarms(), [[1, 2], [0, 2], [0, 1]]);
+    assert_eq!(members.unready(), NOBODY);
+}
+
+#[test]
+fn members_compare_without_a_silent_one() {
+    let mut members = Members::new(every::<1>);
+    members.lose(|from, to, _| from == 0 || to == 0);
+
+    members.damage(1, 100);
+    members.run_until(|members| members.comparisons(2, 1) > 0);
+
+    assert_eq!(members.alarms(), [vec![], vec![2], vec![1]]);
+    assert_eq!(members.unready(), NOBODY);
+}
+
+/// etcd-io/etcd#13766.
+#[test]
+fn lagging_member_is_compared_when_it_catches_up() {
+    let mut members = Members::new(every::<1>);
+    members.loaded.clear();
+    members.lose(|_, to, packet| to == 2 && matches!(packet, Packet::Message(_)));
+    members.damage(2, 100);
+    members.add(0, 1);
+
+    members.run_until(|members| members.comparisons(0, 1) > 0);
+    let while_behind = (members.comparisons(0, 2), members.unready());
+    members.lose(|_, _, _| false);
+    members.audit();
+
+    assert_eq!(while_behind, (0, vec![]));
+    assert_eq!(members.unready(), [2]);
+}
+
+#[test]
+fn restarted_member_regains_its_alarm_before_the_interval() {
+    let mut members = Members::new(every::<3_600>);
+    members.loaded.clear();
+    members.damage(2, 100);
+    members.audit();
+
+    members.cluster.restart(2);
+
+    assert_eq!(members.unready(), NOBODY);
+    members.run_until(|members| members.unready() == [2]);
+}
+
+#[test]
+fn repair_keeps_unsent_updates_and_ends_the_alarm() {
+    let mut members = Members::new(every::<1>);
+    members.damage(1, 100);
+    members.audit();
+    members.lose(|from, _, packet| from == 1 && matches!(packet, Packet::Message(_)));
+    members.add(1, 1);
+
+    let outcome = members.repair(1, 0);
+
+    assert_eq!(outcome, RepairProgress::Installed);
+    let [at_source, own] =
+        [0, 1].map(|id| members.cluster.host(id).status().value_ts.get(ReplicaId(1)));
+    assert!(at_source < own, "rm1 has no unsent updates");
+    assert_eq!(members.errors(), [0, 0, 0]);
+    members.run_until(|members| members.alarms() == [NOBODY; 3]);
+}
+
+/// Meanwhile the peers discard records that the copy lacks.
+#[test]
+fn slow_copy_repairs_a_member_under_load() {
+    let mut members = Members::new(every::<1>);
+    members.damage(1, 100);
+    members.audit();
+    members.traffic.borrow_mut().holds = |_, _, packet| matches!(packet, Packet::SnapshotChunk(_));
+    members.held_until = members.cluster.now() + SECOND / 2;
+
+    let outcome = members.repair(1, 0);
+
+    assert_eq!((outcome, members.errors()), (RepairProgress::Installed, vec![0, 0, 0]));
+}
+
+#[test]
+fn outvoted_member_repairs_a_wrong_majority() {
+    let mut members = Members::new(every::<1>);
+    members.damage(1, 100);
+    members.damage(2, 100);
+    members.audit();
+    assert_eq!(members.unready(), [0]);
+
+    let outcomes = [1, 2].map(|member| members.repair(member, 0));
+
+    assert_eq!((outcomes, members.errors()), ([RepairProgress::Installed; 2], vec![0, 0, 0]));
+    members.run_until(|members| members.alarms() == [NOBODY; 3]);
+}
+
+#[test]
+fn member_continues_after_a_failed_repair() {
+    let mut members = Members::new(every::<1>);
+    members.loaded.clear();
+    members.damage(1, 100);
+    members.lose(|_, _, packet| matches!(packet, Packet::SnapshotRequest(_)));
+
+    let outcome = members.repair(1, 0);
+    members.add(0, 1);
+
+    assert_eq!((outcome, members.errors()), (RepairProgress::Failed, vec![0, 100, 0]));
+}
+
+#[test]
+fn late_outcome_does_not_accuse_a_repaired_member() {
+    let mut members = Members::new(every::<1>);
+    members.damage(1, 100);
+    members.audit();
+    let sent = std::mem::take(&mut members.traffic.borrow_mut().sent);
+    let (_, late) = sent
+        .iter()
+        .rfind(|(_, sent)| matches!(sent, Packet::Audit(AuditMessage::Outcome(_))))
+        .unwrap();
+    members.repair(1, 0);
+    members.run_until(|members| members.alarms() == [NOBODY; 3]);
+
+    members.cluster.send(Sender::Replica(ReplicaId(0)), 1, late);
+    members.step();
+
+    assert_eq!(members.alarms(), [NOBODY; 3]);
+}
+
+/// The copy brings updates that no step has passed to the capture.
+#[test]
+fn copy_ends_a_capture() {
+    let mut members = Members::new(every::<3_600>);
+    let client = Sender::FrontEnd(ClientId(1));
+    members.cluster.send(client, 1, &Packet::ValueRequest { round: 0, at: None });
+    members.repair(1, 0);
+
+    let at = Some(members.cluster.host(1).status().value_ts);
+    members.cluster.send(client, 1, &Packet::ValueRequest { round: 0, at });
+    members.step();
+
+    let digest = members.replies.iter().find_map(|packet| match packet {
+        Packet::ValueReport(_, report) => Some(report.digest.clone()),
+        _ => None,
+    });
+    assert_eq!(digest, Some(Err(NoDigest::NoCapture)));
+}

@@ -1,0 +1,326 @@
+//! Readers follow three members.
+
+use crate::support::blocking::{Shared, Traffic, first_update};
+use chinwag_node::{
+    host::{
+        HostConfig, PROBE_MEMBERS_INTERVAL, READER_POLL_HELD_FOR, RECENT_BYTES_MAX, SOURCE_TIMEOUT,
+    },
+    transport::Clock,
+    wire::Packet,
+};
+use chinwag_proto::{ClusterSecret, ReplicaId, Service};
+use chinwag_services::Counter;
+use chinwag_simulator::node::Node;
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
+use std::{cell::RefCell, rc::Rc, time::Duration};
+
+const MEMBERS: [u16; 3] = [0, 1, 2];
+
+/// The node of the first reader, which polls rm0 first.
+const READER: u16 = 3;
+
+/// The memory for about four records.
+const FEW_RECORDS_BYTES: usize = 1_400;
+
+/// The time between two updates, and between two looks at a reader.
+const DELAY: Duration = Duration::from_millis(10);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Members and readers, and the updates for them.
+struct Site {
+    cluster: Shared<Counter>,
+    traffic: Rc<RefCell<Traffic>>,
+    updates: u64,
+}
+
+/// Gives each member this memory for its latest records.
+fn keeping<const BYTES: usize>(config: &mut HostConfig) {
+    config.recent_bytes_max = BYTES;
+    config.first_source = ReplicaId(0);
+    config.proposed_secret = Some(ClusterSecret::new([1; 24]));
+}
+
+impl Site {
+    /// Starts the members and one reader, and waits until that has its copy.
+    fn new(adjust: fn(&mut HostConfig)) -> Self {
+        let cluster = Shared::starting(3);
+        cluster.restart_with(adjust);
+        let site = Self { traffic: cluster.watch(), cluster, updates: 0 };
+        site.add_reader();
+        site.wait_for(READER, 0);
+        site
+    }
+
+    fn add_reader(&self) {
+        let mut cluster = self.cluster.cluster();
+        let id = ReplicaId(cluster.nodes.len() as u16);
+        let node = Node::new(id, cluster.config.service);
+        cluster.nodes.push(node);
+        cluster.restart_on(id, None);
+    }
+
+    fn start(&self, node: u16) {
+        self.cluster.cluster().switch_on(ReplicaId(node), 0);
+        self.cluster.pass(Duration::from_micros(1));
+    }
+
+    fn stop(&self, node: u16) {
+        self.cluster.cluster().switch_off(ReplicaId(node));
+    }
+
+    /// Runs until the node shows this value. Returns how long that took.
+    fn wait_for(&self, node: u16, value: i64) -> Duration {
+        let start = self.cluster.now();
+        while self.cluster.host(node).awaits_data() || self.value(node) != value {
+            assert!(
+                self.cluster.now() - start < 120 * SECOND,
+                "{} instead of {value}",
+                self.value(node)
+            );
+            self.cluster.pass(DELAY);
+        }
+        self.cluster.now() - start
+    }
+
+    fn value(&self, node: u16) -> i64 {
+        self.cluster.value(node).answer(&()).try_into().unwrap()
+    }
+
+    /// Returns how many copies were sent to readers. Each has one chunk.
+    fn copies(&self) -> usize {
+        self.traffic.borrow().senders(is_chunk).len()
+    }
+
+    /// Gives the same update to each of these nodes. It depends on all that the first one shows.
+    fn add(&mut self, nodes: &[u16], amount: i64) {
+        self.updates += 1;
+        let prev = self.cluster.host(nodes[0]).status().value_ts;
+        for node in nodes {
+            self.cluster.send_update(*node, first_update(self.updates, prev.clone(), amount));
+        }
+    }
+
+    /// Adds 1 at a member, this many times, and waits until all members have discarded the records.
+    fn count(&mut self, member: u16, times: usize) {
+        for _ in 0..times {
+            self.add(&[member], 1);
+            self.cluster.pass(DELAY);
+        }
+        self.cluster.pass(3 * SECOND);
+        assert!(MEMBERS.iter().all(|id| self.cluster.host(*id).status().log == 0));
+    }
+}
+
+fn is_chunk(packet: &Packet) -> bool {
+    matches!(packet, Packet::SnapshotChunk(_))
+}
+
+/// Statement 47 of `docs/protocol.md`.
+#[test]
+fn reader_needs_one_copy_and_then_only_records() {
+    let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
+    for member in MEMBERS {
+        site.count(member, 50);
+    }
+    assert_eq!((site.value(READER), site.copies()), (150, 1));
+    let status = site.cluster.host(READER).status();
+    assert_eq!((status.log, status.recovering), (0, false));
+}
+
+/// Statement 47 of `docs/protocol.md`: the rejection of an update.
+#[test]
+fn reader_refuses_updates() {
+    let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
+    site.add(&[READER], 1);
+    site.cluster.pass(SECOND);
+    assert!((0..=READER).all(|node| site.value(node) == 0));
+}
+
+#[test]
+fn returning_reader_takes_a_copy_only_if_no_member_has_the_records() {
+    for (memory, copies) in
+        [keeping::<RECENT_BYTES_MAX>, keeping::<FEW_RECORDS_BYTES>].into_iter().zip([1, 2])
+    {
+        let mut site = Site::new(memory);
+        site.count(0, 1);
+        site.stop(READER);
+        site.count(1, 20);
+
+        site.start(READER);
+        assert_eq!(site.value(READER), 1);
+        site.wait_for(READER, 21);
+
+        assert_eq!(site.copies(), copies);
+    }
+}
+
+#[test]
+fn member_frees_its_latest_records_when_its_readers_have_left() {
+    let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
+    site.stop(READER);
+    site.count(1, 20);
+    site.cluster.pass(65 * SECOND);
+    site.start(READER);
+    site.wait_for(READER, 20);
+    assert_eq!(site.copies(), 2);
+}
+
+#[test]
+fn reader_prefers_the_records_of_another_member_to_a_copy() {
+    let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
+    site.stop(READER);
+    site.count(1, 20);
+    site.stop(0);
+    site.start(0);
+    site.cluster.pass(SECOND);
+
+    site.start(READER);
+    site.wait_for(READER, 20);
+
+    assert_eq!(site.copies(), 1);
+}
+
+#[test]
+fn reader_leaves_a_silent_member_and_returns_to_it() {
+    let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
+    site.stop(0);
+    site.add(&[1], 1);
+    assert!(site.wait_for(READER, 1) <= READER_POLL_HELD_FOR + SOURCE_TIMEOUT + 20 * DELAY);
+
+    site.start(0);
+    site.cluster.pass(3 * PROBE_MEMBERS_INTERVAL);
+    site.cluster.cut(1, READER);
+    site.cluster.cut(2, READER);
+    site.add(&[0], 1);
+
+    assert!(site.wait_for(READER, 2) < SECOND / 2);
+    assert_eq!(site.copies(), 1);
+}
+
+#[test]
+fn reader_leaves_a_member_that_is_cut_off_from_the_others() {
+    let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
+    site.cluster.cut(1, 0);
+    site.cluster.cut(2, 0);
+    site.add(&[2], 1);
+    assert!(site.wait_for(READER, 1) <= 2 * PROBE_MEMBERS_INTERVAL + SECOND);
+}
+
+/// At its arrival, the copy lacks more records than the member keeps.
+#[test]
+fn slow_copy_is_not_repeated() {
+    let mut site = Site::new(keeping::<{ 20 * FEW_RECORDS_BYTES }>);
+    site.traffic.borrow_mut().holds = |_, _, packet| is_chunk(packet);
+    site.cluster.restart_on(READER, None);
+    site.cluster.pass(SECOND / 10);
+    site.count(0, 200);
+
+    site.cluster.release(&site.traffic);
+    let sent = site.copies();
+    site.wait_for(READER, 200);
+
+    assert_eq!(site.copies(), sent);
+}
+
+/// The new cluster has as many updates as the reader, so their timestamps are equal.
+#[test]
+fn reader_takes_a_copy_of_a_cluster_that_was_created_again() {
+    for has_other_secret in [false, true] {
+        let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
+        site.count(0, 1);
+        site.stop(READER);
+        if has_other_secret {
+            site.cluster.cluster().config.adjust = |_| {};
+        }
+        for member in MEMBERS {
+            site.stop(member);
+        }
+        site.cluster.pass(SECOND);
+        for member in MEMBERS {
+            site.cluster.restart_on(member, None);
+        }
+        site.cluster.pass(2 * SECOND);
+        site.add(&[0], 7);
+
+        site.start(READER);
+
+        site.wait_for(READER, 7);
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn idle_readers_cause_little_traffic() {
+    const READERS: u16 = 100;
+    let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
+    for _ in 1..READERS {
+        site.add_reader();
+    }
+    site.add(&[0], 1);
+    for node in READER..READER + READERS {
+        site.wait_for(node, 1);
+    }
+    site.cluster.pass(3 * SECOND);
+
+    site.traffic.borrow_mut().sent.clear();
+    site.cluster.pass(10 * SECOND);
+
+    let messages = site.traffic.borrow().sent.len();
+    assert!(messages / 10 <= 2 * usize::from(READER + READERS), "{messages}");
+}
+
+/// Update number k adds 4 to the power k, so a value shows which updates were applied, and how often.
+#[test]
+fn readers_stay_causal_and_converge_under_random_faults() {
+    const UPDATES: usize = 30;
+    let readers = [READER, READER + 1];
+    for seed in 0..24 {
+        let memories =
+            [keeping::<0>, keeping::<FEW_RECORDS_BYTES>, keeping::<{ 2 * FEW_RECORDS_BYTES }>];
+        let mut site = Site::new(memories[seed as usize % 3]);
+        site.add_reader();
+        site.cluster.set_network(|settings| {
+            settings.delay_ms = 20;
+            settings.loss = 100;
+            settings.duplicate = 100;
+        });
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut dependencies = Vec::new();
+        while dependencies.len() < UPDATES {
+            let member = random.random_range(0..3);
+            let node = random.random_range(0..5);
+            match random.random_range(0..100) {
+                0..15 if !site.cluster.host(member).status().recovering => {
+                    let shown = site.value(member);
+                    site.add(&[member, node], 1 << (2 * dependencies.len()));
+                    site.cluster.pass(DELAY);
+                    dependencies.push(shown);
+                }
+                15 if node < READER || random.random() => site.cluster.restart(node),
+                15 => site.cluster.restart_on(node, None),
+                16..19 => {
+                    site.cluster.isolate(&[]);
+                    site.cluster.sever(member, node);
+                    site.cluster.sever(0, READER);
+                }
+                19..21 => site.cluster.isolate(&[]),
+                _ => {}
+            }
+            for _ in 0..5 {
+                site.cluster.pass(DELAY);
+                for value in readers.map(|reader| site.value(reader)) {
+                    let applied = |k: &usize| value >> (2 * k) & 1 == 1;
+                    let applied = (0..dependencies.len()).filter(applied);
+                    let closure = applied.fold(0, |all, k| all | 1 << (2 * k) | dependencies[k]);
+                    assert_eq!(value, closure, "seed {seed}");
+                }
+            }
+        }
+        site.cluster.isolate(&[]);
+        site.cluster.network().heal();
+        site.cluster.pass(8 * SECOND);
+        for reader in readers {
+            site.wait_for(reader, site.value(0));
+        }
+    }
+}
