@@ -8,15 +8,13 @@ use chinwag::{
 };
 use chinwag_cli::Syntax;
 use chinwag_node::{
-    host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Host, HostError, Input},
-    session::ClientSetup,
+    host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Host, HostError},
     storage::{MemoryStorage, Storage},
-    transport::{Address, Clock, Transport},
+    transport::Clock,
     wire::Schema,
 };
 use chinwag_proto::{
-    ClientId, Effects, Membership, Message, Refusal, Replica, ReplicaManager, Serial, Update,
-    WaitingQuery,
+    Effects, Membership, Message, Refusal, Replica, ReplicaManager, Serial, Update, WaitingQuery,
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
 };
 use chinwag_simulator::{cluster::clients::RETRY_AFTER, disk::SimStorage};
@@ -25,9 +23,7 @@ use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
-    cell::RefCell,
-    collections::{BTreeMap, HashMap, HashSet, VecDeque},
-    io,
+    collections::{BTreeMap, HashMap, HashSet},
     marker::PhantomData,
     net::IpAddr,
     time::Duration,

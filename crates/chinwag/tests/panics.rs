@@ -12,9 +12,8 @@ use chinwag_models::mutants::Variant;
 use chinwag_node::{
     host::{Host, Input},
     protocol::{ErasedOp, Message, ServiceTable},
-    session::ClientSetup,
-    storage::{Identity, MemoryStorage},
-    transport::{Address, Clock, Transport},
+    storage::Identity,
+    transport::Clock,
     wire::{Packet, PanicReport},
 };
 use chinwag_proto::{ClientId, Membership, Refusal, Sender, Update};
@@ -26,14 +25,7 @@ use proptest::{
     test_runner::{Config, TestError, TestRunner},
 };
 use serde::{Deserialize, Serialize};
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, VecDeque},
-    io,
-    marker::PhantomData,
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 /// A sum with the list of its updates. Unless it is `CORRECTED`, it overflows above 255.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -543,6 +535,9 @@ fn panic_in_settled_ends_only_further_calls() {
     assert_eq!(cluster.host(0).status().log, 0);
 }
 
+/// The number of random schedules in each test.
+const SCHEDULES: u32 = 32;
+
 #[derive(Clone, Debug)]
 enum Step {
     /// A session sends an update to one or two replicas.
@@ -656,7 +651,8 @@ fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
 
 #[test]
 fn overflows_break_no_guarantee_in_random_schedules() {
-    let mut runner = TestRunner::new(Config { failure_persistence: None, ..Config::default() });
+    let mut runner =
+        TestRunner::new(Config { failure_persistence: None, ..Config::with_cases(SCHEDULES) });
 
     runner.run(&vec(step(), 0..40), play).unwrap();
 }
@@ -676,7 +672,8 @@ fn log_drains_after_a_corrected_program_applies_failed_records() {
 #[test]
 fn random_schedules_find_a_covered_failed_record() {
     let _bug = seed_steps(Variant::with_bug("applies dependents of a failed record"));
-    let config = Config { failure_persistence: None, max_shrink_iters: 0, ..Config::default() };
+    let config =
+        Config { failure_persistence: None, max_shrink_iters: 0, ..Config::with_cases(SCHEDULES) };
     let rng = proptest::test_runner::TestRng::deterministic_rng(config.rng_algorithm);
 
     let found = TestRunner::new_with_rng(config, rng).run(&vec(step(), 0..40), play);

@@ -93,7 +93,7 @@ fn steps_in_the_small_models_equal_the_proved_ones() {
 fn steps_in_the_larger_models_equal_the_proved_ones() {
     let larger =
         models(|model| model.expected_size.0 > SMALL_STATES_MAX && model.tier() != Tier::All);
-    assert_eq!((larger.len(), compare_all(&larger)), (6, (28_131, 63_964_187)));
+    assert_eq!((larger.len(), compare_all(&larger)), (7, (29_055, 68_368_073)));
 }
 
 /// Run it with `--ignored deep`.

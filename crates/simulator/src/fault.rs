@@ -172,11 +172,6 @@ impl Kind {
         KINDS.iter().find(|(kind, _)| *kind == self).expect("all kinds are there").1
     }
 
-    /// Returns the kind with this name.
-    pub fn named(name: &str) -> Option<Self> {
-        KINDS.iter().find(|(_, known)| *known == name).map(|(kind, _)| *kind)
-    }
-
     /// Returns whether the fault affects a client and not a replica.
     pub fn targets_client(self) -> bool {
         matches!(self, Kind::Roam | Kind::Vanish | Kind::Return | Kind::Renew)

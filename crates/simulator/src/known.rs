@@ -57,7 +57,7 @@ pub const KNOWN: &[KnownFault] = &[
     KnownFault {
         name: "a member forgets that it is outvoted, and gives its value to a new one",
         seed: 270,
-        symptoms: &["an outvoted value never reaches a new member"],
+        symptoms: &["an outvoted value never reaches a new member: a verdict is missing"],
         is_possible: |_, counts| counts.of(Feature::Outvoted) > 0,
     },
     KnownFault {

@@ -228,6 +228,11 @@ impl Plan {
                     .into(),
             );
         }
+        if self.settings.audit_s == 0
+            && self.faults.iter().any(|fault| fault.kind == Kind::WrongValue)
+        {
+            return Err("only an audit finds a `wrong-value`: set audit_s to 1".into());
+        }
         self.fits_its_checks()?;
         self.is_connected()?;
         let few = TAGS_MAX;

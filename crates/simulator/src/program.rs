@@ -136,7 +136,7 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     if let Some(path) = &cli.plan {
         let text = std::fs::read_to_string(path).map_err(|error| {
             let remedy = match error.kind() {
-                std::io::ErrorKind::NotFound => "; a failing run prints one, and so does --story",
+                std::io::ErrorKind::NotFound => "; a failing run prints one",
                 _ => "",
             };
             (2, format!("--plan {}: {error}{remedy}", path.display()))
@@ -252,6 +252,12 @@ fn show(outcome: &RunResult) {
         "{} events in {virtual_ms} ms of virtual time{healed}; digest {digest:016x}",
         counts.events
     );
+    if counts.skipped > 0 {
+        println!(
+            "{} faults were skipped, because they did not fit the state at their time",
+            counts.skipped
+        );
+    }
 }
 
 /// Writes the report for `check merge`.
@@ -292,9 +298,12 @@ fn report(summary: &Summary, took: Duration) {
         took.as_secs_f64(),
         hours / minutes
     );
+    if summary.checks > 0 {
+        println!("properties checked {} times", summary.checks);
+    }
     println!(
-        "properties checked {} times; longest healing {} ms",
-        summary.checks, summary.healed_ms_max
+        "at most {} ms from the end of the faults until all work was done",
+        summary.healed_ms_max
     );
     let [refused, excused] = summary.ended_early;
     println!(
@@ -331,7 +340,7 @@ fn report(summary: &Summary, took: Duration) {
 
 /// Prints a triangle. Its columns have the order of its rows, and each row ends with the feature alone.
 fn report_pairs(summary: &Summary) {
-    println!("runs in which two features have met:");
+    println!("runs that had both of two features:");
     let numbers: String =
         (1..=Feature::PAIRED.len()).map(|number| format!("{number:>6}")).collect();
     println!("{:19}{numbers}", "");

@@ -3,7 +3,7 @@
 
 use crate::support::blocking::{Selector, Shared, Traffic, first_update};
 use chinwag_node::{
-    host::{FIRST_AUDIT_AFTER, HostConfig},
+    host::{CHECKPOINT_BYTES_MIN, FIRST_AUDIT_AFTER, HostConfig},
     protocol::{Message, Sequencing},
     transport::Clock,
     wire::{
@@ -86,6 +86,7 @@ struct Members {
 
 fn every<const SECONDS: u32>(config: &mut HostConfig) {
     config.audit_interval = Some(SECONDS * SECOND);
+    config.checkpoint_bytes_min = CHECKPOINT_BYTES_MIN;
 }
 
 fn is_audit(packet: &Packet) -> bool {
@@ -97,6 +98,8 @@ impl Members {
         let cluster = Shared::starting(3);
         cluster.distance(3, DELAY.as_millis() as u64);
         cluster.restart_with(interval);
+        // A test begins between two audits.
+        cluster.pass(SECOND / 2);
         Self {
             traffic: cluster.watch(),
             cluster,
@@ -243,6 +246,7 @@ fn lowest_member_audits_once_in_each_interval() {
 
 /// etcd-io/etcd#15919. Each restart falls into another step of an audit.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn restarts_during_audits_raise_no_alarm() {
     let mut members = Members::new(every::<1>);
 
@@ -290,7 +294,8 @@ fn members_compare_without_a_silent_one() {
     members.lose(|from, to, _| from == 0 || to == 0);
 
     members.damage(1, 100);
-    members.run_until(|members| members.comparisons(2, 1) > 0);
+    let before = members.comparisons(2, 1);
+    members.run_until(|members| members.comparisons(2, 1) > before);
 
     assert_eq!(members.alarms(), [vec![], vec![2], vec![1]]);
     assert_eq!(members.unready(), NOBODY);
@@ -301,16 +306,17 @@ fn members_compare_without_a_silent_one() {
 fn lagging_member_is_compared_when_it_catches_up() {
     let mut members = Members::new(every::<1>);
     members.loaded.clear();
+    let before = [1, 2].map(|peer| members.comparisons(0, peer));
     members.lose(|_, to, packet| to == 2 && matches!(packet, Packet::Message(_)));
     members.damage(2, 100);
     members.add(0, 1);
 
-    members.run_until(|members| members.comparisons(0, 1) > 0);
+    members.run_until(|members| members.comparisons(0, 1) > before[0]);
     let while_behind = (members.comparisons(0, 2), members.unready());
     members.lose(|_, _, _| false);
     members.audit();
 
-    assert_eq!(while_behind, (0, vec![]));
+    assert_eq!(while_behind, (before[1], vec![]));
     assert_eq!(members.unready(), [2]);
 }
 

@@ -56,8 +56,7 @@ fn random_runs_find_the_known_faults() {
 
         let seed = (fault.seed..fault.seed + SEEDS_MAX).find(shows);
 
-        println!("seed {seed:?} shows: {}", fault.name);
-        assert!(seed.is_some(), "no seed shows any more: {}", fault.name);
+        assert_eq!(seed, Some(fault.seed), "the next seed that shows: {}", fault.name);
     }
 }
 

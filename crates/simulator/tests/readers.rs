@@ -274,7 +274,8 @@ fn idle_readers_cause_little_traffic() {
 fn readers_stay_causal_and_converge_under_random_faults() {
     const UPDATES: usize = 30;
     let readers = [READER, READER + 1];
-    for seed in 0..24 {
+    let seeds = if cfg!(debug_assertions) { 3 } else { 60 };
+    for seed in 0..seeds {
         let memories =
             [keeping::<0>, keeping::<FEW_RECORDS_BYTES>, keeping::<{ 2 * FEW_RECORDS_BYTES }>];
         let mut site = Site::new(memories[seed as usize % 3]);

@@ -130,7 +130,7 @@ fn a_plan_that_makes_no_sense_is_refused() {
         ("# nothing\n\n", "there is no plan in it"),
         ("\ncolour 3", "line 2: unknown name `colour`"),
         ("service shop", "`shop` is none of transcript, counter, set, registers, board, bank"),
-        ("fault 5 flood 0 0 0", "there is no fault `flood`"),
+        ("fault 5 flood 0 0 0", "`flood` is none of crash, kill"),
         ("clients 1\ndo 5 1 update", "there are 1 clients, from 0"),
         ("replicas 2\nack_replicas 1\nfault 5 crash 2 0 0", "no valid target"),
         ("replicas 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),

@@ -38,6 +38,8 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// The number of commands that the operator tries for one problem, each on the advice of the one before.
 const REMEDIES_MAX: usize = 4;
 
+const TRUE_SUCCESS: &str = "a removal succeeds only when a majority has stored it";
+
 /// The memory of the operator.
 pub(super) struct Operator {
     random: Random,
@@ -193,6 +195,20 @@ pub(super) fn end_faults(world: &mut EndToEnd) {
             world.cluster.switch_on(id, 0);
         }
     }
+    // The commands must also work while one member is cut off from a majority that can vote.
+    let EndToEnd { cluster, oracle, operator, .. } = world;
+    let voters = machines(cluster, |node| {
+        node.is_on
+            && node.name_in(&cluster.group).is_some()
+            && oracle.members.epoch_of(node) == Some(cluster.group.epoch)
+    });
+    if 2 * voters.len() > cluster.group.members().count() + 2 && !gone(cluster).is_empty() {
+        let cut_off = operator.random.pick(&voters);
+        cluster.log(|| format!("machine {} stays cut off", cut_off.0));
+        for other in machines(cluster, |_| true) {
+            cluster.network.sever((cut_off.0, other.0));
+        }
+    }
 }
 
 /// Does the next piece of the work that chinwag leaves to an operator. Errors: work is left, and this
@@ -218,12 +234,18 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
         }
         let mut hosts =
             world.cluster.nodes.iter().filter_map(|node| node.name.and(node.host.as_ref()));
-        let starts =
-            if hosts.any(|host| host.status().recovering) { "a member still starts, " } else { "" };
+        let cause = if hosts.any(|host| host.status().recovering) {
+            "a member still starts, "
+        } else if world.cluster.network.is_severed() {
+            "a member is cut off, "
+        } else {
+            ""
+        };
         return Err(format!(
-            "the recommended commands lead to a writable cluster: {starts}{tried:?}: {last}"
+            "the recommended commands lead to a writable cluster: {cause}{tried:?}: {last}"
         ));
     }
+    world.cluster.join();
     let cluster = &world.cluster;
     if cluster.group.members().count() < cluster.config.ack_replicas.into() {
         let free = cluster.nodes.iter().filter(|node| node.name_in(&cluster.group).is_none());
@@ -279,16 +301,28 @@ fn help_stranded(world: &mut EndToEnd) {
 /// Runs the command that removes a member. `recover` keeps this member if it answers, or else any other.
 fn run(world: &mut EndToEnd, command: Remedy, name: MemberName) -> Result<(), CommandError> {
     with_survey(world, |console, survey| {
-        if command != Remedy::Recover {
+        let before = survey.group.clone();
+        let after = if command == Remedy::Recover {
+            let survivors = survey.answering();
+            let keeper = survivors.iter().copied().max_by_key(|one| *one == name).unwrap_or(name);
+            let kept: Vec<_> =
+                survivors.iter().map(|one| machine_of(&before.entries[one.id.index()])).collect();
+            console.on_confirm = Some(Box::new(move |world| abandon_all_except(world, &kept)));
+            Recover { keeper, patience: PATIENCE }.run(console, survey)?
+        } else {
             let lost = command == Remedy::RemoveLost;
-            return Remove { name, lost, patience: PATIENCE }.run(console, survey).map(drop);
+            console.on_confirm =
+                Some(Box::new(move |world| world.oracle.members.on_loss_confirmed(name)));
+            Remove { name, lost, patience: PATIENCE }.run(console, survey)?
+        };
+        let is_removed = |(name, _): (MemberName, _)| !after.members().contains(&name);
+        let oracle = &mut console.world.oracle;
+        oracle.expect(command == Remedy::Recover || !after.members().contains(&name), TRUE_SUCCESS);
+        if before.members().any(is_removed) {
+            oracle
+                .expect(oracle.members.is_majority_after(&after.group, before.epoch), TRUE_SUCCESS);
         }
-        let survivors = survey.answering();
-        let keeper = survivors.iter().copied().max_by_key(|one| *one == name).unwrap_or(name);
-        let kept: Vec<_> =
-            survivors.iter().map(|one| machine_of(&survey.group.entries[one.id.index()])).collect();
-        console.on_confirm = Some(Box::new(move |world| abandon_all_except(world, &kept)));
-        Recover { keeper, patience: PATIENCE }.run(console, survey).map(drop)
+        Ok(())
     })
 }
 
@@ -377,6 +411,8 @@ fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
     });
     let Some(name) = member_at(&world.cluster, old) else { return false };
     if has_other {
+        // The option `--replacing` is the consent.
+        world.oracle.members.on_loss_confirmed(name);
         join(world, id, node_address(id), Some(name));
     }
     has_other
@@ -420,10 +456,19 @@ fn repair(
     from: Option<MemberName>,
 ) -> Result<bool, CommandError> {
     let repair = Repair { name, from, patience: PATIENCE };
+    let facts =
+        |world: &EndToEnd| (world.cluster.group.changes, world.oracle.members.wrong_values());
+    let before = facts(world);
+    let wrong = world.oracle.members.with_wrong_value(&world.cluster.group);
     let is_replaced =
         with_survey(world, |console, survey| repair.run(console, &survey))?.backup.is_some();
     if is_replaced {
         world.cluster.counts.add(Feature::Repair);
+    }
+    let group = &world.cluster.group;
+    if facts(world) == before && 2 * wrong.len() <= group.members().count() {
+        let is_right = !world.oracle.members.with_wrong_value(group).contains(&name);
+        world.oracle.expect(is_right, "`repair` leaves a wrong value only if a majority has it");
     }
     Ok(is_replaced)
 }
@@ -439,11 +484,15 @@ fn repair_values(world: &mut EndToEnd) -> Result<(), String> {
     };
     let right = find(false);
     if let (Some(name), Some(_)) = (find(true), right) {
-        // The wrong value can have a majority, or none can.
-        let result = match repair(world, name, None) {
-            Ok(true) => Ok(true),
-            Ok(false) | Err(_) => repair(world, name, right),
-        };
+        let wrong = world.oracle.members.with_wrong_value(&cluster.group);
+        let is_minority = 2 * wrong.len() < cluster.group.members().count();
+        let node = &cluster.nodes[machine_of(&cluster.group.entries[name.id.index()]).index()];
+        let alarm = node.host.as_ref().and_then(|host| host.status().divergence);
+        if !alarm.is_some_and(|alarm| alarm.is_outvoted || !is_minority) {
+            return Err("an audit finds each wrong value".into());
+        }
+        // Without a right majority, the operator must read the values to find the source.
+        let result = repair(world, name, if is_minority { None } else { right });
         return Err(format!("`repair` replaces a wrong value: {result:?}"));
     }
     // No audit covers a reader, and no command repairs one.

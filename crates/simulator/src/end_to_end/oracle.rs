@@ -290,7 +290,9 @@ impl Oracle {
                 .meet(&self.members.of_present_history(&cluster.group))
                 .without(&self.before_restore);
         }
-        let has_spare_copies = self.members.removals() < self.settings.ack_replicas;
+        let lost = promised.without(&self.blocked).without(present);
+        let lost: Vec<_> = lost.iter().map(|tag| self.members.copies_of(tag)).collect();
+        let ack_replicas = self.settings.ack_replicas;
         let members =
             cluster.nodes.iter().filter(|node| node.name.is_some()).filter_map(Node::replica);
         let blocked_max = members.map(Replica::pending_count).max();
@@ -314,7 +316,11 @@ impl Oracle {
                 "an ordered update survives the loss of a minority",
             ),
             (
-                !has_spare_copies || promised.without(&self.blocked).within(present),
+                lost.iter().all(|copies| copies.all >= ack_replicas),
+                "`ack_replicas` members store each acknowledged update",
+            ),
+            (
+                lost.iter().all(|copies| copies.all - copies.left >= ack_replicas),
                 "an update survives fewer losses than `ack_replicas`",
             ),
             (self.refused.meet(&held).iter().count() == 0, "a refused update has no effect"),

@@ -1,7 +1,7 @@
 //! Reads and writes the text form of a plan. `plan.rs` checks the constraints between its lines.
 
 use crate::{
-    fault::{Fault, Kind},
+    fault::{Fault, KINDS},
     plan::{
         Action, BANK, CLIENTS_MAX, INTEREST, LINES_MAX, MILLISECONDS_MAX, Operation, PLAN_BEGINS,
         Plan, STORE, Settings,
@@ -100,11 +100,14 @@ impl Plan {
             }
             ["fault", at, kind, target, amount, length] => self.faults.push(Fault {
                 at_ms: whole(at, MILLISECONDS_MAX)?,
-                kind: Kind::named(kind).ok_or(format!("there is no fault `{kind}`"))?,
+                kind: known(KINDS, kind)?,
                 target: whole(target, u64::from(CLIENTS_MAX) - 1)? as u16,
                 amount: whole(amount, MILLISECONDS_MAX)?,
                 duration_ms: whole(length, MILLISECONDS_MAX)?,
             }),
+            ["fault", ..] => {
+                return Err("write `fault TIME_MS KIND TARGET AMOUNT DURATION_MS`".into());
+            }
             [name, value] => {
                 let at = Settings::NAMES.iter().position(|(known, ..)| known == name);
                 let at = at.ok_or(format!("unknown name `{name}`"))?;

@@ -36,10 +36,10 @@ struct World<S: Service> {
     sent: [Vec<u64>; 3],
 }
 
-/// Selects messages by sender, receiver and content. The number after the last machine stands for all clients.
+/// Selects messages by sender, receiver and content.
 pub type Selector = fn(u16, u16, &Packet) -> bool;
 
-/// The messages of a cluster, and the faults that a test has chosen for them.
+/// The messages between replicas, and the faults that a test has chosen for them.
 pub struct Traffic {
     pub loses: Selector,
     /// Selects the messages that wait for [`Shared::release`].
@@ -115,7 +115,7 @@ impl<S: Service> Shared<S> {
         RefMut::map(self.0.borrow_mut(), |world| &mut world.cluster)
     }
 
-    /// Begins to note all messages.
+    /// Begins to note all messages between replicas.
     pub fn watch(&self) -> Rc<RefCell<Traffic>> {
         let traffic = Traffic {
             loses: |_, _, _| false,
@@ -127,6 +127,9 @@ impl<S: Service> Shared<S> {
         let shared = Rc::clone(&traffic);
         let codec = self.cluster().config.codec();
         self.cluster().filter = Box::new(move |(from, to), parcel| {
+            if [parcel.from, parcel.to] != [from, to].map(ReplicaId).map(node_address) {
+                return true;
+            }
             let mut traffic = shared.borrow_mut();
             let (_, packet) = codec.decode(&parcel.bytes).unwrap();
             if (traffic.holds)(from, to, &packet) {

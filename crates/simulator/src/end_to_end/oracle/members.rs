@@ -17,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// More equal renewals in a row mean a loop.
 const IDLE_RENEWALS_MAX: u32 = 100;
 
+const LOSS_IS_REPORTED: &str = "the operator accepts each loss before it happens";
+
 /// A machine, and the number of a data directory on it.
 type Directory = (ReplicaId, u32);
 
@@ -32,15 +34,20 @@ pub struct Members {
     names: BTreeSet<MemberName>,
     /// The members that have left since the last recovery, and so have handed over their updates.
     left: BTreeSet<Directory>,
-    /// The number of members that were removed as lost since the last recovery.
+    /// The members whose loss the operator has accepted.
+    accepted_losses: BTreeSet<MemberName>,
+    /// The number of members that were removed as lost.
     removals: u64,
     /// The number of restores, and of beginnings and ends of recoveries.
     disasters: u64,
     /// The number of group records in a row that differ only in their epochs.
     idle_renewals: u32,
-    has_wrong_value: bool,
+    /// How often a value has changed without an update.
+    wrong_values: u64,
     /// The newest directory at the time when an audit outvoted a wrong value.
     outvoted_at: Option<u32>,
+    /// Whether a member has had this value without the verdict since then.
+    lacked_verdict: bool,
 }
 
 /// The decisions on which all members must agree.
@@ -63,7 +70,16 @@ struct Stored {
     value_ts: Timestamp,
     /// The updates that the replica has stored as a member, before it began to leave.
     updates: Tags,
+    /// The same, with those since then.
+    held: Tags,
     is_member: bool,
+    is_wrong: bool,
+}
+
+/// Numbers of members that have stored an update.
+pub(super) struct Copies {
+    pub all: u64,
+    pub left: u64,
 }
 
 impl Members {
@@ -91,7 +107,9 @@ impl Members {
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),
             updates: before.as_ref().map(|before| before.updates.clone()).unwrap_or_default(),
+            held: before.as_ref().map(|before| before.held.clone()).unwrap_or_default(),
             is_member: node.name.is_some(),
+            is_wrong: Ledger::of(replica.value()).is_wrong,
         };
         if changes.is_empty() && before.as_ref() == Some(&now) {
             return Ok(false);
@@ -113,6 +131,7 @@ impl Members {
         if !history.is_given_up {
             history.check(replica, &changes)?;
         }
+        now.held.merge(&updates);
         if replica.leave().is_none() {
             now.updates = updates;
         }
@@ -162,14 +181,21 @@ impl Members {
         };
         let is_wrong = Ledger::of(host.state().replica.value()).is_wrong;
         if is_wrong && self.outvoted_at.is_some_and(|newest| *directory > newest) {
-            return Err("an outvoted value never reaches a new member".into());
+            let cause =
+                if self.lacked_verdict { "a verdict is missing" } else { "despite the verdict" };
+            return Err(format!("an outvoted value never reaches a new member: {cause}"));
         }
-        let Some(divergence) = host.status().divergence else { return Ok(()) };
-        if !self.has_wrong_value {
+        let divergence = host.status().divergence;
+        self.lacked_verdict |=
+            is_wrong && !divergence.as_ref().is_some_and(|found| found.is_outvoted);
+        let Some(divergence) = divergence else { return Ok(()) };
+        if self.wrong_values == 0 {
             return Err(format!("no audit raises a false alarm: {divergence:?}"));
         }
         if is_wrong && divergence.is_outvoted && self.outvoted_at.is_none() {
             self.outvoted_at = cluster.nodes.iter().map(|node| node.directory).max();
+            self.lacked_verdict = false;
+            cluster.log(|| format!("machine {} is outvoted", id.0));
             cluster.counts.add(Feature::Outvoted);
         }
         Ok(())
@@ -187,9 +213,11 @@ impl Members {
         cluster.log(|| format!("the group is {group}"));
         let before = std::mem::replace(&mut cluster.group, group.clone());
         if group.floor > before.floor {
+            if !self.histories.values().any(|history| history.is_given_up) {
+                return Err(format!("{LOSS_IS_REPORTED}: a recovery"));
+            }
             cluster.counts.add(Feature::Recovery);
             self.left.clear();
-            self.removals = 0;
             self.disasters += 1;
             // The operator has chosen the survivors with their values.
             self.outvoted_at = None;
@@ -210,6 +238,8 @@ impl Members {
             {
                 cluster.counts.add(Feature::Leave);
                 self.left.insert(directory_of(member));
+            } else if !self.accepted_losses.contains(&name) {
+                return Err(format!("{LOSS_IS_REPORTED}: {name}"));
             } else {
                 cluster.counts.add(Feature::LostMember);
                 self.removals += 1;
@@ -235,8 +265,13 @@ impl Members {
     // ---- the decisions of the operator ----
 
     pub(super) fn on_restore(&mut self) {
-        let Self { disasters, has_wrong_value, .. } = *self;
-        *self = Self { disasters: disasters + 1, has_wrong_value, ..Self::default() };
+        let Self { disasters, wrong_values, .. } = *self;
+        *self = Self { disasters: disasters + 1, wrong_values, ..Self::default() };
+    }
+
+    /// Notes that the operator has accepted the loss of a member.
+    pub fn on_loss_confirmed(&mut self, name: MemberName) {
+        self.accepted_losses.insert(name);
     }
 
     /// Notes that the operator has accepted the losses of a recovery.
@@ -256,7 +291,7 @@ impl Members {
     }
 
     pub fn on_wrong_value(&mut self) {
-        self.has_wrong_value = true;
+        self.wrong_values += 1;
         self.outvoted_at = None;
     }
 
@@ -266,8 +301,32 @@ impl Members {
         self.disasters
     }
 
-    pub(super) fn removals(&self) -> u64 {
-        self.removals
+    pub fn wrong_values(&self) -> u64 {
+        self.wrong_values
+    }
+
+    /// Returns the members of a group that have stored a wrong value.
+    pub fn with_wrong_value(&self, group: &Group) -> Vec<MemberName> {
+        self.select(group, |stored| stored.is_wrong)
+    }
+
+    /// Returns whether most members of a group have stored a later epoch than this one.
+    pub fn is_majority_after(&self, group: &Group, epoch: u64) -> bool {
+        2 * self.select(group, |stored| stored.epoch > epoch).len() > group.members().count()
+    }
+
+    fn select(&self, group: &Group, holds: impl Fn(&Stored) -> bool) -> Vec<MemberName> {
+        let selected = group
+            .members()
+            .filter(|(_, member)| self.stored.get(&directory_of(member)).is_some_and(&holds));
+        selected.map(|(name, _)| name).collect()
+    }
+
+    /// Returns how many members have ever stored an update, and how many of these have left.
+    pub(super) fn copies_of(&self, tag: u32) -> Copies {
+        let holders = || self.stored.iter().filter(|(_, stored)| stored.held.has(tag));
+        let left = holders().filter(|(directory, _)| self.left.contains(directory));
+        Copies { all: holders().count() as u64, left: left.count() as u64 }
     }
 
     /// Returns whether the operator has ever accepted a loss.
