@@ -113,6 +113,36 @@ pub const KNOWN: &[KnownFault] = &[
                 && counts.of(Feature::LostMember) + counts.of(Feature::Recovery) > 0
         },
     },
+    KnownFault {
+        name: "a restored cluster takes late messages of a member that had joined the old one",
+        seed: 1_482,
+        symptoms: &["the operator accepts each loss before it happens"],
+        is_possible: |plan, counts| {
+            plan.settings.late > 0
+                && counts.of(Feature::Restore) > 0
+                && counts.of(Feature::Join) > 0
+        },
+    },
+    KnownFault {
+        name: "a restored member that is removed before it has agreed on a start never ends",
+        seed: 4_275,
+        symptoms: &["a former member ends"],
+        is_possible: |_, counts| {
+            counts.of(Feature::Restore) > 0 && counts.of(Feature::LostMember) > 0
+        },
+    },
+    KnownFault {
+        name: "fencing numbers fall after a restore into a smaller cluster and a further restore",
+        seed: 5_691,
+        symptoms: &["fencing numbers never fall"],
+        is_possible: |_, counts| counts.of(Feature::Restore) > 2 && counts.of(Feature::Join) > 0,
+    },
+    KnownFault {
+        name: "a backup is unreadable after a gap has passed a record on which the service has panicked",
+        seed: 9_729,
+        symptoms: &["nothing panics: a backup can be read"],
+        is_possible: |_, counts| counts.of(Feature::Panic) > 0 && counts.of(Feature::Recovery) > 0,
+    },
 ];
 
 /// Returns the known fault that explains the violation in a run.

@@ -212,3 +212,16 @@ fn copy_ends_after_its_source_or_receiver_is_killed() {
         world.wait(|world| world.node(1).name.is_some());
     }
 }
+
+#[test]
+fn recovery_skips_the_numbers_of_an_undone_one() {
+    let mut world = World::idle("");
+    world.act(Kind::Recover, 0);
+    let first = world.group().floor;
+    world.act(Kind::UndoRecover, 0);
+    world.pass(1_000);
+
+    world.act(Kind::Recover, 1);
+
+    assert!(0 < first && first < world.group().floor, "{first} and {}", world.group().floor);
+}

@@ -22,11 +22,7 @@ fn assert_passes_with(plan: &Plan, features: &[Feature]) {
     let result = run(plan, None, true);
     assert_eq!(result.end, End::Passed, "{:#?}", result.story);
     for feature in features {
-        assert!(
-            result.counts.features.contains_key(feature),
-            "no {feature:?}: {:#?}",
-            result.story
-        );
+        assert!(result.counts.of(*feature) > 0, "no {feature:?}: {:#?}", result.story);
     }
 }
 
@@ -138,4 +134,23 @@ fn old_and_new_replicas_serve_together() {
     );
 
     assert_passes_with(&plan, &[Feature::Migration, Feature::MixedVersions]);
+}
+
+/// This is an expected failure, which is rare in random runs: `remove --lost` asks only the first member.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn removal_fails_while_the_first_member_is_cut_off() {
+    let end = run(&plan("seed 5\nreplicas 5\nfault 2000 off 4 0 0"), None, false).end;
+
+    assert!(matches!(&end, End::Violated(what) if what.contains("a member is cut off")), "{end:?}");
+}
+
+#[test]
+fn member_that_is_replaced_during_its_leave_reports_its_lost_update() {
+    let plan = plan(
+        "seed 1\nspares 1\nfaults_end_ms 16000\nfault 2000 isolate 2 0 12000\ndo 2010 0 update\n\
+         do 2010 1 update\nfault 2400 leave 2 0 0\nfault 2500 replace 3 2 0",
+    );
+
+    assert_passes_with(&plan, &[Feature::LostMember, Feature::LostUpdate]);
 }

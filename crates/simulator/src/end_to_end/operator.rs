@@ -159,6 +159,9 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
         node.applicant.as_ref().is_some_and(|own| own.address.parse() != Ok(node_address(id)));
     let has_old_copy = world.operator.old_copy.as_ref().is_some_and(|old| old.replica == id);
     match error {
+        HostError::Left if world.oracle.members.has_lost_records(&world.cluster, node) => {
+            return Err("a member whose records are lost never reports a clean leave".into());
+        }
         HostError::Unreached { .. } if is_misplaced => {}
         HostError::Unreached { .. } => world.cluster.switch_on(id, 500),
         HostError::AddressInUse { .. }
@@ -459,15 +462,19 @@ fn repair(
     let facts =
         |world: &EndToEnd| (world.cluster.group.changes, world.oracle.members.wrong_values());
     let before = facts(world);
-    let wrong = world.oracle.members.with_wrong_value(&world.cluster.group);
+    let mut wrong =
+        BTreeSet::from_iter(world.oracle.members.with_wrong_value(&world.cluster.group));
     let is_replaced =
         with_survey(world, |console, survey| repair.run(console, &survey))?.backup.is_some();
     if is_replaced {
         world.cluster.counts.add(Feature::Repair);
     }
     let group = &world.cluster.group;
+    let wrong_now = world.oracle.members.with_wrong_value(group);
+    // A returning member can have taken a wrong copy before the comparison.
+    wrong.extend(wrong_now.iter().filter(|other| **other != name));
     if facts(world) == before && 2 * wrong.len() <= group.members().count() {
-        let is_right = !world.oracle.members.with_wrong_value(group).contains(&name);
+        let is_right = !wrong_now.contains(&name);
         world.oracle.expect(is_right, "`repair` leaves a wrong value only if a majority has it");
     }
     Ok(is_replaced)

@@ -338,6 +338,14 @@ impl Members {
         self.left.contains(&(node.id, node.directory))
     }
 
+    /// Returns whether a machine has records of its own that the cluster has given up with its removal.
+    pub fn has_lost_records(&self, cluster: &Replicas, node: &Node) -> bool {
+        let Some(stored) = self.stored.get(&(node.id, node.directory)) else { return false };
+        let mut gaps = cluster.nodes.iter().filter_map(Node::replica).flat_map(Replica::gaps);
+        !self.has_left(node)
+            && gaps.any(|gap| gap.origin == node.entry() && gap.has_lost(&stored.replica_ts))
+    }
+
     /// Returns the newest epoch that the data directory of a machine has reached as a member.
     pub fn epoch_of(&self, node: &Node) -> Option<u64> {
         let stored = self.stored.get(&(node.id, node.directory))?;
