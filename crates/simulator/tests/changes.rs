@@ -215,7 +215,7 @@ fn copy_ends_after_its_source_or_receiver_is_killed() {
 
 #[test]
 fn recovery_skips_the_numbers_of_an_undone_one() {
-    let mut world = World::idle("");
+    let mut world = World::busy("");
     world.act(Kind::Recover, 0);
     let first = world.group().floor;
     world.act(Kind::UndoRecover, 0);
@@ -223,5 +223,10 @@ fn recovery_skips_the_numbers_of_an_undone_one() {
 
     world.act(Kind::Recover, 1);
 
-    assert!(0 < first && first < world.group().floor, "{first} and {}", world.group().floor);
+    // The undone side can have used one number in each microsecond.
+    assert!(
+        0 < first && first + 1_000_000 < world.group().floor,
+        "{first} and {}",
+        world.group().floor
+    );
 }
