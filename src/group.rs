@@ -9,15 +9,15 @@
 //!
 //! A cluster has no group record until its first change or renewal. Its epoch is 0 until then.
 
-use super::{MEMBERS_MAX, Membership, ReplicaId, Rules, Timestamp};
+use super::{
+    EARLIER_TIMELINES_MAX, MEMBERS_MAX, Membership, ReplicaId, Rules, Timeline, Timelines,
+    Timestamp,
+};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr, sync::Arc};
 
 /// How many numbers an entry skips when it is closed. No member can record so many updates in isolation.
 pub const GAP_NUMBERS: u64 = 1 << 32;
-
-/// How many epochs a recovery skips, so that its group is newer than any that the lost members have chosen.
-pub const RECOVERY_EPOCHS: u64 = 1 << 16;
 
 /// Maximum length of the address of a member, in bytes: the longest name in the DNS, and a port.
 pub const ADDRESS_BYTES_MAX: usize = 260;
@@ -28,7 +28,7 @@ pub type Period = u32;
 /// The members of a cluster in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Group {
-    /// The number of group records so far, including this one, plus the epochs that recoveries have skipped.
+    /// The number of group records so far, including this one.
     pub epoch: u64,
     /// The number of commands so far. Renewals and records that only close entries do not count.
     pub changes: u64,
@@ -39,9 +39,8 @@ pub struct Group {
     pub entries: Vec<Member>,
     /// The gaps of the latest record that made any. Every member has the earlier ones.
     pub gaps: Vec<Gap>,
-    /// After a recovery: a number above all that the lost members can have used, in any entry. Otherwise
-    /// zero.
-    pub floor: u64,
+    /// The timeline of the record, and the earlier ones. Only epochs of one timeline can be compared.
+    pub timelines: Timelines,
     /// The newest period.
     pub period: Period,
 }
@@ -58,7 +57,7 @@ pub struct Member {
     /// The random number of its data directory. Zero for a founding member.
     pub directory: u32,
     /// The first record of this entry has the number after this one. It is zero unless the entry was added
-    /// after a restore or a recovery, whose lost sessions can have lower numbers.
+    /// in a later timeline, because lost sessions can have lower numbers.
     pub start: u64,
     /// The period around which the member records updates. It stays behind while the member is absent.
     pub period: Period,
@@ -90,7 +89,7 @@ pub struct MemberName {
 /// Numbers of one origin that no record has. The lost member of this entry may have used some of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Gap {
-    /// The entry. A recovery also makes a gap in the positions of ordered updates.
+    /// The entry. A new timeline also has a gap in the positions of ordered updates.
     pub origin: ReplicaId,
     /// The number of the last record before the gap.
     pub last: u64,
@@ -129,13 +128,14 @@ pub enum GroupAction {
         /// The member.
         id: ReplicaId,
     },
-    /// All members but a minority are removed as lost. The survivors choose this record unanimously, because
-    /// they are no majority. Ordered updates that none of them has are lost too.
+    /// A member stops recording updates, so that another one can get them all before its recovery. Only this
+    /// member can request that. If a majority returns instead, it chooses a record that ends the pause.
+    HandOver,
+    /// The member that submits the command begins a timeline as its only member, without a vote. Records
+    /// that it lacks are lost.
     Recover {
-        /// The members that stay, including the one that submits the command.
-        survivors: Vec<ReplicaId>,
-        /// The lowest [`Group::floor`]. The time in microseconds is above all earlier ones.
-        floor: u64,
+        /// The new timeline. The member raises its start if the positions are higher already.
+        timeline: Timeline,
     },
     /// The members stay, and get a group record with a newer cut. Members request this themselves.
     Renew {
@@ -163,10 +163,6 @@ pub enum ChangeRefusal {
     NoMajority,
     /// The member to remove as lost answers.
     NotLost,
-    /// A majority answers, so the cluster needs no recovery.
-    HasMajority,
-    /// The members that answer are not the survivors in the command.
-    OtherSurvivors,
     /// Fewer members would remain than must acknowledge an update, which is this number.
     TooFew(u16),
 }
@@ -176,6 +172,8 @@ pub enum ChangeRefusal {
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct MemberEpoch {
+    /// The timeline of the epoch.
+    pub timeline: Timeline,
     /// The epoch of its newest group record, or 0 without one.
     pub epoch: u64,
     /// The number of earlier members with its entry.
@@ -193,31 +191,46 @@ pub struct GroupReport {
     pub trimmed: Option<Timestamp>,
 }
 
-impl Group {
-    /// Returns the group of epoch 0. `addresses` are those of the members, as far as they are known.
-    pub fn founding(membership: Membership, addresses: &[String]) -> Self {
-        let member = |id: ReplicaId| Member {
+impl Member {
+    pub(crate) fn founder(address: String) -> Self {
+        Self {
             generation: 0,
             state: MemberState::Active,
-            address: addresses.get(id.index()).cloned().unwrap_or_default(),
+            address,
             directory: 0,
             start: 0,
             period: 0,
             previous_period: 0,
-        };
+        }
+    }
+}
+
+impl Group {
+    /// Returns the group of epoch 0. `addresses` are those of the members, as far as they are known.
+    pub fn founding(membership: Membership, addresses: &[String]) -> Self {
+        let member =
+            |id: ReplicaId| Member::founder(addresses.get(id.index()).cloned().unwrap_or_default());
         let entries = membership.places().map(member).collect();
         let cut = membership.zero();
-        Self { epoch: 0, changes: 0, cut, entries, gaps: Vec::new(), floor: 0, period: 0 }
+        Self {
+            epoch: 0,
+            changes: 0,
+            cut,
+            entries,
+            gaps: Vec::new(),
+            timelines: Timelines::default(),
+            period: 0,
+        }
     }
 
-    /// Returns the founding group of a cluster that begins in this period, because it was restored.
-    pub(super) fn beginning_in(mut self, period: Period) -> Self {
-        self.period = period;
-        for member in &mut self.entries {
-            member.period = period;
-            member.previous_period = period;
-        }
-        self
+    /// Returns the timeline of this record.
+    pub fn timeline(&self) -> Timeline {
+        self.timelines.current
+    }
+
+    /// Returns whether this record has a later timeline than `other`, or a later epoch in the same one.
+    pub fn is_after(&self, other: &Self) -> bool {
+        (self.timeline(), self.epoch) > (other.timeline(), other.epoch)
     }
 
     /// Returns whether a further record of this period can arrive at a replica that holds the cut.
@@ -290,10 +303,7 @@ impl Group {
                         .then_some(ChangeRefusal::NoFreeEntry),
                 }
             }
-            GroupAction::Recover { survivors, .. } => {
-                let are_members = survivors.iter().all(|id| self.name_of(*id).is_some());
-                (survivors.is_empty() || !are_members).then_some(ChangeRefusal::NoMember)
-            }
+            GroupAction::HandOver | GroupAction::Recover { .. } => None,
             GroupAction::Renew { epoch, .. } => {
                 (*epoch != self.epoch).then_some(ChangeRefusal::Changed)
             }
@@ -320,14 +330,8 @@ impl Group {
             2 * voters().filter(|(name, _)| answers(name.id)).count() <= voters().count()
         };
         let removed = match *action {
-            GroupAction::Recover { .. } if !lacks_majority(None) => {
-                return Some(ChangeRefusal::HasMajority);
-            }
-            GroupAction::Recover { ref survivors, .. } => {
-                let is_listed = |name: MemberName| answers(name.id) == survivors.contains(&name.id);
-                return (!self.members().all(|(name, _)| is_listed(name)))
-                    .then_some(ChangeRefusal::OtherSurvivors);
-            }
+            // Only the operator's command knows which of the members that answer can vote.
+            GroupAction::HandOver | GroupAction::Recover { .. } => return None,
             GroupAction::Join { .. } | GroupAction::Renew { .. } => None,
             GroupAction::RemoveLost { id } if answers(id) => return Some(ChangeRefusal::NotLost),
             GroupAction::RemoveLost { id } | GroupAction::Leave { id, .. } => Some(id),
@@ -341,15 +345,13 @@ impl Group {
             .then_some(ChangeRefusal::TooFew(ack_replicas))
     }
 
-    /// Returns the next group, in which an action without an [`ChangeRefusal`] is carried out. `timeline` is
-    /// the start of the latest restore. `has_confirmed` tells whether the cut has all records that a member
-    /// made before this epoch.
+    /// Returns the next group, in which an action without a [`ChangeRefusal`] is carried out.
+    /// `has_confirmed` tells whether the cut has all records that a member made before this epoch.
     pub(super) fn after(
         &self,
         rules: &Rules,
         action: &GroupAction,
         cut: Timestamp,
-        timeline: u64,
         has_confirmed: impl Fn(ReplicaId) -> bool,
     ) -> Self {
         let mut next =
@@ -359,7 +361,7 @@ impl Group {
                 let place = self.free_entry();
                 let generation = self.entries.get(place).map_or(0, |last| last.generation + 1);
                 let start =
-                    self.entries.get(place).map_or(timeline.max(self.floor), |last| last.start);
+                    self.entries.get(place).map_or(self.timeline().start, |last| last.start);
                 let address = address.clone();
                 let member = Member {
                     generation,
@@ -377,17 +379,8 @@ impl Group {
             }
             GroupAction::Leave { id, .. } => next.entries[id.index()].state = MemberState::Free,
             GroupAction::RemoveLost { id } => next.entries[id.index()].state = MemberState::Lost,
-            GroupAction::Recover { survivors, floor } => {
-                next.epoch = rules.epoch_of_recovery(self.epoch);
-                // After a restore or a recovery, gaps can have taken the numbers ahead of the clock.
-                let highest = next.cut.entries().map(|(_, count)| count).fold(self.floor, u64::max);
-                next.floor = (highest + u64::from(MEMBERS_MAX) * GAP_NUMBERS).max(*floor);
-                next.gaps = vec![next.gap_of(rules, ReplicaId::SEQUENCER)];
-                // The lost members can have given a free entry to a further one.
-                for (id, _) in self.places().filter(|(id, _)| !survivors.contains(id)) {
-                    next.entries[id.index()].state = MemberState::Lost;
-                }
-            }
+            GroupAction::HandOver => {}
+            GroupAction::Recover { .. } => unreachable!("no leader keeps this command"),
             GroupAction::Renew { ends_period, .. } => {
                 next.changes = self.changes;
                 next.period = self.period.saturating_add((*ends_period).into());
@@ -407,16 +400,11 @@ impl Group {
     pub(super) fn closed(&self, rules: &Rules, cut: Timestamp) -> Self {
         let mut next = Self { epoch: self.epoch + 1, cut, gaps: Vec::new(), ..self.clone() };
         for (origin, _) in self.places().filter(|(_, member)| member.state == MemberState::Lost) {
-            next.gaps.push(next.gap_of(rules, origin));
+            let last = next.cut.get(origin);
+            next.gaps.push(Gap { origin, last, end: rules.end_of_gap(last) });
             next.entries[origin.index()].state = MemberState::Free;
         }
         next
-    }
-
-    /// Returns the gap that begins at the cut.
-    fn gap_of(&self, rules: &Rules, origin: ReplicaId) -> Gap {
-        let last = self.cut.get(origin);
-        Gap { origin, last, end: rules.end_of_gap(last).max(self.floor) }
     }
 
     /// Returns the gaps that a replica must pass before it can enter this group.
@@ -425,15 +413,11 @@ impl Group {
         new.filter(|gap| gap.end > 0).chain(self.gaps.iter().copied()).collect()
     }
 
-    /// Returns whether a replica with these records has one that this group counts as lost.
-    pub(super) fn excludes(&self, replica_ts: &Timestamp) -> bool {
-        self.gaps.iter().any(|gap| gap.has_lost(replica_ts))
-    }
-
     /// Returns whether a record from outside breaks no assumption of the handlers.
     pub fn is_sound(&self) -> bool {
         self.entries.len() <= MEMBERS_MAX.into()
-            && self.gaps.len() <= self.entries.len()
+            && self.gaps.len() <= self.entries.len() + 1
+            && self.timelines.earlier.len() <= EARLIER_TIMELINES_MAX
             && self.cut.len() <= MEMBERS_MAX.into()
             && self.changes <= self.epoch
             && self.epoch < 1 << 30
@@ -454,11 +438,11 @@ impl Group {
 
     /// Compares in an arbitrary total order, for sorting only.
     pub(super) fn total_cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.epoch, self.changes, self.floor, self.period, &self.entries, &self.gaps)
+        (self.epoch, self.changes, self.timeline(), self.period, &self.entries, &self.gaps)
             .cmp(&(
                 other.epoch,
                 other.changes,
-                other.floor,
+                other.timeline(),
                 other.period,
                 &other.entries,
                 &other.gaps,
@@ -466,10 +450,9 @@ impl Group {
             .then_with(|| self.cut.total_cmp(&other.cut))
     }
 
-    /// Returns whether a timestamp counts updates in an entry that the lost members added before a recovery,
-    /// and that no survivor knows.
+    /// Returns whether a timestamp counts updates in an entry that only an earlier timeline had.
     pub fn has_lost_entry(&self, ts: &Timestamp) -> bool {
-        ts.counts().skip(self.entries.len()).any(|count| 0 < count && count < self.floor)
+        ts.counts().skip(self.entries.len()).any(|count| 0 < count && count < self.timeline().start)
     }
 }
 
@@ -567,10 +550,6 @@ impl fmt::Display for ChangeRefusal {
             Self::NotLost => {
                 f.write_str("the member to remove is not lost: it has answered in the last seconds")
             }
-            Self::HasMajority => f.write_str(
-                "a majority of the members answers, or has answered in the last seconds",
-            ),
-            Self::OtherSurvivors => f.write_str("the members that answer have changed"),
             Self::TooFew(count) => write!(f, "`durability.ack_replicas` needs {count} members"),
         }
     }

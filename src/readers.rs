@@ -11,7 +11,7 @@
 
 use super::{
     Change, Gap, Gossip, LogRecord, ManagerState, RecordKey, Replica, ReplicaId, ReplicaManager,
-    Service, Timestamp, components::take_in_turns,
+    Service, Timeline, Timestamp, components::take_in_turns,
 };
 use crate::Hashable;
 use derive_where::derive_where;
@@ -33,6 +33,8 @@ pub struct ReaderProgress {
     pub discarded: Timestamp,
     /// The epoch of the reader.
     pub epoch: u64,
+    /// The timeline of these records.
+    pub timeline: Timeline,
 }
 
 impl ReaderProgress {
@@ -42,6 +44,7 @@ impl ReaderProgress {
             replica_ts: replica.replica_ts().clone(),
             discarded: replica.everywhere().clone(),
             epoch: replica.epoch(),
+            timeline: replica.timeline(),
         }
     }
 }
@@ -134,7 +137,10 @@ impl ReplicaManager {
         let named = replica.group().map(|group| group.all_gaps()).unwrap_or_default();
         let is_unknown = |gap: &Gap| reader_ts.get(gap.origin) < gap.end && !named.contains(gap);
         // A reader that holds a lost record would differ from the members forever.
-        if replica.has_lost_with_member(reader_ts) || replica.gaps().iter().any(is_unknown) {
+        if reader.timeline != replica.timeline()
+            || replica.has_lost(reader_ts)
+            || replica.gaps().iter().any(is_unknown)
+        {
             return ReaderReply::TooOld;
         }
         let ts = replica.replica_ts().clone();

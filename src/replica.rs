@@ -1,4 +1,4 @@
-//! The durable state of a replica: that of the causal protocol, with the group, the vote and the restores.
+//! The durable state of a replica: that of the causal protocol, with the group and the vote.
 //!
 //! The runtime writes each [`Change`] to the journal. Replaying the changes with [`Replica::commit`] restores
 //! the state.
@@ -8,12 +8,10 @@ mod converting;
 mod copying;
 mod history;
 mod membership_state;
-mod restoring;
 
 pub use capture::{Capture, Reach};
 pub use copying::CopyRefusal;
 pub use history::ClusterSecret;
-pub use restoring::{RESTORES_MAX, Restore};
 
 use crate::{
     ClientId, Datum, Gap, Group, GroupCommand, Hashable, Interruption, LogRecord, Period,
@@ -69,7 +67,7 @@ pub enum Change<S: Service> {
         /// Whether this replica is one of its members.
         is_member: bool,
     },
-    /// The member has stopped recording updates, because it wants to leave.
+    /// The member has stopped recording updates, because it wants to leave, or hands them over.
     Leave {
         /// Its request, with its replica timestamp.
         command: Arc<GroupCommand>,
@@ -93,8 +91,6 @@ pub struct Replica<S: Service, V = S> {
     /// The state of the causal protocol. Snapshots rely on the name of this field, and on its being the
     /// first.
     pub causal: causal::Replica<S, V>,
-    /// The backups from which the cluster was restored, oldest first.
-    restores: Vec<Restore>,
     /// Evidence for the runtime, which no handler uses.
     pub history: history::ClusterHistory,
     /// The group, and the place of this replica in it.
@@ -108,7 +104,6 @@ impl<S: Service> Replica<S> {
     pub fn empty(entries: usize) -> Self {
         Self {
             causal: causal::Replica::empty(entries),
-            restores: Vec::new(),
             history: history::ClusterHistory::default(),
             membership_state: membership_state::MembershipState::default(),
             votes: Votes::default(),
@@ -194,7 +189,7 @@ impl<S: Service> Replica<S> {
         &self.votes
     }
 
-    /// Returns whether the value reflects all ordered updates in the log. After a recovery, the timestamps
+    /// Returns whether the value reflects all ordered updates in the log. After a gap, the timestamps
     /// alone cannot tell.
     pub(super) fn has_applied_ordered(&self) -> bool {
         self.value_ts().ordered() == self.replica_ts().ordered()
@@ -249,6 +244,9 @@ impl<S: Service> Replica<S> {
         self.causal.value.failures = failures;
         let released = self.causal.log.release();
         self.causal.apply_stable(released, &mut Vec::new());
+        for gap in self.gaps().to_vec() {
+            self.skip_in_value(gap.origin, gap.end, &mut Vec::new());
+        }
     }
 
     /// Returns the interrupted calls of the service that this replica does not repeat.

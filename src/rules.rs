@@ -7,8 +7,8 @@
 //! `docs/corner-cases.md` describes the situations for which the entries exist.
 
 use super::{
-    Ballot, GAP_NUMBERS, MemberState, Membership, Period, Promises, RECOVERY_EPOCHS,
-    ReaderProgress, RecordKey, Relation, ReplicaId, TICK_MS_MAX, Timestamp, View,
+    Ballot, GAP_NUMBERS, MemberState, Membership, Period, Promises, ReaderProgress, RecordKey,
+    Relation, ReplicaId, TICK_MS_MAX, Timeline, Timestamp, View,
 };
 
 /// Knowledge of a replica about the identifier of an arriving update.
@@ -242,19 +242,11 @@ rules! {
     /// A subscriber that has waited for a lost update gets the whole state, because no update undoes it.
     fn must_start_over(has_seen_lost: bool) -> bool { has_seen_lost }
 
-    /// In a recovery, all survivors together take the place of a majority. So two recoveries with a survivor
-    /// in common cannot both succeed.
-    fn is_unanimous(silent_survivors: usize) -> bool { silent_survivors == 0 }
+    /// A member of another timeline counts as removed, whatever its name and its epoch are there.
+    fn shares_timeline(own: Timeline, other: Timeline) -> bool { own == other }
 
-    /// Survivors without a majority choose nothing but a recovery. The lost members can have chosen another
-    /// proposal in the place of one that a survivor has accepted.
-    fn survivors_may_choose(is_recovery: bool) -> bool { is_recovery }
-
-    /// A survivor votes only for a recovery that keeps all of its ordered updates.
-    fn may_vote_for_gaps(holds_lost: bool) -> bool { !holds_lost }
-
-    /// A recovery skips many epochs. Otherwise the survivors would follow a newer group of the lost members.
-    fn epoch_of_recovery(epoch: u64) -> u64 { epoch + RECOVERY_EPOCHS }
+    /// A new timeline skips the numbers on which blocked records depend, so that these take effect.
+    fn skips_dependency(count: u64, highest: u64) -> bool { count <= highest }
 
     /// A lost member can have recorded updates without a barrier, so no immediate update is placed until its
     /// entry is closed.

@@ -104,16 +104,6 @@ impl<S: Service> Proposal<S> {
         self.records.last().map_or(0, |record| record.key().seq)
     }
 
-    /// Returns whether this is the group record of a recovery, whose gap in the positions begins at its cut.
-    pub(super) fn is_recovery(&self) -> bool {
-        self.group.as_ref().is_some_and(|group| {
-            group
-                .gaps
-                .iter()
-                .any(|gap| gap.origin == ReplicaId::SEQUENCER && gap.last == group.cut.ordered())
-        })
-    }
-
     /// Returns the dependencies of the first update. The others depend on the same updates, and on the
     /// previous ones in this proposal. A group record depends on its cut.
     pub(super) fn prev(&self) -> Option<&Timestamp> {

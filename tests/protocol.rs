@@ -16,6 +16,5 @@ mod duplicates;
 mod gossip;
 mod limits;
 mod messages;
-mod recovery;
 mod restoring;
 mod subscribers;

@@ -307,7 +307,7 @@ pub const CATALOGUE: &[Model] = &[
     changes::REPLACE,
     changes::REPLACE_EARLY,
     changes::RECOVER,
-    changes::RECOVER_FOUR,
+    changes::HAND_OVER,
     changes::RECOVER_AFTER_REMOVE,
     changes::RECOVER_AFTER_LEAVE,
     changes::RECOVER_SPLIT,

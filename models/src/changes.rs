@@ -17,8 +17,10 @@ pub enum GroupChange {
     Expel(u16),
     /// This founding member stops forever at any moment, and is removed as lost.
     Lose(u16),
-    /// These founding members remove all others without a majority. The others run until they hear of that.
-    Recover(&'static [u16]),
+    /// This founding member begins a timeline alone. The others run until they hear of that.
+    Recover(u16),
+    /// This founding member stops recording for a recovery that never comes.
+    HandOver(u16),
     /// The members get a group record with a newer cut.
     Renew,
     /// The members get a group record that begins the next period.
@@ -66,7 +68,9 @@ impl GroupChange {
     /// Returns the single member that the change removes.
     pub fn removed(self) -> Option<u16> {
         match self {
-            Self::Join | Self::Recover(_) | Self::Renew | Self::EndPeriod => None,
+            Self::Join | Self::Recover(_) | Self::HandOver(_) | Self::Renew | Self::EndPeriod => {
+                None
+            }
             Self::Leave(member) | Self::Expel(member) | Self::Lose(member) => Some(member),
         }
     }
@@ -155,7 +159,7 @@ impl Changes {
     /// Returns whether a founding member is removed as lost, although it runs.
     pub fn expels(&self, founder: u16) -> bool {
         self.requests.iter().any(|request| match request.change {
-            GroupChange::Recover(survivors) => !survivors.contains(&founder),
+            GroupChange::Recover(keeper) => keeper != founder,
             change => change == GroupChange::Expel(founder),
         })
     }
@@ -185,10 +189,8 @@ impl fmt::Display for Changes {
                 GroupChange::Leave(member) => write!(f, "rm{member} leaves")?,
                 GroupChange::Expel(member) => write!(f, "rm{member} is removed although it runs")?,
                 GroupChange::Lose(member) => write!(f, "rm{member} is lost and removed")?,
-                GroupChange::Recover(survivors) => {
-                    let names: Vec<_> = survivors.iter().map(|id| format!("rm{id}")).collect();
-                    write!(f, "a recovery keeps only {}", names.join(" and "))?;
-                }
+                GroupChange::Recover(keeper) => write!(f, "a recovery keeps only rm{keeper}")?,
+                GroupChange::HandOver(member) => write!(f, "rm{member} hands over for a recovery")?,
                 GroupChange::Renew => f.write_str("the group is renewed")?,
                 GroupChange::EndPeriod => f.write_str("a period ends")?,
             }

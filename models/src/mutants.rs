@@ -321,16 +321,16 @@ pub const BUGS: &[Bug] = bugs! {
         { has_forgotten: |made, kept| made.view > kept.view || made.ballot > kept.ballot || made.barrier > kept.barrier } => killed("leave", "a replica stops if a peer knows that it has lost state");
     "forgets the barrier of a member that left", "the leader asks all members",
         { inherits_barrier: |_, _| false } => killed("leave-immediate", "every change of the members is finished");
-    "recovers into the next epoch", "a recovery is one more group record",
-        { epoch_of_recovery: |epoch| epoch + 1 } => killed("recover-split", "each epoch has one group");
+    "hears the members of another timeline", "their epoch is newer",
+        { shares_timeline: |_, _| true } => killed("recover", "removed members and lost updates have no effect");
     "lets a subscriber keep a lost update", "the value timestamp covers its position",
         { must_start_over: |_| false } => killed("remove-subscribers", "a subscriber gets every update once and in order");
     "skips only a million numbers", "a lost member stops soon",
         { end_of_gap: |last| last + 1_000_000 } => killed("remove", "a group record makes one change");
     "carries out commands for a later group", "the sender knows more",
         { is_command_current: |seen, changes| seen >= changes } => killed("remove", "an invalid command has no effect");
-    "recovers without the other survivors", "the operator has decided",
-        { is_unanimous: |_| true } => killed("recover-four", "each epoch has one group");
+    "skips only the entries that it knows", "its group has all members",
+        { skips_dependency: |_, _| false } => killed("recover", "a restore keeps its backup and reuses no number");
 
     // ---- long absences ----
     "trims beyond the cut", "a peer that lacks the records takes a copy",
@@ -563,8 +563,6 @@ pub const BUGS: &[Bug] = bugs! {
     // ---- found by tests: changes of the members ----
     "discards before a lost entry is closed", { blocks_discard: |peer, membership| membership.is_member(peer) } => test;
     "enters an epoch without its cut", { may_enter: |_, _| true } => test;
-    "votes for a recovery that loses its own ordered update", { may_vote_for_gaps: |_| true } => test;
-    "lets the survivors complete any proposal", { survivors_may_choose: |_| true } => test;
     "counts votes of other epochs", { counts_in_epoch: |_, _| true } => test;
     "becomes a member before it has caught up", { may_become_member: |_, _, _| true } => test;
     "votes for a group without its cut", { may_vote: |prev, held| held.ordered() >= prev.ordered() } => test;

@@ -75,7 +75,7 @@ pub const FEATURES: &[Feature] = &[
     setting("join", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Join.at(0)])),
     setting("leave", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Leave(0).at(0)])),
     setting("remove", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Expel(0).at(1)])),
-    setting("recover", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Recover(&[1]).at(1)])),
+    setting("recover", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Recover(1).at(1)])),
     setting("copy", &["uq"], |m| m.changes = m.changes.and(&RENEWAL).with_trims(&[0]).with_repairs(&[(1, 0)])),
     setting("periods", &["uu"], |m| m.changes = m.changes.and(&TWO_PERIODS)),
     setting("outage", &["f"], |m| { m.replicas = 3; m.outage = &[0]; m.late_gossip = true }),

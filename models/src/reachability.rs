@@ -93,7 +93,6 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
             "replace-early",
             "leave-renew",
             "remove-subscribers",
-            "recover-four",
             "recover-split",
             "recover-forced",
             "recover-and-join",

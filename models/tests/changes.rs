@@ -150,19 +150,16 @@ fn add_absences(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
     }
 }
 
-/// Replaces the changes of a model by a recovery and some joins after it. Returns the number of survivors,
-/// which are the first members.
-fn add_recovery(model: &mut Model, random: &mut Xoshiro256PlusPlus) -> usize {
+/// Replaces the changes of a model by a recovery at the first member, and some joins after it.
+fn add_recovery(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
     model.replicas = random.random_range(2..=5);
     model.has_reader = false;
     model.links = Links::Mesh;
     model.limits.discard_records = Limits::STANDARD.discard_records;
     model.service = ServiceKind::Bank(["dww", "wdwid"][random.random_range(0..2)]);
-    let survivors = &*Vec::from_iter(0..model.replicas / 2).leak();
-    let recoveries = survivors.iter().map(|id| GroupChange::Recover(survivors).at(*id));
+    let recovery = std::iter::once(GroupChange::Recover(0).at(0));
     let joins = (0..random.random_range(0..=2)).map(|_| GroupChange::Join.at(0).after(1));
-    model.changes = Changes::of(Vec::from_iter(recoveries.chain(joins)).leak());
-    survivors.len()
+    model.changes = Changes::of(Vec::from_iter(recovery.chain(joins)).leak());
 }
 
 impl Walk {
@@ -175,14 +172,15 @@ impl Walk {
             add_absences(&mut model, &mut random);
             model.changes.outvoted = seed.is_multiple_of(3).then_some(0);
         }
-        let survivors = (mix == Mix::Recovery).then(|| add_recovery(&mut model, &mut random));
+        if mix == Mix::Recovery {
+            add_recovery(&mut model, &mut random);
+        }
         if model.copies > 1 || random.random() {
             let homes = (0..3).map(|_| random.random_range(0..model.replicas)).collect::<Vec<_>>();
             model.replica_choice = ReplicaChoice::Home(homes.leak());
         }
-        // Trials multiply the cost of a run. An outvoted member would keep its deputies in the trial of a
-        // recovery, which removes them.
-        if seed.is_multiple_of(5) && model.changes.outvoted.is_none() {
+        // Trials multiply the cost of a run.
+        if seed.is_multiple_of(5) {
             model.trials = Trials::OfSteps;
         }
         let system = System::new(&model, variant);
@@ -195,7 +193,7 @@ impl Walk {
             locals,
             in_flight: Vec::new(),
             verdict: Evaluation::NOTHING,
-            has_commands: survivors.is_none(),
+            has_commands: mix != Mix::Recovery,
             story,
         };
         for (node, start) in starts.into_iter().enumerate() {
@@ -208,8 +206,8 @@ impl Walk {
             }
         }
         walk.take_random_steps(&[]);
-        if let Some(survivors) = survivors {
-            walk.lose(&Vec::from_iter(survivors..usize::from(model.replicas)));
+        if mix == Mix::Recovery {
+            walk.lose(&Vec::from_iter(1..usize::from(model.replicas)));
         }
         walk.continue_fairly();
         walk
@@ -348,8 +346,8 @@ impl Walk {
 
     fn deliver(&mut self, node: usize, envelope: &Envelope<Message>) -> bool {
         let Envelope { src, message, .. } = envelope;
-        // The survivors can decide a lost update again. A second reply then takes the session past the gap,
-        // and hides its other lost updates: see `docs/members.md#lost-majority`.
+        // The survivor can decide a lost update again, and a second reply would take the session past the gap.
+        // A deployed session checks its timeline first, but the client of a model has none.
         if let (Mix::Recovery, NodeState::Client(client), Message::UpdateReply { id, .. }) =
             (self.mix, &self.locals[node], message)
             && !client.state.in_flight.contains_key(&id.serial.number)
@@ -461,17 +459,6 @@ fn random_changes_find_their_seeded_bugs() {
     ];
 
     assert_found(Mix::Changes, &bugs);
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn random_recoveries_find_their_seeded_bugs() {
-    let bugs = [
-        ("votes for a recovery that loses its own ordered update", "gossip terminates"),
-        ("lets the survivors complete any proposal", "timestamps are unique"),
-    ];
-
-    assert_found(Mix::Recovery, &bugs);
 }
 
 /// Asserts that each seeded bug violates its property in some walk.

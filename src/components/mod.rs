@@ -6,13 +6,11 @@
 mod executed;
 mod pacing;
 mod pending;
-mod retired;
 mod update_log;
 mod value;
 
 pub use executed::ExecutedOperations;
 pub(crate) use pacing::take_in_turns;
 pub use pacing::{GossipWindow, Pacing};
-pub(crate) use retired::RetiredEntries;
 pub use update_log::{GAPS_MAX, UpdateLog};
 pub use value::Value;

@@ -142,11 +142,6 @@ impl<S: Service> UpdateLog<S> {
         }
     }
 
-    /// Empties the index of missing dependencies, after all records were applied without waiting for them.
-    pub(crate) fn clear_index(&mut self) {
-        self.pending = Pending::default();
-    }
-
     /// Returns whether a record of this update is blocked.
     pub fn has_blocked(&self, id: RequestId) -> bool {
         self.pending.has(id)

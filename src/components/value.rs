@@ -5,7 +5,7 @@
 //! is not applied. So a replica also holds back each record that would make its value timestamp cover a
 //! failed one.
 
-use super::{RetiredEntries, UpdateLog, pending::NEVER};
+use super::{UpdateLog, pending::NEVER};
 use crate::{AppliedUpdate, Interruption, LogRecord, RecordKey, Service, ServicePanic, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{panic::resume_unwind, sync::Arc};
@@ -15,8 +15,6 @@ use std::{panic::resume_unwind, sync::Arc};
 pub struct Value<V> {
     /// The data. Snapshots rely on the name of this field, and on its being the first.
     pub data: V,
-    /// The entries of larger clusters from which this one was restored. Only the service sees them.
-    pub(crate) retired: RetiredEntries,
     /// The calls of the service that have panicked in this process, and are not repeated.
     #[serde(skip)]
     pub(crate) failures: Vec<Interruption>,
@@ -25,7 +23,7 @@ pub struct Value<V> {
 impl<V> Value<V> {
     /// Returns the same value with other data.
     pub(crate) fn with_data<W>(&self, data: W) -> Value<W> {
-        Value { data, retired: self.retired.clone(), failures: self.failures.clone() }
+        Value { data, failures: self.failures.clone() }
     }
 }
 
@@ -54,9 +52,7 @@ impl<S: Service> Value<S> {
             return;
         }
         let crate::Update { id, time_ms, ref op, ref prev, .. } = record.update;
-        let prev = self.retired.translate(prev);
-        let ts = self.retired.translate(&record.ts);
-        let update = AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms };
+        let update = AppliedUpdate { op, id, prev, ts: &record.ts, time_ms };
         if let Err(panic) = ServicePanic::catch(name, op, || method(&mut self.data, update)) {
             resume_unwind(Box::new(Interruption { record: Some((record.key(), id)), panic }));
         }
@@ -74,7 +70,6 @@ impl<S: Service> Value<S> {
     /// Tells the service of the updates that have left the log and are applied here. Panics as
     /// [`Value::apply`] does.
     pub fn settle(&mut self, settled: &Timestamp) {
-        let settled = &*self.retired.translate(settled);
         if self.failed_settling().is_none()
             && let Err(panic) =
                 ServicePanic::catch("settled", settled, || self.data.settled(settled))

@@ -10,10 +10,7 @@
 //! one, and the law of the service makes the results equal.
 
 use super::Replica;
-use crate::{
-    AppliedUpdate, LogRecord, ProcessedRecord, Rules, Service, Timestamp,
-    components::RetiredEntries,
-};
+use crate::{AppliedUpdate, LogRecord, ProcessedRecord, Rules, Service, Timestamp};
 use std::collections::BTreeSet;
 
 /// A clone of the value of a replica, and the records that the replica has processed since.
@@ -24,7 +21,6 @@ use std::collections::BTreeSet;
 pub struct Capture<S: Service> {
     value: S,
     value_ts: Timestamp,
-    retired: RetiredEntries,
     /// In the order in which the replica has processed them.
     later: Vec<ProcessedRecord<S>>,
     later_bytes: usize,
@@ -47,7 +43,6 @@ impl<S: Service> Capture<S> {
         Self {
             value: replica.value().clone(),
             value_ts: replica.value_ts().clone(),
-            retired: replica.causal.value.retired.clone(),
             later: Vec::new(),
             later_bytes: 0,
         }
@@ -77,14 +72,13 @@ impl<S: Service> Capture<S> {
         }
     }
 
-    /// Returns the value at a target that is [reached](Reach::Reached), and the target as the service sees
-    /// it.
+    /// Returns the value at a target that is [reached](Reach::Reached).
     ///
     /// # Panics
     ///
     /// If the service panics.
-    pub fn value_at(self, rules: &Rules, target: &Timestamp) -> (S, Timestamp) {
-        let Self { mut value, retired, later, .. } = self;
+    pub fn value_at(self, rules: &Rules, target: &Timestamp) -> S {
+        let Self { mut value, later, .. } = self;
         // The updates whose first record is beyond the target.
         let mut skipped = BTreeSet::new();
         for ProcessedRecord { record, is_first } in later {
@@ -97,16 +91,15 @@ impl<S: Service> Capture<S> {
             if record.is_void {
                 continue;
             }
-            let prev = retired.translate(&record.update.prev);
-            let ts = retired.translate(&record.ts);
+            let prev = &record.update.prev;
             let time_ms = record.update.time_ms;
-            let update = AppliedUpdate { op: &record.update.op, id, prev: &prev, ts: &ts, time_ms };
+            let update = AppliedUpdate { op: &record.update.op, id, prev, ts: &record.ts, time_ms };
             if is_fresh {
                 value.apply(update);
             } else {
                 value.merge_duplicate(update);
             }
         }
-        (value, retired.translate(target).into_owned())
+        value
     }
 }

@@ -15,7 +15,6 @@ impl<S: Service, V> Replica<S, V> {
                 executed: self.causal.executed.clone(),
                 everywhere: self.causal.everywhere.clone(),
             },
-            restores: self.restores.clone(),
             history: self.history.clone(),
             membership_state: self.membership_state.clone(),
             votes: self.votes.clone(),
@@ -44,17 +43,16 @@ impl<S: Service> Replica<S> {
     ) -> Replica<New> {
         let map = move |update: &Update<S>| op(update.op.clone());
         let accepted = self.votes.accepted.as_ref().map(|proposal| proposal.map(map));
-        let Value { data, retired, failures } = self.causal.value;
+        let Value { data, failures } = self.causal.value;
         Replica {
             causal: causal::Replica {
-                value: Value { data: value(data), retired, failures },
+                value: Value { data: value(data), failures },
                 value_ts: self.causal.value_ts,
                 log: self.causal.log.map(map),
                 replica_ts: self.causal.replica_ts,
                 executed: self.causal.executed.migrated(op),
                 everywhere: self.causal.everywhere,
             },
-            restores: self.restores,
             history: self.history,
             membership_state: self.membership_state,
             votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
@@ -67,9 +65,8 @@ impl<S: Service> Replica<S> {
         let entries = usize::from(MEMBERS_MAX);
         let causal::Replica { value_ts, log, replica_ts, everywhere, .. } = &self.causal;
         let own = [value_ts, replica_ts, log.discarded(), everywhere];
-        let kept = self.restores.iter().map(|restore| &restore.kept);
         let mut accepted = self.votes.accepted.iter().flat_map(|proposal| &proposal.records);
-        own.into_iter().chain(kept).all(|ts| ts.len() <= entries)
+        own.into_iter().all(|ts| ts.len() <= entries)
             && accepted.all(|r| r.origin == ReplicaId::SEQUENCER && r.ts.len() <= entries)
             && self.membership_state.is_sound(replica_ts)
             && replica_ts.covers(value_ts)

@@ -2,7 +2,7 @@
 //!
 //! No handler reads or changes this evidence. The host in `chinwag-node` does.
 
-use crate::{RecordKey, Table};
+use crate::{RecordKey, ReplicaId, Table};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
@@ -49,6 +49,8 @@ pub struct ClusterHistory {
     pub digests: Vec<u64>,
     /// For each record that is not discarded, the digest of all earlier records of its origin.
     pub earlier_digests: Table<RecordKey, u64>,
+    /// The majority that an audit has found to agree on another value than this one. Otherwise empty.
+    pub outvoted_by: Vec<ReplicaId>,
 }
 
 impl PartialEq for ClusterHistory {

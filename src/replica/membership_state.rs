@@ -4,7 +4,7 @@
 use super::Replica;
 use crate::{
     Gap, Group, GroupCommand, MemberEpoch, Period, ProcessedRecord, ReplicaId, Rules, Service,
-    Timestamp, View, Votes, causal,
+    Timeline, Timelines, Timestamp, View, Votes, causal,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -17,25 +17,13 @@ pub(super) struct MembershipState {
     generation: u32,
     /// The request of this member to leave. It records no updates while the request can take effect.
     leave: Option<Arc<GroupCommand>>,
-    /// The period until the first group record. A restored cluster continues with that of its backup, so that
-    /// expired requests stay expired.
-    first_period: Period,
 }
 
 impl MembershipState {
-    /// Returns the state of a founding member of a cluster that is restored from this replica.
-    pub fn restored(&self) -> Self {
-        Self { first_period: self.period(), ..Self::default() }
-    }
-
     /// Takes over the place of the member that continues with this copy.
     pub fn take_place_of(&mut self, member: &Self) {
         self.generation = member.generation;
         self.leave.clone_from(&member.leave);
-    }
-
-    fn period(&self) -> Period {
-        self.group.as_ref().map_or(self.first_period, |group| group.period)
     }
 
     pub fn is_sound(&self, replica_ts: &Timestamp) -> bool {
@@ -54,9 +42,22 @@ impl<S: Service> Replica<S> {
         self.group().map_or(0, |group| group.epoch)
     }
 
+    /// Returns the timeline of the newest group record.
+    pub fn timeline(&self) -> Timeline {
+        self.group().map_or(Timeline::FIRST, |group| group.timeline())
+    }
+
+    /// Returns whether the timeline of this replica continues the records that `ts` counts in `timeline`.
+    pub fn keeps(&self, timeline: Timeline, ts: &Timestamp) -> bool {
+        match self.group() {
+            Some(group) => group.timelines.keeps(timeline, ts),
+            None => Timelines::default().keeps(timeline, ts),
+        }
+    }
+
     /// Returns the newest period that the replica knows.
     pub fn period(&self) -> Period {
-        self.membership_state.period()
+        self.group().map_or(0, |group| group.period)
     }
 
     /// Returns the period around which the member with this entry records updates. For a reader, this is the
@@ -68,10 +69,14 @@ impl<S: Service> Replica<S> {
 
     /// Returns the epoch, and the member that this replica is.
     pub fn member_epoch(&self) -> MemberEpoch {
-        MemberEpoch { epoch: self.epoch(), generation: self.membership_state.generation }
+        MemberEpoch {
+            timeline: self.timeline(),
+            epoch: self.epoch(),
+            generation: self.membership_state.generation,
+        }
     }
 
-    /// Returns the request of this member to leave, if it has taken effect or still can.
+    /// Returns the request of this member to leave or to hand over, if it has taken effect or still can.
     pub fn leave(&self) -> Option<&GroupCommand> {
         self.membership_state.leave.as_deref()
     }
@@ -81,8 +86,8 @@ impl<S: Service> Replica<S> {
         &self.causal.log.gaps
     }
 
-    /// Returns whether a timestamp counts an update that was lost with a member.
-    pub fn has_lost_with_member(&self, ts: &Timestamp) -> bool {
+    /// Returns whether a timestamp counts an update that was lost with a member, or with an earlier timeline.
+    pub fn has_lost(&self, ts: &Timestamp) -> bool {
         self.gaps().iter().any(|gap| gap.has_lost(ts))
             || self.group().is_some_and(|group| group.has_lost_entry(ts))
     }
@@ -94,11 +99,27 @@ impl<S: Service> Replica<S> {
         gap: Gap,
         processed: &mut Vec<ProcessedRecord<S>>,
     ) {
+        self.causal.replica_ts.set(gap.origin, gap.end);
+        self.causal.log.skip(gap);
+        let end = rules.value_after_gap(self.value_ts().get(gap.origin), gap.end);
+        self.skip_in_value(gap.origin, end, processed);
+    }
+
+    /// Raises one entry of the value timestamp, unless it would then cover a record on which the service has
+    /// panicked. [`Replica::resume`] tries again.
+    pub(super) fn skip_in_value(
+        &mut self,
+        origin: ReplicaId,
+        end: u64,
+        processed: &mut Vec<ProcessedRecord<S>>,
+    ) {
+        let before = self.value_ts().clone();
+        let skipped = before.with(origin, end);
+        if self.is_held_back(&skipped) {
+            return;
+        }
         let causal = &mut self.causal;
-        causal.replica_ts.set(gap.origin, gap.end);
-        causal.log.skip(gap);
-        let before = causal.value_ts.clone();
-        causal.value_ts.set(gap.origin, rules.value_after_gap(before.get(gap.origin), gap.end));
+        causal.value_ts.merge(&skipped);
         let woken = causal.log.wake(&before, &causal.value_ts);
         causal.apply_stable(woken, processed);
     }
@@ -165,7 +186,7 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the replica's own timestamps for writing.
-    pub(super) fn timestamps(&mut self) -> [&mut Timestamp; 4] {
+    fn timestamps(&mut self) -> [&mut Timestamp; 4] {
         let causal::Replica { value_ts, replica_ts, log, everywhere, .. } = &mut self.causal;
         [value_ts, replica_ts, &mut log.discarded, everywhere]
     }

@@ -6,7 +6,7 @@
 //! | join | a reader catches up; a group record; the reader catches up again, and becomes the member |
 //! | leave | the member stops recording; a group record whose cut has all of its records |
 //! | remove as lost | a group record; all members confirm it; a second record closes the entry |
-//! | recover | the same, but the first record removes a majority, and all survivors vote for it |
+//! | recover | the other survivors stop recording; one begins a timeline (`timelines.rs`); they join it |
 //! | renew | a group record with the same members |
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
@@ -24,7 +24,7 @@ pub enum Relation {
     Member,
     /// The sender is no member, but has a newer group. It may be the only source of that group.
     Newer,
-    /// The sender was removed.
+    /// The sender was removed, or belongs to another timeline.
     Removed,
 }
 
@@ -46,10 +46,7 @@ impl ReplicaManager {
                 Cow::Owned(group)
             }
             Some(group) => Cow::Borrowed(group),
-            None => {
-                let founding = Group::founding(self.membership, &self.addresses);
-                Cow::Owned(founding.beginning_in(replica.period()))
-            }
+            None => Cow::Owned(Group::founding(self.membership, &self.addresses)),
         }
     }
 
@@ -65,7 +62,9 @@ impl ReplicaManager {
             Some(group) => group.name_of(from) == Some(name),
             None => self.membership.is_member(from) && name.generation == 0,
         };
-        if is_member {
+        if !self.rules.shares_timeline(replica.timeline(), member_epoch.timeline) {
+            Relation::Removed
+        } else if is_member {
             Relation::Member
         } else if member_epoch.epoch > replica.epoch() {
             Relation::Newer
@@ -125,23 +124,18 @@ impl ReplicaManager {
         mut command: GroupCommand,
         fx: &mut Effects<S>,
     ) {
-        let is_foreign = from != self.id && Self::survivors(state).is_some();
-        if is_foreign || self.group(&state.replica).objection(self.rules, &command).is_some() {
+        if self.group(&state.replica).objection(self.rules, &command).is_some() {
             return;
         }
         match &mut command.action {
             GroupAction::Leave { id, .. } if *id != from => return,
-            GroupAction::Recover { survivors, .. }
-                if from != self.id || !survivors.contains(&from) =>
-            {
-                return;
-            }
+            GroupAction::Recover { .. } if from != self.id => return,
+            GroupAction::Recover { timeline } => return self.recover(state, *timeline, fx),
             GroupAction::Leave { replica_ts, .. } if from == self.id => {
                 *replica_ts = self.rules.handed_over(state.replica.replica_ts(), self.id);
-                if state.replica.leave().is_none() {
-                    self.commit(state, Change::Leave { command: Arc::new(command) }, fx);
-                }
+                self.stop_recording(state, command, fx);
             }
+            GroupAction::HandOver if from == self.id => self.stop_recording(state, command, fx),
             GroupAction::Leave { replica_ts, .. } => {
                 if !state.replica.replica_ts().covers(replica_ts) {
                     self.pull_from(state, from, fx);
@@ -152,25 +146,16 @@ impl ReplicaManager {
             GroupAction::Renew { .. } if Self::keeps_change(state) => return,
             GroupAction::Join { .. }
             | GroupAction::RemoveLost { .. }
-            | GroupAction::Recover { .. }
+            | GroupAction::HandOver
             | GroupAction::Renew { .. } => {
                 state.sequencer.command = Some(Arc::new(command));
             }
         }
         let view = state.replica.votes().view;
-        let recovers = Self::survivors(state).is_some();
         match state.sequencer.phase {
-            Phase::Leader { .. } if recovers && self.needs_majority(state) => {
-                self.start_view(state, fx)
-            }
-            // The votes that this replica has can suffice now.
-            Phase::Leader { .. } | Phase::Candidate { .. } if recovers => {
-                self.choose_if_accepted(state, fx);
-                self.continue_ordering(state, fx);
-            }
             Phase::Leader { .. } => self.propose_next(state, fx),
             Phase::Candidate { .. } => {}
-            Phase::Follower if recovers || !view.has_leader() || view.leader == self.id => {
+            Phase::Follower if !view.has_leader() || view.leader == self.id => {
                 self.start_view(state, fx);
             }
             Phase::Follower if from == self.id => self.forward_command(state, view.leader, fx),
@@ -189,14 +174,14 @@ impl ReplicaManager {
         }
     }
 
-    /// Returns the survivors, while this replica carries out a recovery.
-    pub(super) fn survivors<S: Service>(state: &ManagerState<S>) -> Option<&[ReplicaId]> {
-        match &state.sequencer.command.as_ref()?.action {
-            GroupAction::Recover { survivors, .. } => Some(survivors),
-            GroupAction::Join { .. }
-            | GroupAction::Leave { .. }
-            | GroupAction::RemoveLost { .. }
-            | GroupAction::Renew { .. } => None,
+    fn stop_recording<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        command: GroupCommand,
+        fx: &mut Effects<S>,
+    ) {
+        if state.replica.leave().is_none() {
+            self.commit(state, Change::Leave { command: Arc::new(command) }, fx);
         }
     }
 
@@ -217,13 +202,12 @@ impl ReplicaManager {
                 GroupAction::Join { .. }
                 | GroupAction::RemoveLost { .. }
                 | GroupAction::Recover { .. }
+                | GroupAction::HandOver
                 | GroupAction::Renew { .. } => true,
             };
             has_records && self.group(replica).objection(self.rules, command).is_none()
         };
-        // The survivors may choose no other group than that of their recovery.
-        let leave = if Self::survivors(state).is_none() { replica.leave() } else { None };
-        leave.into_iter().chain(state.sequencer.command.as_deref()).find(is_ready)
+        replica.leave().into_iter().chain(state.sequencer.command.as_deref()).find(is_ready)
     }
 
     /// Returns the members whose confirmation of the newest group record this replica has not got.
@@ -276,14 +260,12 @@ impl ReplicaManager {
         let cut = || replica.replica_ts().clone();
         let after = |action| {
             let has_confirmed = |member| self.has_confirmed(state, member);
-            self.group(replica).after(self.rules, action, cut(), replica.timeline(), has_confirmed)
+            self.group(replica).after(self.rules, action, cut(), has_confirmed)
         };
         let renewal = GroupAction::Renew { epoch: replica.epoch(), ends_period: false };
         let command = self.ready_command(state);
         let next = match command {
-            _ if self.may_close(state) && Self::survivors(state).is_none() => {
-                self.group(replica).closed(self.rules, cut())
-            }
+            _ if self.may_close(state) => self.group(replica).closed(self.rules, cut()),
             Some(command) => after(&command.action),
             None if self.may_move(state) => after(&renewal),
             None => return false,
@@ -309,6 +291,19 @@ impl ReplicaManager {
     pub(crate) fn group_report<S: Service>(replica: &Replica<S>, known: u64) -> GroupReport {
         let record = replica.group().filter(|group| known < group.epoch).cloned();
         GroupReport { sender: replica.member_epoch(), record, trimmed: replica.trimmed().cloned() }
+    }
+
+    /// Enters a chosen group whose cut this replica holds, and continues the work that has waited for it.
+    pub(super) fn follow_chosen<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        group: &Arc<Group>,
+        fx: &mut Effects<S>,
+    ) {
+        self.pass_gaps(state, group, fx);
+        self.enter(state, group, fx);
+        self.collect_and_answer(state, fx);
+        self.continue_ordering(state, fx);
     }
 
     /// Passes the gaps of a chosen group that the log has reached. Returns whether there were any.
@@ -374,8 +369,7 @@ impl ReplicaManager {
     fn refuse_lost_queries<S: Service>(state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let replica = &state.replica;
         let waiting = &mut state.causal.waiting;
-        for (id, _) in waiting.extract_if(.., |_, query| replica.has_lost_with_member(&query.prev))
-        {
+        for (id, _) in waiting.extract_if(.., |_, query| replica.has_lost(&query.prev)) {
             fx.refuse(id, Refusal::Restored);
         }
     }

@@ -11,6 +11,7 @@ mod gossip;
 mod positions;
 mod sequencer;
 mod ticks;
+mod timelines;
 
 pub use changes::Relation;
 pub use ticks::{TICK_INTERVAL_MS, TICK_MS_MAX};
@@ -221,7 +222,7 @@ impl ReplicaManager {
 
     /// Returns the reason to refuse a new update, if there is one.
     fn refusal<S: Service>(&self, replica: &Replica<S>, update: &Update<S>) -> Option<Refusal> {
-        if replica.has_lost_with_member(&update.prev) {
+        if replica.has_lost(&update.prev) {
             return Some(Refusal::Restored);
         }
         if validate::<S>(&update.op).is_err() {
@@ -273,7 +274,7 @@ impl ReplicaManager {
     ) {
         let replica = &state.replica;
         let waiting = &mut state.causal.waiting;
-        if replica.has_lost_with_member(&query.prev) {
+        if replica.has_lost(&query.prev) {
             return fx.refuse(id, Refusal::Restored);
         }
         if !replica.value_ts().covers(&query.prev) {

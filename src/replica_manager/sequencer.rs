@@ -23,29 +23,6 @@ impl ReplicaManager {
         self.rules.is_majority(answers, self.peers(&state.replica).count() + 1)
     }
 
-    /// Whether the answers in the present phase suffice: those of a majority, or of all survivors for their
-    /// recovery.
-    fn has_quorum<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        let has_answered = |peer: &ReplicaId| match &state.sequencer.phase {
-            Phase::Candidate { joined } => joined.contains_key(peer),
-            Phase::Leader { accepted_by, .. } => *peer == self.id || accepted_by.contains(peer),
-            Phase::Follower => false,
-        };
-        let silent =
-            |survivors: &[ReplicaId]| survivors.iter().filter(|id| !has_answered(id)).count();
-        let is_unanimous =
-            Self::survivors(state).is_some_and(|all| self.rules.is_unanimous(silent(all)));
-        self.has_majority(state) || is_unanimous && !self.needs_majority(state)
-    }
-
-    /// Whether the leader has a proposal that the survivors cannot choose by themselves.
-    pub(super) fn needs_majority<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        let Phase::Leader { proposal: Some(own), .. } = &state.sequencer.phase else {
-            return false;
-        };
-        !self.rules.survivors_may_choose(own.is_recovery())
-    }
-
     pub(super) fn to_voters<S: Service>(
         &self,
         replica: &Replica<S>,
@@ -103,7 +80,7 @@ impl ReplicaManager {
         update: &Update<S>,
     ) -> bool {
         replica.value_ts().covers(&update.prev)
-            && !replica.has_lost_with_member(&update.prev)
+            && !replica.has_lost(&update.prev)
             && !self.has_expired(replica, update)
             && !self.rules.has_position(replica.known(update.id))
     }
@@ -200,11 +177,11 @@ impl ReplicaManager {
     }
 
     /// Returns the member that should lead in the place of this one, whose wrong value would decide for all.
-    /// The deputies take turns, because one can be absent. A recovery has none, because only this replica
-    /// knows its survivors.
+    /// The deputies take turns, because one can be absent. A recovery can have removed them.
     pub(super) fn deputy<S: Service>(&self, state: &ManagerState<S>) -> Option<ReplicaId> {
         let turn = state.replica.votes().view.round.checked_rem(self.deputies.len() as u64)?;
-        Self::survivors(state).is_none().then(|| self.deputies[turn as usize])
+        let deputy = self.deputies[turn as usize];
+        self.members(&state.replica).is_member(deputy).then_some(deputy)
     }
 
     fn on_new_view<S: Service>(
@@ -266,16 +243,10 @@ impl ReplicaManager {
     /// An earlier leader may have told a client that this proposal is chosen.
     fn lead_if_joined<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let Phase::Candidate { joined } = &state.sequencer.phase else { return };
-        if !self.has_quorum(state) {
+        if !self.has_majority(state) {
             return;
         }
         let accepted = joined.iter().filter_map(|(peer, last)| Some((*peer, last.as_ref()?)));
-        // The gap of a recovery covers the position of any other proposal.
-        let has_majority = self.has_majority(state);
-        let accepted = accepted.filter(|(_, last)| {
-            self.fits(&state.replica, last)
-                && (has_majority || self.rules.survivors_may_choose(last.is_recovery()))
-        });
         let newest = accepted.reduce(|one, other| {
             let is_newer = self.rules.is_newer(other.1.ballot, one.1.ballot);
             if is_newer { other } else { one }
@@ -348,9 +319,6 @@ impl ReplicaManager {
             }
             return;
         }
-        if !self.fits(&state.replica, &proposal) {
-            return;
-        }
         // A majority must hold the dependencies, or the update could never be applied after the loss of the
         // leader.
         let replica_ts = state.replica.replica_ts();
@@ -373,7 +341,7 @@ impl ReplicaManager {
         state: &mut ManagerState<S>,
         fx: &mut Effects<S>,
     ) {
-        if !self.rules.is_chosen(self.has_quorum(state)) || self.is_outdated(state) {
+        if !self.rules.is_chosen(self.has_majority(state)) {
             return;
         }
         let Phase::Leader { proposal, .. } = &mut state.sequencer.phase else { return };
@@ -386,29 +354,11 @@ impl ReplicaManager {
         self.record_chosen(state, fx);
     }
 
-    /// Returns whether this replica may vote for a proposal, as far as its gaps are concerned.
-    fn fits<S: Service>(&self, replica: &Replica<S>, proposal: &Proposal<S>) -> bool {
-        let holds_lost =
-            proposal.group.as_ref().is_some_and(|group| group.excludes(replica.replica_ts()));
-        self.rules.may_vote_for_gaps(holds_lost)
-    }
-
-    /// Returns whether the leader has proposed a recovery, and has received further ordered updates since.
-    fn is_outdated<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        let Phase::Leader { proposal: Some(own), .. } = &state.sequencer.phase else {
-            return false;
-        };
-        !self.fits(&state.replica, own)
-    }
-
     /// Adds the accepted proposal to the log, because it is chosen.
     fn record_chosen<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let accepted = state.replica.votes().accepted.as_ref();
         if let Some(group) = accepted.and_then(|proposal| proposal.group.clone()) {
-            self.pass_gaps(state, &group, fx);
-            self.enter(state, &group, fx);
-            self.collect_and_answer(state, fx);
-            return self.continue_ordering(state, fx);
+            return self.follow_chosen(state, &group, fx);
         }
         let replica_ts = state.replica.replica_ts();
         let accepted = state.replica.votes().accepted.iter().flat_map(|last| &last.records);
@@ -437,7 +387,7 @@ impl ReplicaManager {
         state.sequencer.requests.retain(|id, request| {
             if replica.causal.is_new(*id) {
                 // The timestamp of a position would cover the gap, and hide the loss from the session.
-                let is_orphan = replica.has_lost_with_member(&request.update.prev);
+                let is_orphan = replica.has_lost(&request.update.prev);
                 if is_orphan && request.replies {
                     fx.refuse(*id, Refusal::Restored);
                 }
@@ -511,7 +461,6 @@ impl ReplicaManager {
                     return;
                 }
             }
-            Phase::Leader { .. } if self.is_outdated(state) => return self.start_view(state, fx),
             Phase::Candidate { joined } => {
                 let silent = self.peers(replica).filter(|peer| !joined.contains_key(peer));
                 for peer in silent {
@@ -535,7 +484,7 @@ impl ReplicaManager {
     /// A candidate with a majority waits only for the dependencies of a reported proposal. The voters that
     /// hold them may have failed since, so they must answer again. Any other majority is just as safe.
     fn drop_unusable_answers<S: Service>(&self, state: &mut ManagerState<S>) {
-        if !self.has_quorum(state) {
+        if !self.has_majority(state) {
             return;
         }
         let Phase::Candidate { joined } = &mut state.sequencer.phase else { return };

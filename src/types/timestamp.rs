@@ -209,11 +209,6 @@ impl Timestamp {
         self.0.cmp(&other.0)
     }
 
-    /// Returns a copy with these entries before its own.
-    pub(crate) fn prefixed(&self, entries: impl Iterator<Item = u64>) -> Self {
-        Self(entries.chain(self.0.iter().copied()).collect())
-    }
-
     /// Pairs the entries of two timestamps, with zero for a missing one, and the ordered updates last.
     #[cold]
     fn padded_pairs<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (u64, u64)> + 'a {

@@ -233,7 +233,11 @@ fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> G
         log.remove(below(g, log.len() as u64) as usize);
     }
     // Few senders have the name of no member.
-    let sender = MemberEpoch { epoch: 0, generation: u32::from(below(g, 6) == 0) };
+    let sender = MemberEpoch {
+        timeline: Default::default(),
+        epoch: 0,
+        generation: u32::from(below(g, 6) == 0),
+    };
     let group = GroupReport { sender, record: None, trimmed: None };
     Gossip { log, ts, complete: bool::arbitrary(g), asks: bool::arbitrary(g), table, group }
 }

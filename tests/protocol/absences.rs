@@ -171,15 +171,6 @@ fn log(
 
 // ---- copies ----
 
-#[test]
-fn copy_of_another_restore_is_refused() {
-    let members = Members::three(Variant::CORRECT);
-
-    let restored = members.replica(0).restored(3, true, (7, 1_000));
-
-    assert_eq!(members.install(&restored), Err(CopyRefusal::OtherHistory));
-}
-
 /// camunda/camunda#6092: a late copy must not take a record from its receiver.
 #[test]
 fn copy_without_a_discarded_record_is_refused() {
@@ -338,23 +329,6 @@ fn late_forwarded_update_gets_no_second_position() {
         [Variant::CORRECT, Variant::with_bug("orders expired updates")].map(positions),
         [1, 2]
     );
-}
-
-#[test]
-fn restored_cluster_keeps_its_period() {
-    let mut old = Members::three(Variant::CORRECT);
-    old.deposit(&[0], 0);
-    old.end_periods(ALL, 4);
-    let mut saved = old.replica(0).restored(3, true, (7, 1_000));
-    saved.agree(1_000, true);
-    let mut new = Members::start(3, Variant::CORRECT, &saved);
-
-    let (_, reply) = new.handle(1, from_client(deposit(0))).remove(0);
-    new.end_period(ALL);
-
-    let reason = Refusal::OutsideWindow { period: 4 };
-    assert_eq!(reply, Message::Refused { id: deposit(0).id, reason });
-    assert_eq!([0, 1, 2].map(|id| new.replica(0).period_of(rm(id))), [5; 3]);
 }
 
 #[test]

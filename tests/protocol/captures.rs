@@ -146,8 +146,8 @@ fn compare(seed: u64, rules: &'static Rules) -> Option<usize> {
                 let capture = cluster.hook.0.entry(*id).or_insert_with(|| Capture::of(replica));
                 let reach = capture.reach(rules, replica, &target);
                 if reach == Reach::Reached {
-                    let (value, applied) = capture.clone().value_at(rules, &target);
-                    digests.push(ValueDigest::of(&value, &applied).unwrap());
+                    let value = capture.clone().value_at(rules, &target);
+                    digests.push(ValueDigest::of(&value, &target).unwrap());
                 }
                 reach == Reach::NotYet
             });
@@ -204,7 +204,7 @@ fn value_after(
     replica.commit_noting(rules, change, &mut processed);
     capture.note(&processed);
     match capture.reach(rules, &replica, &target) {
-        Reach::Reached => Ok(capture.value_at(rules, &target).0),
+        Reach::Reached => Ok(capture.value_at(rules, &target)),
         other => Err(other),
     }
 }
@@ -244,26 +244,4 @@ fn target_with_a_lost_update_is_refused() {
         .map(|rules| value_after(Replica::empty(2), &change, rules, ts([1, 0])));
 
     assert_eq!(values, [Err(Reach::Never), Ok(Counter::default())]);
-}
-
-#[test]
-fn capture_gives_the_service_its_retired_entries() {
-    let mut replica = Replica::<Mixed>::empty(3).restored(2, true, (1, 100));
-    let mut capture = Capture::of(&replica);
-    let prev = replica.value_ts().clone();
-    let target = prev.with(rm(0), 101);
-    let id = record().update.id;
-    let update =
-        Update { id, period: 0, acknowledged: id.serial, prev, op: Mixed::op(0), time_ms: 0 };
-    let records = vec![Arc::new(LogRecord::new(rm(0), target.clone(), update))];
-
-    let mut processed = Vec::new();
-    let change = Change::Log { replica_ts: target.clone(), records };
-    replica.commit_noting(&STANDARD, &change, &mut processed);
-    capture.note(&processed);
-
-    assert_eq!(
-        capture.value_at(&STANDARD, &target),
-        (replica.value().clone(), replica.applied_ts())
-    );
 }

@@ -6,8 +6,8 @@ use chinwag_proto::{
     Change, ChangeRefusal, ClientId, Destination, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip,
     Group, GroupAction, GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState,
     Member, MemberName, MemberState, Membership, Message, Refusal, Replica, ReplicaId,
-    ReplicaManager, RequestId, Rules, Sender, Sequencing, Serial, Timestamp, Update, UpdateLabel,
-    rules::STANDARD,
+    ReplicaManager, RequestId, Rules, Sender, Sequencing, Serial, Timeline, Timestamp, Update,
+    UpdateLabel, rules::STANDARD,
 };
 use chinwag_services::{BankAccount, BankOp};
 use std::sync::Arc;
@@ -96,18 +96,6 @@ fn table_of_an_earlier_epoch_says_nothing_about_a_new_member() {
     );
 }
 
-#[test]
-fn recovery_loses_the_entries_that_no_survivor_knows() {
-    let mut survivor = Played::start(rm(0), 2, &STANDARD, Replica::empty(2));
-
-    survivor.submit(GroupAction::Recover { survivors: vec![rm(0)], floor: 1 << 50 });
-
-    let replica = &survivor.1.replica;
-    assert_eq!(replica.value_ts(), &ts([0, 1 << 50]).with(ReplicaId::SEQUENCER, 1 << 50));
-    let sessions = [ts([0, 1, 0]), ts([0, 0, 1]), ts([0, 0, 1 << 50]), ts([0, 1 << 50, 0])];
-    assert_eq!(sessions.map(|session| replica.has_lost(&session)), [true, true, false, false]);
-}
-
 /// A single member has no timer for gossip, which would continue a limited discard.
 #[test]
 fn gap_does_not_use_up_the_limit_of_a_discard() {
@@ -121,7 +109,7 @@ fn gap_does_not_use_up_the_limit_of_a_discard() {
     let mut survivor = Played::start(rm(1), 2, &STANDARD, saved);
     survivor.update(2, BankOp::Deposit(5));
 
-    survivor.submit(GroupAction::Recover { survivors: vec![rm(1)], floor: 0 });
+    survivor.submit(GroupAction::Recover { timeline: Timeline { start: 1 << 50, random: 0 } });
 
     assert_eq!(survivor.1.replica.log_len(), 0);
 }
@@ -164,7 +152,6 @@ fn impossible_commands_are_refused() {
 fn unwise_commands_are_refused() {
     let leave = GroupAction::Leave { id: rm(0), replica_ts: ts([0]) };
     let lost = GroupAction::RemoveLost { id: rm(2) };
-    let recover = GroupAction::Recover { survivors: vec![rm(0)], floor: 0 };
 
     for (members, answering, ack_replicas, action, expected) in [
         (3, 3, 2, &leave, None),
@@ -174,9 +161,6 @@ fn unwise_commands_are_refused() {
         (3, 3, 1, &lost, Some(ChangeRefusal::NotLost)),
         (4, 2, 1, &lost, Some(ChangeRefusal::NoMajority)),
         (2, 1, 1, &join(7), Some(ChangeRefusal::NoMajority)),
-        (2, 1, 1, &recover, None),
-        (3, 2, 1, &recover, Some(ChangeRefusal::HasMajority)),
-        (4, 2, 1, &recover, Some(ChangeRefusal::OtherSurvivors)),
     ] {
         let risk = founding(members).risk(action, ack_replicas, |id| id.0 < answering);
         assert_eq!(risk, expected, "{action:?} with {answering} of {members}");
@@ -275,8 +259,15 @@ fn waiting_query_is_refused_when_its_entry_is_lost() {
     let mut member = Played::founder_of(2);
     let query = Message::Query { id: REQUEST, prev: ts([0, 0, 1]), query: () };
     assert!(member.handle(CLIENT, query).sends.is_empty(), "rm2 is no member, so nobody is asked");
-    let recovered =
-        Group { epoch: 1, changes: 1, floor: 1_000, ..Group::founding(Membership::of(2), &[]) };
+    let recovered = Group {
+        epoch: 1,
+        changes: 1,
+        timelines: chinwag_proto::Timelines {
+            current: Timeline { start: 1_000, random: 0 },
+            earlier: Vec::new(),
+        },
+        ..Group::founding(Membership::of(2), &[])
+    };
 
     let fx = member.hear(Gossip::new(Vec::new(), ts([0, 0])), Some(&recovered));
 

@@ -261,7 +261,7 @@ fn record_that_is_applied_late_leaves_nothing_behind() {
 
 #[test]
 fn restore_applies_records_that_collection_has_passed() {
-    let restored = with_passed_records().restored(2, true, (1, 100));
+    let restored = super::restoring::restored(&with_passed_records(), 2).replica;
 
     assert_eq!(restored.value().0, [20, 10, 11]);
     assert_eq!((restored.log_len(), restored.is_sound()), (0, true));

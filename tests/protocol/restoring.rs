@@ -2,11 +2,11 @@
 
 use crate::common::*;
 use chinwag_proto::{
-    Change, ClientId, GroupAction, GroupCommand, Input, Limits, LogRecord, ManagerState,
-    Membership, Message, RESTORES_MAX, Replica, ReplicaId, ReplicaManager, RequestId, Sender,
-    Sequencing, Serial, Service, Timestamp, Update, rules::STANDARD,
+    Change, ClientId, GroupAction, GroupCommand, Input, LogRecord, ManagerState, Membership,
+    Message, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Serial, Service,
+    Timeline, Timestamp, Update, rules::STANDARD,
 };
-use chinwag_services::{OrSet, OrSetOp, Store, StoreOp, StoreQuery};
+use chinwag_services::{OrSet, Store, StoreOp, StoreQuery};
 
 const START: u64 = 1_000;
 
@@ -18,16 +18,12 @@ fn fresh<S: Service>(membership: Membership) -> ManagerState<S> {
     node(0, membership).start(Replica::empty(membership.replicas.into()), &mut Default::default())
 }
 
-fn restored<S: Service>(
-    saved: &Replica<S>,
-    membership: Membership,
-    same_cluster: bool,
-) -> ManagerState<S> {
-    let entries = membership.replicas.into();
-    let mut new = saved.restored(entries, same_cluster, (7, START));
-    new.agree(START, true);
+/// Restores a backup as rm0, with a configuration that has this number of addresses.
+pub fn restored<S: Service>(saved: &Replica<S>, founders: u16) -> ManagerState<S> {
+    let node = node(0, Membership::of(founders));
+    let new = node.restore(saved.clone(), Timeline { start: START, random: 7 }, "restored:1", 1);
     assert!(new.is_sound());
-    node(0, membership).start(new, &mut Default::default())
+    node.start(new, &mut Default::default())
 }
 
 fn update<S: Service>(of: u64, prev: Timestamp, op: S::Op) -> Update<S> {
@@ -72,7 +68,7 @@ fn door(state: &ManagerState<Store>) -> Vec<String> {
     answer.texts().into_iter().map(str::to_owned).collect()
 }
 
-/// The timestamp with which each replica of a restored cluster starts.
+/// The timestamp with which a restored cluster starts.
 fn started(entries: usize) -> Timestamp {
     let counts: Timestamp = std::iter::repeat_n(START, entries).collect();
     counts.with(ReplicaId::SEQUENCER, START)
@@ -85,27 +81,13 @@ fn restored_cluster_continues_without_reapplying_updates() {
     let open = update(1, membership.zero(), put("open"));
     let seen = send(membership, &mut old, &open);
 
-    let mut new = restored(&old.replica, membership, true);
+    let mut new = restored(&old.replica, membership.replicas);
 
     assert_eq!(new.replica.replica_ts(), &started(3));
     assert!(send(membership, &mut new, &open).entries().all(|(_, count)| count <= START));
     assert_eq!((new.replica.replica_ts(), door(&new)), (&started(3), vec!["open".into()]));
     let later = send(membership, &mut new, &update(2, seen, put("shut")));
     assert_eq!((later.get(rm(0)), door(&new)), (START + 1, vec!["shut".into()]));
-}
-
-#[test]
-fn restore_discards_a_log_of_several_steps() {
-    let membership = Membership::of(2);
-    let mut old = fresh::<Store>(membership);
-    let mut seen = membership.zero();
-    for client in 0..=Limits::STANDARD.discard_records {
-        seen = send(membership, &mut old, &update(client, seen, put("open")));
-    }
-
-    let new = old.replica.restored(2, true, (7, START));
-
-    assert_eq!((new.log_len(), new.value()), (0, old.replica.value()));
 }
 
 #[test]
@@ -117,7 +99,7 @@ fn update_with_dependencies_beyond_the_backup_takes_effect() {
     send(membership, &mut old, &update(3, seen, put("third")));
     assert_eq!((old.replica.pending_count(), door(&old)), (2, vec![]));
 
-    let mut new = restored(&old.replica, membership, true);
+    let mut new = restored(&old.replica, membership.replicas);
 
     assert_eq!((new.replica.pending_count(), new.replica.log_len()), (0, 0));
     assert_eq!(door(&new), ["third"], "the third had seen the second");
@@ -125,72 +107,12 @@ fn update_with_dependencies_beyond_the_backup_takes_effect() {
     assert_eq!(door(&new), ["third"], "it is known");
 }
 
-/// Otherwise two restores from one backup would use the same numbers.
-#[test]
-fn false_dependency_does_not_raise_the_start() {
-    let membership = Membership::of(2);
-    let mut old = fresh::<Store>(membership);
-    send(membership, &mut old, &update(1, ts([0, 9 * START]), put("blocked")));
-
-    let mut new = restored(&old.replica, membership, true);
-
-    assert_eq!(new.replica.timeline(), START);
-    send(membership, &mut new, &update(2, started(2), put("shut")));
-    assert_eq!(door(&new), ["shut"]);
-}
-
-#[test]
-fn sessions_with_updates_beyond_the_backup_are_detected() {
-    let membership = Membership::of(2);
-    let mut old = fresh::<OrSet>(membership);
-    let seen = send(membership, &mut old, &update(1, membership.zero(), OrSetOp::Add("a".into())));
-
-    let first = restored(&old.replica, membership, true);
-    let lost = |state: &ManagerState<OrSet>, seen| state.replica.has_lost(&ts(seen));
-    assert!(
-        !first.replica.has_lost(&seen)
-            && !lost(&first, [START, 0])
-            && !lost(&first, [1, START + 9])
-    );
-    assert!(lost(&first, [2, 0]) && lost(&first, [1, 1]) && lost(&first, [0, START - 1]));
-
-    // A second restore from the same backup. The updates of the first restored cluster are lost as well.
-    let again = old.replica.restored(2, true, (7, 9 * START));
-    assert!(again.has_lost(&ts([START + 1, 0])) && !again.has_lost(&seen));
-
-    // A restore from a backup of the first restored cluster. Its sessions remain valid up to the time of that
-    // backup.
-    let next = first.replica.restored(2, true, (8, 9 * START));
-    assert!(next.has_lost(&ts([2, 0])) && next.has_lost(&ts([START + 1, 0])));
-    assert!(!next.has_lost(&ts([START, START])) && !next.has_lost(&seen));
-
-    // Timestamps of another cluster have no meaning here.
-    assert!(restored(&old.replica, membership, false).replica.has_lost(&seen));
-}
-
-#[test]
-fn many_restores_are_remembered_in_bounded_space() {
-    let membership = Membership::of(2);
-    let mut replica = fresh::<OrSet>(membership).replica;
-    for n in 1..=2 * RESTORES_MAX as u64 {
-        replica = replica.restored(2, true, (n, n * START));
-        replica.agree(n * START, true);
-        assert!(
-            (1..n * START)
-                .step_by(99)
-                .all(|seq| seq % START == 0 || replica.has_lost(&ts([seq, 0])))
-        );
-        assert!(!replica.has_lost(&ts([n * START, 0])) && !replica.has_lost(&membership.zero()));
-    }
-    assert!(postcard::to_allocvec(&replica).unwrap().len() < 20 * RESTORES_MAX);
-}
-
 #[test]
 fn member_that_joins_after_a_restore_skips_the_lost_numbers() {
     let membership = Membership::of(1);
-    let mut state = restored(&fresh::<OrSet>(membership).replica, membership, true);
+    let mut state = restored(&fresh::<OrSet>(membership).replica, membership.replicas);
     let action = GroupAction::Join { address: "new:1".into(), directory: 7 };
-    let join = Message::Sequencing(Sequencing::Command(GroupCommand { changes: 0, action }));
+    let join = Message::Sequencing(Sequencing::Command(GroupCommand { changes: 1, action }));
 
     node(0, membership).handle(
         &mut state,
@@ -213,7 +135,7 @@ fn backup_starts_a_smaller_and_a_larger_cluster() {
 
     for size in [1, 2, 5] {
         let membership = Membership::of(size);
-        let mut new = restored(&old.replica, membership, false);
+        let mut new = restored(&old.replica, membership.replicas);
         assert_eq!(door(&new), ["open", "ajar"], "{size}");
         send(membership, &mut new, &update(3, membership.zero(), put("blind")));
         assert_eq!(door(&new).len(), 3, "a session that has seen nothing replaces nothing");
@@ -229,13 +151,7 @@ fn shrunk() -> ManagerState<Store> {
     let record = LogRecord::new(rm(2), written.clone(), update(1, ts([0, 0, 0]), put("open")));
     let mut old = Replica::empty(3);
     old.commit(&STANDARD, &Change::Log { replica_ts: written, records: vec![record.into()] });
-    restored(&old, Membership::of(2), false)
-}
-
-fn restored_again(state: &ManagerState<Store>, size: u16) -> ManagerState<Store> {
-    let mut new = state.replica.restored(size.into(), true, (8, 9 * START));
-    new.agree(9 * START, true);
-    node(0, Membership::of(size)).start(new, &mut Default::default())
+    restored(&old, 2)
 }
 
 /// Sends an update from a new session that has read the value.
@@ -246,7 +162,7 @@ fn send_after_reading(state: &mut ManagerState<Store>, client: u64, op: StoreOp)
 
 #[test]
 fn smaller_cluster_changes_keys_of_dropped_replicas() {
-    let after_restore = |size| restored_again(&shrunk(), size);
+    let after_restore = |size| restored(&shrunk().replica, size);
 
     for state in [shrunk(), after_restore(1), after_restore(2), after_restore(4)] {
         let mut overwritten = state.clone();
@@ -263,7 +179,7 @@ fn smaller_cluster_changes_keys_of_dropped_replicas() {
 fn write_between_two_shrinking_restores_can_be_replaced() {
     let mut first = shrunk();
     send_after_reading(&mut first, 2, put("ajar"));
-    let mut second = restored_again(&first, 1);
+    let mut second = restored(&first.replica, 1);
 
     send_after_reading(&mut second, 3, put("shut"));
 

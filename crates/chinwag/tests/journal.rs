@@ -209,13 +209,13 @@ fn format_of_version_10_is_unchanged() {
 fn directory_of_a_later_version_is_rejected_unchanged() {
     let (directory, _) = directory_with(&[b"one"]);
     let identity = directory.path().join("identity");
-    let later = fs::read_to_string(&identity).unwrap().replace("format = 10", "format = 11");
+    let later = fs::read_to_string(&identity).unwrap().replace("format = 11", "format = 10");
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 11, and this program reads format 10 only. Use the program that wrote";
+        "written in format 10, and this program reads format 11 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);

@@ -1,8 +1,10 @@
 //! `chinwag backup` and `chinwag restore`.
 
-use crate::{CliError, config_with, contents, progress::Bar, read_config, services, status};
+use crate::{
+    CliError, config_with, contents, progress::Bar, read_config, services, status, terminal,
+};
 use chinwag_node::{
-    config::Config,
+    config::{Config, ReplicaConfig},
     protocol::ServiceTable,
     session::KnownReplica,
     storage::{Backup, BackupError, BackupHeader, BackupWriter},
@@ -11,7 +13,8 @@ use chinwag_node::{
 use chinwag_proto::ReplicaId;
 use chinwag_runtime::{
     client::QuicConnection,
-    files::{self, BackupFile, is_empty, restore_start},
+    files::{self, BackupFile, is_empty},
+    server::joining::join_at_next_start,
 };
 use clap::Args;
 use serde_json::json;
@@ -29,8 +32,8 @@ pub const ABOUT: &str =
 /// The end of the help of `restore`.
 pub const STEPS: &str = "To restore a cluster that is lost:
   1  stop its remaining replicas, and move its data directories away
-  2  restore each replica from the same backup, each with its own configuration
-  3  start them all, without --init; they take requests once all have started
+  2  restore one replica, and start it without --init
+  3  start the others with --join and its address
 To replace one replica of a cluster that still works, use `chinwag serve --join ADDRESS --replacing NAME`.";
 
 /// Options of `chinwag backup`.
@@ -60,11 +63,20 @@ pub struct BackupArgs {
 pub struct RestoreArgs {
     /// A backup, or a copy of a data directory.
     backup: PathBuf,
-    /// The configuration of a replica, or those of several. Each data directory must be empty or
-    /// missing.
+    /// The configuration of the replica that gets the data. The replicas of further files join it when they
+    /// start. Each data directory must be empty or missing.
     #[arg(long, env = "CHINWAG_CONFIG", value_name = "FILE", num_args = 1.., required = true)]
     config: Vec<PathBuf>,
-    /// Print a JSON object for each replica.
+    /// The data directory, for a configuration without the section `[replica]`.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// With --data-dir: the place of the replica's address in `replicas`.
+    #[arg(long, value_name = "NUMBER", default_value_t = 0, requires = "data_dir")]
+    id: u16,
+    /// The key ring, instead of the configuration's, to check that the cluster has stopped.
+    #[arg(long, env = "CHINWAG_KEYS")]
+    keys: Option<PathBuf>,
+    /// Print a JSON object.
     #[arg(long)]
     json: bool,
 }
@@ -155,51 +167,82 @@ fn to_cli_error(error: &BackupError) -> CliError {
     CliError::new(code, error)
 }
 
-/// Makes the data directories of a new cluster. If anything is wrong with one of them, none is made.
+/// Makes the data directory of the only member of a new timeline, and of replicas that join it. If anything
+/// is wrong with one of them, none is made.
 pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
-    let configs: Vec<_> =
-        args.config.iter().map(|path| read_config(path)).collect::<Result<_, _>>()?;
-    for (path, config) in args.config.iter().zip(&configs) {
-        let Some(replica) = config.replica.as_ref().filter(|replica| replica.follow.is_none())
-        else {
-            let path = path.display();
-            let problem = "replica: missing, or a reader; name the configuration of a member";
-            return Err(CliError::usage(format!("{path}: {problem}")));
-        };
-        is_empty(&replica.data_dir).map_err(CliError::usage)?;
+    let (path, others) = args.config.split_first().expect("one file is required");
+    let mut config = config_with(path, args.keys.as_ref())?;
+    if let Some(data_dir) = &args.data_dir {
+        config
+            .replica
+            .get_or_insert(ReplicaConfig::new(args.id, PathBuf::new()))
+            .data_dir
+            .clone_from(data_dir);
+        config.check(path).map_err(CliError::usage)?;
     }
-    let service = services::select_for(&configs[0], &args.config[0])?.table;
+    let replica = empty_member(path, &config)?;
+    let others = others.iter().map(|path| empty_member(path, &read_config(path)?));
+    let others: Vec<_> = others.collect::<Result<_, _>>()?;
+    let service = services::select_for(&config, path)?.table;
     let bar = Bar::new();
     let backup = read(service, &args.backup, &bar)?;
-    for config in &configs {
-        backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
-    }
+    backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
     backup.replica(service).map_err(|error| to_cli_error(&error))?;
-    let start = restore_start();
-    for config in &configs {
-        let replica = config.replica.as_ref().expect("it was just looked at");
-        let id = ReplicaId(replica.id);
-        bar.begin(format!("restoring {id:?}"), backup.bytes());
-        let identity = config.identity(service, id);
-        files::restore(service, &backup, &identity, &replica.data_dir, start)
-            .map_err(|error| to_cli_error(&error))?;
-        bar.clear();
-        let path = replica.data_dir.display();
-        if args.json {
-            let id = id.0;
-            let path = path.to_string();
-            println!("{}", json!({ "replica": id, "data_dir": path, "backup": backup.header }));
-        } else {
-            println!(
-                "{path}: {id:?} of cluster {:?}, with {:?}",
-                config.cluster, backup.header.holds
-            )
-        }
+    check_stopped(&config)?;
+
+    // The file of a member that has joined has no number.
+    let id =
+        ReplicaId(if usize::from(replica.id) < config.replicas.len() { replica.id } else { 0 });
+    let address = replica.address(&config).expect("a checked configuration has it");
+    bar.begin(format!("restoring {id:?}"), backup.bytes());
+    files::restore(service, &backup, &config.identity(service, id), &replica.data_dir, address)
+        .map_err(|error| to_cli_error(&error))?;
+    bar.clear();
+    for other in &others {
+        join_at_next_start(&other.data_dir, &[address.into()]).map_err(CliError::usage)?;
     }
-    if !args.json {
-        println!("Restore all replicas from this backup, then start them without --init.");
+    let directory = replica.data_dir.display().to_string();
+    if args.json {
+        println!(
+            "{}",
+            json!({ "replica": id.0, "data_dir": directory, "address": address, "backup": backup.header })
+        );
+        return Ok(());
     }
+    println!(
+        "{directory}: the only member of cluster {:?}, with {:?}",
+        config.cluster, backup.header.holds
+    );
+    for other in &others {
+        println!("{}: joins when it starts", other.data_dir.display());
+    }
+    println!(
+        "Start without --init. Do not restore further replicas: start them with --join {address}"
+    );
     Ok(())
+}
+
+/// Returns the settings of the member in a configuration, if its data directory is empty.
+fn empty_member(path: &Path, config: &Config) -> Result<ReplicaConfig, CliError> {
+    let Some(replica) = config.replica.clone().filter(|replica| replica.follow.is_none()) else {
+        let problem =
+            "replica: missing, or a reader; name the configuration of a member, or add --data-dir";
+        return Err(CliError::usage(format!("{}: {problem}", path.display())));
+    };
+    is_empty(&replica.data_dir).map_err(CliError::usage)?;
+    Ok(replica)
+}
+
+/// Refuses a restore while a member answers, because the new timeline would end it.
+fn check_stopped(config: &Config) -> Result<(), CliError> {
+    let Ok(survey) = terminal::survey(config, Duration::from_secs(1)) else { return Ok(()) };
+    let Some(name) = survey.answering().first().copied() else { return Ok(()) };
+    let address = survey.address_of(name);
+    Err(CliError::usage(format!(
+        "nothing is restored, because {name} still runs at {address}. To keep its data, start this replica \
+         with --join {address}, and with --replacing NAME if it was a member. Without a majority, run \
+         `chinwag recover` first. To give these data up, stop all members"
+    )))
 }
 
 /// A backup from a file, or made of a copy of a data directory.

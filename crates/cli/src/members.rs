@@ -2,7 +2,7 @@
 
 use crate::{CliError, status::StatusArgs, terminal::Terminal};
 use chinwag_node::operator::{Remove, Survey, texts};
-use chinwag_proto::{MemberName, MemberState};
+use chinwag_proto::{GroupAction, MemberName, MemberState};
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
@@ -48,7 +48,11 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
         let (state, text) = match answer {
             _ if is_lost => ("lost", format!("was removed as lost; {}", closing(&waits_for))),
             None => ("member", "does not answer".into()),
-            Some(own) if own.is_leaving => ("leaving", "answers, and leaves".into()),
+            Some(own) if own.leave == Some(GroupAction::HandOver) => (
+                "member",
+                "answers, and takes no updates until `chinwag recover` is finished".into(),
+            ),
+            Some(own) if own.leave.is_some() => ("leaving", "answers, and leaves".into()),
             Some(own) if own.group.epoch < group.epoch => {
                 ("member", format!("answers, and is still in epoch {}", own.group.epoch))
             }

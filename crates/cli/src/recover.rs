@@ -8,17 +8,17 @@ use std::time::Duration;
 
 /// The end of the help of `recover`.
 pub const ABOUT: &str =
-    "All members that answer stay, and all others are removed as lost. Use this only if the
-others are gone for good. If they still run, there are two clusters afterwards, and
-both grant locks.
+    "One member gets the updates of all that answer, and begins a new timeline. The others
+that answer join it, under new names. Use this only if the silent ones are gone for
+good. If they still run, there are two clusters, and both grant locks.
 The command needs the key ring of the replicas. If it is interrupted, repeat it.";
 
 /// Options of `chinwag recover`.
 #[derive(Args)]
 pub struct RecoverArgs {
-    /// The name or the address of a member that stays. It leads the vote of the survivors.
+    /// The name or the address of the member whose value stays. The default is the one with the best data.
     #[arg(long, value_name = "MEMBER")]
-    keep: String,
+    keep: Option<String>,
     /// Do not ask.
     #[arg(long)]
     yes: bool,
@@ -33,11 +33,11 @@ pub struct RecoverArgs {
 pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, args.yes)?;
     let survey = Survey::take(&mut terminal)?;
-    let keeper = survey.find(&args.keep)?;
+    let keeper = args.keep.as_deref().map(|text| survey.find(text)).transpose()?;
     let mut lost = survey.members();
+    lost.retain(|name| survey.answer_of(*name).is_none());
     let patience = Duration::from_secs(args.wait_s.into());
     let survey = Recover { keeper, patience }.run(&mut terminal, survey)?;
-    lost.retain(|name| !survey.members().contains(name));
     let members = texts(&survey.members());
     if args.cluster.json {
         println!(

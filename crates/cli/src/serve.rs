@@ -111,9 +111,9 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     let config = args.applied_to(config, &place)?;
     let service = services::select_for(&config, &place)?.table;
     let mut served = run_server(service, config.clone(), start.clone());
-    if let Err(ServerError::Host(HostError::MustJoin)) = served {
-        info!("new replica: joins, because the cluster has begun without this data directory");
-        served = run_server(service, config, start);
+    while let Err(ServerError::Host(HostError::MustJoin { .. })) = served {
+        info!("new replica: joins, because the cluster continues without this data directory");
+        served = run_server(service, config.clone(), start.clone());
     }
     match served {
         Err(ServerError::Io(error)) if error.kind() == ErrorKind::Interrupted => Ok(()),
@@ -143,13 +143,14 @@ impl ReplicaArgs {
             return Err(CliError::usage("--data-dir: missing; a member needs a data directory"));
         }
         let place = PathBuf::from(format!("{option} {address}"));
-        let stored = self
-            .join
-            .as_ref()
-            .and(self.data_dir.as_deref())
-            .map_or(Ok(None), settings::stored_config);
+        let stored = self.data_dir.as_deref().map_or(Ok(None), settings::stored_config);
         let found = stored.and_then(|stored| match stored {
-            Some(config) => Ok(Some(config)),
+            // A reader takes the present settings if it can, because its cluster can be a new one.
+            Some(stored) if self.follow.is_some() => Ok(Some(
+                settings::fetch_config(address, self.keys.as_deref(), settings::FETCH_TIMEOUT)
+                    .unwrap_or(stored),
+            )),
+            Some(stored) => Ok(Some(stored)),
             None => {
                 settings::fetch_config_until(slice::from_ref(address), self.keys.as_deref(), stop)
                     .map(|found| found.map(|(_, config)| config))
@@ -199,7 +200,7 @@ fn run_server(
     // Report readiness before the replica accepts updates, because that may need peers which start later.
     logs::notify_supervisor(&NotifyState::Ready);
     let served = server.run();
-    if !matches!(served, Err(ServerError::Host(HostError::MustJoin))) {
+    if !matches!(served, Err(ServerError::Host(HostError::MustJoin { .. }))) {
         logs::notify_supervisor(&NotifyState::Stopping);
     }
     served
@@ -254,11 +255,11 @@ fn exit_code(error: &HostError) -> u8 {
         | HostError::NoSuchMember(_)
         | HostError::NotLost(_) => 2,
         // A name or a route can appear later.
-        HostError::Unreached { .. } | HostError::Joined(_) | HostError::MustJoin => 1,
+        HostError::Unreached { .. } | HostError::Joined(_) | HostError::MustJoin { .. } => 1,
         HostError::Left => 0,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => 1,
-        HostError::OtherDirectory { accepted: true, .. } | HostError::RestoredApart { .. } => 2,
+        HostError::OtherDirectory { accepted: true, .. } => 2,
         HostError::OtherDirectory { accepted: false, .. }
         | HostError::Removed { .. }
         | HostError::NumbersReused { .. }

@@ -9,10 +9,10 @@ use chinwag_node::{
     transport::Transport,
     wire::{Codec, GroupReply, GroupRequest, Packet},
 };
-use chinwag_proto::{MemberName, ReplicaId, Sender};
+use chinwag_proto::{MemberName, ReplicaId, Sender, Timeline};
 use chinwag_runtime::{
     client::QuicConnection,
-    files::restore_start,
+    files,
     net::{ReplicaTransport, lookup},
     settings::{self, replica_options},
 };
@@ -78,7 +78,11 @@ impl<D> Environment for Terminal<D> {
     }
 
     fn time_us(&self) -> u64 {
-        restore_start()
+        files::time_us()
+    }
+
+    fn new_timeline(&mut self) -> Result<Timeline, CommandError> {
+        files::new_timeline().map_err(|error| CommandError::new(1, error.to_string()))
     }
 
     fn sleep(&mut self, time: Duration) {

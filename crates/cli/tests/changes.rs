@@ -300,7 +300,7 @@ fn survivors_recover_from_the_loss_of_a_majority() {
     update(&cluster, &["lock", "door", "ann"]);
     cluster.wait_until_all_agree::<Store>();
     let (code, reason) = said(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
-    assert!(code == Some(1) && reason.contains("a majority of the members answers"), "{reason}");
+    assert!(code == Some(1) && reason.contains("a majority of the members can vote"), "{reason}");
     for id in [0, 1, 2] {
         cluster.kill(id);
     }
@@ -315,7 +315,7 @@ fn survivors_recover_from_the_loss_of_a_majority() {
 
     let address = free_address();
     let _new = spawn(&mut joining(&cluster, 3, &address));
-    wait_for_members(&cluster, &address, &["rm0.1", "rm3", "rm4"]);
+    wait_for_members(&cluster, &address, &["rm0.1", "rm1.1", "rm3"]);
     update(&cluster, &["--session", "bob", "replace", "door", "ann", "bob"]);
     let get =
         |key| text(&run(&cluster, &["query", "--session", "bob", "--replica", "0", "get", key]));

@@ -255,7 +255,12 @@ fn replica_never_pulls_from_itself() {
 #[test]
 fn member_holds_a_limited_number_of_polls() {
     let mut member = host(0, 0);
-    let progress = ReaderProgress { replica_ts: GROUP.zero(), discarded: GROUP.zero(), epoch: 0 };
+    let progress = ReaderProgress {
+        replica_ts: GROUP.zero(),
+        discarded: GROUP.zero(),
+        epoch: 0,
+        timeline: Default::default(),
+    };
     let poll = Packet::ReaderPoll(ReaderPoll { progress, pace: Pace::Round });
     let bytes = codec(GROUP).encode(Sender::Replica(ReplicaId::READER), &poll).unwrap();
 

@@ -378,9 +378,11 @@ fn chunks_outside_of_a_snapshot_are_rejected() {
 #[test]
 fn client_cannot_disguise_a_packet_between_replicas() {
     let client = Sender::FrontEnd(ClientId(7));
-    let mut bytes = codec().encode(client, &Packet::RestoresRequest).unwrap();
+    let mut bytes = codec().encode(client, &Packet::TimelinesRequest).unwrap();
     let peer = Sender::Replica(ReplicaId(1));
-    let of_peer = codec().encode(peer, &Packet::OfferRequest).unwrap();
+    let of_peer = codec()
+        .encode(peer, &Packet::GroupReply(chinwag_node::wire::GroupReply::Submitted))
+        .unwrap();
     assert_ne!(bytes[KIND_AT], of_peer[KIND_AT]);
 
     // The variant of the packet follows the flags, the sender and the variant of the outline.
@@ -392,7 +394,7 @@ fn client_cannot_disguise_a_packet_between_replicas() {
 #[test]
 fn client_cannot_disguise_gossip_as_a_request() {
     let client = Sender::FrontEnd(CLIENT);
-    let request = codec().encode(client, &Packet::RestoresRequest).unwrap();
+    let request = codec().encode(client, &Packet::TimelinesRequest).unwrap();
     let read = |rows| {
         let gossip = Gossip { table: vec![GROUP.zero(); rows], ..empty_gossip() };
         let bytes = codec().encode(client, &Packet::Message(Message::Gossip(gossip))).unwrap();
@@ -628,8 +630,12 @@ fn with_timestamp(ts: &Timestamp) -> Vec<(Sender, Packet)> {
     let answer = ReaderAnswer {
         asked: GROUP.zero(),
         secret: None,
-        timeline: 0,
-        member: ReaderProgress { replica_ts: GROUP.zero(), discarded: GROUP.zero(), epoch: 0 },
+        member: ReaderProgress {
+            replica_ts: GROUP.zero(),
+            discarded: GROUP.zero(),
+            epoch: 0,
+            timeline: Default::default(),
+        },
         digests: Vec::new(),
         reply: Some(ReaderReply::Records(gossip.clone())),
     };

@@ -39,7 +39,7 @@ pub enum DigestComparison {
 
 impl ValueDigest {
     /// Computes the digest of [`Service::comparable`] for a value with this value timestamp, which
-    /// [`Replica::applied_ts`](chinwag_proto::Replica::applied_ts) returns.
+    /// [`Replica::value_ts`](chinwag_proto::Replica::value_ts) returns.
     ///
     /// Returns `None` if the service opts out. Fails if the service panics, if its `Serialize` fails, or if
     /// the data exceed [`DEPTH_MAX`]. The time is proportional to the size of the value.

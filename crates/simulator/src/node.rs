@@ -152,7 +152,7 @@ impl ClusterConfig {
         if self.fragment == 0 { codec } else { codec.with_records_max(self.fragment) }
     }
 
-    /// Returns the group with which the cluster begins, also after a restore.
+    /// Returns the group with which the cluster begins.
     pub fn founding_group(&self) -> Group {
         Group::founding(self.membership, &self.config(ReplicaId(0)).replicas)
     }
@@ -257,7 +257,7 @@ pub struct Node {
     pub is_on: bool,
     /// The error with which the process has ended, until the operator starts it again.
     pub error: Option<HostError>,
-    /// The member of an interrupted promotion. The disk tells whether that has taken effect.
+    /// The member of an interrupted change of the role. The disk tells whether that has taken effect.
     promoted: Option<MemberName>,
     /// The members whose addresses the host has got.
     pub(crate) known_members: Vec<Member>,
@@ -388,6 +388,9 @@ impl Node {
         if let Some(name) = self.promoted.take() {
             let is_member = |service| belongs_to(&disk, &cluster.identity_of(service, name.id));
             self.name = (is_member(cluster.service) || is_member(self.service)).then_some(name);
+            if let (None, Some(applicant)) = (self.name, &self.applicant) {
+                self.directory = applicant.directory;
+            }
         }
         let disk = if first.is_none() { self.convert_directory(cluster, disk)? } else { disk };
         let identity = cluster.identity_of(self.service, self.entry());
@@ -423,18 +426,30 @@ impl Node {
         Ok(())
     }
 
-    /// Turns the data directory of a reader into that of a member.
-    pub(crate) fn promote(
+    /// Turns the data directory of a reader into that of the member `name`, or that of a member into that of
+    /// a reader that joins.
+    pub(crate) fn change_role(
         &mut self,
         cluster: &ClusterConfig,
         disk: SimDisk,
-        name: MemberName,
+        name: Option<MemberName>,
     ) -> Result<SimDisk, HostError> {
-        self.promoted = Some(name);
-        let [reader, member] =
-            [ReplicaId::READER, name.id].map(|id| cluster.identity_of(self.service, id));
-        let storage = FileStorage::on(disk, &reader, None)?.with_extent(EXTENT);
-        conversion::promote_in(self.service, storage, &self.manager(cluster), name, &member)
+        self.promoted = name.or(self.name);
+        let identity = |id| cluster.identity_of(self.service, id);
+        let storage = FileStorage::on(disk, &identity(self.entry()), None)?.with_extent(EXTENT);
+        let manager = self.manager(cluster);
+        if let Some(name) = name {
+            return conversion::promote_in(
+                self.service,
+                storage,
+                &manager,
+                name,
+                &identity(name.id),
+            );
+        }
+        let address = node_address(self.id).to_string();
+        self.applicant = Some(Applicant { address, directory: storage.number(), replacing: None });
+        conversion::demote_in(self.service, storage, &manager, &identity(ReplicaId::READER))
     }
 
     /// Returns the number of its replica in the group.

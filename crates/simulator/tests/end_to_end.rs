@@ -136,13 +136,10 @@ fn old_and_new_replicas_serve_together() {
     assert_passes_with(&plan, &[Feature::Migration, Feature::MixedVersions]);
 }
 
-/// This is an expected failure, which is rare in random runs: `remove --lost` asks only the first member.
+/// This situation is rare in random runs.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn removal_fails_while_the_first_member_is_cut_off() {
-    let end = run(&plan("seed 5\nreplicas 5\nfault 2000 off 4 0 0"), None, false).end;
-
-    assert!(matches!(&end, End::Violated(what) if what.contains("a member is cut off")), "{end:?}");
+fn removal_works_while_the_first_member_is_cut_off() {
+    assert_passes_with(&plan("seed 5\nreplicas 5\nfault 2000 off 4 0 0"), &[Feature::LostMember]);
 }
 
 #[test]

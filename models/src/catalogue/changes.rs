@@ -3,7 +3,7 @@
 use crate::{
     changes::{
         Changes,
-        GroupChange::{Expel, Join, Leave, Lose, Recover, Renew},
+        GroupChange::{Expel, HandOver, Join, Leave, Lose, Recover, Renew},
     },
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
     node::Trials,
@@ -279,30 +279,28 @@ pub const REPLACE: Model = Model {
 pub const RECOVER: Model = Model {
     name: "recover",
     purpose: "one of two members continues alone, while a session uses both",
-    changes: Changes::of(&[Recover(&[1]).at(1)]),
+    changes: Changes::of(&[Recover(1).at(1)]),
     trials: Trials::OfSteps,
     expected_size: (5_956, 27),
     ..REMOVE
 };
 
-/// Only the survivor that does not lead has the record of a lost member.
-pub const RECOVER_FOUR: Model = Model {
-    name: "recover-four",
-    purpose: "two of four members continue, each after a command of its own",
-    replicas: 4,
-    changes: Changes::of(&[Recover(&[2, 3]).at(2), Recover(&[2, 3]).at(3)])
-        .with_gossip(&[(0, 3), (3, 2)])
-        .with_prompt_votes(),
+/// The operator has begun a recovery, but the majority returns.
+pub const HAND_OVER: Model = Model {
+    name: "hand-over",
+    purpose: "a member stops recording for a recovery, and a majority lets it continue",
+    scripts: &["u"],
+    changes: Changes::of(&[HandOver(0).at(0), Renew.at(1)]).with_gossip(&[]),
     trials: Trials::OfSteps,
-    expected_size: (384, 13),
-    ..REMOVE_THREE
+    expected_size: (1, 1),
+    ..DEFAULTS
 };
 
 /// The lost members are a majority, and choose a group record of their own.
 pub const RECOVER_SPLIT: Model = Model {
     name: "recover-split",
     purpose: "one of three members continues alone, while the others renew their group",
-    changes: Changes::of(&[Renew.at(0), Recover(&[2]).at(2)]).with_gossip(&[(0, 2)]),
+    changes: Changes::of(&[Renew.at(0), Recover(2).at(2)]).with_gossip(&[(0, 2)]),
     expected_size: (23_529, 21),
     ..REMOVE_THREE
 };
@@ -311,7 +309,7 @@ pub const RECOVER_SPLIT: Model = Model {
 pub const RECOVER_FORCED: Model = Model {
     name: "recover-forced",
     purpose: "one of two members continues alone, during withdrawals at both",
-    changes: Changes::of(&[Recover(&[1]).at(1)]).with_gossip(&[(0, 1)]),
+    changes: Changes::of(&[Recover(1).at(1)]).with_gossip(&[(0, 1)]),
     trials: Trials::OfSteps,
     expected_size: (4_095, 22),
     ..LEAVE_FORCED
@@ -323,7 +321,7 @@ pub const RECOVER_AND_JOIN: Model = Model {
     purpose: "two replicas that join the survivor of a recovery",
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[2]),
-    changes: Changes::of(&[Recover(&[1]).at(1), Join.at(1).after(1), Join.at(1).after(2)])
+    changes: Changes::of(&[Recover(1).at(1), Join.at(1).after(1), Join.at(1).after(2)])
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
     trials: Trials::OfSteps,
@@ -362,7 +360,7 @@ pub const RECOVER_AFTER_LEAVE: Model = Model {
     purpose: "a recovery after a leave",
     replicas: 3,
     scripts: &[],
-    changes: Changes::of(&[Leave(0).at(0), Recover(&[2]).at(2).after(1)])
+    changes: Changes::of(&[Leave(0).at(0), Recover(2).at(2).after(1)])
         .with_gossip(&[])
         .with_prompt_votes(),
     trials: Trials::OfSteps,
@@ -370,13 +368,13 @@ pub const RECOVER_AFTER_LEAVE: Model = Model {
     ..DEFAULTS
 };
 
-/// The survivor can have proposed to close the entry, which it must not choose alone.
+/// The survivor can have proposed to close the entry, and gives that proposal up.
 pub const RECOVER_AFTER_REMOVE: Model = Model {
     name: "recover-after-remove",
     purpose: "a recovery before or after the entry of a removed member is closed",
     replicas: 3,
     scripts: &[],
-    changes: Changes::of(&[Expel(0).at(2), Recover(&[2]).at(2).after(1)]).with_gossip(&[(1, 2)]),
+    changes: Changes::of(&[Expel(0).at(2), Recover(2).at(2).after(1)]).with_gossip(&[(1, 2)]),
     trials: Trials::OfSteps,
     expected_size: (293, 19),
     ..DEFAULTS

@@ -13,7 +13,7 @@ use crate::{
 use chinwag_proto::{
     Change, Destination, Effects, Event, Gossip, Group, GroupAction, GroupCommand, Input,
     MemberEpoch, MemberName, Message, PeerEvidence, Promises, Relation, ReplicaId, Sender,
-    Sequencing, Timestamp, rules::STANDARD,
+    Sequencing, Timeline, Timestamp, rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
@@ -64,6 +64,8 @@ pub struct ChangeState {
     pub has_installed_copy: bool,
     /// Ghost: the state that the replica must reach.
     pub goal: Goal,
+    /// Ghost: the model has a handover.
+    pub(super) has_handovers: bool,
     /// Ghost: the groups that the replica has entered.
     pub groups: Vec<Arc<Group>>,
     /// Ghost: the replica timestamp at the latest request to leave.
@@ -102,6 +104,8 @@ impl ChangeRole {
             has_trimmed: false,
             has_installed_copy: false,
             goal,
+            has_handovers: (0..self.places)
+                .any(|id| self.changes.contains(GroupChange::HandOver(id))),
             groups: Vec::new(),
             held_at_leave: None,
         }
@@ -140,11 +144,15 @@ impl ChangeRole {
                 let ends_period = request.change == GroupChange::EndPeriod;
                 Some(GroupAction::Renew { epoch: group.epoch, ends_period })
             }
-            GroupChange::Recover(survivors) => {
-                let is_due = group.floor == 0 && survivors.contains(&self.place);
-                let survivors = survivors.iter().copied().map(ReplicaId).collect();
-                is_due.then_some(GroupAction::Recover { survivors, floor: 0 })
+            GroupChange::Recover(keeper) => {
+                let is_due = group.timeline() == Timeline::FIRST && keeper == self.place;
+                is_due.then_some(GroupAction::Recover {
+                    timeline: Timeline { start: 1 << 40, random: 0 },
+                })
             }
+            GroupChange::HandOver(member) => (member == self.place
+                && group.changes == request.after)
+                .then_some(GroupAction::HandOver),
             GroupChange::Expel(_) if !is_safe => None,
             GroupChange::Expel(member) | GroupChange::Lose(member) => {
                 (member != self.place).then_some(GroupAction::RemoveLost { id: ReplicaId(member) })
@@ -185,7 +193,7 @@ impl ReplicaNode {
         for (index, request) in (0..).zip(role.changes.requests) {
             // A stored command must take effect without a repetition.
             let is_stored = match request.change {
-                GroupChange::Leave(_) => is_leaving,
+                GroupChange::Leave(_) | GroupChange::HandOver(_) => is_leaving,
                 _ => local.state.sequencer.command.is_some(),
             };
             let is_new = request.at == role.place && state.submitted >> index & 1 == 0;

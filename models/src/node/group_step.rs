@@ -7,9 +7,8 @@
 use super::{ReplicaNodeState, trials::STRANGER, violation, vote_step::open};
 use crate::application::Application;
 use chinwag_proto::{
-    Change, Effects, GAP_NUMBERS, Group, GroupAction, GroupCommand, Input, MEMBERS_MAX,
-    ManagerState, MemberState, Message, Phase, ReplicaId, ReplicaManager, Sender, Sequencing,
-    Timestamp,
+    Change, Effects, GAP_NUMBERS, Group, GroupAction, GroupCommand, Input, ManagerState,
+    MemberState, Message, Phase, ReplicaId, ReplicaManager, Sender, Sequencing, Timestamp,
 };
 
 /// One step of a replica.
@@ -48,8 +47,11 @@ impl GroupStep<'_> {
             Change::Accept { proposal } => proposal.group.as_ref().is_none_or(|new| {
                 let first = self.node.group(&self.before.state.replica);
                 let old = entered.unwrap_or(&first);
-                counts_one_change(old, new)
-                    && places_new_member(old, new)
+                counts_one_change(
+                    old,
+                    new,
+                    self.after.changes.as_ref().is_some_and(|state| state.has_handovers),
+                ) && places_new_member(old, new)
                     && skips_lost(old, new)
                     && self.moves_safely(old, new)
             }),
@@ -79,7 +81,8 @@ impl GroupStep<'_> {
         let group = self.node.group(replica);
         let is_lost = |count| replica.has_lost(&Timestamp::zero(1).with(STRANGER, count));
         group.period == replica.period()
-            && [0, 1, group.floor].map(is_lost) == [false, group.floor > 0, false]
+            && [0, 1, group.timeline().start].map(is_lost)
+                == [false, group.timeline().start > 0, false]
     }
 
     /// The last leader begins a view of the new epoch, so that no request waits for a timeout.
@@ -104,11 +107,9 @@ impl GroupStep<'_> {
         let state = &self.after.state;
         let group = self.node.group(&state.replica);
         let me = self.node.id;
-        let recover = |survivors| GroupAction::Recover { survivors, floor: 0 };
         let mut invalid = vec![
             (me, GroupAction::RemoveLost { id: STRANGER }),
             (me, GroupAction::Renew { epoch: group.epoch - 1, ends_period: true }),
-            (me, recover(vec![me, STRANGER])),
         ];
         if let Some((_, member)) = group.members().last() {
             let address = member.address.clone();
@@ -119,8 +120,7 @@ impl GroupStep<'_> {
         match self.any_peer() {
             Some(peer) => invalid.extend([
                 (peer, GroupAction::Leave { id: me, replica_ts: Timestamp::zero(0) }),
-                (peer, recover(vec![me, peer])),
-                (me, recover(vec![peer])),
+                (peer, GroupAction::Recover { timeline: group.timeline() }),
             ]),
             None => invalid.push((me, GroupAction::RemoveLost { id: me })),
         }
@@ -130,22 +130,13 @@ impl GroupStep<'_> {
             && other_counts.all(|changes| self.after_command(me, changes, new_join()) == *state)
     }
 
-    /// No renewal displaces the command of an operator, and no lost member displaces a recovery.
+    /// No renewal displaces the command of an operator.
     fn keeps_its_command(&self) -> bool {
         let state = &self.after.state;
         let Some(kept) = &state.sequencer.command else { return true };
-        let survives = |from, action| self.after_command(from, kept.changes, action) == *state;
         let renewal = GroupAction::Renew { epoch: state.replica.epoch(), ends_period: false };
-        match kept.action {
-            GroupAction::Renew { .. } => true,
-            GroupAction::Recover { .. } => {
-                survives(self.node.id, renewal)
-                    && self.any_peer().is_none_or(|peer| survives(peer, new_join()))
-            }
-            GroupAction::Join { .. }
-            | GroupAction::Leave { .. }
-            | GroupAction::RemoveLost { .. } => survives(self.node.id, renewal),
-        }
+        kept.action.is_renewal()
+            || self.after_command(self.node.id, kept.changes, renewal) == *state
     }
 
     /// With each limit, one trim passes exactly this number of records, also across gaps.
@@ -189,15 +180,17 @@ fn new_join() -> GroupAction {
     GroupAction::Join { address: "new".into(), directory: u32::MAX }
 }
 
-/// Only a recovery changes several members or skips epochs, and only a renewal begins a period.
-fn counts_one_change(old: &Group, new: &Group) -> bool {
+/// A vote changes at most one member, and only a renewal begins a period. The end of a handover counts as a
+/// change too.
+fn counts_one_change(old: &Group, new: &Group, may_hand_over: bool) -> bool {
     let changed = new.places().filter(|(id, _)| old.name_of(*id) != new.name_of(*id)).count();
-    let is_next = if new.floor > old.floor {
-        new.epoch > old.epoch + 1 && new.changes == old.changes + 1
-    } else {
-        new.epoch == old.epoch + 1 && changed <= 1 && new.changes == old.changes + changed as u64
-    };
-    is_next
+    let ends_handover = new.entries == old.entries && new.period == old.period && may_hand_over;
+    let is_counted = new.changes == old.changes + changed as u64
+        || ends_handover && new.changes == old.changes + 1;
+    new.epoch == old.epoch + 1
+        && new.timelines == old.timelines
+        && changed <= 1
+        && is_counted
         && new.cut.covers(&old.cut)
         && (new.period == old.period || changed == 0 && new.period == old.period + 1)
 }
@@ -212,25 +205,19 @@ fn places_new_member(old: &Group, new: &Group) -> bool {
             && name.id.index() == taken
             && [member.period, member.previous_period] == [new.period; 2]
             && old.entries.get(taken).is_none_or(|last| last.start == member.start)
-            && (taken < old.entries.len() || member.start >= old.floor)
+            && (taken < old.entries.len() || member.start >= old.timeline().start)
     })
 }
 
-/// A closed entry skips all numbers that its lost member can have used. After a recovery, the positions do so
-/// too, and the lost members can have closed an entry once for each member, and have reused a free one.
+/// A closed entry skips all numbers that its lost member can have used.
 fn skips_lost(old: &Group, new: &Group) -> bool {
     let has_gap = |origin| {
         let last = new.cut.get(origin);
-        let end = new.floor.max(last + GAP_NUMBERS);
+        let end = last + GAP_NUMBERS;
         new.gaps.iter().any(|gap| gap.origin == origin && gap.last == last && gap.end >= end)
     };
     let is_lost =
         |group: &Group, id: ReplicaId| group.entries[id.index()].state == MemberState::Lost;
     let mut closed = old.places().filter(|(id, _)| is_lost(old, *id) && !is_lost(new, *id));
-    let is_far_below = |(_, count)| count + u64::from(MEMBERS_MAX) * GAP_NUMBERS <= new.floor;
     closed.all(|(id, _)| has_gap(id))
-        && (new.floor == old.floor
-            || has_gap(ReplicaId::SEQUENCER)
-                && new.cut.entries().all(is_far_below)
-                && new.entries.iter().all(|member| member.state != MemberState::Free))
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 use chinwag_proto::{
     Change, Destination, Gap, Input, Message, ReaderProgress, ReaderReply, RecentRecords,
-    RecordKey, Replica, ReplicaId, Sender, Timestamp,
+    RecordKey, Replica, ReplicaId, Sender,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -177,9 +177,7 @@ impl ReplicaNode {
                 }
                 ReaderReply::TooOld => {
                     let received = next.received.keys().copied();
-                    if self.step_properties
-                        && can_send_records(replica, recent, received, &poll.replica_ts)
-                    {
+                    if self.step_properties && can_send_records(replica, recent, received, &poll) {
                         next.violations |= violation::READER;
                     }
                     self.reader_message(reader, &ReaderMessage::TooOld)
@@ -215,8 +213,9 @@ pub(super) fn can_send_records(
     replica: &Replica<Application>,
     recent: &RecentRecords<Application>,
     mut received: impl Iterator<Item = RecordKey>,
-    reader_ts: &Timestamp,
+    reader: &ReaderProgress,
 ) -> bool {
+    let reader_ts = &reader.replica_ts;
     let is_named = |gap: &Gap| {
         replica.group().is_some_and(|group| {
             let start = group.entries.get(gap.origin.index()).map(|member| member.start);
@@ -226,7 +225,8 @@ pub(super) fn can_send_records(
     let is_kept = |key: RecordKey| {
         key.seq > replica.discarded().get(key.origin) || recent.keys().any(|kept| kept == key)
     };
-    !replica.has_lost(reader_ts)
+    reader.timeline == replica.timeline()
+        && !replica.has_lost(reader_ts)
         && replica.gaps().iter().all(|gap| gap.end <= reader_ts.get(gap.origin) || is_named(gap))
         && received.all(|key| key.seq <= reader_ts.get(key.origin) || is_kept(key))
 }

@@ -6,11 +6,12 @@ use crate::{
 };
 use chinwag_proto::{Group, MemberState};
 
-/// All replicas that enter an epoch have the same group record for it, and this record has a member.
+/// All replicas that enter an epoch of a timeline have the same group record for it, which has a member.
 /// See `docs/properties.md#each-epoch-has-one-group`.
 pub fn epochs_have_one_group(view: &View<'_>) -> bool {
     view.all_pairs().all(|(a, b)| {
-        groups(a).all(|x| x.is_sound() && groups(b).all(|y| x.epoch != y.epoch || x == y))
+        groups(a)
+            .all(|x| x.is_sound() && groups(b).all(|y| x.is_after(y) || y.is_after(x) || x == y))
     })
 }
 

@@ -161,15 +161,6 @@ const FIELDS: &[Field] = &[
         },
         bound: |d| d.replica.votes().barrier <= d.replica.replica_ts().ordered(),
     },
-    // No step may change these. `node/trials/restores.rs` judges them after restores.
-    Field {
-        paths: &["restores", "causal.value.retired", "membership_state.first_period"],
-        invariant: |d| {
-            d.replica.applied_ts() == *d.replica.value_ts()
-                && (d.replica.epoch() > 0 || d.replica.period() == 0)
-        },
-        bound: |d| d.replica.restores().is_empty(),
-    },
     // Only a host writes these. `node/handshake.rs` adds digests as a host does, but to the disk alone.
     Field {
         paths: &["history", "causal.value.failures"],

@@ -252,7 +252,7 @@ impl<S: Service> Cluster<S> {
                     "after the same updates, {one:?} answers {query:?} with {a:?}, and {other:?} with {b:?}"
                 );
             }
-            let digests = [first, second].map(|own| own.value().digest(&own.applied_ts()));
+            let digests = [first, second].map(|own| own.value().digest(own.value_ts()));
             if let [Ok(Some(a)), Ok(Some(b))] = digests {
                 assert!(
                     a.compare(&b) != DigestComparison::Different,

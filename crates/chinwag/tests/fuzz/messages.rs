@@ -11,13 +11,13 @@ use chinwag_node::{
     wire::{
         AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
         Flow, GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet,
-        PeerLink, PeerReport, Rejection, RepairRequest, RestoreOffer, Schema, Status,
-        TRANSFER_ID_BYTES, ValueReport,
+        PeerLink, PeerReport, Rejection, RepairRequest, Schema, Status, TRANSFER_ID_BYTES,
+        ValueReport,
     },
 };
 use chinwag_proto::{
     ClientId, ClusterSecret, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch,
-    Membership, Promises, RecordKey, Refusal, Restore, Sender, Serial,
+    Membership, Promises, RecordKey, Refusal, Sender, Serial, Timeline, Timelines,
 };
 use chinwag_reflect::ValueDigest;
 use std::sync::Arc;
@@ -71,19 +71,22 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
     let bytes = vec![7; 40];
     let copy = Chunk { transfer, total: 1_000, offset: 900, bytes };
     let wanted = ChunkRequest { transfer, offset: 900, length: 40 };
-    let proposal = RestoreOffer { backup: 1 << 60, start: 1 << 51, agreed: false };
+    let timeline = Timeline { start: 1 << 51, random: 7 };
     let to = InstanceId { directory: 7, process: 1 };
-    let restore = Restore { backup: 1 << 60, kept: ts.clone(), start: 1 << 51, agreed: true };
+    let timelines = Timelines { current: timeline, earlier: vec![(Timeline::FIRST, ts.clone())] };
+    let later = Group { timelines: timelines.clone(), ..Group::founding(GROUP, &[]) };
     let other = Some(([10, 0, 0, 1], 4_001).into());
-    let rejected =
-        Packet::Rejected { to, reason: Rejection::SecondProcess, other, timeline: 1 << 51 };
+    let rejected = Packet::Rejected { to, reason: Rejection::SecondProcess, other };
     let digests = vec![(ReplicaId(1), value_report(&ts).digest.unwrap())];
     let repair = RepairRequest { member: ReplicaId(1), source: ReplicaId(2), ticket: 7 };
     let message = Packet::Message;
     let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
     let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
-    let group =
-        GroupReport { sender: MemberEpoch { epoch: 1, generation: 0 }, record, trimmed: None };
+    let group = GroupReport {
+        sender: MemberEpoch { timeline, epoch: 1, generation: 0 },
+        record,
+        trimmed: None,
+    };
     vec![
         ("update", Sender::FrontEnd(update(300).id.client), message(Message::Update(update(300)))),
         (
@@ -129,12 +132,11 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ("copy-part", replica, Packet::SnapshotChunk(copy.clone())),
         ("backup-request", client, Packet::BackupRequest(wanted)),
         ("backup-part", replica, Packet::BackupChunk(copy)),
-        ("restore-offer-request", replica, Packet::OfferRequest),
-        ("restore-offer", replica, Packet::Offer { to, offer: proposal }),
-        ("restores-request", client, Packet::RestoresRequest),
-        ("restores", replica, Packet::Restores(vec![restore])),
+        ("superseded", replica, Packet::Superseded { to, group: later }),
+        ("timelines-request", client, Packet::TimelinesRequest),
+        ("timelines", replica, Packet::Timelines(timelines)),
         ("removed", replica, Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
-        ("group-request", replica, Packet::GroupRequest(GroupRequest::Submit(command))),
+        ("group-request", replica, Packet::GroupRequest(GroupRequest::Submit(timeline, command))),
         ("repair-request", replica, Packet::GroupRequest(GroupRequest::Repair(repair))),
         ("group-reply", replica, Packet::GroupReply(GroupReply::Submitted)),
         ("gossip-group", replica, message(Message::Gossip(Gossip { group, ..gossip(1, false) }))),

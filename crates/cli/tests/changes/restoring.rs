@@ -64,7 +64,10 @@ fn data_dir(cluster: &Cluster, id: u16) -> PathBuf {
 
 fn start_again(cluster: &mut Cluster) {
     for id in cluster.ids() {
+        // One after the other, so that each gets the entry of its number.
         cluster.run(id, false);
+        let address = &cluster.config.replicas[usize::from(id)];
+        super::wait_for_members(cluster, address, &["rm0", "rm1.1", "rm2.1"][..=usize::from(id)]);
     }
 }
 
@@ -216,10 +219,10 @@ fn second_restore_refuses_sessions_of_the_first() {
 
     for element in ["second", "third"] {
         lose_everything(&mut cluster);
-        // One command after the other, as on several machines.
-        for id in [0, 1, 2] {
-            text(&run(&cluster, &["restore", "monday", "--config", &format!("rm{id}.toml")]));
-        }
+        text(&run(
+            &cluster,
+            &["restore", "monday", "--config", "rm0.toml", "rm1.toml", "rm2.toml"],
+        ));
         start_again(&mut cluster);
         // Ann has not used her session since the backup.
         fs::copy(cluster.directory.path().join("ann"), cluster.directory.path().join("again"))
@@ -240,11 +243,8 @@ fn second_restore_refuses_sessions_of_the_first() {
     cluster.wait_until_all_agree::<OrSet>();
     cluster.kill(1);
     fs::remove_dir_all(data_dir(&cluster, 1)).unwrap();
-    text(&run(&cluster, &["restore", "monday", "--config", "rm1.toml"]));
-    let (code, reason) = said(&run(&cluster, &["serve", "--config", "rm1.toml"]));
-    // The error depends on the first message that arrives: the peers have newer updates, or they know another
-    // directory.
-    assert!(matches!(code, Some(2 | 5)) && reason.contains("--replacing"), "{code:?}: {reason}");
+    let (code, reason) = said(&run(&cluster, &["restore", "monday", "--config", "rm1.toml"]));
+    assert!(code == Some(2) && reason.contains("--replacing"), "{code:?}: {reason}");
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn unsuitable_backup_is_rejected() {
         (good[..good.len() - 1].to_vec(), "its end is missing"),
         (good[..40].to_vec(), "damaged in its first lines"),
         (flipped, "damaged: the block at byte"),
-        (replaced("format = 7", "format = 2"), "format 2"),
+        (replaced("format = 8", "format = 2"), "format 2"),
         (replaced("cluster = \"test\"", "cluster = \"tent\""), "damaged in its first lines"),
         (b"something else".to_vec(), "not a backup"),
     ];

@@ -476,6 +476,12 @@ impl ReplicaConfig {
         self.advertise.as_deref().or(self.listen.as_deref())
     }
 
+    /// Returns the address at which others reach this replica. That of a founding member is in `replicas`.
+    pub fn address<'a>(&'a self, config: &'a Config) -> Option<&'a str> {
+        let listed = config.replicas.get(usize::from(self.id));
+        self.advertise.as_ref().or(listed).or(self.listen.as_ref()).map(String::as_str)
+    }
+
     /// Returns the address for metrics and health pages, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
         page_address(self.http_listen.as_deref()?)
@@ -491,7 +497,9 @@ impl ReplicaConfig {
         let found =
             |key: &str, problem: &str| Some((format!("replica.{key}"), problem.to_string()));
         if let Some(address) = &self.join {
-            return self.join_problem(address).and_then(|(key, problem)| found(key, &problem));
+            return self
+                .join_problem(address, config)
+                .and_then(|(key, problem)| found(key, &problem));
         }
         for (key, value) in [("replacing", &self.replacing), ("advertise", &self.advertise)] {
             if value.is_some() {
@@ -519,12 +527,12 @@ impl ReplicaConfig {
         }
     }
 
-    fn join_problem(&self, member: &str) -> Option<(&'static str, String)> {
+    fn join_problem(&self, member: &str, config: &Config) -> Option<(&'static str, String)> {
         let is_wildcard =
             |text: &str| text.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified());
         let is_member =
             |text: &str| text.parse::<MemberName>().is_ok() || address_problem(text).is_none();
-        let (key, problem) = match self.advertised() {
+        let (key, problem) = match self.address(config) {
             _ if let Some(problem) = address_problem(member) => return Some(("join", problem)),
             _ if self.follow.is_some() => {
                 ("follow", "not together with `join`; a replica is a reader or a member")
@@ -532,7 +540,7 @@ impl ReplicaConfig {
             _ if is_no_path(&self.data_dir) => {
                 ("data_dir", "missing; name a directory, here or as --data-dir")
             }
-            _ if self.listen.is_none() => {
+            _ if self.listen.is_none() && usize::from(self.id) >= config.replicas.len() => {
                 ("listen", "missing; a new replica needs its own address, here or as --listen")
             }
             Some(own) if let Some(problem) = address_problem(own) => {

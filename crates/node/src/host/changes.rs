@@ -6,7 +6,9 @@ use crate::{
     protocol::{Gossip, Message, Replica},
     wire::Packet,
 };
-use chinwag_proto::{ChangeRefusal, GroupAction, GroupCommand, Phase, ReplicaId, ReplicaManager};
+use chinwag_proto::{
+    ChangeRefusal, Group, GroupAction, GroupCommand, Phase, ReplicaId, ReplicaManager,
+};
 use std::{collections::BTreeSet, time::Duration};
 
 /// How long a member keeps a command after it has arrived last. Otherwise a command that found no majority
@@ -64,11 +66,25 @@ impl Departure {
         {
             return Ok(());
         }
-        Err(if replica.leave().is_some() {
+        Err(if replica.leave().is_some_and(|leave| leave.action != GroupAction::HandOver) {
             HostError::Left
         } else {
             HostError::Removed { peer: from }
         })
+    }
+}
+
+/// Returns how a member ends when it hears of a group in a later timeline. It joins that group only if it has
+/// handed over all of its records, or `is_empty`. Any other one keeps its directory for the operator.
+pub(super) fn end_of_superseded(replica: &Replica, later: &Group, is_empty: bool) -> HostError {
+    let mut members: Vec<_> = later.members().map(|(_, member)| member.address.clone()).collect();
+    let has_handed_over =
+        replica.leave().is_some_and(|leave| leave.action == GroupAction::HandOver)
+            && later.timelines.keeps(replica.timeline(), replica.replica_ts());
+    if has_handed_over || is_empty {
+        HostError::MustJoin { members }
+    } else {
+        HostError::Superseded { address: members.swap_remove(0) }
     }
 }
 

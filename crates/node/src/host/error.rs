@@ -35,12 +35,13 @@ pub enum HostError {
     /// This reader is now the member with this name. It must start again as that member.
     #[error("this replica has joined its cluster as {0}, and must start again")]
     Joined(MemberName),
-    /// A replica with the settings `id` and `join` cannot be that founding member. It joins at its next
-    /// start.
-    #[error(
-        "the cluster already runs, so this new data directory must join it. Start the replica again"
-    )]
-    MustJoin,
+    /// The cluster continues without this data directory, but has all of its updates. The replica joins at
+    /// its next start.
+    #[error("this replica must join its cluster as a new member. Start it again")]
+    MustJoin {
+        /// The addresses of the present members, if the replica knows them.
+        members: Vec<String>,
+    },
     /// The address of a new replica belongs to a member.
     #[error(
         "{address} is the address of the member {member}. If its data directory is lost, add \
@@ -74,14 +75,6 @@ pub enum HostError {
         /// The members from which no probe has arrived.
         by: Vec<MemberName>,
     },
-    /// This replica was restored from a backup, and a peer was not restored together with it.
-    #[error(fmt = restored_apart)]
-    RestoredApart {
-        /// The peer.
-        peer: ReplicaId,
-        /// The peer was restored from the same backup, but at another time: it is in service already.
-        same_backup: bool,
-    },
     /// A peer knows that this replica has held updates which it does not hold now: it has lost state, and
     /// must not continue under its old identity.
     #[error(
@@ -110,15 +103,15 @@ pub enum HostError {
         /// The peer.
         peer: ReplicaId,
     },
-    /// The cluster was restored from a backup, and this data directory is from before.
+    /// The cluster continues in a later timeline, without this replica.
     #[error(
-        "this data directory is from before the cluster was restored: {peer:?} serves with the data of a \
-         backup. Start this replica with its restored directory; if there is none, use \
-         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
+        "this data directory is from before the cluster was restored or recovered, and must not serve. \
+         `chinwag dump` shows its updates. To make this replica a member again, start it with an empty \
+         directory and --join {address}"
     )]
     Superseded {
-        /// The peer.
-        peer: ReplicaId,
+        /// The address of a present member.
+        address: String,
     },
     /// A peer has received votes on ordered updates that this replica has forgotten.
     #[error(
@@ -157,22 +150,6 @@ impl From<StorageError> for HostError {
             error => Self::Storage(error),
         }
     }
-}
-
-fn restored_apart(peer: &ReplicaId, same_backup: &bool, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    if *same_backup {
-        return write!(
-            f,
-            "this replica was restored, but {peer:?} has served since an earlier restore. One \
-             that is lost again cannot be restored beside the others: replace it with `chinwag serve \
-             --join ADDRESS --replacing NAME`"
-        );
-    }
-    write!(
-        f,
-        "this replica was restored from a backup, and {peer:?} was not restored from the \
-         same one. Restore all replicas from one backup, each into an empty data directory"
-    )
 }
 
 fn second_process(

@@ -83,15 +83,15 @@ use crate::{
     transport::{Address, Link},
     wire::{
         AuditMessage, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GROUP_BYTES_MAX,
-        GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, NameProbe, Packet, Readiness,
-        RestoreOffer, Schema, Status, description, payload,
+        GroupReply, GroupRequest, LAGS_MAX, LinkError, NameProbe, Packet, Readiness, Schema,
+        Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
 use audit::Audits;
 use chinwag_proto::{
-    Destination, GossipWindow, Group, GroupCommand, Phase, Refusal, ReplicaId, ReplicaManager,
-    RequestId, Sender, Timer, Timestamp,
+    ChangeRefusal, Destination, GossipWindow, Group, GroupAction, GroupCommand, Phase, Refusal,
+    ReplicaId, ReplicaManager, RequestId, Sender, Timer, Timestamp,
 };
 use clients::Clients;
 use context::Context;
@@ -243,14 +243,12 @@ impl Host {
             timers: Timers::new(config.manager.id, config.gossip_interval),
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),
-            audits: Audits::new(&config, now),
+            audits: Audits::new(&config, now, &machine.replica().history.outvoted_by),
             report_links_at: now,
             spare_effects: Effects::default(),
             lifecycle,
             cx: Context { now, machine, journal, outbox, observer },
         };
-        // A replica without peers completes its restore at once.
-        host.advance_restore()?;
         host.follow_group(false);
         host.warn_of_too_few_members();
         host.update_issuer();
@@ -320,6 +318,9 @@ impl Host {
             &mut self.cx.observer,
         )?;
         self.store_secret()?;
+        if !self.installer.is_installing() {
+            self.audits.store_verdict(&mut self.cx)?;
+        }
         if let Some(name) = self.role.joined() {
             self.cx.journal.sync()?;
             return Err(HostError::Joined(name));
@@ -451,13 +452,7 @@ impl Host {
     pub fn status(&self) -> Status {
         let problem = self.peers.unreadable_data().or(self.cx.journal.snapshot_failure());
         let membership = self.cx.machine.manager().membership;
-        let mut status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
-        if self.lifecycle.is_restoring() {
-            // The agreed start can be higher. A session that had caught up with this one would then be lost.
-            status.replica_ts = membership.zero();
-            status.value_ts = membership.zero();
-            status.discarded = membership.zero();
-        }
+        let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
         Status {
             durability: self.cx.journal.durability().level(),
             ack_replicas: self.clients.ack_replicas(),
@@ -474,8 +469,7 @@ impl Host {
         }
     }
 
-    /// Returns whether the replica cannot take part yet: it is a reader without its copy, or it was
-    /// restored and has not agreed with its peers.
+    /// Returns whether the replica is a reader without its first copy.
     pub fn awaits_data(&self) -> bool {
         self.lifecycle.awaits_data()
     }
@@ -610,6 +604,21 @@ impl Host {
                 }
                 return Ok(Some(DropReason::Unexpected));
             }
+            if let Packet::Superseded { to, group } = &packet {
+                let codec = self.cx.outbox.codec();
+                let is_empty = self.lifecycle.is_empty_and_waiting();
+                let is_for_this = self.role.is_member()
+                    && *to == codec.instance
+                    && (is_empty || !codec.names_other_cluster(bytes));
+                if is_for_this && group.timeline() > codec.timeline {
+                    return Err(changes::end_of_superseded(
+                        self.cx.machine.replica(),
+                        group,
+                        is_empty,
+                    ));
+                }
+                return Ok(Some(DropReason::Unexpected));
+            }
             let arrival = peers::Arrival::new(envelope, peer, &packet);
             if let Some(reason) = self.peers.verify_membership(
                 &mut self.cx,
@@ -653,10 +662,8 @@ impl Host {
 
     /// Handles the packet of a peer at a member, or of a client at any replica.
     fn on_packet_of_peer_or_client(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
-        let Envelope { now, sender, from, bytes } = envelope;
-        // The agreement after a restore comes before the verification of peers, because it records them.
+        let Envelope { now, sender, from, .. } = envelope;
         if let Sender::Replica(peer) = sender
-            && !matches!(packet, Packet::OfferRequest | Packet::Offer { .. })
             && let Some(reason) = self.verify_peer(envelope, peer, &packet)?
         {
             return Ok(Some(reason));
@@ -670,21 +677,12 @@ impl Host {
                 self.peers.on_heartbeat_reply(now, peer);
                 self.lifecycle.on_report(peer, report.secret);
             }
-            // The request changes nothing, so every process gets an answer: also one that was restored alone.
-            (_, Packet::OfferRequest) => {
-                let offer = lifecycle::offer_of(self.cx.machine.replica());
-                self.cx
-                    .outbox
-                    .queue_addressed(from, &Packet::Offer { to: InstanceId::of(bytes), offer });
-            }
-            (Sender::Replica(peer), Packet::Offer { to, offer })
-                if self.lifecycle.is_restoring() && to == self.cx.outbox.codec().instance =>
-            {
-                self.on_restore_offer(peer, InstanceId::of(bytes).directory, offer)?;
-            }
-            (_, Packet::RestoresRequest) => {
-                let restores = self.cx.machine.replica().restores().to_vec();
-                self.cx.outbox.queue_addressed(from, &Packet::Restores(restores));
+            (_, Packet::TimelinesRequest) => {
+                if let Some(group) = self.cx.machine.replica().group() {
+                    self.cx
+                        .outbox
+                        .queue_addressed(from, &Packet::Timelines(group.timelines.clone()));
+                }
             }
             (Sender::FrontEnd(client), Packet::BackupRequest(request)) => {
                 if !self.lifecycle.accepts_updates(now) {
@@ -764,8 +762,8 @@ impl Host {
                 | Packet::ReaderAnswer(_)
                 | Packet::SnapshotRequest(_)
                 | Packet::SnapshotChunk(_)
-                | Packet::Offer { .. }
-                | Packet::Restores(_)
+                | Packet::Superseded { .. }
+                | Packet::Timelines(_)
                 | Packet::GroupRequest(_)
                 | Packet::GroupReply(_)
                 | Packet::Removed { .. }
@@ -799,6 +797,15 @@ impl Host {
             Packet::GroupRequest(request @ GroupRequest::Repair(_))
                 if self.lifecycle.is_serving() =>
             {
+                return self.on_group_request(envelope, request);
+            }
+            // A new cluster can lose a machine before its first update.
+            Packet::GroupRequest(
+                request @ GroupRequest::Submit(
+                    _,
+                    GroupCommand { action: GroupAction::Recover { .. }, .. },
+                ),
+            ) if self.lifecycle.is_empty_and_waiting() => {
                 return self.on_group_request(envelope, request);
             }
             // The data may be old or incomplete.
@@ -873,7 +880,12 @@ impl Host {
                 self.cx.outbox.queue_addressed(from, &Packet::GroupReply(reply));
                 return Ok(None);
             }
-            GroupRequest::Submit(command) => command,
+            GroupRequest::Submit(timeline, command) if timeline == self.group.timeline() => command,
+            GroupRequest::Submit(..) => {
+                let reply = GroupReply::Refused(ChangeRefusal::Changed);
+                self.cx.outbox.queue_addressed(from, &Packet::GroupReply(reply));
+                return Ok(None);
+            }
         };
         let answers = |peer| self.peers.answers(peer, now);
         let objection =
@@ -933,12 +945,15 @@ impl Host {
         let replica = self.cx.machine.replica();
         self.cx.outbox.set_group(manager.membership, replica);
         self.lifecycle.on_group(manager.membership);
-        self.audits.on_group(manager.rules(), manager.membership);
+        self.audits.on_group(manager.membership);
         self.cx.observer.started(manager.membership);
         if let Some(group) = replica.group() {
             self.peers.set_group(group, self.cx.now);
         }
-        if is_copy || replica.epoch() > self.group.epoch {
+        // A reader can know the group of another timeline before it has the copy.
+        let is_newer =
+            replica.timeline() == self.group.timeline() && replica.epoch() > self.group.epoch;
+        if is_copy || is_newer || self.role.is_member() {
             self.group = manager.group(replica).into_owned();
             if let Role::Reader(reader) = &mut self.role {
                 reader.following.set_group(&mut self.cx, &mut self.installer, &self.group);
@@ -954,6 +969,10 @@ impl Host {
                 Change::Enter { group, .. } => {
                     let is_change = group.changes != self.group.changes;
                     info!("{:?}: has entered {group}", self.cx.machine.manager().id);
+                    if group.timeline() != self.cx.outbox.codec().timeline {
+                        self.peers.clear(now);
+                        self.update_issuer();
+                    }
                     self.follow_group(false);
                     if is_change {
                         self.subscribers.on_epoch(now);
@@ -969,9 +988,14 @@ impl Host {
                     self.timers.start_due(now, peers.map(|to| Timer::Gossip { to }));
                 }
                 Change::PassGap { .. } => self.subscribers.on_gap(self.cx.machine.replica()),
-                Change::Leave { .. } => {
+                Change::Leave { command } => {
+                    let reason = if command.action == GroupAction::HandOver {
+                        "hands them over for a recovery"
+                    } else {
+                        "leaves"
+                    };
                     info!(
-                        "{:?}: takes no more updates, because it leaves",
+                        "{:?}: takes no more updates, because it {reason}",
                         self.cx.machine.manager().id
                     )
                 }
@@ -1000,17 +1024,22 @@ impl Host {
     fn description(&self) -> Description {
         let manager = self.cx.machine.manager();
         let replica = self.cx.machine.replica();
+        let is_heard =
+            |peer: &ReplicaId| *peer != manager.id && self.peers.answers(*peer, self.cx.now);
         Description {
             replica: manager.id,
             settings: self.settings.clone(),
-            timeline: replica.timeline(),
             group: self.group.clone(),
             unconfirmed: if manager.is_reader() {
                 Default::default()
             } else {
                 manager.unconfirmed(self.cx.machine.state()).collect()
             },
-            is_leaving: replica.leave().is_some(),
+            leave: replica.leave().map(|leave| leave.action.clone()),
+            replica_ts: replica.replica_ts().clone(),
+            heard: manager.membership.members().filter(is_heard).collect(),
+            can_vote: !self.lifecycle.is_empty_and_waiting(),
+            is_outvoted: self.audits.is_outvoted(),
         }
     }
 
@@ -1020,11 +1049,6 @@ impl Host {
     fn verify_peer(&mut self, envelope: Envelope<'_>, peer: ReplicaId, packet: &Packet) -> Handled {
         if matches!(packet, Packet::Rejected { to, .. } if *to != self.cx.outbox.codec().instance) {
             return Ok(Some(DropReason::Unexpected));
-        }
-        // The message can be from before the restore. If its directory were recorded, the restored peer
-        // would be refused forever.
-        if self.lifecycle.is_restoring() {
-            return Ok(Some(DropReason::Starting));
         }
         let arrival = peers::Arrival::new(envelope, peer, packet);
         match self.peers.verify_identity(&mut self.cx, &arrival, &mut self.lifecycle)? {
@@ -1289,7 +1313,6 @@ impl Host {
         self.clients.expire_blocked(&mut self.cx);
         self.peers.expire_problems(now);
         self.cx.journal.retry_full_disk(now)?;
-        self.advance_restore()?;
         self.snapshots.expire(now);
         self.ask_peers();
         Ok(())
@@ -1304,7 +1327,7 @@ impl Host {
     /// Queues the heartbeats that are due, and the questions of a replica that starts.
     fn ask_peers(&mut self) {
         let now = self.cx.now;
-        let unconfirmed = self.lifecycle.ask(now, &mut self.cx.outbox);
+        let unconfirmed = self.lifecycle.ask(now);
         self.peers.send_heartbeats(
             now,
             &unconfirmed,
@@ -1341,7 +1364,7 @@ impl Host {
         self.subscribers.set_issuer(self.cx.machine.replica());
     }
 
-    // ---- snapshots and restores ----
+    // ---- snapshots ----
 
     fn install_snapshot(&mut self) -> Result<(), HostError> {
         let progress = self.installer.install(&mut self.cx)?;
@@ -1373,32 +1396,6 @@ impl Host {
                 self.timers.start_due(now, timers);
             }
         }
-    }
-
-    /// Handles the offer of a peer, and records its data directory if it has the same backup and start.
-    fn on_restore_offer(
-        &mut self,
-        peer: ReplicaId,
-        directory: u32,
-        offer: RestoreOffer,
-    ) -> Result<(), HostError> {
-        self.lifecycle.on_restore_offer(&mut self.cx, peer, offer)?;
-        if offer.start == self.cx.machine.replica().timeline() {
-            self.cx.journal.pin(peer, directory)?;
-            self.peers.set_directory(peer, directory);
-        }
-        self.advance_restore()
-    }
-
-    /// Ends a restore if that is possible now, and follows the start that is stored.
-    fn advance_restore(&mut self) -> Result<(), HostError> {
-        if !self.lifecycle.is_restoring() {
-            return Ok(());
-        }
-        self.lifecycle.conclude_restore(&mut self.cx)?;
-        self.subscribers.follow(self.cx.machine.manager().rules(), self.cx.machine.replica());
-        self.update_issuer();
-        Ok(())
     }
 
     // ---- send ----
@@ -1495,9 +1492,7 @@ impl Host {
 
     /// Subscribers get only durable updates, at positions that the replica can sign.
     fn may_publish(&self) -> bool {
-        self.cx.journal.is_synced()
-            && !self.lifecycle.is_restoring()
-            && !self.lifecycle.cannot_sign(self.cx.machine.replica())
+        self.cx.journal.is_synced() && !self.lifecycle.cannot_sign(self.cx.machine.replica())
     }
 
     /// Returns whether a member has lost contact with a majority, or a reader with all members.
@@ -1548,15 +1543,16 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::InstanceId;
     use crate::{
         config::MissingDependencies,
         host::fixtures::total,
         storage::Durability,
-        wire::{Codec, Rejection, Since},
+        wire::{Rejection, Since},
     };
     use chinwag_proto::ClientId;
     use chinwag_services::Counter;
-    use fixtures::{MEMBERS, MS, PEER, Parts, SECOND, TestStorage, address, config, update};
+    use fixtures::{MEMBERS, MS, PEER, SECOND, TestStorage, address, config, update};
 
     #[test]
     fn refusal_has_a_reply_and_a_metric() {
@@ -1653,118 +1649,20 @@ mod tests {
         assert_eq!(batches, [1, 0]);
     }
 
-    /// Returns a host that was restored from backup 1, and offers the start 1,000.
-    fn restored() -> Host {
-        let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config());
-        let replica = machine.replica().restored(2, true, (1, 1_000));
-        machine.install(replica, &mut journal, &mut observer).unwrap();
-        open(config(), *(journal.into_storage() as Box<dyn Any>).downcast().unwrap())
-    }
-
+    /// A late notice can be from a timeline that the operator has given up since.
     #[test]
-    fn offer_counts_only_for_the_process_that_has_asked() {
-        let mut host = restored();
-        let earlier = InstanceId { directory: 7, process: 1 };
-        let offer = RestoreOffer { backup: 1, start: 2_000, agreed: false };
-
-        let states = [earlier, host.cx.outbox.codec().instance].map(|to| {
-            deliver(&mut host, Sender::Replica(PEER), &Packet::Offer { to, offer }).unwrap();
-            (host.awaits_data(), host.status().value_ts.get(PEER))
-        });
-
-        assert_eq!(states, [(true, 0), (false, 2_000)]);
-    }
-
-    /// Lets a process with this data directory send a packet as the peer.
-    fn deliver_from(host: &mut Host, directory: u32, packet: &Packet) -> Result<Output, HostError> {
-        let codec = Codec { instance: InstanceId { directory, process: 1 }, ..config().codec };
-        let bytes = codec.encode(Sender::Replica(PEER), packet).unwrap();
-        host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
-    }
-
-    /// Lets the host verify its peer, for which it has recorded this data directory.
-    fn record_peer(host: &mut Host, directory: u32) {
-        host.peers = Peers::new(&config(), &[1, directory], Duration::ZERO);
-        host.set_peer(PEER, address(1));
-    }
-
-    #[test]
-    fn only_an_accepted_offer_records_its_directory() {
-        let mut host = restored();
-        record_peer(&mut host, 0);
-        let offer = |backup| Packet::Offer {
-            to: InstanceId::default(),
-            offer: RestoreOffer { backup, start: 1_000, agreed: false },
-        };
-        let pull = Packet::Message(Message::Pull { replica_ts: MEMBERS.zero() });
-
-        assert!(deliver_from(&mut host, 7, &offer(2)).is_err());
-        deliver_from(&mut host, 8, &offer(1)).unwrap();
-
-        let conflicts = [7, 8].map(|directory| {
-            deliver_from(&mut host, directory, &pull).unwrap();
-            host.status().dropped
-        });
-        assert_eq!(conflicts, [1, 1], "only the first directory is refused");
-    }
-
-    #[test]
-    fn directory_from_before_a_restore_stops() {
+    fn only_a_later_timeline_ends_the_process_that_it_has_heard() {
         let mut host = open(config(), TestStorage::default());
-        record_peer(&mut host, 7);
-        let update = update(1, 0);
-        deliver(
-            &mut host,
-            Sender::FrontEnd(update.id.client),
-            &Packet::Message(Message::Update(update)),
-        )
-        .unwrap();
+        let own = host.cx.outbox.codec().instance;
+        let earlier = InstanceId { directory: 7, process: 1 };
 
-        let results = [0, 1_000].map(|timeline| {
-            let reason = Rejection::OtherDirectory;
-            deliver_from(
-                &mut host,
-                8,
-                &Packet::Rejected { to: InstanceId::default(), reason, other: None, timeline },
-            )
+        let stops = [(earlier, 1_000), (own, 0), (own, 1_000)].map(|(to, start)| {
+            let mut group = Group::founding(MEMBERS, &[]);
+            group.timelines.current.start = start;
+            deliver(&mut host, Sender::Replica(PEER), &Packet::Superseded { to, group }).is_err()
         });
 
-        assert!(matches!(results, [Ok(_), Err(HostError::Superseded { peer: PEER })]));
-    }
-
-    #[test]
-    fn restore_ends_after_the_disk_was_full() {
-        let mut host = restored();
-        let offer = RestoreOffer { backup: 1, start: 1_000, agreed: false };
-        host.storage_mut::<TestStorage>().is_full = true;
-        deliver(
-            &mut host,
-            Sender::Replica(PEER),
-            &Packet::Offer { to: InstanceId::default(), offer },
-        )
-        .unwrap();
-        assert!(host.awaits_data());
-
-        host.storage_mut::<TestStorage>().is_full = false;
-        host.handle(SECOND, Input::Tick).unwrap();
-
-        assert!(!host.awaits_data());
-    }
-
-    #[test]
-    fn restoring_replica_takes_no_gossip() {
-        let mut host = restored();
-        let pull = Packet::Message(Message::Pull { replica_ts: MEMBERS.zero() });
-        let envelope = Envelope {
-            now: MS,
-            sender: Sender::Replica(PEER),
-            from: address(1).into(),
-            bytes: &[0; 40],
-        };
-
-        let dropped = host.verify_peer(envelope, PEER, &pull).unwrap();
-
-        assert_eq!(dropped, Some(DropReason::Starting));
+        assert_eq!(stops, [false, false, true]);
     }
 
     #[test]
@@ -1775,7 +1673,7 @@ mod tests {
         let reason = Rejection::SecondProcess;
 
         let stops = [earlier, host.cx.outbox.codec().instance].map(|to| {
-            let rejected = Packet::Rejected { to, reason, other: None, timeline: 0 };
+            let rejected = Packet::Rejected { to, reason, other: None };
             deliver(&mut host, Sender::Replica(PEER), &rejected).is_err()
         });
 

@@ -9,7 +9,7 @@ use crate::{
     transport::Address,
     wire::{Codec, EncodeError, Flow, InstanceId, Packet, payload},
 };
-use chinwag_proto::{ClusterSecret, Destination, Digests, Membership, ReplicaId, Sender};
+use chinwag_proto::{ClusterSecret, Destination, Digests, Membership, ReplicaId, Sender, Timeline};
 use std::{mem, net::SocketAddr};
 
 /// The output of a host, from the step that causes it until the end of the next commit.
@@ -54,7 +54,7 @@ impl Outbox {
     }
 
     /// Adds the secret and the timeline of the cluster to further replies. Both must be durable.
-    pub fn set_issuer(&mut self, secret: Option<ClusterSecret>, timeline: u64) {
+    pub fn set_issuer(&mut self, secret: Option<ClusterSecret>, timeline: Timeline) {
         self.codec.secret = secret;
         self.codec.timeline = timeline;
     }
@@ -216,9 +216,11 @@ mod tests {
                 .messages_mut()
                 .push((Destination::Replica(PEER), Message::Pull { replica_ts: MEMBERS.zero() }));
         }));
-        assert!(needs_sync(|outbox| outbox.queue_packet(PEER, Packet::OfferRequest)));
-        assert!(needs_sync(
-            |outbox| outbox.queue_addressed(address(1).into(), &Packet::OfferRequest)
-        ));
+        assert!(needs_sync(|outbox| outbox
+            .queue_packet(PEER, Packet::GroupReply(crate::wire::GroupReply::Submitted))));
+        assert!(needs_sync(|outbox| outbox.queue_addressed(
+            address(1).into(),
+            &Packet::GroupReply(crate::wire::GroupReply::Submitted)
+        )));
     }
 }

@@ -121,6 +121,7 @@ impl StateMachine {
     /// Lets these members lead in the place of this one. With none, it can lead again.
     pub fn set_deputies(&mut self, deputies: &[ReplicaId]) {
         deputies.clone_into(&mut self.manager.deputies);
+        self.manager.deputies.retain(|deputy| self.manager.membership.is_member(*deputy));
     }
 
     /// Lets the following steps discard records, or postpones that.
@@ -227,32 +228,21 @@ impl StateMachine {
         Ok(Rollback { failed_update, restart_timers: Some(self.restart(replica)) })
     }
 
-    /// Makes another replica durable, and then continues with it. Returns the timers to start, or `None` if
-    /// the disk is full and nothing has changed.
-    pub fn install(
+    /// Durably changes a field that the journal does not cover. Returns false if the disk is full and nothing
+    /// has changed.
+    pub fn store_in_history<T>(
         &mut self,
-        mut replica: Replica,
-        journal: &mut Journal,
-        observer: &mut dyn Observer,
-    ) -> Result<Option<Vec<Timer>>, HostError> {
-        journal.finish_checkpoint(&mut self.state.replica, true, observer)?;
-        if !journal.try_checkpoint(&mut replica, observer)? {
-            return Ok(None);
-        }
-        Ok(Some(self.restart(replica)))
-    }
-
-    /// Makes the secret of the cluster durable. Returns false if the disk is full and nothing has changed.
-    pub fn store_secret(
-        &mut self,
-        secret: ClusterSecret,
+        field: fn(&mut Replica) -> &mut T,
+        value: T,
         journal: &mut Journal,
         observer: &mut dyn Observer,
     ) -> Result<bool, HostError> {
-        self.state.replica.history.secret = Some(secret);
-        let is_stored = journal.try_checkpoint(&mut self.state.replica, observer)?;
+        let replica = &mut self.state.replica;
+        journal.finish_checkpoint(replica, true, observer)?;
+        let before = mem::replace(field(replica), value);
+        let is_stored = journal.try_checkpoint(replica, observer)?;
         if !is_stored {
-            self.state.replica.history.secret = None;
+            *field(replica) = before;
         }
         Ok(is_stored)
     }
@@ -278,23 +268,23 @@ fn step(manager: &ReplicaManager, state: &mut ManagerState, input: Input, fx: &m
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::fixtures::{Parts, config, update};
+    use crate::host::fixtures::{Parts, config};
 
     #[test]
     fn full_disk_leaves_the_state_unchanged() {
-        let mut other = Parts::new(&config());
-        other.record(update(1, 0));
         let mut parts = Parts::new(&config());
         parts.storage().is_full = true;
         let Parts { mut machine, mut journal, mut observer, .. } = parts;
-        let before = machine.state().clone();
 
-        let timers =
-            machine.install(other.machine.replica().clone(), &mut journal, &mut observer).unwrap();
-        let is_stored =
-            machine.store_secret(ClusterSecret::new([7; 24]), &mut journal, &mut observer).unwrap();
+        let is_stored = machine
+            .store_in_history(
+                |replica| &mut replica.history.secret,
+                Some(ClusterSecret::new([7; 24])),
+                &mut journal,
+                &mut observer,
+            )
+            .unwrap();
 
-        assert_eq!((timers, machine.state()), (None, &before));
         assert_eq!((is_stored, machine.secret()), (false, None));
     }
 }

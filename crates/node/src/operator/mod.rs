@@ -17,7 +17,7 @@ use crate::{
     config::Config,
     wire::{GroupReply, GroupRequest},
 };
-use chinwag_proto::MemberName;
+use chinwag_proto::{MemberName, Timeline};
 use std::time::Duration;
 
 /// Members notice within this time that a peer has stopped or has returned, also over long links.
@@ -36,6 +36,9 @@ pub trait Environment {
 
     /// Returns the time of day, in microseconds since 1970.
     fn time_us(&self) -> u64;
+
+    /// Returns the identity for a timeline that begins now.
+    fn new_timeline(&mut self) -> Result<Timeline, CommandError>;
 
     /// Lets this time pass.
     fn sleep(&mut self, time: Duration);

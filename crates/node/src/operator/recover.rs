@@ -1,105 +1,189 @@
 //! `chinwag recover`: lets the members that are left continue without a majority that is gone for good.
+//!
+//! One survivor, the *keeper*, gets the records of the others and begins a timeline. The others then join it.
 
 use super::{
     CHECK_INTERVAL, CommandError, Environment, MEMBERS_NOTICE_WITHIN, Remedy, Survey, texts,
 };
-use crate::wire::{GroupReply, GroupRequest};
-use chinwag_proto::{ChangeRefusal, GroupAction, GroupCommand, MemberName};
+use crate::wire::{Description, GroupRequest};
+use chinwag_proto::{GroupAction, GroupCommand, MemberName, Timeline};
 use std::time::Duration;
 
-/// The command that removes all members that do not answer.
+/// The command that gives up all members that do not answer.
 #[derive(Clone, Copy, Debug)]
 pub struct Recover {
-    /// A member that stays. It leads the vote of the survivors.
-    pub keeper: MemberName,
+    /// The member whose value stays. With `None`, the command chooses the one with the best data.
+    pub keeper: Option<MemberName>,
     /// How long to wait for the outcome.
     pub patience: Duration,
 }
 
 impl Recover {
-    /// Removes the members, and returns a survey in which all survivors know it.
-    pub fn run(&self, env: &mut dyn Environment, survey: Survey) -> Result<Survey, CommandError> {
-        let keeper = self.keeper;
-        let survivors = survey.answering();
-        let mut lost = survey.members();
-        lost.retain(|name| !survivors.contains(name));
-        if !survivors.contains(&keeper) {
-            return Err(refusal(&format!("{keeper} does not answer as a member"), &survey));
-        }
-        let is_done = lost.is_empty() && survey.group.floor > 0;
-        if is_done && !survey.unconfirmed().is_empty() {
-            let behind = texts(&survey.unconfirmed()).join(", ");
-            return Err(CommandError::new(
-                3,
-                format!(
-                    "{behind} has not confirmed the recovery yet. Repeat the command, or replace it"
-                ),
-            ));
-        }
-        if is_done {
-            return Ok(survey);
-        }
-        if survivors.len() > lost.len() {
-            let reason = "a majority of the members answers, so `chinwag remove --lost` works";
-            return Err(refusal(reason, &survey).recommending(Remedy::RemoveLost));
-        }
-        let [survivors, lost] = [&survivors, &lost].map(|names| texts(names).join(", "));
-        env.tell(&format!(
-            "This keeps {survivors}, and removes {lost} for good. Updates that only the removed members \
-             have are lost, including acknowledged ordered updates, and sessions that have seen them get \
-             an error. If the removed members still run, there are two clusters afterwards, and both grant \
-             locks."
-        ));
-        env.confirm(&format!("Remove {lost}?")).map_err(|reason| refusal(reason, &survey))?;
-        self.finish(env, survey)
-    }
-
-    /// Repeats the command until all survivors have its group record, and returns the last survey.
-    fn finish(
+    /// Begins a timeline, and returns a survey in which all survivors are its members.
+    pub fn run(
         &self,
         env: &mut dyn Environment,
         mut survey: Survey,
     ) -> Result<Survey, CommandError> {
         let survivors = survey.answering();
-        let floor = env.time_us();
-        let action = GroupAction::Recover {
-            survivors: survivors.iter().map(|name| name.id).collect(),
-            floor,
-        };
-        let command = GroupCommand { changes: survey.group.changes, action };
+        let mut lost = survey.members();
+        lost.retain(|name| !survivors.contains(name));
+        if lost.is_empty() && survey.group.timeline() != Timeline::FIRST {
+            return Ok(survey);
+        }
+        if survey.has_majority() {
+            let reason = "a majority of the members can vote, so `chinwag remove --lost` works";
+            return Err(refusal(reason, &survey).recommending(Remedy::RemoveLost));
+        }
+        let keeper = self.choose_keeper(&survey)?;
+        confirm(env, &survey, keeper, &lost)?;
+
+        // A member can run although this command does not reach it.
         let began = env.now();
-        let mut may_be_submitted = false;
-        while env.now() - began < self.patience {
-            if survey.group.changes == command.changes {
-                match env.ask(&survey, self.keeper, GroupRequest::Submit(command.clone()))? {
-                    // The keeper may not have noticed yet what this command has seen.
-                    Some(GroupReply::Refused(_))
-                        if may_be_submitted || env.now() - began < MEMBERS_NOTICE_WITHIN => {}
-                    Some(GroupReply::Refused(objection)) => {
-                        return Err(refusal(&objection.to_string(), &survey));
-                    }
-                    Some(
-                        GroupReply::Submitted | GroupReply::Reached { .. } | GroupReply::Repair(_),
-                    )
-                    | None => may_be_submitted = true,
-                }
-            } else if survey.members() != survivors {
-                return Err(refusal(
-                    &format!("{}. Repeat the command", ChangeRefusal::Changed),
-                    &survey,
-                ));
-            } else if survey.unconfirmed().is_empty() {
-                return Ok(survey);
+        while let Some(heard) = lost.iter().find(|name| is_heard(&survey, **name)) {
+            if env.now() - began >= MEMBERS_NOTICE_WITHIN {
+                let reason =
+                    format!("{heard} still runs. Repeat the command where it reaches {heard}");
+                return Err(refusal(&reason, &survey));
             }
             env.sleep(CHECK_INTERVAL);
             survey.refresh(env);
         }
-        let reason = format!(
-            "the recovery may still take effect: it needs the votes of all survivors. The members are {}. \
-             Repeat the command",
-            survey.listed()
-        );
-        Err(CommandError::new(3, reason))
+
+        let leaves = |own: &Description| matches!(own.leave, Some(GroupAction::Leave { .. }));
+        let stays =
+            |name: &&MemberName| **name == keeper || !survey.answer_of(**name).is_some_and(leaves);
+        let recovery = Recovery {
+            keeper,
+            members: survivors.iter().filter(stays).count(),
+            survivors,
+            old: survey.group.timeline(),
+            new: env.new_timeline()?,
+        };
+        let began = env.now();
+        while let Some(step) = recovery.advance(env, &survey)? {
+            if env.now() - began >= self.patience {
+                return Err(CommandError::new(3, format!("the recovery is not finished: {step}")));
+            }
+            env.sleep(CHECK_INTERVAL);
+            survey.refresh(env);
+        }
+        Ok(survey)
+    }
+
+    fn choose_keeper(&self, survey: &Survey) -> Result<MemberName, CommandError> {
+        let rank = |name: &MemberName| {
+            let own = survey.answer_of(*name)?;
+            Some((own.can_vote, !own.is_outvoted, own.group.epoch, own.replica_ts.weight()))
+        };
+        let best =
+            survey.members().into_iter().rev().max_by_key(rank).expect("a group has a member");
+        let keeper = self.keeper.unwrap_or(best);
+        let can_vote = |name| survey.answer_of(name).is_some_and(|own| own.can_vote);
+        if !survey.answering().contains(&keeper) {
+            return Err(refusal(&format!("{keeper} does not answer as a member"), survey));
+        }
+        if can_vote(best) && !can_vote(keeper) {
+            return Err(refusal(&format!("{keeper} has no data. Leave out --keep"), survey));
+        }
+        Ok(keeper)
+    }
+}
+
+/// States the losses, and asks the operator to accept them.
+fn confirm(
+    env: &mut dyn Environment,
+    survey: &Survey,
+    keeper: MemberName,
+    lost: &[MemberName],
+) -> Result<(), CommandError> {
+    let survivors = texts(&survey.answering()).join(", ");
+    let lost = texts(lost).join(", ");
+    env.tell(&format!(
+        "This keeps {survivors}, and removes {lost} for good. Updates that only the removed members \
+         have are lost, including acknowledged ordered updates, and sessions that have seen them get \
+         an error. Locks that they have granted are free again, so stop their holders first. If the \
+         removed members still run, there are two clusters until they reach a survivor."
+    ));
+    for warning in survey.losses_of_readers() {
+        env.tell(&warning);
+    }
+    let own = survey.answer_of(keeper).expect("the keeper has answered");
+    if !own.can_vote {
+        env.tell("No survivor has any data, so the cluster will be empty. `chinwag restore` uses a backup.");
+    }
+    if own.is_outvoted {
+        env.tell(&format!(
+            "An audit has outvoted the value of {keeper}, and all members will get it."
+        ));
+    }
+    env.confirm(&format!("Remove {lost}?")).map_err(|reason| refusal(reason, survey))
+}
+
+/// Returns whether a member answers this command or any of its peers.
+fn is_heard(survey: &Survey, name: MemberName) -> bool {
+    let mut answers = survey.members().into_iter().filter_map(|peer| survey.answer_of(peer));
+    survey.answer_of(name).is_some() || answers.any(|peer| peer.heard.contains(&name.id))
+}
+
+/// A recovery that the operator has confirmed.
+struct Recovery {
+    keeper: MemberName,
+    survivors: Vec<MemberName>,
+    /// The number of members in the end.
+    members: usize,
+    old: Timeline,
+    new: Timeline,
+}
+
+impl Recovery {
+    /// Sends the requests that are due. Returns the unfinished step with its remedy, if there is one.
+    fn advance(
+        &self,
+        env: &mut dyn Environment,
+        survey: &Survey,
+    ) -> Result<Option<String>, CommandError> {
+        let keeper = self.keeper;
+        if survey.group.timeline() != self.old {
+            let step = format!(
+                "the members are {}, and the other survivors have yet to join. See their logs",
+                survey.listed()
+            );
+            return Ok((survey.answering().len() < self.members).then_some(step));
+        }
+        if survey.has_majority() {
+            let reason = "a majority has returned during the recovery. See `chinwag members`";
+            return Err(CommandError::new(3, reason));
+        }
+        let Some(kept) = survey.answer_of(keeper) else {
+            return Ok(Some(format!("{keeper} does not answer. Repeat the command")));
+        };
+        let mut submit = |to, own: &Description, action| {
+            let command = GroupCommand { changes: own.group.changes, action };
+            env.ask(survey, to, GroupRequest::Submit(self.old, command))
+        };
+        for name in self.survivors.iter().copied().filter(|name| *name != keeper) {
+            match survey.answer_of(name) {
+                Some(own) if !own.can_vote => continue,
+                Some(own) if own.leave.is_none() => drop(submit(name, own, GroupAction::HandOver)?),
+                // A survivor records updates again if it still enters a later group.
+                Some(own)
+                    if own.group.changes == survey.group.changes
+                        && kept.replica_ts.covers(&own.replica_ts) =>
+                {
+                    continue;
+                }
+                Some(_) | None => {}
+            }
+            return Ok(Some(format!(
+                "{name} takes no updates until {keeper} has all of its earlier ones. Check that they reach \
+                 each other, or stop {name} to give these up. Then repeat the command"
+            )));
+        }
+        submit(keeper, kept, GroupAction::Recover { timeline: self.new })?;
+        Ok(Some(format!(
+            "{keeper} has not begun the new timeline. See its log, and repeat the command"
+        )))
     }
 }
 

@@ -4,7 +4,9 @@ use super::{
     CHECK_INTERVAL, CommandError, Environment, MEMBERS_NOTICE_WITHIN, Remedy, Survey, texts,
 };
 use crate::wire::{GroupReply, GroupRequest};
-use chinwag_proto::{ChangeRefusal, Group, GroupAction, GroupCommand, MemberName, Timestamp};
+use chinwag_proto::{
+    ChangeRefusal, Group, GroupAction, GroupCommand, MemberName, Timeline, Timestamp,
+};
 use std::time::Duration;
 
 /// How long a step can take before the command says that it waits for it.
@@ -36,7 +38,16 @@ impl Remove {
         let address = survey.address_of(name);
         let refused =
             |reason: &str| CommandError::new(1, format!("{name} is not removed: {reason}"));
+        let others: Vec<_> = survey.members().into_iter().filter(|other| *other != name).collect();
+        let is_outvoted =
+            |other: &MemberName| survey.answer_of(*other).is_some_and(|own| own.is_outvoted);
         match (self.lost, survey.answer_of(name)) {
+            (false, Some(_)) if !others.is_empty() && others.iter().all(is_outvoted) => {
+                Err(refused(&format!(
+                    "only members with an outvoted value would remain. Run `chinwag repair {} --from {name}` first",
+                    others[0]
+                )))
+            }
             (false, Some(_)) => Ok(()),
             (false, None) => {
                 let reason = format!(
@@ -49,9 +60,9 @@ impl Remove {
                     format!("it answers at {address}. Leave out --lost, and nothing is lost");
                 Err(refused(&reason).recommending(Remedy::Leave))
             }
-            (true, None) if 2 * survey.answering().len() <= survey.members().len() => {
+            (true, None) if !survey.has_majority() => {
                 let reason = format!(
-                    "no majority answers. The members are {}. Start them, or use `chinwag recover` if they \
+                    "no majority can vote. The members are {}. Start them, or use `chinwag recover` if they \
                      are gone for good",
                     survey.listed()
                 );
@@ -64,6 +75,9 @@ impl Remove {
                      Ordered updates are safe, and so are those that several replicas have acknowledged \
                      (`durability.ack_replicas`)."
                 ));
+                for warning in survey.losses_of_readers() {
+                    env.tell(&warning);
+                }
                 env.confirm(&format!("Remove {name}?")).map_err(refused)
             }
         }
@@ -75,10 +89,11 @@ struct Removal {
     name: MemberName,
     /// It never changes, so that it has no effect after another operator's change.
     command: GroupCommand,
+    timeline: Timeline,
     began: Duration,
     patience: Duration,
-    /// The number of requests without a reply, which selects the next member to ask.
-    unanswered: usize,
+    /// The number of requests that no member has submitted, which selects the next member to ask.
+    failures: usize,
     /// Whether a member may have submitted the command, so that a later refusal proves nothing.
     may_be_submitted: bool,
     /// The last step about which the command has said that it waits for it.
@@ -97,10 +112,11 @@ impl Removal {
         Self {
             name,
             command: GroupCommand { changes: survey.group.changes, action },
+            timeline: survey.group.timeline(),
             began: now,
             patience,
-            unanswered: 0,
-            may_be_submitted: survey.answer_of(name).is_some_and(|own| own.is_leaving),
+            failures: 0,
+            may_be_submitted: survey.answer_of(name).is_some_and(|own| own.leave.is_some()),
             shown: String::new(),
         }
     }
@@ -152,28 +168,26 @@ impl Removal {
             return Err(self.refusal(ChangeRefusal::Changed, survey));
         }
         let reply = self.submit(env, survey)?;
-        self.unanswered += usize::from(reply.is_none());
+        // A member that is cut off from its peers refuses, although these can vote.
+        self.failures += usize::from(reply != Some(GroupReply::Submitted));
         let vote = format!("a majority of the members to vote on the removal of {name}");
         let Some(GroupReply::Refused(objection)) = reply else {
             self.may_be_submitted = true;
             return Ok(Some(vote));
         };
-        let has_majority = 2 * survey.answering().len() > group.members().count();
         let may_pass = match objection {
             // The next survey shows whose change it was.
             ChangeRefusal::Changed => return Ok(Some(vote)),
             ChangeRefusal::NotLost => env.now() - self.began < MEMBERS_NOTICE_WITHIN,
             ChangeRefusal::NoMajority => {
                 let remaining = survey.answering().into_iter().filter(|other| *other != name);
-                has_majority
+                survey.has_majority()
                     && 2 * remaining.count() >= group.members().count()
                     && env.now() - self.began < MEMBERS_NOTICE_WITHIN
             }
             ChangeRefusal::NoMember
             | ChangeRefusal::LastMember
             | ChangeRefusal::NoFreeEntry
-            | ChangeRefusal::HasMajority
-            | ChangeRefusal::OtherSurvivors
             | ChangeRefusal::InUse(_)
             | ChangeRefusal::TooFew(_) => false,
         };
@@ -192,8 +206,8 @@ impl Removal {
         let is_leave = matches!(self.command.action, GroupAction::Leave { .. });
         let mut able = survey.answering();
         able.retain(|name| (*name == self.name) == is_leave);
-        let Some(to) = able.get(self.unanswered % able.len().max(1)) else { return Ok(None) };
-        env.ask(survey, *to, GroupRequest::Submit(self.command.clone()))
+        let Some(to) = able.get(self.failures % able.len().max(1)) else { return Ok(None) };
+        env.ask(survey, *to, GroupRequest::Submit(self.timeline, self.command.clone()))
     }
 
     fn is_member(&self, group: &Group) -> bool {

@@ -2,7 +2,7 @@
 
 use super::{CommandError, Environment};
 use crate::{config::Config, wire::Description};
-use chinwag_proto::{Group, MemberName, ReplicaId};
+use chinwag_proto::{Group, MemberName, ReplicaId, Timestamp};
 use std::{
     collections::BTreeSet,
     io::{self, ErrorKind},
@@ -15,7 +15,6 @@ pub struct Survey {
     pub settings: Config,
     /// The newest group that a replica knows.
     pub group: Group,
-    timeline: u64,
     /// Each description, after the address at which it was got.
     answers: Vec<(String, Description)>,
 }
@@ -43,7 +42,7 @@ impl Survey {
     pub(super) fn refresh(&mut self, env: &mut dyn Environment) {
         // The replicas that answer now can be behind those that answered before.
         if let Ok(next) = Surveyor::run(env, self.addresses())
-            && next.group.epoch >= self.group.epoch
+            && !self.group.is_after(&next.group)
         {
             *self = next;
         }
@@ -57,6 +56,31 @@ impl Survey {
     /// Returns the members that have answered.
     pub fn answering(&self) -> Vec<MemberName> {
         self.members().into_iter().filter(|name| self.answer_of(*name).is_some()).collect()
+    }
+
+    /// Returns whether the members that have answered and can vote are a majority.
+    pub(super) fn has_majority(&self) -> bool {
+        let members = self.members();
+        let answers = members.iter().filter_map(|name| self.answer_of(*name));
+        2 * answers.filter(|answer| answer.can_vote).count() > members.len()
+    }
+
+    /// Returns a warning for each reader that has records which no answering member has.
+    pub(super) fn losses_of_readers(&self) -> Vec<String> {
+        let mut kept = Timestamp::zero(1);
+        for answer in self.members().into_iter().filter_map(|name| self.answer_of(name)) {
+            kept.merge(&answer.replica_ts);
+        }
+        let ahead = self.answers.iter().filter(|(_, answer)| {
+            answer.replica == ReplicaId::READER && !kept.covers(&answer.replica_ts)
+        });
+        let warning = |(address, _): &(String, _)| {
+            format!(
+                "The reader at {address} has updates that no answering member has, and will drop them. To \
+                 keep a copy, run `chinwag backup --replica NUMBER` first, with its number in `chinwag status`."
+            )
+        };
+        ahead.map(warning).collect()
     }
 
     /// Returns the description that a member has given.
@@ -108,7 +132,8 @@ impl Survey {
 
     fn answer_at(&self, name: MemberName) -> Option<&(String, Description)> {
         self.answers.iter().find(|(_, answer)| {
-            answer.timeline == self.timeline && answer.group.name_of(answer.replica) == Some(name)
+            answer.group.timeline() == self.group.timeline()
+                && answer.group.name_of(answer.replica) == Some(name)
         })
     }
 }
@@ -156,11 +181,11 @@ impl Surveyor {
     }
 
     fn add(&mut self, settings: Config, address: String, answer: Description) {
-        let Description { timeline, group, .. } = answer.clone();
+        let group = answer.group.clone();
         let mut newest = match self.survey.take() {
-            Some(known) if (known.timeline, known.group.epoch) >= (timeline, group.epoch) => known,
-            Some(known) => Survey { settings, group, timeline, answers: known.answers },
-            None => Survey { settings, group, timeline, answers: Vec::new() },
+            Some(known) if !group.is_after(&known.group) => known,
+            Some(known) => Survey { settings, group, answers: known.answers },
+            None => Survey { settings, group, answers: Vec::new() },
         };
         newest.answers.push((address, answer));
         self.unasked.extend(newest.addresses());

@@ -100,8 +100,7 @@ impl Contact {
 impl KnownGroup {
     /// Returns whether this group follows `other` in the same cluster.
     fn is_after(&self, other: &Self) -> bool {
-        let age = |of: &Self| (of.issuer.map_or(0, |issuer| issuer.timeline), of.group.epoch);
-        !self.is_foreign_to(other) && age(self) > age(other)
+        !self.is_foreign_to(other) && self.group.is_after(&other.group)
     }
 
     fn is_foreign_to(&self, other: &Self) -> bool {
@@ -349,7 +348,8 @@ impl ReplicaDirectory {
     pub fn on_description(&mut self, from: Option<SocketAddr>, description: Description) {
         let Some(Question { to, issuer, .. }) = self.question else { return };
         let is_asked = from.is_none_or(|from| self.all_at(from).any(|contact| contact == to));
-        if !is_asked || issuer.is_some_and(|issuer| issuer.timeline != description.timeline) {
+        if !is_asked || issuer.is_some_and(|issuer| issuer.timeline != description.group.timeline())
+        {
             return;
         }
         self.question = None;

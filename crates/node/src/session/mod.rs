@@ -408,6 +408,8 @@ impl Session {
             if secret.is_some() && !place.is_issued_with(secret, proof) {
                 return Err(SubscribeError::Token(SessionError::NotIssued));
             }
+            // Only the token in the position names its timeline.
+            self.merge_token(position.session()).map_err(SubscribeError::Token)?;
             poll = Poll { ts: place.ts, answer: Some(place.answer), proof, ..poll };
         }
         self.subscription.start(poll);
@@ -582,8 +584,8 @@ impl Session {
             self.setup.codec.extensions_in(bytes);
         let name = MemberName { id, generation: member_epoch.generation };
         let Some(sender) = self.replicas.directory().sender(name, from) else { return };
-        if let Packet::Restores(restores) = &packet {
-            self.trust.on_restores(restores);
+        if let Packet::Timelines(timelines) = &packet {
+            self.trust.on_timelines(timelines);
         }
         let is_reader = id == ReplicaId::READER;
         let issuer = secret.map(|secret| Issuer { secret, timeline });
@@ -607,12 +609,12 @@ impl Session {
         }
         let is_usable = match (verdict, &packet) {
             (Verdict::Accepted, _) => true,
-            (Verdict::Outdated, _) if is_reader => false,
+            (Verdict::Outdated, _) => false,
             // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
             (_, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. }) => true,
             // A request that was sent before the session got its lost updates must still end.
             (Verdict::Refuted(Refusal::Restored), packet) => !matches!(packet, Packet::Status(..)),
-            (Verdict::NeedsRestores | Verdict::Outdated | Verdict::Refuted(_), _) => false,
+            (Verdict::NeedsTimelines | Verdict::Refuted(_), _) => false,
         };
         if !is_usable {
             return;
@@ -648,10 +650,10 @@ impl Session {
         if known.is_some() && known != self.trust.issuer() {
             self.replicas.forget_statuses();
         }
-        if verdict == Verdict::NeedsRestores
+        if verdict == Verdict::NeedsTimelines
             && let Some(address) = self.replicas.address(sender)
         {
-            self.send(self.setup.codec, address, &Packet::RestoresRequest);
+            self.send(self.setup.codec, address, &Packet::TimelinesRequest);
         }
         verdict
     }

@@ -9,9 +9,9 @@ use crate::{
     },
     protocol::Update,
     storage::MemoryStorage,
-    wire::{COUNT_MAX, Claim, ClusterId, ENTRIES_MAX, Position, ResumePoint},
+    wire::{Claim, ClusterId, Position, ResumePoint},
 };
-use chinwag_proto::{ClusterSecret, Membership, RESTORES_MAX, ReplicaManager, Restore};
+use chinwag_proto::{ClusterSecret, Membership, ReplicaManager, Timeline, Timelines};
 use chinwag_services::Counter;
 
 const START: Duration = Duration::ZERO;
@@ -254,14 +254,20 @@ fn secret() -> ClusterSecret {
     ClusterSecret::new([1; 24])
 }
 
+fn timeline_at(start: u64) -> Timeline {
+    Timeline { start, random: 0 }
+}
+
 fn token(timeline: u64, count: u64) -> SessionToken {
-    let claim = Claim::new(Some(secret()), &Timestamp::from_iter([count])).in_timeline(timeline);
+    let claim = Claim::new(Some(secret()), &Timestamp::from_iter([count]))
+        .in_timeline(timeline_at(timeline));
     SessionToken::of(ClusterId(7), &[claim])
 }
 
 /// Delivers a packet from the cluster in this timeline.
 fn reply_in(timeline: u64, session: &mut Session, packet: &Packet) {
-    let codec = Codec { secret: Some(secret()), timeline, ..session.setup.codec };
+    let codec =
+        Codec { secret: Some(secret()), timeline: timeline_at(timeline), ..session.setup.codec };
     session.handle_message(START, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
 }
 
@@ -270,11 +276,9 @@ fn contact_restored_cluster(session: &mut Session) {
     let id = session.requests.dispatcher().id(99);
     reply_in(RESTORED, session, &Packet::AnswerTooLarge { id, bytes: 0 });
     let codec = session.setup.codec;
-    let asks = |sent: &Transmit| codec.decode(&sent.bytes).unwrap().1 == Packet::RestoresRequest;
+    let asks = |sent: &Transmit| codec.decode(&sent.bytes).unwrap().1 == Packet::TimelinesRequest;
     if transmits(session).iter().any(asks) {
-        let restore =
-            Restore { backup: 1, kept: Timestamp::from_iter([5]), start: RESTORED, agreed: true };
-        reply_in(RESTORED, session, &Packet::Restores(vec![restore]));
+        reply_in(RESTORED, session, &timelines(&[(5, RESTORED)]));
     }
 }
 
@@ -282,7 +286,7 @@ fn contact_restored_cluster(session: &mut Session) {
 fn session_before_the_restore(count: u64) -> Session {
     let mut session = session(Some(1));
     session.merge_token(&token(0, count)).unwrap();
-    reply_in(0, &mut session, &Packet::Restores(Vec::new()));
+    reply_in(0, &mut session, &timelines(&[]));
     session.check_tokens().unwrap();
     session
 }
@@ -348,29 +352,13 @@ fn reply_from_before_the_restore_acknowledges_nothing() {
     assert!(session.poll_completion().is_none());
 }
 
-#[test]
-fn largest_list_of_restores_can_be_encoded() {
-    let entries = ENTRIES_MAX;
-    let membership = Membership::of(entries.try_into().unwrap());
-    let start = COUNT_MAX;
-    let codec = Codec {
-        secret: Some(secret()),
-        timeline: start,
-        ..Codec::new(ClusterId(7), membership, COUNTER)
-    };
-    let kept = std::iter::repeat_n(start, entries)
-        .collect::<Timestamp>()
-        .with(ReplicaId::SEQUENCER, start);
-    let restores = vec![Restore { backup: u64::MAX, kept, start, agreed: true }; RESTORES_MAX];
-
-    let encoded = codec.encode(Sender::Replica(ReplicaId(0)), &Packet::Restores(restores));
-
-    assert!(encoded.is_ok());
-}
-
-/// Returns a restore from a backup with this number of updates.
-fn restore(kept: u64, start: u64) -> Restore {
-    Restore { backup: kept, kept: Timestamp::from_iter([kept]), start, agreed: true }
+/// Returns the reply of a cluster after these restores, each with the updates of its backup and its start.
+fn timelines(restores: &[(u64, u64)]) -> Packet {
+    let mut timelines = Timelines::default();
+    for (kept, start) in restores {
+        timelines.begin(timeline_at(*start), Timestamp::from_iter([*kept]));
+    }
+    Packet::Timelines(timelines)
 }
 
 #[test]
@@ -393,8 +381,8 @@ fn outdated_restores_do_not_hide_the_loss_in_a_later_one() {
 
     let id = session.requests.dispatcher().id(99);
     reply_in(second, &mut session, &Packet::AnswerTooLarge { id, bytes: 0 });
-    let restores = vec![restore(5, RESTORED), restore(RESTORED + 1, second)];
-    reply_in(second, &mut session, &Packet::Restores(restores));
+    let restores = [(5, RESTORED), (RESTORED + 1, second)];
+    reply_in(second, &mut session, &timelines(&restores));
 
     assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
 }
@@ -404,8 +392,8 @@ fn later_restore_does_not_hide_the_loss_in_an_earlier_one() {
     let mut session = session_before_the_restore(6);
     let second = 2 * RESTORED;
 
-    let restores = vec![restore(5, RESTORED), restore(RESTORED + 1, second)];
-    reply_in(second, &mut session, &Packet::Restores(restores));
+    let restores = [(5, RESTORED), (RESTORED + 1, second)];
+    reply_in(second, &mut session, &timelines(&restores));
 
     assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
 }
@@ -430,7 +418,8 @@ fn status_from_before_the_restore_is_forgotten() {
 /// Otherwise each notification of a restored cluster would cost a further round trip.
 #[test]
 fn position_names_its_timeline() {
-    let codec = Codec { secret: Some(secret()), timeline: RESTORED, ..setup(None).codec };
+    let codec =
+        Codec { secret: Some(secret()), timeline: timeline_at(RESTORED), ..setup(None).codec };
     let place = ResumePoint { ts: Timestamp::from_iter([RESTORED + 1]), answer: 0 };
 
     let position = Position::new(codec, &place);
@@ -444,17 +433,33 @@ fn reply_from_before_the_restore_refutes_no_token() {
     session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
     session.submit(START, Operation::Query(total())).unwrap();
 
-    reply_in(0, &mut session, &Packet::Restores(Vec::new()));
+    reply_in(0, &mut session, &timelines(&[]));
 
     assert!(session.poll_completion().is_none());
     assert!(matches!(session.check_tokens(), Err(SessionError::Unverified)));
 }
 
 #[test]
+fn session_of_an_undone_timeline_gets_a_definite_error() {
+    let mut session = session(Some(1));
+    session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    let earlier = Issuer { secret: secret(), timeline: Timeline::FIRST };
+    let seen = session.seen().clone();
+
+    let verdicts = [1, 2, 9]
+        .map(|seconds| session.trust.on_reply(Duration::from_secs(seconds), earlier, &seen));
+
+    assert_eq!(
+        verdicts,
+        [Verdict::Outdated, Verdict::Outdated, Verdict::Refuted(Refusal::Restored)]
+    );
+}
+
+#[test]
 fn new_session_returns_to_an_earlier_timeline_only_after_a_silence() {
     let mut session = session(Some(1));
     contact_restored_cluster(&mut session);
-    let earlier = Issuer { secret: secret(), timeline: 0 };
+    let earlier = Issuer { secret: secret(), timeline: Timeline::FIRST };
     let seen = session.seen().clone();
 
     let verdicts =

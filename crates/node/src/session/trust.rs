@@ -4,12 +4,12 @@
 //! Each reply contains the secret of its cluster. A session that knows the secret verifies a token at once.
 //! Otherwise it keeps the token until the first reply.
 //!
-//! A restore begins a new timeline, whose numbers are higher than all earlier ones. Merging them into an
-//! earlier timestamp would hide that the restore has lost some of its updates. So a session checks each
-//! timestamp against the restores of the cluster before it continues in a later timeline.
+//! The numbers of a new timeline are higher than all earlier ones. Merging them into an earlier timestamp
+//! would hide that some of its updates are lost. So a session checks that the new timeline has kept each of
+//! its timestamps, before it continues there.
 
 use crate::wire::{Claim, ClusterId, Codec, SessionError, SessionToken};
-use chinwag_proto::{ClusterSecret, Period, Refusal, Restore, Timestamp};
+use chinwag_proto::{ClusterSecret, Period, Refusal, Timeline, Timelines, Timestamp};
 use std::time::Duration;
 
 /// Maximum number of tokens that a session keeps until a replica answers. Each takes less than 300 bytes.
@@ -19,14 +19,20 @@ const UNVERIFIED_TOKENS_MAX: usize = 1_024;
 /// delayed messages and from forgotten replicas. Only if the restore is undone, they are the only ones.
 const TIMELINE_KEPT_FOR: Duration = Duration::from_secs(10);
 
+/// How long a session looks for a member of its timeline, while only those of earlier ones answer. After
+/// that, its timeline counts as given up.
+const TIMELINE_SOUGHT_FOR: Duration = Duration::from_secs(5);
+
 /// The knowledge of a session about the cluster whose updates it has seen.
 #[derive(Debug, Default)]
 pub(super) struct Trust {
     issuer: Option<Issuer>,
     /// The time of the last reply in which a member has named `issuer`.
     heard_at: Option<Duration>,
-    /// The restores of the cluster, if the session has needed them. They can be outdated.
-    restores: Vec<Restore>,
+    /// The timelines of the cluster, if the session has needed them. They can be outdated.
+    timelines: Timelines,
+    /// Since when all replies of members are from earlier timelines than that of the session.
+    outdated_since: Option<Duration>,
     /// Claims that are part of the session's timestamp, but not verified. All name the same identity.
     unverified: Vec<Claim>,
     /// Whether a replica was asked since the first unverified claim. Earlier messages refute nothing,
@@ -40,8 +46,7 @@ pub(super) struct Trust {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Issuer {
     pub secret: ClusterSecret,
-    /// The start of the cluster's latest restore, or zero without one.
-    pub timeline: u64,
+    pub timeline: Timeline,
 }
 
 impl Issuer {
@@ -54,8 +59,8 @@ impl Issuer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Accepted,
-    /// The cluster was restored, and the session must first ask which updates are lost.
-    NeedsRestores,
+    /// The cluster has a later timeline, and the session must first ask which updates are lost.
+    NeedsTimelines,
     /// The reply is from an earlier timeline, or from a reader with other data, and so proves nothing.
     Outdated,
     Refuted(Refusal),
@@ -64,8 +69,8 @@ pub(super) enum Verdict {
 impl Trust {
     /// Forgets all tokens, for a session that begins again.
     pub fn restart(&mut self) {
-        let restores = std::mem::take(&mut self.restores);
-        *self = Self { issuer: self.issuer, heard_at: self.heard_at, restores, ..Self::default() };
+        let timelines = std::mem::take(&mut self.timelines);
+        *self = Self { issuer: self.issuer, heard_at: self.heard_at, timelines, ..Self::default() };
     }
 
     /// Admits the claims of a token to a session that has seen `seen`. After an error, nothing has changed.
@@ -111,7 +116,10 @@ impl Trust {
     pub fn on_reader_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
         let is_known = self.issuer == Some(issuer);
         if !is_known && self.is_recently_heard(now)
-            || self.judge(issuer, seen) == Verdict::Refuted(Refusal::UnknownSession)
+            || matches!(
+                self.judge(issuer, seen),
+                Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)
+            )
         {
             return Verdict::Outdated;
         }
@@ -132,11 +140,16 @@ impl Trust {
         if self.issuer.is_some_and(is_later) && self.is_recently_heard(now) {
             return Verdict::Outdated;
         }
-        let verdict = self.judge(issuer, seen);
+        let mut verdict = self.judge(issuer, seen);
+        if verdict != Verdict::Outdated {
+            self.outdated_since = None;
+        } else if now >= *self.outdated_since.get_or_insert(now) + TIMELINE_SOUGHT_FOR {
+            verdict = Verdict::Refuted(Refusal::Restored);
+        }
         match verdict {
             Verdict::Outdated => return verdict,
             Verdict::Accepted => self.accept(issuer),
-            Verdict::NeedsRestores => self.refutation = None,
+            Verdict::NeedsTimelines => self.refutation = None,
             // The loss is final, so no later timestamp may hide it.
             Verdict::Refuted(Refusal::Restored) => {
                 self.keep_own_claim(seen);
@@ -171,8 +184,8 @@ impl Trust {
         }
     }
 
-    pub fn on_restores(&mut self, restores: &[Restore]) {
-        self.restores = restores.to_vec();
+    pub fn on_timelines(&mut self, timelines: &Timelines) {
+        self.timelines.clone_from(timelines);
     }
 
     fn judge(&self, issuer: Issuer, seen: &Timestamp) -> Verdict {
@@ -182,24 +195,26 @@ impl Trust {
         if !is_same_cluster {
             return Verdict::Refuted(Refusal::UnknownSession);
         }
-        // While there are claims, one of them has the session's own updates.
-        let own = self.is_verified().then(|| (self.issuer.map_or(0, |own| own.timeline), seen));
-        let claims = self.unverified.iter().map(|claim| (claim.timeline(), claim.ts()));
-        let knows_restores =
-            self.restores.last().is_some_and(|latest| latest.start == issuer.timeline);
-        let parts = claims.chain(own).filter(|(_, ts)| ts.weight() > 0);
-        if parts.clone().any(|(timeline, _)| timeline > issuer.timeline) {
+        if self.parts(seen).any(|(timeline, _)| timeline > issuer.timeline) {
             return Verdict::Outdated;
         }
-        for (_, ts) in parts.filter(|(timeline, _)| *timeline < issuer.timeline) {
-            if !knows_restores {
-                return Verdict::NeedsRestores;
+        for (timeline, ts) in self.parts(seen).filter(|(timeline, _)| *timeline < issuer.timeline) {
+            if self.timelines.current != issuer.timeline {
+                return Verdict::NeedsTimelines;
             }
-            if self.restores.iter().any(|restore| restore.lacks(ts)) {
+            if !self.timelines.keeps(timeline, ts) {
                 return Verdict::Refuted(Refusal::Restored);
             }
         }
         Verdict::Accepted
+    }
+
+    /// Returns the timestamps that `seen` has merged, each with its timeline.
+    fn parts<'a>(&'a self, seen: &'a Timestamp) -> impl Iterator<Item = (Timeline, &'a Timestamp)> {
+        // While there are claims, one of them has the session's own updates.
+        let own = self.issuer.filter(|_| self.is_verified()).map(|own| (own.timeline, seen));
+        let claims = self.unverified.iter().map(|claim| (claim.timeline(), claim.ts()));
+        claims.chain(own).filter(|(_, ts)| ts.weight() > 0)
     }
 
     /// Notes that the session has asked a replica for its status.
@@ -216,9 +231,10 @@ impl Trust {
         (seen.weight() > 0).then_some(issuer.secret.identity)
     }
 
-    /// Returns the encoding of requests, which name the cluster of their dependencies.
+    /// Returns the encoding of requests, which name the cluster and the timeline of their dependencies.
     pub fn request_codec(&self, codec: Codec, seen: &Timestamp) -> Codec {
-        Codec { identity: self.identity(seen), ..codec }
+        let timeline = self.parts(seen).map(|(timeline, _)| timeline).max().unwrap_or_default();
+        Codec { identity: self.identity(seen), timeline, ..codec }
     }
 
     /// Checks that the replies so far have confirmed all tokens.
@@ -297,10 +313,13 @@ mod tests {
 
     #[test]
     fn reader_of_another_cluster_or_timeline_never_overrules_a_member() {
-        let member = Issuer { secret: ClusterSecret::new([1; 24]), timeline: 0 };
+        let member = Issuer {
+            secret: ClusterSecret::new([1; 24]),
+            timeline: Timeline { start: 0, random: 0 },
+        };
         let nothing = Timestamp::from_iter([0]);
         let foreign = Issuer { secret: ClusterSecret::new([2; 24]), ..member };
-        for reader in [foreign, Issuer { timeline: 7, ..member }] {
+        for reader in [foreign, Issuer { timeline: Timeline { start: 7, random: 0 }, ..member }] {
             let mut trust = Trust::default();
             assert_eq!(trust.on_reader_reply(Duration::ZERO, reader, &nothing), Verdict::Accepted);
             assert_eq!(trust.on_reply(Duration::ZERO, member, &nothing), Verdict::Accepted);
@@ -322,7 +341,10 @@ mod tests {
         let forged = ClusterSecret { key: [2; 16], ..secret };
         let seen = Timestamp::from_iter([1]);
         let claims = [secret, forged].map(|secret| Claim::new(Some(secret), &seen));
-        let mut trust = Trust { issuer: Some(Issuer { secret, timeline: 0 }), ..Trust::default() };
+        let mut trust = Trust {
+            issuer: Some(Issuer { secret, timeline: Timeline { start: 0, random: 0 } }),
+            ..Trust::default()
+        };
 
         let admitted = trust.admit(&claims, &seen);
 

@@ -9,7 +9,7 @@ use crate::{
         Checkpoint, Disk, FileStorage, Identity, Progress, ReadAt, Saved, Storage, StorageError,
         StreamReader,
         background::catch_panic,
-        checkpoint::{Changes, Frozen, root_of},
+        checkpoint::Frozen,
         migration::{check_sound, conversion, recover_from, recover_rows},
         no_progress,
         progress::counted,
@@ -17,9 +17,8 @@ use crate::{
     },
     wire::{Schema, StateError},
 };
-use chinwag_proto::{ReplicaId, ReplicaManager, Rows, Timestamp};
+use chinwag_proto::{ReplicaId, ReplicaManager, Rows, Timeline, Timestamp};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::{
     any::Any,
     fmt,
@@ -30,15 +29,12 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 7;
+pub const BACKUP_VERSION: u16 = 8;
 
 const TITLE: &str = "chinwag backup\n";
 
 /// The number of bytes that are read at a time. The text at the beginning is shorter.
 const READ_BYTES: u64 = 1 << 20;
-
-/// A restore writes a checkpoint whenever discarding the log has changed this number of rows.
-const CHANGED_ROWS_MAX: usize = 200_000;
 
 /// The origin of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -301,33 +297,29 @@ impl Backup {
         Ok(replica)
     }
 
-    /// Makes the storage of a replica of a new cluster on an empty disk, and returns the disk. No other
-    /// directory has this `number`. The cluster counts its updates from the greatest `start` of its replicas.
+    /// Makes the storage of the only member of a new timeline on an empty disk, and returns the disk. Others
+    /// reach the member at `address`, and no other directory has this `number`.
     pub fn restore_on<D: Disk>(
         &self,
         service: &'static ServiceTable,
         disk: D,
         identity: &Identity,
         number: u64,
-        start: u64,
+        address: &str,
+        timeline: Timeline,
     ) -> Result<D, BackupError> {
         self.check_service(&identity.service)?;
         let mut saved = self.replica(service)?;
-        let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
-        let entries = identity.membership.replicas.into();
+        if identity.cluster_id.to_string() != self.header.cluster_id {
+            // Users of the new cluster must not be able to sign tokens of the old one.
+            saved.history.secret = None;
+        }
+        let manager = ReplicaManager::new(identity.replica, identity.membership);
         let fill = |storage: &mut FileStorage<D>| {
             // Blocked updates read single rows, which the engine finds faster than the file.
             write_rows(storage, &mut saved)?;
-            let mut written = Ok(());
-            let pause = |replica: &mut Replica| {
-                if written.is_ok() && Changes::of(replica).rows >= CHANGED_ROWS_MAX {
-                    written = write_rows(storage, replica);
-                }
-            };
-            let restore =
-                || saved.restored_in_steps(entries, same_cluster, (self.name(), start), pause);
-            let new = catch_interruption(restore)?;
-            written?;
+            let new =
+                catch_interruption(|| manager.restore(saved, timeline, address, storage.number()))?;
             write_rows(storage, &mut new.map_err(|stop| StateError::ServiceFailed(stop.panic))?)
         };
         Ok(FileStorage::restore_on(disk, identity, number, |storage| {
@@ -340,21 +332,6 @@ impl Backup {
         let found = self.header.service.clone();
         let expected = name.to_owned();
         if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
-    }
-
-    /// Returns an identifier that is equal for all copies of this backup. The root has the digests of all
-    /// updates, so it stands for the rows too.
-    fn name(&self) -> u64 {
-        let mut digest = Sha256::new();
-        match &self.source {
-            Source::Stream(_, rows) => digest.update(root_of(&**rows).unwrap_or_default()),
-            Source::Directory(found) => {
-                for part in found.saved.snapshot.iter().chain(&found.saved.batches) {
-                    digest.update(part);
-                }
-            }
-        }
-        u64::from_le_bytes(*digest.finalize().first_chunk().expect("a digest has 32 bytes"))
     }
 }
 

@@ -206,12 +206,6 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    pub fn of(replica: &mut Replica) -> Self {
-        let mut all = Self::default();
-        all.recount(replica);
-        all
-    }
-
     /// Counts the changes again, if no checkpoint has begun meanwhile. On average, this takes constant time.
     pub fn recount(&mut self, replica: &mut Replica) {
         let mut of_service = 0;

@@ -1,12 +1,16 @@
 //! The messages with which an operator or a new replica asks for a change of the members. The host handles
 //! them.
 
-use chinwag_proto::{ADDRESS_BYTES_MAX, ChangeRefusal, GroupCommand, MEMBERS_MAX, ReplicaId};
+use chinwag_proto::{
+    ADDRESS_BYTES_MAX, ChangeRefusal, EARLIER_TIMELINES_MAX, GroupCommand, MEMBERS_MAX, ReplicaId,
+    Timeline,
+};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Maximum size of an encoded group record, in bytes.
-pub const GROUP_BYTES_MAX: usize = MEMBERS_MAX as usize * (ADDRESS_BYTES_MAX + 96);
+pub const GROUP_BYTES_MAX: usize =
+    MEMBERS_MAX as usize * (ADDRESS_BYTES_MAX + 96 + 12 * EARLIER_TIMELINES_MAX);
 
 /// A request to a member. Its sender has the key of the replicas, and the number of a reader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -18,8 +22,8 @@ pub enum GroupRequest {
         /// The random number of the data directory of the new replica.
         directory: u32,
     },
-    /// Asks the member to submit a command. It can be repeated.
-    Submit(GroupCommand),
+    /// Asks the member to submit a command, if it is still in this timeline. It can be repeated.
+    Submit(Timeline, GroupCommand),
     /// Asks for a repair, and for its progress. It goes to the source first, and then to the member.
     Repair(RepairRequest),
     /// Asks for [`GroupReply::Reached`] at the address that the member itself finds for a host name.

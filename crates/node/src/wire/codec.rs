@@ -8,7 +8,7 @@ use crate::{
     protocol::ServiceTable,
     wire::{ClusterId, InstanceId, Schema, VALUE_BYTES_DEFAULT},
 };
-use chinwag_proto::{ClusterSecret, MemberEpoch, Membership, Period};
+use chinwag_proto::{ClusterSecret, MemberEpoch, Membership, Period, Timeline};
 
 /// Writes and reads the messages of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,14 +40,14 @@ pub struct Codec {
     pub(crate) instance: InstanceId,
     /// The secret that a replica adds to its replies, and with which it signs positions.
     pub(crate) secret: Option<ClusterSecret>,
-    /// The timeline that a replica adds to its replies and positions: the start of its latest restore.
-    pub(crate) timeline: u64,
+    /// The timeline in which the timestamps of the sender count.
+    pub(crate) timeline: Timeline,
     /// The random identity of the cluster, which a client adds to requests with dependencies.
     pub(crate) identity: Option<[u8; 8]>,
 }
 
 /// The version of the wire format. Messages of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 9;
+pub const WIRE_VERSION: u8 = 10;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;
@@ -70,7 +70,7 @@ impl Codec {
             service,
             membership,
             founders: membership.replicas,
-            member_epoch: MemberEpoch { epoch: 0, generation: 0 },
+            member_epoch: MemberEpoch { timeline: Timeline::FIRST, epoch: 0, generation: 0 },
             period: 0,
             has_founders: false,
             value_bytes_max,
@@ -79,7 +79,7 @@ impl Codec {
             records_max,
             instance,
             secret: None,
-            timeline: 0,
+            timeline: Timeline::FIRST,
             identity: None,
         }
     }

@@ -9,7 +9,7 @@ use super::{
     encoding::FROM_CLIENT,
     payload::{DESCRIPTION, DESCRIPTION_REQUEST},
 };
-use chinwag_proto::{ClientId, Group, ReplicaId};
+use chinwag_proto::{ClientId, Group, GroupAction, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A cluster as one of its replicas sees it.
@@ -20,14 +20,20 @@ pub struct Description {
     /// The text of a configuration file with the settings that all processes share. Its `replicas` are the
     /// founding members.
     pub settings: String,
-    /// The start of the latest restore, or zero without one. Each restore begins with epoch 0 again.
-    pub timeline: u64,
     /// The present members.
     pub group: Group,
     /// The members whose confirmation of this group the replica has not got.
     pub unconfirmed: Vec<ReplicaId>,
-    /// Whether the replica has stopped recording updates, because it leaves or has left.
-    pub is_leaving: bool,
+    /// The reason why the replica has stopped recording updates: it leaves, has left, or hands them over.
+    pub leave: Option<GroupAction>,
+    /// The records that the replica has.
+    pub replica_ts: Timestamp,
+    /// The peers that have answered the replica in the last seconds.
+    pub heard: Vec<ReplicaId>,
+    /// False while the replica has no data and waits for all of its peers.
+    pub can_vote: bool,
+    /// Whether an audit has found that a majority has another value.
+    pub is_outvoted: bool,
 }
 
 /// Encodes the request of a client.

@@ -7,7 +7,9 @@
 //! [`InstanceId`](crate::wire::InstanceId).
 
 use crate::{
-    protocol::{ErasedAnswer, ErasedService, Gossip, LogRecord, Message, reason_to_decline},
+    protocol::{
+        ErasedAnswer, ErasedService, Gossip, LogRecord, Message, Replica, reason_to_decline,
+    },
     wire::{
         Codec, DecodeError, Direction, EncodeError, Flow, HEADER_BYTES, HeaderExtensions,
         INSTANCE_ID_BYTES, KIND_AT, MAGIC, MESSAGE_BYTES_MAX, Packet, Reader, Writer,
@@ -21,7 +23,7 @@ use crate::{
 };
 use chinwag_proto::{
     ClientId, MEMBERS_MAX, MemberEpoch, Refusal, ReplicaId, RequestId, Sender, Service,
-    ServicePanic, ServiceTypes, Timestamp, encoding::DataError,
+    ServicePanic, ServiceTypes, Timeline, Timestamp, encoding::DataError,
 };
 use chinwag_reflect::erased::Earlier;
 
@@ -104,7 +106,11 @@ impl Codec {
         let is_for_peer =
             self.member_epoch.epoch > 0 && direction(kind) == Some(Direction::BetweenReplicas);
         let own = if is_for_peer { self.secret.map(|secret| secret.identity) } else { None };
-        let timeline = if secret.is_some() || is_for_peer { self.timeline } else { 0 };
+        let timeline = if secret.is_some() || is_for_peer || self.identity.is_some() {
+            self.timeline
+        } else {
+            Timeline::FIRST
+        };
         // A client would ask for the group, although its configuration has all members.
         let is_hidden = self.has_founders && direction(kind) == Some(Direction::ToClient);
         let member_epoch = if is_hidden { MemberEpoch::default() } else { self.member_epoch };
@@ -314,13 +320,22 @@ impl Codec {
         self.extensions_in(request).identity.is_some_and(is_other)
     }
 
+    /// Returns whether the dependencies `prev` of an encoded request are lost at this replica. A request that
+    /// names no cluster names no timeline either.
+    pub(crate) fn depends_on_lost(
+        &self,
+        request: &[u8],
+        prev: &Timestamp,
+        replica: &Replica,
+    ) -> bool {
+        let HeaderExtensions { identity, timeline, .. } = self.extensions_in(request);
+        replica.has_lost(prev) || identity.is_some() && !replica.keeps(timeline, prev)
+    }
+
     /// Returns whether a replica with a group record has sent this message in the cluster and the timeline of
     /// this codec. A new data directory has no history yet, and believes any cluster.
     pub(crate) fn is_of_same_history(&self, message: &[u8]) -> bool {
         let HeaderExtensions { identity, timeline, .. } = self.extensions_in(message);
-        match self.secret {
-            Some(own) => timeline == self.timeline && Some(own.identity) == identity,
-            None => self.timeline == 0,
-        }
+        timeline == self.timeline && self.secret.is_none_or(|own| Some(own.identity) == identity)
     }
 }

@@ -6,7 +6,7 @@ use super::{
     Flow,
     fields::{DecodeError, Reader, Writer},
 };
-use chinwag_proto::{ClusterSecret, MemberEpoch, Period};
+use chinwag_proto::{ClusterSecret, MemberEpoch, Period, Timeline};
 
 const HAS_STANDING: u8 = 0x04;
 const HAS_FLOW: u8 = 0x08;
@@ -23,8 +23,8 @@ pub(crate) struct HeaderExtensions {
     pub identity: Option<[u8; 8]>,
     /// In a reply: the secret of the replica's cluster.
     pub secret: Option<ClusterSecret>,
-    /// In a reply: the timeline of the replica's cluster, which is zero unless the cluster was restored.
-    pub timeline: u64,
+    /// With `identity` or `secret`: the timeline of the sender.
+    pub timeline: Timeline,
     /// From a replica: its epoch and its generation. A client sees by the epoch that the members have
     /// changed.
     pub member_epoch: MemberEpoch,
@@ -45,7 +45,7 @@ impl HeaderExtensions {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         flag(self.identity.is_some(), HAS_IDENTITY)
             | flag(self.secret.is_some(), HAS_SECRET)
-            | flag(self.timeline != 0, HAS_TIMELINE)
+            | flag(self.timeline != Timeline::FIRST, HAS_TIMELINE)
             | flag(self.has_standing(), HAS_STANDING)
             | flag(!self.digests.is_empty(), HAS_DIGESTS)
             | flag(self.flow.is_some(), HAS_FLOW)
@@ -62,11 +62,11 @@ impl HeaderExtensions {
         if let Some(secret) = &self.secret {
             out.put(secret);
         }
-        if self.timeline != 0 {
+        if self.timeline != Timeline::FIRST {
             out.put(&self.timeline);
         }
         if self.has_standing() {
-            out.put(&self.member_epoch).put(&self.period);
+            out.put(&self.member_epoch.epoch).put(&self.member_epoch.generation).put(&self.period);
         }
         if !self.digests.is_empty() {
             out.put(&self.digests.len());
@@ -88,11 +88,14 @@ impl HeaderExtensions {
             extensions.secret = Some(ClusterSecret::new(reader.array()?));
         }
         if flags & HAS_TIMELINE != 0 {
-            extensions.timeline = reader.count()?;
+            extensions.timeline = reader.take()?;
         }
         if flags & HAS_STANDING != 0 {
-            extensions.member_epoch =
-                MemberEpoch { epoch: reader.count()?, generation: reader.take()? };
+            extensions.member_epoch = MemberEpoch {
+                timeline: extensions.timeline,
+                epoch: reader.count()?,
+                generation: reader.take()?,
+            };
             extensions.period = reader.take()?;
         }
         if flags & HAS_DIGESTS != 0 {

@@ -8,7 +8,7 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ClusterSecret, Promises, RecordKey, RequestId, Restore, ServiceTypes, Timestamp,
+    ClusterSecret, Group, Promises, RecordKey, RequestId, ServiceTypes, Timelines, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -96,19 +96,17 @@ pub enum Packet {
     BackupRequest(ChunkRequest),
     /// A chunk of a backup.
     BackupChunk(Chunk),
-    /// A restored replica asks a peer after which number it wants to count updates.
-    OfferRequest,
-    /// The reply to a request for an offer.
-    Offer {
-        /// The process that has asked. Any other one ignores the offer, which can be from before its restore.
+    /// The cluster continues in a later timeline than that of the receiver.
+    Superseded {
+        /// The process that was heard. A later process at the same address ignores the notice.
         to: InstanceId,
-        /// The stored offer of the sender.
-        offer: RestoreOffer,
+        /// The group of the sender.
+        group: Group,
     },
-    /// A client asks which updates the restores of the cluster have lost.
-    RestoresRequest,
-    /// The restores of the cluster, oldest first.
-    Restores(Vec<Restore>),
+    /// A client asks which updates the timeline of the cluster has kept.
+    TimelinesRequest,
+    /// The timeline of the cluster, and the earlier ones.
+    Timelines(Timelines),
     /// An operator or a new replica asks a member for a change of the members.
     GroupRequest(GroupRequest),
     /// The reply of the member.
@@ -132,8 +130,6 @@ pub enum Packet {
         reason: Rejection,
         /// The address of the process that is accepted, if it was heard.
         other: Option<SocketAddr>,
-        /// The start of the sender's latest restore, or zero without one.
-        timeline: u64,
     },
     /// The state that the receiver must have, according to its peer.
     HeartbeatReply(PeerReport),
@@ -177,15 +173,4 @@ pub struct PeerReport {
     pub promises: Promises,
     /// The secret of the peer's cluster, unless the cluster is just being created.
     pub secret: Option<ClusterSecret>,
-}
-
-/// After which number a replica of a restored cluster wants to count updates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct RestoreOffer {
-    /// The identifier of the backup, or zero if the replica was never restored.
-    pub backup: u64,
-    /// The number after which updates are counted.
-    pub start: u64,
-    /// Whether all replicas have agreed on `start`, so that updates may have followed.
-    pub agreed: bool,
 }

@@ -31,8 +31,6 @@ pub struct ReaderAnswer {
     pub asked: Timestamp,
     /// The secret of the member's cluster.
     pub secret: Option<ClusterSecret>,
-    /// The start of the member's latest restore, or zero without one.
-    pub timeline: u64,
     /// How far the member is.
     pub member: ReaderProgress,
     /// For each origin, the last record of the member, and the digest of all records up to it.

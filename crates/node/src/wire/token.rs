@@ -3,7 +3,7 @@
 //! A token can be copied, and another session can continue after it. `session/trust.rs` verifies tokens.
 
 use crate::wire::{ClusterId, Codec, Reader, Signature, Writer, signature::sign};
-use chinwag_proto::{ClusterSecret, Period, Timestamp};
+use chinwag_proto::{ClusterSecret, Period, Timeline, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
@@ -35,7 +35,7 @@ pub struct Claim {
     signature: Signature,
     /// The timeline in which the updates were seen. It needs no signature, because it only tells a session
     /// when to look for lost updates, and replicas check each request themselves.
-    timeline: u64,
+    timeline: Timeline,
     /// The period of an update that has an idempotency key and this token. It needs no signature, because the
     /// identifier of that update covers it.
     period: Period,
@@ -51,15 +51,15 @@ impl Claim {
         Self {
             identity,
             signature: sign(secret, ts, None),
-            timeline: 0,
+            timeline: Timeline::FIRST,
             period: 0,
             time_ms: 0,
             ts: ts.clone(),
         }
     }
 
-    /// Returns this claim for a cluster whose latest restore has this start.
-    pub fn in_timeline(self, timeline: u64) -> Self {
+    /// Returns this claim for updates of this timeline.
+    pub fn in_timeline(self, timeline: Timeline) -> Self {
         Self { timeline, ..self }
     }
 
@@ -108,7 +108,7 @@ impl Claim {
     }
 
     /// Returns the timeline in which the updates were seen.
-    pub fn timeline(&self) -> u64 {
+    pub fn timeline(&self) -> Timeline {
         self.timeline
     }
 
@@ -135,12 +135,12 @@ impl SessionToken {
         let mut out = Writer::default();
         for Claim { identity, signature, timeline, period, time_ms, ts } in claims {
             out.with_order(|out, ordered| {
-                let flag = if *timeline == 0 { 0 } else { HAS_TIMELINE };
+                let flag = if *timeline == Timeline::FIRST { 0 } else { HAS_TIMELINE };
                 let flag = if *period == 0 { flag } else { flag | HAS_PERIOD };
                 let flag = if *time_ms == 0 { flag } else { flag | HAS_TIME };
                 out.raw(&[TOKEN_KINDS[usize::from(ordered)] | flag]).raw(&cluster.0.to_le_bytes());
                 out.raw(identity).raw(&signature.to_le_bytes());
-                if *timeline != 0 {
+                if *timeline != Timeline::FIRST {
                     out.put(timeline);
                 }
                 if *period != 0 {
@@ -170,7 +170,8 @@ impl SessionToken {
             reader.with_order(kind == TOKEN_KINDS[1]);
             let identity = reader.array().map_err(SessionError::Malformed)?;
             let signature = u128::from_le_bytes(reader.array().map_err(SessionError::Malformed)?);
-            let timeline = if first & HAS_TIMELINE == 0 { Ok(0) } else { reader.count() };
+            let timeline =
+                if first & HAS_TIMELINE == 0 { Ok(Timeline::FIRST) } else { reader.take() };
             let timeline = timeline.map_err(SessionError::Malformed)?;
             let period = if first & HAS_PERIOD == 0 { Ok(0) } else { reader.take() };
             let period = period.map_err(SessionError::Malformed)?;

@@ -15,7 +15,7 @@ use chinwag_proto::{
 };
 
 /// The highest number from which entries may continue, so that they stay far below [`COUNT_MAX`].
-const FLOOR_MAX: u64 = COUNT_MAX / 2;
+const START_MAX: u64 = COUNT_MAX / 2;
 
 type Checked = Result<(), DecodeError>;
 
@@ -53,7 +53,6 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         Packet::ReaderPoll(poll) => progress(&mut poll.progress, members),
         Packet::ReaderAnswer(answer) => {
             timestamp(&mut answer.asked, members)?;
-            count(answer.timeline)?;
             progress(&mut answer.member, members)?;
             match &mut answer.reply {
                 Some(ReaderReply::Records(records)) => gossip(records, members),
@@ -66,21 +65,18 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
             count(chunk.total)?;
             ensure(chunk.offset.saturating_add(length) <= chunk.total, DecodeError::Count)
         }
-        Packet::Offer { offer, .. } => count(offer.start),
-        Packet::Restores(restores) => restores.iter_mut().try_for_each(|restore| {
-            timestamp(&mut restore.kept, members).and(count(restore.start))
-        }),
-        Packet::GroupRequest(GroupRequest::Submit(submitted)) => command(submitted),
+        Packet::Superseded { group: later, .. } => group(later),
+        Packet::GroupRequest(GroupRequest::Submit(_, submitted)) => command(submitted),
         Packet::GroupRequest(GroupRequest::ProbeName(probe)) => {
             ensure(probe.name.len() <= ADDRESS_BYTES_MAX, DecodeError::Record)
         }
-        Packet::Rejected { timeline, .. } => count(*timeline),
         Packet::OtherVersion { .. }
         | Packet::StatusRequest { .. }
         | Packet::SnapshotRequest(_)
         | Packet::BackupRequest(_)
-        | Packet::OfferRequest
-        | Packet::RestoresRequest
+        | Packet::Rejected { .. }
+        | Packet::Timelines(_)
+        | Packet::TimelinesRequest
         | Packet::GroupRequest(GroupRequest::Probe { .. } | GroupRequest::Repair(_))
         | Packet::GroupReply(_)
         | Packet::Removed { .. } => Ok(()),
@@ -214,8 +210,9 @@ fn proposal(proposal: &Proposal) -> Checked {
 
 fn group(group: &Group) -> Checked {
     let is_sound = group.is_sound()
-        && group.floor <= FLOOR_MAX
-        && group.entries.iter().all(|member| member.start <= FLOOR_MAX)
+        && group.timeline().start <= START_MAX
+        && group.timelines.earlier.iter().all(|(_, kept)| fits(kept))
+        && group.entries.iter().all(|member| member.start <= START_MAX)
         && fits(&group.cut)
         && group.gaps.iter().all(gap_fits);
     ensure(is_sound, DecodeError::Record)
@@ -227,10 +224,8 @@ fn command(command: &GroupCommand) -> Checked {
             address.len() <= ADDRESS_BYTES_MAX && *directory != 0
         }
         GroupAction::Leave { replica_ts, .. } => fits(replica_ts),
-        GroupAction::RemoveLost { .. } | GroupAction::Renew { .. } => true,
-        GroupAction::Recover { survivors, floor } => {
-            survivors.len() <= ENTRIES_MAX && *floor <= FLOOR_MAX
-        }
+        GroupAction::RemoveLost { .. } | GroupAction::HandOver | GroupAction::Renew { .. } => true,
+        GroupAction::Recover { timeline } => timeline.start <= START_MAX,
     };
     ensure(is_sound, DecodeError::Record)
 }

@@ -8,14 +8,13 @@ use chinwag_node::{
     wire::{
         COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
         GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet,
-        PanicReport, PeerLink, PeerReport, Poll, Rejection, RestoreOffer, Status,
-        TRANSFER_ID_BYTES, ValueReport,
+        PanicReport, PeerLink, PeerReport, Poll, Rejection, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use chinwag_proto::{
     Ballot, ClientId, ClusterSecret, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch,
-    Membership, Promises, RecordKey, Refusal, ReplicaId, RequestId, Restore, Sender, Serial,
-    ServicePanic, ServiceTypes, Timestamp, View,
+    Membership, Promises, RecordKey, Refusal, ReplicaId, RequestId, Sender, Serial, ServicePanic,
+    ServiceTypes, Timeline, Timelines, Timestamp, View,
 };
 use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use proptest::{collection::vec, prelude::*};
@@ -103,7 +102,7 @@ fn report() -> impl Strategy<Value = GroupReport> {
     let changed = (1..99u64, 0..3u32, any::<bool>()).prop_map(|(epoch, generation, has_record)| {
         let group = Group { epoch, ..Group::founding(GROUP, &["a.example.org:7400".into()]) };
         GroupReport {
-            sender: MemberEpoch { epoch, generation },
+            sender: MemberEpoch { timeline: Timeline::FIRST, epoch, generation },
             record: has_record.then(|| Arc::new(group)),
             trimmed: (generation > 1).then(|| GROUP.zero().with(ReplicaId(1), epoch)),
         }
@@ -121,8 +120,8 @@ fn command() -> impl Strategy<Value = GroupCommand> {
             replica_ts: Timestamp::from_iter(counts)
         }),
         id().prop_map(|id| GroupAction::RemoveLost { id }),
-        (vec(id(), 0..4), 0..1u64 << 60)
-            .prop_map(|(survivors, floor)| GroupAction::Recover { survivors, floor }),
+        Just(GroupAction::HandOver),
+        timeline().prop_map(|timeline| GroupAction::Recover { timeline }),
     ];
     (any::<u64>(), action).prop_map(|(changes, action)| GroupCommand { changes, action })
 }
@@ -279,33 +278,27 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         copy_part().prop_map(Packet::SnapshotChunk),
         copy_part().prop_map(Packet::BackupChunk),
         (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
-        (instance(), any::<u64>(), count(), any::<bool>()).prop_map(
-            |(to, backup, start, agreed)| {
-                Packet::Offer { to, offer: RestoreOffer { backup, start, agreed } }
-            }
-        ),
-        vec((any::<u64>(), timestamp(), count()), 0..3).prop_map(|restores| {
-            let restore = |(backup, kept, start)| Restore { backup, kept, start, agreed: true };
-            Packet::Restores(restores.into_iter().map(restore).collect())
-        }),
+        instance().prop_map(|to| Packet::Superseded { to, group: Group::founding(GROUP, &[]) }),
+        (timeline(), vec((timeline(), timestamp()), 0..3))
+            .prop_map(|(current, earlier)| Packet::Timelines(Timelines { current, earlier })),
         (any::<u32>(), timestamp(), "[a-z]{0,240}").prop_map(|(round, value_ts, reason)| {
             let digest = Err(NoDigest::Failed(reason));
             Packet::ValueReport(round, ValueReport { types: TYPES, value_ts, digest })
         }),
         prop_oneof![
             instance().prop_map(|to| Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
-            command().prop_map(|command| Packet::GroupRequest(GroupRequest::Submit(command))),
+            (timeline(), command()).prop_map(|(timeline, command)| Packet::GroupRequest(
+                GroupRequest::Submit(timeline, command)
+            )),
             any::<u32>()
                 .prop_map(|directory| Packet::GroupReply(GroupReply::Reached { directory })),
             ("[a-z]{1,60}:7400", any::<u32>()).prop_map(|(name, directory)| {
                 Packet::GroupRequest(GroupRequest::ProbeName(NameProbe { name, directory }))
             }),
-            Just(Packet::OfferRequest),
         ],
         (instance(), any::<Option<(u32, u16)>>()).prop_map(|(to, other)| Packet::Rejected {
             to,
             reason: Rejection::Checking,
-            timeline: u64::from(to.directory),
             other: other.map(|(ip, port)| (std::net::Ipv4Addr::from(ip), port).into()),
         }),
     ];
@@ -370,4 +363,8 @@ pub fn packet() -> impl Strategy<Value = (Sender, Packet)> {
             (Sender::FrontEnd(client), packet)
         }),
     ]
+}
+
+fn timeline() -> impl Strategy<Value = Timeline> {
+    (0..1u64 << 60, any::<u32>()).prop_map(|(start, random)| Timeline { start, random })
 }

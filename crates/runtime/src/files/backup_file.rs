@@ -7,6 +7,7 @@ use chinwag_node::{
         Backup, BackupError, BackupHeader, Identity, Progress, TABLES, journal_name, no_progress,
     },
 };
+use chinwag_proto::Timeline;
 use std::{
     fs,
     io::{self, Write},
@@ -47,29 +48,31 @@ pub fn backup_of_directory(
     Ok(Backup::of_replica(header, found.into_backup_source(progress)))
 }
 
-/// Makes the data directory of a replica of a new cluster, which starts with a backup. An existing
-/// directory must be empty, and stays as it is if not.
-///
-/// All replicas of the cluster must be restored from the same backup. Then they agree on the
-/// number after which updates are counted: the greatest `start` of all. [`restore_start`] gives one.
+/// Makes the data directory of the only member of a new timeline, which others reach at `address`. An
+/// existing directory must be empty, and stays as it is if not.
 pub fn restore(
     service: &'static ServiceTable,
     backup: &Backup,
     identity: &Identity,
     directory: &Path,
-    start: u64,
+    address: &str,
 ) -> Result<(), BackupError> {
     backup.check_service(&identity.service)?;
     is_empty(directory)?;
+    let timeline = new_timeline().map_err(|error| BackupError::Io(directory.into(), error))?;
     let disk = DirectoryDisk::open(directory, true)?;
-    backup.restore_on(service, disk, identity, random_number(directory)?, start).map(drop)
+    backup
+        .restore_on(service, disk, identity, random_number(directory)?, address, timeline)
+        .map(drop)
 }
 
-/// The number after which a cluster that is restored now counts its updates: microseconds since 1970.
-///
-/// The cluster cannot have used this number before, unless it made more than a million updates per second or
-/// the clock was set back.
-pub fn restore_start() -> u64 {
+/// Returns the identity for a timeline that begins now. Errors: the system has no random numbers.
+pub fn new_timeline() -> io::Result<Timeline> {
+    Ok(Timeline { start: time_us(), random: getrandom::u32().map_err(io::Error::other)? })
+}
+
+/// Returns the time of day, in microseconds since 1970.
+pub fn time_us() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     now.as_micros().try_into().unwrap_or(0)
 }

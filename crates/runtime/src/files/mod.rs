@@ -9,7 +9,9 @@ pub(crate) mod directory;
 mod inspect;
 mod lsm;
 
-pub use backup_file::{BackupFile, backup_of_directory, read_backup, restore, restore_start};
+pub use backup_file::{
+    BackupFile, backup_of_directory, new_timeline, read_backup, restore, time_us,
+};
 pub use directory::{
     DirectoryDisk, DirectoryStorage, create_private_directory, is_empty, open_storage, replace_file,
 };

@@ -1,20 +1,49 @@
 //! Lets a new replica join a running cluster: it serves as a reader until it is a member, and its data
 //! directory then becomes that of the member. The host in `chinwag-node` asks the members.
 
-use super::{ErasedServer, ServerError, ServerOptions, invalid, reader_directory};
+use super::{ErasedServer, ServerError, ServerOptions, invalid};
 use crate::{
     files::{self, replace_file},
     net::lookup,
-    settings::{self, SETTINGS_FILE},
+    settings,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    host::{Applicant, HostError, conversion::promote_in, replica_manager},
+    host::{
+        Applicant, HostError,
+        conversion::{demote_in, promote_in},
+        replica_manager,
+    },
     protocol::{Replica, ServiceTable},
 };
 use chinwag_proto::{MemberName, ReplicaId};
-use std::io::{self, ErrorKind};
+use std::{
+    io::{self, ErrorKind},
+    path::Path,
+};
 use tracing::info;
+
+/// The file in a data directory with the addresses through which its replica must join, one in each line.
+const JOIN_FILE: &str = "join";
+
+/// Lets the replica of a data directory join these members at its next start, whatever its settings say.
+pub fn join_at_next_start(directory: &Path, members: &[String]) -> io::Result<()> {
+    let path = directory.join(JOIN_FILE);
+    files::create_private_directory(directory)
+        .and_then(|()| replace_file(&path, members.join("\n").as_bytes()))
+        .map_err(|error| of_file(&path, &error))
+}
+
+/// Returns the addresses of [`join_at_next_start`], or none.
+fn members_to_join(directory: &Path) -> io::Result<Vec<String>> {
+    let path = directory.join(JOIN_FILE);
+    let bytes = files::directory::read_if_there(&path).map_err(|error| of_file(&path, &error))?;
+    Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).lines().map(String::from).collect())
+}
+
+fn of_file(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
 
 /// Returns the configuration of the member that this one describes, after it has joined if necessary.
 ///
@@ -24,7 +53,25 @@ pub(super) fn join(
     mut config: Config,
     start: &mut ServerOptions,
 ) -> Result<Config, ServerError> {
-    let replica = config.replica.clone().expect("only a replica joins");
+    let Some(mut replica) = config.replica.clone().filter(|own| own.follow.is_none()) else {
+        return Ok(config);
+    };
+    let mut members = members_to_join(&replica.data_dir)?;
+    if members.is_empty() && replica.join.is_none() {
+        return Ok(config);
+    }
+    replica.advertise = replica.address(&config).map(String::from);
+    replica.listen = replica.listen.or(replica.advertise.clone());
+    if members.is_empty() {
+        members = replica.join.iter().chain(&config.replicas).cloned().collect();
+    } else {
+        // The other addresses of the settings can still lead to the earlier timeline, and a lost member of
+        // that one is gone anyway.
+        replica.join = members.first().cloned();
+        replica.replacing.take_if(|lost| Some(&*lost) != replica.advertise.as_ref());
+        start.init = false;
+    }
+    config.replica = Some(replica.clone());
     let found = files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
     // A sole founder has no peers that would refuse it, so it would begin a second cluster.
     let founders = config.replicas.len();
@@ -33,7 +80,7 @@ pub(super) fn join(
         None if start.init => ReplicaId(replica.id),
         None | Some(ReplicaId::READER) => {
             let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
-            serve_as_reader(service, &mut config, start)?.ok_or_else(stopped)?.id
+            serve_as_reader(service, &mut config, members, start)?.ok_or_else(stopped)?.id
         }
         Some(id) => {
             if let Some(settings) = settings::stored_config(&replica.data_dir)? {
@@ -64,25 +111,31 @@ pub(super) fn can_join_instead(config: &Config, replica: &Replica, error: &HostE
     is_refused && is_empty && config.replica.as_ref().is_some_and(|own| own.join.is_some())
 }
 
-/// Turns the directory of such a replica into that of a reader.
-pub(super) fn give_up_founding(
+/// Turns the directory of a member into that of a reader which joins these members, or else those of the
+/// settings.
+pub(super) fn prepare_join(
     service: &'static ServiceTable,
     config: &Config,
-) -> Result<(), HostError> {
+    members: &[String],
+) -> Result<(), ServerError> {
     let replica = config.replica.as_ref().expect("only a replica joins");
+    join_at_next_start(&replica.data_dir, members)?;
     let [found, next] =
         [ReplicaId(replica.id), ReplicaId::READER].map(|id| config.identity(service, id));
-    reader_directory::clear(service, &replica.data_dir, &found, &next)
+    let storage =
+        files::open_storage(&replica.data_dir, &found, false).map_err(HostError::Storage)?;
+    demote_in(service, storage, &replica_manager(config, replica), &next)?;
+    Ok(())
 }
 
 /// Returns the name of the new member, or `None` if the process was asked to stop first.
 fn serve_as_reader(
     service: &'static ServiceTable,
     config: &mut Config,
+    mut members: Vec<String>,
     start: &ServerOptions,
 ) -> Result<Option<MemberName>, ServerError> {
     let replica = config.replica.clone().expect("only a replica joins");
-    let mut members: Vec<_> = replica.join.iter().chain(&config.replicas).cloned().collect();
     members.retain(|member| Some(member.as_str()) != replica.advertised());
     if members.is_empty() {
         return Err(invalid(
@@ -95,21 +148,12 @@ fn serve_as_reader(
         return Ok(None);
     };
     config.take_settings(settings).map_err(invalid)?;
-    // Applications must not send their updates here yet.
-    let reader = ReplicaConfig {
-        id: ReplicaId::READER.0,
-        follow: Some(member),
-        api: None,
-        ..replica.clone()
-    };
+    let reader = ReplicaConfig { id: ReplicaId::READER.0, follow: Some(member), ..replica.clone() };
     let as_reader = Config { replica: Some(reader.clone()), ..config.clone() };
     let name = match ErasedServer::start_as_configured(service, as_reader, start.clone())?.run() {
         Err(ServerError::Host(HostError::Joined(name))) => name,
         ended => return ended.map(|()| None),
     };
-    let path = replica.data_dir.join(SETTINGS_FILE);
-    replace_file(&path, config.description().as_bytes())
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
     let storage =
         files::open_storage(&replica.data_dir, &config.identity(service, ReplicaId::READER), false);
     let manager = replica_manager(config, &reader);

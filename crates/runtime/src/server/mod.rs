@@ -20,6 +20,7 @@ use self::http::HttpServers;
 use crate::{
     files,
     net::{self, ReplicaTransport, SystemClock},
+    settings,
     telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
 };
 use chinwag_node::{
@@ -76,16 +77,14 @@ impl ErasedServer {
     /// See [`Server::start`].
     pub fn start(
         service: &'static ServiceTable,
-        mut config: Config,
+        config: Config,
         mut start: ServerOptions,
     ) -> Result<Self, ServerError> {
         if config.service != service.name() {
             let reason = format!("service: {:?}, and this is {:?}", config.service, service.name());
             return Err(invalid(reason));
         }
-        if config.replica.as_ref().is_some_and(|replica| replica.join.is_some()) {
-            config = joining::join(service, config, &mut start)?;
-        }
+        let config = joining::join(service, config, &mut start)?;
         Self::start_as_configured(service, config, start)
     }
 
@@ -98,7 +97,7 @@ impl ErasedServer {
         if config.replica.as_ref().is_some_and(|replica| replica.follow.is_some()) {
             temporary = reader_directory::provide(&mut config)?;
             start.init = !reader_directory::adapt(service, &config)?;
-            reader_directory::learn_members(&mut config, &start.stop)?;
+            reader_directory::learn_members(&mut config, start.init, &start.stop)?;
         }
         let Some(replica) = &config.replica else {
             let reason = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and \
@@ -136,6 +135,9 @@ impl ErasedServer {
         let storage =
             files::open_storage(&replica.data_dir, &config.identity(service, id), start.init);
         let storage = storage.map_err(HostError::Storage)?;
+        if replica.follow.is_some() {
+            settings::store_config(&replica.data_dir, &config)?;
+        }
         let applicant = joining::applicant(replica, storage.number())?;
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
@@ -215,13 +217,20 @@ impl ErasedServer {
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
         let served = serve(&mut host, &mut transport, &clock, &peers, &stop);
         has_ended.store(true, Ordering::Relaxed);
-        if let Err(ServerError::Host(error)) = &served
-            && joining::can_join_instead(&config, &host.state().replica, error)
-        {
+        let must_join = match &served {
+            Err(ServerError::Host(HostError::MustJoin { members })) => Some(members.clone()),
+            Err(ServerError::Host(error))
+                if joining::can_join_instead(&config, &host.state().replica, error) =>
+            {
+                Some(Vec::new())
+            }
+            _ => None,
+        };
+        if let Some(members) = must_join {
             let service = host.service();
             drop(host);
-            joining::give_up_founding(service, &config)?;
-            return Err(HostError::MustJoin.into());
+            joining::prepare_join(service, &config, &members)?;
+            return Err(HostError::MustJoin { members }.into());
         }
         // A new member starts again with the same flag.
         if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {

@@ -29,17 +29,22 @@ pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
     Ok(Some(directory))
 }
 
-/// Asks the followed member for the present members, unless the configuration has them. A reader with the
-/// address of a founding member also starts while that member is down.
-pub(super) fn learn_members(config: &mut Config, stop: &AtomicBool) -> io::Result<()> {
+/// Asks the followed member for the present members, unless the configuration has them. A reader also
+/// starts without an answer if its directory has the members, or if it follows a founding one.
+pub(super) fn learn_members(
+    config: &mut Config,
+    is_new: bool,
+    stop: &AtomicBool,
+) -> io::Result<()> {
     let follow = config.replica.as_ref().and_then(|replica| replica.follow.clone());
     let Some(address) = follow else { return Ok(()) };
     if config.group.is_none() {
         let keys = config.key_file.as_deref();
-        let fetched = match config.followed_member() {
-            Some(_) => settings::fetch_config(&address, keys, FOUNDER_TIMEOUT).ok(),
-            None => settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
-                .map(|(_, settings)| settings),
+        let fetched = if is_new && config.followed_member().is_none() {
+            settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
+                .map(|(_, settings)| settings)
+        } else {
+            settings::fetch_config(&address, keys, FOUNDER_TIMEOUT).ok()
         };
         config.group = fetched.and_then(|settings| settings.group);
     }
@@ -72,7 +77,7 @@ pub(super) fn adapt(service: &'static ServiceTable, config: &Config) -> Result<b
 }
 
 /// Gives a directory an empty state, and its next identity.
-pub(super) fn clear(
+fn clear(
     service: &'static ServiceTable,
     directory: &Path,
     found: &Identity,

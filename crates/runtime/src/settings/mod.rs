@@ -5,7 +5,10 @@ mod transport;
 pub(crate) use transport::lookups;
 pub use transport::{client_options, key_file, replica_options};
 
-use crate::net::{ClientOptions, ClientTransport, SystemClock, lookup};
+use crate::{
+    files::replace_file,
+    net::{ClientOptions, ClientTransport, SystemClock, lookup},
+};
 use chinwag_node::{
     config::{Config, ConfigError, address_problem},
     transport::{Clock, Transport},
@@ -26,12 +29,11 @@ use transport::options_with_keys;
 /// How often the request for the settings is repeated.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The file in which a replica that has joined keeps the shared settings, so that it starts without its
-/// peers.
-pub(crate) const SETTINGS_FILE: &str = "cluster.toml";
+/// The file in which a reader or a joined member keeps the shared settings, so that it starts alone.
+const SETTINGS_FILE: &str = "cluster.toml";
 
 /// How long a process waits for the settings of its cluster before it checks whether it should stop.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+pub const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many of these waits pass before the first warning, and between later ones.
 const WARN_AFTER_FETCHES: u32 = 2;
@@ -89,7 +91,18 @@ pub fn fetch_config_until(
     Ok(None)
 }
 
-/// Returns the settings that a replica has stored in its data directory when it joined, if it has.
+/// Stores the shared settings in a data directory, unless it has them already.
+pub(crate) fn store_config(data_dir: &Path, config: &Config) -> io::Result<()> {
+    let path = data_dir.join(SETTINGS_FILE);
+    let text = config.description();
+    if fs::read_to_string(&path).is_ok_and(|stored| stored == text) {
+        return Ok(());
+    }
+    replace_file(&path, text.as_bytes())
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+}
+
+/// Returns the settings that a reader or a joined member has stored in its data directory, if it has.
 pub fn stored_config(data_dir: &Path) -> io::Result<Option<Config>> {
     let path = data_dir.join(SETTINGS_FILE);
     match fs::read_to_string(&path) {

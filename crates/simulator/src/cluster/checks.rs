@@ -59,7 +59,7 @@ impl<C: Checker> Cluster<C> {
         let replicas =
             self.nodes.iter().filter_map(|node| Some(&node.host.as_ref()?.state().replica));
         let digests: Result<Vec<_>, _> =
-            replicas.map(|replica| replica.value().digest(&replica.applied_ts())).collect();
+            replicas.map(|replica| replica.value().digest(replica.value_ts())).collect();
         self.counts.add(Feature::DataComparison);
         if !digests.is_ok_and(|digests| digests.windows(2).all(|pair| pair[0] == pair[1])) {
             self.fail("all replicas end with equal data");

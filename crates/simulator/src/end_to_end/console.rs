@@ -13,7 +13,7 @@ use chinwag_node::{
     storage::{Backup, BackupWriter},
     wire::{GroupReply, GroupRequest, IncomingSnapshot, Packet, description},
 };
-use chinwag_proto::{ClientId, MemberName, ReplicaId, Sender};
+use chinwag_proto::{ClientId, MemberName, ReplicaId, Sender, Timeline};
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, time::Duration};
 
 /// How long the operator waits for a backup.
@@ -131,6 +131,10 @@ impl Environment for Console<'_> {
 
     fn time_us(&self) -> u64 {
         EPOCH + self.world.cluster.now
+    }
+
+    fn new_timeline(&mut self) -> Result<Timeline, CommandError> {
+        Ok(Timeline { start: self.time_us(), random: self.client.0 as u32 })
     }
 
     fn sleep(&mut self, time: Duration) {

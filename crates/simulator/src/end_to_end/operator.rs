@@ -25,7 +25,8 @@ use chinwag_node::{
     wire::{Conflict, Packet},
 };
 use chinwag_proto::{
-    ClientId, Group, LogRecord, Member, MemberName, ReplicaId, RequestId, Sender, Serial, Timestamp,
+    ClientId, Group, LogRecord, Member, MemberName, ReplicaId, ReplicaManager, RequestId, Sender,
+    Serial, Timeline, Timestamp,
 };
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -170,6 +171,7 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
         | HostError::Left
             if !is_member => {}
         HostError::Removed { .. } if !is_member && !world.oracle.members.has_left(node) => {}
+        HostError::Superseded { .. } if !is_member => {}
         _ if is_loss(error) && has_old_copy => on_refused_copy(world, id),
         _ if is_loss(error)
             && (world.operator.must_restore || world.operator.abandoned.contains(&id)) => {}
@@ -307,7 +309,7 @@ fn run(world: &mut EndToEnd, command: Remedy, name: MemberName) -> Result<(), Co
         let before = survey.group.clone();
         let after = if command == Remedy::Recover {
             let survivors = survey.answering();
-            let keeper = survivors.iter().copied().max_by_key(|one| *one == name).unwrap_or(name);
+            let keeper = survivors.contains(&name).then_some(name);
             let kept: Vec<_> =
                 survivors.iter().map(|one| machine_of(&before.entries[one.id.index()])).collect();
             console.on_confirm = Some(Box::new(move |world| abandon_all_except(world, &kept)));
@@ -343,7 +345,8 @@ fn with_survey<T>(
 
 /// Stops the other members, as the prompt of `recover` demands.
 fn abandon_all_except(world: &mut EndToEnd, survivors: &[ReplicaId]) {
-    world.oracle.members.on_recovery_confirmed();
+    let directories = survivors.iter().map(|id| (*id, world.cluster.nodes[id.index()].directory));
+    world.oracle.members.on_recovery_confirmed(directories.collect());
     world.operator.before_recovery = Some(world.cluster.group.clone());
     for id in machines(&world.cluster, |node| !is_reader(node) && !survivors.contains(&node.id)) {
         world.cluster.switch_off(id);
@@ -356,7 +359,8 @@ fn abandon_all_except(world: &mut EndToEnd, survivors: &[ReplicaId]) {
 fn may_return(world: &EndToEnd, id: ReplicaId) -> bool {
     let Replicas { nodes, group, .. } = &world.cluster;
     let Operator { abandoned, before_recovery, .. } = &world.operator;
-    let is_recovered = before_recovery.as_ref().is_none_or(|before| before.floor < group.floor);
+    let is_recovered =
+        before_recovery.as_ref().is_none_or(|before| before.timeline() < group.timeline());
     let is_alone = abandoned.iter().all(|other| !nodes[other.index()].is_on);
     let node = &nodes[id.index()];
     !node.is_on && node.disk.is_some() && (!abandoned.contains(&id) || is_recovered && is_alone)
@@ -371,7 +375,7 @@ fn undo_recovery(world: &mut EndToEnd) -> bool {
             && !node.is_on
             && node.error.is_none()
     });
-    if before.floor == cluster.group.floor || 2 * old.len() <= before.members().count() {
+    if before.timeline() == cluster.group.timeline() || 2 * old.len() <= before.members().count() {
         return false;
     }
     for id in machines(cluster, |node| !old.contains(&node.id)) {
@@ -524,34 +528,50 @@ fn back_up(world: &mut EndToEnd, source: ReplicaId) -> bool {
     true
 }
 
-/// Stops all members, and starts each founder within this time on a new directory from the latest backup.
+/// Stops all members, restores the first founder from the latest backup, and lets the others join it.
 fn restore(world: &mut EndToEnd, within_ms: u64) -> bool {
     let EndToEnd { cluster, oracle, operator, .. } = world;
     let Some(backup) = &operator.backup else { return false };
     // Only the corrected service can restore an update on which the first one panics.
     let service =
         if operator.must_upgrade { ServiceTable::of::<Second>() } else { cluster.config.service };
-    let updates = updates_of(&backup.replica(service).expect("a backup can be read"));
+    let saved = backup.replica(service).expect("a backup can be read");
+    let updates = updates_of(&saved);
     cluster.log(|| format!("the cluster is restored with {updates:?}"));
     for id in machines(cluster, |node| !is_reader(node)) {
         cluster.nodes[id.index()] = Node::new(id, service);
     }
-    for id in cluster.config.membership.members() {
-        let after_ms = operator.random.between(1, within_ms.max(1));
-        let identity = cluster.config.identity_of(service, id);
-        let directory = operator.random.below(u64::MAX);
-        let start = EPOCH + cluster.now + u64::from(id.0);
-        let disk = backup.restore_on(service, SimDisk::default(), &identity, directory, start);
-        cluster.nodes[id.index()] = Node::founder(id, service);
-        cluster.exchange_disk(id, disk.expect("a backup can be restored"), after_ms);
-    }
+    let id = ReplicaId(0);
+    operator.directory += 1;
+    let directory = operator.directory;
+    let identity = cluster.config.identity_of(service, id);
+    let address = node_address(id).to_string();
+    let timeline = Timeline { start: EPOCH + cluster.now, random: directory };
+    let disk = backup.restore_on(
+        service,
+        SimDisk::default(),
+        &identity,
+        directory.into(),
+        &address,
+        timeline,
+    );
+    let manager = ReplicaManager::new(id, identity.membership);
+    let restored = service.scope(|| manager.restore(saved, timeline, &address, directory));
+    cluster.group = manager.group(&restored).into_owned();
+    cluster.nodes[0] = Node::new(id, service);
+    cluster.nodes[0].name = cluster.group.name_of(id);
+    cluster.nodes[0].directory = directory;
+    let after_ms = operator.random.between(1, within_ms.max(1));
+    cluster.exchange_disk(id, disk.expect("a backup can be restored"), after_ms);
     oracle.on_restore(&updates);
-    cluster.group = cluster.config.founding_group();
     cluster.counts.add(Feature::Restore);
     operator.abandoned.clear();
     operator.before_recovery = None;
     operator.old_copy = None;
     operator.must_restore = false;
+    for other in identity.membership.members().skip(1) {
+        join(world, other, node_address(other), None);
+    }
     true
 }
 

@@ -273,7 +273,7 @@ impl Oracle {
         cluster: &Replicas,
         replicas: &[&Replica],
     ) -> Option<&'static str> {
-        let digest = |replica: &Replica| replica.value().digest(&replica.applied_ts()).ok();
+        let digest = |replica: &Replica| replica.value().digest(replica.value_ts()).ok();
         let first = replicas[0];
         let applied = Ledger::of(first.value()).applied();
         let held = updates_of(first);

@@ -1,7 +1,7 @@
 //! The vote with outvoted members, and with members that leave.
 
 use super::*;
-use chinwag_proto::{GroupAction, GroupCommand};
+use chinwag_proto::{GroupAction, GroupCommand, Timeline};
 
 impl Members {
     /// Returns three members without load, of which rm0 leads.
@@ -31,7 +31,7 @@ impl Members {
 
     /// Sends the request of an operator once.
     fn submit(&mut self, at: u16, action: GroupAction) {
-        let request = GroupRequest::Submit(GroupCommand { changes: 0, action });
+        let request = GroupRequest::Submit(Timeline::FIRST, GroupCommand { changes: 0, action });
         self.cluster.send(Sender::Replica(ReplicaId::READER), at, &Packet::GroupRequest(request));
         self.step();
         assert!(self.replies.contains(&Packet::GroupReply(GroupReply::Submitted)));
@@ -104,7 +104,7 @@ fn outvoted_survivor_leads_its_recovery() {
     members.lose(|_, _, _| true);
     members.cluster.pass(10 * SECOND);
 
-    members.submit(0, GroupAction::Recover { survivors: vec![ReplicaId(0)], floor: 1 });
+    members.submit(0, GroupAction::Recover { timeline: Timeline { start: 1 << 50, random: 0 } });
 
     members.run_until(|members| members.unready() == NOBODY);
     members.order(0);

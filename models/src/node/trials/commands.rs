@@ -1,14 +1,11 @@
 //! Trials of commands: each state must lead to a recovery, to the end of a period, and out of a leave.
 
-use super::{Outcome, Trial, vote};
-use crate::node::{clock::known_proposals, vote_step::open};
+use super::{Outcome, Trial, restores::LATER, vote};
+use crate::node::vote_step::open;
 use chinwag_proto::{
     GroupAction, GroupCommand, Input, MEMBERS_MAX, Member, MemberState, Message, Phase, Sequencer,
-    Sequencing, Timer, Timestamp,
+    Sequencing, Timestamp,
 };
-
-/// The lowest floor of a recovery, which is above that of the recoveries of the models.
-const FLOOR: u64 = 1 << 50;
 
 impl Trial<'_> {
     pub(super) fn try_commands(&self) -> Outcome {
@@ -34,27 +31,15 @@ impl Trial<'_> {
         self.then(vote(self.node.id, Sequencing::Command(GroupCommand { changes, action })))
     }
 
-    /// A single survivor needs no message for its recovery, whatever vote or change it was busy with.
+    /// A member needs no message for its recovery, whatever vote or change it was busy with.
     fn try_recovery(&self) -> Outcome {
-        let step =
-            self.submit(GroupAction::Recover { survivors: vec![self.node.id], floor: FLOOR });
-        let step = step.then(Input::Timer(Timer::Order));
+        let step = self.submit(GroupAction::Recover { timeline: LATER });
         let group = self.node.group(&step.after.replica);
-        // An open recovery comes first, because its survivors can have chosen it.
-        let mut proposals = known_proposals(&self.after, &self.input);
-        proposals.extend(&self.after.sequencer.offered);
-        let mut floors =
-            proposals.iter().flat_map(|proposal| &proposal.group).map(|other| other.floor);
-        if group.floor > self.node.group(&self.after.replica).floor
-            && floors.any(|floor| floor == group.floor)
-        {
-            return Ok(());
-        }
         let is_alone =
             step.is_member() && group.members().count() == 1 && group.membership().lost == 0;
         ensure!(
-            is_alone && group.floor == FLOOR,
-            "ends in {group} after the command to recover alone"
+            is_alone && group.timeline() == LATER,
+            "ends in {group} after the command to recover"
         );
         Ok(())
     }

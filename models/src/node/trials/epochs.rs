@@ -1,7 +1,7 @@
 //! Trials of changes of the members: messages of other members and epochs, parts of gossip, and requests that
 //! depend on a lost update.
 
-use super::{Outcome, STRANGER, Trial, missing_dependency, request, visit, vote};
+use super::{Outcome, STRANGER, Trial, missing_dependency, request, restores::LATER, visit, vote};
 use crate::{
     application::{Application, Payload},
     node::vote_step::open,
@@ -16,6 +16,7 @@ impl Trial<'_> {
     pub(super) fn try_epochs(&self) -> Outcome {
         self.try_lost_dependencies()?;
         if let Input::Message(Sender::Replica(from), Message::Gossip(whole)) = &self.input
+            && whole.group.sender.timeline == self.before.replica.timeline()
             && (whole.group.sender.epoch > 0 || self.before.replica.epoch() > 0)
         {
             self.check_gossip(*from, whole)?;
@@ -70,7 +71,7 @@ impl Trial<'_> {
     fn check_gossip(&self, from: ReplicaId, gossip: &Gossip<Application>) -> Outcome {
         let replica = &self.after.replica;
         let group = self.node.group(replica);
-        let MemberEpoch { epoch, generation } = gossip.group.sender;
+        let MemberEpoch { epoch, generation, .. } = gossip.group.sender;
         let is_whole = gossip.complete && replica.replica_ts().covers(&gossip.ts);
         let is_member = group.name_of(from) == Some(MemberName { id: from, generation });
         ensure!(replica.replica_ts().covers(&group.cut), "enters {group} without its records");
@@ -102,7 +103,7 @@ impl Trial<'_> {
         let gaps = after.gaps().iter().filter(|gap| !before.gaps().contains(gap));
         let mut lost: Vec<_> =
             gaps.map(|gap| Timestamp::zero(1).with(gap.origin, gap.last + 1)).collect();
-        if self.has_entered() && self.node.group(after).floor > self.node.group(before).floor {
+        if after.timeline() != before.timeline() {
             lost.push(Timestamp::zero(1).with(STRANGER, 1));
         }
         for prev in lost {
@@ -153,7 +154,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Messages of removed members and votes of other epochs have no effect.
+    /// Messages of removed members and of other timelines, and votes of other epochs, have no effect.
     fn try_strangers(&self) -> Outcome {
         let replica = &self.after.replica;
         let group = self.node.group(replica);
@@ -169,7 +170,14 @@ impl Trial<'_> {
             );
             let mut gossip = Gossip::new(source.log().collect(), source.replica_ts().clone());
             let generation = member.generation + u32::from(is_present && !is_removed);
-            gossip.group.sender = MemberEpoch { epoch: group.epoch, generation };
+            gossip.group.sender = MemberEpoch { generation, ..replica.member_epoch() };
+            let mut foreign = gossip.clone();
+            foreign.group.sender = MemberEpoch {
+                timeline: LATER,
+                epoch: group.epoch + 1,
+                generation: member.generation,
+            };
+            inputs.push(gossip_of(id, foreign));
             inputs.push(gossip_of(id, gossip));
             if !is_present {
                 let pull = Message::Pull { replica_ts: Timestamp::zero(1) };
@@ -197,7 +205,7 @@ impl Trial<'_> {
 
     /// Tries a step of the vote after a fragment has brought a further ordered record, which is blocked.
     pub(super) fn try_further_position(&self) -> Outcome {
-        if self.decided().is_empty() && self.accepted().all(|proposal| proposal.group.is_none()) {
+        if self.decided().is_empty() {
             return Ok(());
         }
         // The record must not take the position of one that this step logs.
@@ -211,16 +219,6 @@ impl Trial<'_> {
             self.add_record(&mut state.replica, ReplicaId::SEQUENCER, update);
         });
         ensure!(step.decided().is_empty(), "decides an update while an earlier one is blocked");
-        let replica = &step.before.replica;
-        let loses = |proposal: &Arc<Proposal<_>>| {
-            let mut gaps = proposal.group.iter().flat_map(|group| &group.gaps);
-            gaps.any(|gap| gap.has_lost(replica.replica_ts()))
-        };
-        let insists = open(&step.then(Input::Timer(Timer::Order)).after).is_some_and(loses);
-        ensure!(
-            !step.accepted().any(loses) && !insists,
-            "supports a recovery that loses its own record"
-        );
         Ok(())
     }
 }

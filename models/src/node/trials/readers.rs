@@ -53,7 +53,7 @@ impl Trial<'_> {
     fn try_poll(&self, poll: &ReaderProgress, recent: &RecentRecords<Application>) -> Outcome {
         let replica = &self.after.replica;
         let received = self.ghost.received.keys().copied();
-        let can_send = can_send_records(replica, recent, received.clone(), &poll.replica_ts);
+        let can_send = can_send_records(replica, recent, received.clone(), poll);
         let reply = self.node.reply_to_reader(&self.after, recent, poll);
         let is_right = match &reply {
             ReaderReply::TooOld => !can_send,

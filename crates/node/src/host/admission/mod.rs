@@ -150,16 +150,19 @@ impl Admission {
         }
         cx.observer.received(sender, message);
 
+        let is_lost = |prev| cx.outbox.codec().depends_on_lost(bytes, prev, cx.machine.replica());
         let mut is_duplicate = false;
         let denial = match message {
             Message::Update(update) => {
                 let class = cx.machine.manager().classify(cx.machine.replica(), update);
                 is_duplicate = class == UpdateClass::Duplicate;
+                // A duplicate has taken effect without its lost dependencies.
+                if !is_duplicate && is_lost(&update.prev) {
+                    return refuse(Refusal::Restored.into());
+                }
                 self.check_update(envelope, update, class, &cx.machine)
             }
-            Message::Query { prev, .. } => {
-                cx.machine.replica().has_lost(prev).then(|| Refusal::Restored.into())
-            }
+            Message::Query { prev, .. } => is_lost(prev).then(|| Refusal::Restored.into()),
             _ => self
                 .is_full_after_failure(message, cx.machine.replica())
                 .then(|| Refusal::LogFull.into()),
@@ -189,10 +192,6 @@ impl Admission {
     ) -> Option<Denial> {
         let replica = machine.replica();
         let is_duplicate = class == UpdateClass::Duplicate;
-        // A duplicate was in the backup itself.
-        if !is_duplicate && replica.has_lost(&update.prev) {
-            return Some(Refusal::Restored.into());
-        }
         // The host needs the order before the handler validates the operation.
         let Ok(order) =
             ServicePanic::catch("order", &update.op, || ErasedService::order(&update.op))

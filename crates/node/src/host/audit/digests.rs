@@ -193,9 +193,9 @@ const PANICKED: &str = "the service panicked; see the log of the replica";
 
 fn digest_at(capture: Capture, rules: &Rules, target: &Timestamp) -> Digest {
     // The service can panic here although it has not in the replica, because some updates are left out.
-    let (value, applied) = ServicePanic::catch("apply", target, || capture.value_at(rules, target))
+    let value = ServicePanic::catch("apply", target, || capture.value_at(rules, target))
         .map_err(|_| failed(&PANICKED))?;
-    value.digest(&applied).map_err(|error| failed(&error))?.ok_or(NoDigest::OptedOut)
+    value.digest(target).map_err(|error| failed(&error))?.ok_or(NoDigest::OptedOut)
 }
 
 fn failed(error: &impl ToString) -> NoDigest {

@@ -11,21 +11,21 @@ pub use comparison::{Comparison, Verdict};
 pub use digests::{CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, VALUE_DIGEST_REST_FACTOR};
 
 use super::{
-    Context, HostConfig, HostError, Observer, lifecycle::Lifecycle, outbox::Outbox, peers::Peers,
-    state_machine::StateMachine,
+    CHECKPOINT_RETRY_INTERVAL, Context, HostConfig, HostError, Observer, lifecycle::Lifecycle,
+    outbox::Outbox, peers::Peers, state_machine::StateMachine,
 };
 use crate::{
     protocol::ProcessedRecord,
     transport::Address,
     wire::{AuditMessage, Divergence, Packet},
 };
-use chinwag_proto::{MEMBERS_MAX, Membership, ReplicaId, Rules, Timestamp};
+use chinwag_proto::{MEMBERS_MAX, Membership, ReplicaId, Timestamp};
 use chinwag_reflect::{DigestComparison, ValueDigest};
 use digests::ValueDigests;
 use std::{collections::BTreeSet, mem, time::Duration};
 
 /// The time from the start of a member to its first audit, unless the interval is shorter. A restart ends
-/// the alarm of a member, so it must be compared again soon.
+/// the alarm of a member that is not outvoted, so it must be compared again soon.
 pub const FIRST_AUDIT_AFTER: Duration = Duration::from_secs(60);
 
 /// How often an audit repeats its requests.
@@ -58,12 +58,15 @@ pub(super) struct Audits {
     round: u32,
     /// The members that had another value when they were last compared with this one.
     differing: BTreeSet<ReplicaId>,
-    /// The members of a majority that has agreed on another value, while `differing` is still a majority.
+    /// The members of a majority that has agreed on another value. This verdict outlasts restarts and changes
+    /// of the members, because a wrong value could otherwise reach new members and become the majority.
     outvoted_by: Vec<ReplicaId>,
+    /// The earliest time for the next attempt to store the verdict.
+    store_from: Duration,
 }
 
 impl Audits {
-    pub fn new(config: &HostConfig, now: Duration) -> Self {
+    pub fn new(config: &HostConfig, now: Duration, outvoted_by: &[ReplicaId]) -> Self {
         let interval = if config.manager.is_reader() { None } else { config.audit_interval };
         let mut audits = Self {
             me: config.manager.id,
@@ -77,8 +80,9 @@ impl Audits {
             running: None,
             // Replies to an earlier process must not count.
             round: u32::from(config.process_id) << 16,
-            differing: BTreeSet::new(),
-            outvoted_by: Vec::new(),
+            differing: outvoted_by.iter().copied().collect(),
+            outvoted_by: outvoted_by.to_vec(),
+            store_from: now,
         };
         audits.due_at = audits.turn(now, FIRST_AUDIT_AFTER);
         audits
@@ -98,10 +102,30 @@ impl Audits {
     }
 
     /// Ends the alarm about former members.
-    pub fn on_group(&mut self, rules: &Rules, membership: Membership) {
+    pub fn on_group(&mut self, membership: Membership) {
         self.differing.retain(|peer| membership.is_member(*peer));
-        let is_majority = rules.is_majority(self.differing.len(), membership.members().count());
-        self.outvoted_by.retain(|peer| is_majority && self.differing.contains(peer));
+        // No other value is left. The operator's commands have asked before that.
+        if membership.members().eq([self.me]) {
+            self.outvoted_by.clear();
+        }
+    }
+
+    /// Makes a changed verdict durable. The journal must have no queued changes.
+    pub fn store_verdict(&mut self, cx: &mut Context) -> Result<(), HostError> {
+        if self.outvoted_by == cx.machine.replica().history.outvoted_by || cx.now < self.store_from
+        {
+            return Ok(());
+        }
+        let verdict = self.outvoted_by.clone();
+        if !cx.machine.store_in_history(
+            |replica| &mut replica.history.outvoted_by,
+            verdict,
+            &mut cx.journal,
+            &mut cx.observer,
+        )? {
+            self.store_from = cx.now + CHECKPOINT_RETRY_INTERVAL;
+        }
+        Ok(())
     }
 
     /// Begins an audit at once, because the value has been replaced. Only an audit ends an alarm.
@@ -120,7 +144,10 @@ impl Audits {
     }
 
     pub fn divergence(&self) -> Option<Divergence> {
-        let peers: Vec<_> = self.differing.iter().copied().collect();
+        let mut peers: Vec<_> = self.differing.iter().copied().collect();
+        if peers.is_empty() {
+            peers.clone_from(&self.outvoted_by);
+        }
         (!peers.is_empty()).then_some(Divergence { peers, is_outvoted: self.is_outvoted() })
     }
 
@@ -258,7 +285,13 @@ impl Audits {
             }
             compared.push(*peer);
         }
-        self.on_group(rules, membership);
+        // Two members can have the same wrong value, and be a majority after others have left.
+        let equal: Vec<_> = compared.iter().filter(|peer| !self.differing.contains(peer)).collect();
+        let is_confirmed =
+            self.differing.is_empty() || equal.iter().any(|peer| self.outvoted_by.contains(peer));
+        if is_confirmed && rules.is_majority(equal.len() + 1, membership.members().count()) {
+            self.outvoted_by.clear();
+        }
         observer.audited(&compared, self.divergence().as_ref());
         if self.running.is_none() {
             self.due_at = self.turn(now, Duration::MAX);

@@ -232,9 +232,19 @@ impl SnapshotInstaller {
             Ok(replica) => replica,
             Err(error) => return Ok(SnapshotProgress::Unreadable(from, error)),
         };
+        // An outvoted member gives a copy only if an operator says that its value is right.
+        replica.history.outvoted_by.clear();
         match incoming.reason {
             Reason::Reader => {
                 cx.machine.manager().adopt_copy(&mut replica);
+                // This program can be a corrected one, which applies the records that have failed at the source.
+                let failures = [cx.machine.replica().failures(), &self.failures].concat();
+                if let Err(interruption) = catch_interruption(|| replica.resume(failures))? {
+                    error!("reader: drops the copy of {from:?}: {}", interruption.panic);
+                    self.failures.push(interruption);
+                    incoming.download.fail(cx.now);
+                    return Ok(SnapshotProgress::Pending);
+                }
                 incoming.begin_checkpoint(cx, replica)
             }
             Reason::Trimmed | Reason::Repair { .. } => {

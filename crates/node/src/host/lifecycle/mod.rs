@@ -1,30 +1,23 @@
 //! The start of a replica, until it serves. `peers` keeps verifying its peers afterwards.
 //!
 //! ```text
-//! restored from a backup:  Restoring ─┐
-//! reader without data:     NewReader ─┼─> Recovering ─> Serving
-//! any other start:         ───────────┘
+//! reader without data:  NewReader ─┬─> Recovering ─> Serving
+//! any other start:      ───────────┘
 //! ```
 //!
 //! Two exchanges are independent of the phase: the handshake with each peer can outlast `Recovering`, and a
 //! replica in any earlier phase can lack the secret of its cluster.
 
 mod handshake;
-mod restore;
 mod secret;
 
-use super::{Context, HostConfig, HostError, outbox::Outbox, state_machine::StateMachine};
-use crate::{
-    protocol::{Message, Replica},
-    wire::RestoreOffer,
-};
+use super::{Context, HostConfig, HostError, state_machine::StateMachine};
+use crate::protocol::{Message, Replica};
 use chinwag_proto::{
     ClusterSecret, Handshake, Membership, ReplicaId, ReplicaManager, Rules, Sender,
 };
-pub(super) use restore::offer_of;
 
 use handshake::TimedHandshake;
-use restore::Restoring;
 use secret::SecretCandidates;
 use std::{net::SocketAddr, time::Duration};
 
@@ -32,8 +25,6 @@ use std::{net::SocketAddr, time::Duration};
 #[derive(Debug)]
 pub(super) struct Lifecycle {
     phase: Phase,
-    /// The other members.
-    peers: Vec<ReplicaId>,
     rules: &'static Rules,
     handshake: TimedHandshake,
     /// `Some` while the replica waits for the secret of its cluster.
@@ -42,8 +33,6 @@ pub(super) struct Lifecycle {
 
 #[derive(Debug)]
 enum Phase {
-    /// The replica does not know yet from which number on updates are counted.
-    Restoring(Restoring),
     /// The replica is a reader, and waits for its first snapshot.
     NewReader,
     /// Peers may still report that the replica has lost data.
@@ -63,23 +52,17 @@ impl Lifecycle {
             machine.replica().replica_ts().weight() == 0 && machine.replica().epoch() == 0;
         let phase = if is_reader && is_empty && machine.secret().is_none() {
             Phase::NewReader
-        } else if !offer_of(machine.replica()).agreed {
-            Phase::Restoring(Restoring::new(now, &peers))
         } else {
             Phase::Recovering
         };
         let needs_secret = machine.secret().is_none() && !is_reader;
         let proposed = if needs_secret { config.proposed_secret } else { None };
-        let secret = proposed.map(|random| SecretCandidates::new(me, membership, random));
+        let secret = proposed.map(SecretCandidates::new);
         let handshake = TimedHandshake::new(now, &peers, config.grace, is_empty);
-        Self { phase, peers, rules: machine.manager().rules(), handshake, secret }
+        Self { phase, rules: machine.manager().rules(), handshake, secret }
     }
 
     // ---- what the replica may do ----
-
-    pub fn is_restoring(&self) -> bool {
-        matches!(self.phase, Phase::Restoring(_))
-    }
 
     /// Returns whether the replica accepted updates at its last commit.
     pub fn is_serving(&self) -> bool {
@@ -88,17 +71,22 @@ impl Lifecycle {
 
     /// Returns whether the replica has no valid state yet.
     pub fn awaits_data(&self) -> bool {
-        self.is_restoring() || matches!(self.phase, Phase::NewReader)
+        matches!(self.phase, Phase::NewReader)
     }
 
     pub fn awaits_secret(&self) -> bool {
         self.secret.is_some()
     }
 
+    /// Returns whether the replica has started without data, and still waits for all of its peers.
+    pub fn is_empty_and_waiting(&self) -> bool {
+        self.handshake.answers().was_empty() && !self.is_serving()
+    }
+
     /// Returns whether the replica may accept updates and send gossip.
     pub fn accepts_updates(&self, now: Duration) -> bool {
         match self.phase {
-            Phase::Restoring(_) | Phase::NewReader => false,
+            Phase::NewReader => false,
             Phase::Recovering => {
                 !self.awaits_secret() && self.handshake.has_waited_enough(self.rules, now)
             }
@@ -146,23 +134,14 @@ impl Lifecycle {
 
     // ---- the handshake ----
 
-    /// Queues the requests of a restored replica for offers. In the other phases, returns the peers that must
-    /// get a heartbeat now.
-    pub fn ask(&mut self, now: Duration, outbox: &mut Outbox) -> Vec<ReplicaId> {
-        if let Phase::Restoring(restoring) = &mut self.phase {
-            restoring.ask(now, outbox);
-            return Vec::new();
-        }
-        self.handshake.ask(now, self.secret.is_some())
+    /// Returns the peers that must get a heartbeat now.
+    pub fn ask(&mut self, now: Duration) -> Vec<ReplicaId> {
+        self.handshake.ask(now, self.awaits_secret())
     }
 
     /// Returns when to call [`Lifecycle::ask`].
     pub fn deadline(&self) -> Option<Duration> {
-        let handshake = self.handshake.deadline(self.awaits_secret());
-        match &self.phase {
-            Phase::Restoring(restoring) => Some(restoring.deadline()),
-            Phase::NewReader | Phase::Recovering | Phase::Serving => handshake,
-        }
+        self.handshake.deadline(self.awaits_secret())
     }
 
     /// Handles the report of a peer, which has shown no loss of state.
@@ -216,10 +195,18 @@ impl Lifecycle {
     /// Stores the secret of the cluster as soon as it is known. Returns whether it has just become durable.
     pub fn store_secret(&mut self, cx: &mut Context) -> Result<bool, HostError> {
         let Some(candidates) = &mut self.secret else { return Ok(false) };
-        let Some(secret) = candidates.due(cx.now, self.handshake.unanswered()) else {
+        let manager = cx.machine.manager();
+        let is_first = manager.membership.members().next() == Some(manager.id);
+        let Some(secret) = candidates.due(cx.now, is_first && self.handshake.unanswered() == 0)
+        else {
             return Ok(false);
         };
-        if !cx.machine.store_secret(secret, &mut cx.journal, &mut cx.observer)? {
+        if !cx.machine.store_in_history(
+            |replica| &mut replica.history.secret,
+            Some(secret),
+            &mut cx.journal,
+            &mut cx.observer,
+        )? {
             cx.journal.set_disk_full(true);
             return Ok(false);
         }
@@ -232,86 +219,5 @@ impl Lifecycle {
         if self.awaits_data() {
             self.phase = Phase::Recovering;
         }
-    }
-
-    // ---- restoring ----
-
-    /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
-    pub fn on_restore_offer(
-        &mut self,
-        cx: &mut Context,
-        peer: ReplicaId,
-        offer: RestoreOffer,
-    ) -> Result<(), HostError> {
-        let Phase::Restoring(restoring) = &mut self.phase else { return Ok(()) };
-        restoring.on_offer(cx, peer, offer, &self.peers)
-    }
-
-    /// Ends a restore if all replicas have agreed. If the disk is full, a later call tries again.
-    pub fn conclude_restore(&mut self, cx: &mut Context) -> Result<(), HostError> {
-        if let Phase::Restoring(restoring) = &self.phase
-            && restoring.conclude(cx)?
-        {
-            self.phase = Phase::Recovering;
-        }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::host::{
-        START_GRACE,
-        fixtures::{MS, PEER, Parts, SECOND, config, update},
-    };
-
-    fn start(parts: &Parts) -> Lifecycle {
-        let config = HostConfig { grace: START_GRACE, ..config() };
-        Lifecycle::start(&config, Duration::ZERO, &parts.machine)
-    }
-
-    #[test]
-    fn only_an_empty_replica_waits_beyond_the_grace() {
-        let mut parts = Parts::new(&config());
-        let mut empty = start(&parts);
-        parts.record(update(1, 0));
-        let with_data = start(&parts);
-
-        assert!(
-            !with_data.accepts_updates(START_GRACE - MS) && with_data.accepts_updates(START_GRACE)
-        );
-        assert!(!empty.accepts_updates(60 * SECOND));
-        empty.on_report(PEER, None);
-        assert!(empty.accepts_updates(MS));
-    }
-
-    #[test]
-    fn grace_includes_round_trips_until_it_has_ended() {
-        let mut parts = Parts::new(&config());
-        parts.record(update(1, 0));
-        let [mut early, mut late] = [(); 2].map(|()| start(&parts));
-
-        early.set_round_trip(200 * MS, 200 * MS);
-        early.set_round_trip(400 * MS, 200 * MS);
-        late.set_round_trip(START_GRACE, START_GRACE);
-
-        let end = START_GRACE + 600 * MS;
-        assert!(!early.accepts_updates(end - MS) && early.accepts_updates(end));
-        assert!(late.accepts_updates(START_GRACE));
-    }
-
-    /// A deadline in the past would make the event loop spin until the last peer is restored.
-    #[test]
-    fn restored_replica_sleeps_between_its_offers() {
-        let mut parts = Parts::new(&config());
-        let restored = parts.machine.replica().restored(2, true, (1, 1_000));
-        parts.machine.install(restored, &mut parts.journal, &mut parts.observer).unwrap();
-        let mut lifecycle = start(&parts);
-
-        lifecycle.ask(SECOND, &mut parts.outbox);
-
-        assert!(lifecycle.is_restoring());
-        assert_eq!(lifecycle.deadline(), Some(SECOND + 100 * MS));
     }
 }

@@ -4,7 +4,7 @@
 //! All other replicas take the secret of a peer. A replica stores the secret before it uses or reports it, so
 //! a cluster never has two.
 
-use chinwag_proto::{ClusterSecret, Membership, ReplicaId};
+use chinwag_proto::ClusterSecret;
 use std::time::Duration;
 
 /// The interval between attempts to store the secret on a full disk.
@@ -13,14 +13,13 @@ const STORE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The candidates of a replica that has no secret yet.
 #[derive(Debug)]
 pub(super) struct SecretCandidates {
-    own: Option<ClusterSecret>,
+    own: ClusterSecret,
     of_peer: Option<ClusterSecret>,
     retry_at: Duration,
 }
 
 impl SecretCandidates {
-    pub fn new(me: ReplicaId, membership: Membership, random: ClusterSecret) -> Self {
-        let own = (membership.members().next() == Some(me)).then_some(random);
+    pub fn new(own: ClusterSecret) -> Self {
         Self { own, of_peer: None, retry_at: Duration::ZERO }
     }
 
@@ -29,9 +28,8 @@ impl SecretCandidates {
     }
 
     /// Returns the secret to store now. If the disk is full, a later call returns it again.
-    pub fn due(&mut self, now: Duration, silent_peers: usize) -> Option<ClusterSecret> {
-        let own = if silent_peers == 0 { self.own } else { None };
-        let secret = self.of_peer.or(own)?;
+    pub fn due(&mut self, now: Duration, may_choose: bool) -> Option<ClusterSecret> {
+        let secret = self.of_peer.or(may_choose.then_some(self.own))?;
         if now < self.retry_at {
             return None;
         }

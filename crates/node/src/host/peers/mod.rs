@@ -236,9 +236,14 @@ impl Peers {
         self.all[peer.index()].address = Some(address);
     }
 
-    /// Accepts only this data directory as the peer from now on.
-    pub fn set_directory(&mut self, peer: ReplicaId, directory: u32) {
-        self.all[peer.index()].identity = PeerIdentity::new(directory);
+    /// Forgets all peers, because a new timeline can give their names to others.
+    pub fn clear(&mut self, now: Duration) {
+        let zero = Timestamp::zero(1);
+        for peer in &mut self.all {
+            *peer =
+                Peer::new(peer.id, now, Replication::new(self.me, &zero, 2, self.gossip_interval));
+        }
+        self.sources = Sources::new(self.me, !self.is_reader, zero, self.gossip_interval);
     }
 
     pub fn address(&self, now: Duration, peer: ReplicaId) -> Option<SocketAddr> {
@@ -283,23 +288,19 @@ impl Peers {
         let HeaderExtensions { member_epoch, timeline, .. } = codec.extensions_in(bytes);
         match manager.relation(replica, peer, member_epoch) {
             Relation::Member => {}
-            Relation::Newer | Relation::Removed
-                if member_epoch.epoch > 0 && timeline < codec.timeline =>
-            {
-                if !matches!(packet, Packet::Rejected { .. }) {
-                    let rejected = Packet::Rejected {
-                        to: instance,
-                        reason: Rejection::OtherDirectory,
-                        other: None,
-                        timeline: codec.timeline,
-                    };
-                    cx.outbox.queue_addressed(from, &rejected);
+            _ if timeline < codec.timeline => {
+                if matches!(packet, Packet::Heartbeat { .. }) {
+                    cx.outbox.queue_addressed(
+                        from,
+                        &Packet::Superseded { to: instance, group: group.clone() },
+                    );
                 }
                 return Ok(Some(DropReason::NoMember));
             }
             // A sole founder has no peer to ask whether its cluster exists already.
-            Relation::Newer
+            Relation::Newer | Relation::Removed
                 if codec.member_epoch.epoch == 0
+                    && member_epoch.epoch > 0
                     && !codec.is_of_same_history(bytes)
                     && !lifecycle.awaits_data() =>
             {
@@ -354,22 +355,6 @@ impl Peers {
         let index = arrival.peer.index();
         let verdict = match *arrival.packet {
             _ if !self.verifies_identities => Verdict::Accepted,
-            // An empty directory is not older than anything, and is refused as another directory.
-            Packet::Rejected { timeline, .. }
-                if timeline > state.replica.timeline()
-                    && state.replica.replica_ts().weight() > 0 =>
-            {
-                let (dropped, must_stop) = self.on_displaced(
-                    arrival,
-                    Conflict::RefusedDirectory,
-                    lifecycle,
-                    &mut cx.observer,
-                );
-                if must_stop {
-                    return Err(HostError::Superseded { peer: arrival.peer });
-                }
-                Verdict::Dropped(dropped)
-            }
             Packet::Rejected { reason: rejection, other, .. }
                 if self.all[index].identity.may_be(arrival.instance) =>
             {
@@ -455,9 +440,11 @@ impl Peers {
                 Ok(DropReason::Unconfirmed)
             }
             Rejection::SecondProcess => {
-                let (dropped, must_stop) =
-                    self.on_displaced(arrival, Conflict::RefusedProcess, lifecycle, observer);
-                if must_stop {
+                let conflict = Conflict::RefusedProcess;
+                let dropped = peer.record_conflict(now, from, conflict, observer);
+                // A replica that serves stops only if its further updates would reach no peer.
+                let all_refuse = self.active().all(|peer| peer.conflicts.contains_key(&conflict));
+                if all_refuse || !lifecycle.is_serving() {
                     return Err(HostError::SecondProcess { peer: arrival.peer, other });
                 }
                 Ok(dropped)
@@ -467,21 +454,6 @@ impl Peers {
                 Ok(peer.record_conflict(now, from, Conflict::RefusedDirectory, observer))
             }
         }
-    }
-
-    /// Records that a peer has accepted another process in the place of this one. Also returns whether this
-    /// one must stop: it has not served yet, or its further updates would reach no peer.
-    fn on_displaced(
-        &mut self,
-        arrival: &Arrival<'_>,
-        conflict: Conflict,
-        lifecycle: &Lifecycle,
-        observer: &mut dyn Observer,
-    ) -> (DropReason, bool) {
-        let (now, from) = arrival.time_and_address();
-        let dropped = self.all[arrival.peer.index()].record_conflict(now, from, conflict, observer);
-        let all_refuse = self.active().all(|peer| peer.conflicts.contains_key(&conflict));
-        (dropped, all_refuse || !lifecycle.is_serving())
     }
 
     // ---- heartbeats ----
@@ -865,10 +837,7 @@ impl Peer {
             }
             return Verdict::Accepted;
         }
-        // Each member of a restored cluster holds the backup, also before it has reported anything.
-        let holds_nothing = state.replica.restore().is_none()
-            && state.replica.epoch() == 0
-            && state.expected_at(self.id).weight() == 0;
+        let holds_nothing = state.replica.epoch() == 0 && state.expected_at(self.id).weight() == 0;
         let claim =
             IdentityClaim { instance, from, configured: self.address, holds_nothing, takes_part };
         let (rejection, reason) = match self.identity.check(now, claim, self.link.round_trip) {
@@ -914,12 +883,7 @@ impl Peer {
         rejection: Rejection,
         outbox: &mut Outbox,
     ) {
-        let rejected = Packet::Rejected {
-            to,
-            reason: rejection,
-            other: self.identity.address(),
-            timeline: outbox.codec().timeline,
-        };
+        let rejected = Packet::Rejected { to, reason: rejection, other: self.identity.address() };
         outbox.queue_addressed(address.into(), &rejected);
     }
 

@@ -251,7 +251,7 @@ impl Following {
         let now = cx.now;
         let place = self.members.iter().position(|member| member.id == from)?;
         let is_same_cluster = answer.secret == cx.machine.secret();
-        if !is_same_cluster || answer.timeline >= cx.machine.replica().timeline() {
+        if !is_same_cluster || answer.member.timeline >= cx.machine.replica().timeline() {
             self.timeline_heard_at = now;
         } else if now < self.timeline_heard_at + TIMELINE_KEPT_FOR {
             return None;
@@ -306,11 +306,12 @@ impl Following {
         answer: ReaderAnswer,
     ) -> Option<Gossip> {
         let now = cx.now;
-        let ReaderAnswer { secret, timeline, member, digests, reply, .. } = answer;
+        let ReaderAnswer { secret, member, digests, reply, .. } = answer;
         let reason = match reply? {
             _ if secret != cx.machine.secret() => "the cluster was created again",
-            _ if timeline > cx.machine.replica().timeline() => "the cluster was restored",
-            _ if timeline < cx.machine.replica().timeline() => "a restore was undone",
+            _ if member.timeline != cx.machine.replica().timeline() => {
+                "the cluster was restored or recovered"
+            }
             ReaderReply::Records(gossip)
                 if cx.machine.digests().differences(digests, &gossip.log).is_empty() =>
             {

@@ -114,7 +114,10 @@ impl Joining {
             return Ok(());
         }
         let mut submit = |action| {
-            let request = GroupRequest::Submit(GroupCommand { changes: group.changes, action });
+            let request = GroupRequest::Submit(
+                group.timeline(),
+                GroupCommand { changes: group.changes, action },
+            );
             following.send_to_source(&Packet::GroupRequest(request), &mut cx.outbox);
         };
         if let Some(lost) = self.replaced_member(&group)? {

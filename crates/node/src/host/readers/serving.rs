@@ -161,7 +161,6 @@ fn answer_to(poll: &ReaderPoll, recent: &RecentRecords, machine: &StateMachine) 
         reply: (poll.pace != Pace::Probe).then(reply),
         asked,
         secret: machine.secret(),
-        timeline: replica.timeline(),
         member: ReaderProgress::of(replica),
         digests: machine.digests().shared_with(replica.replica_ts()),
     }

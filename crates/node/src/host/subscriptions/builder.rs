@@ -106,7 +106,9 @@ impl<'a> NotificationBuilder<'a> {
     fn find_due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {
         let place = match from {
             // The update can have been lost after the subscriber began to wait for it.
-            Cursor::Session(ts) if self.queue.has_lost(ts) => {
+            Cursor::Session(ts) | Cursor::ResumePoint(ResumePoint { ts, .. })
+                if self.queue.has_lost(ts) =>
+            {
                 return Due::Failed(Refusal::Restored);
             }
             Cursor::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
@@ -117,10 +119,6 @@ impl<'a> NotificationBuilder<'a> {
         };
         let after = self.after(&place.ts);
         let all = match &*after {
-            // The replica never reaches an entry that only the members before a recovery knew.
-            After::NotYet if self.rules.must_start_over(self.queue.has_lost(&place.ts)) => {
-                return self.state(NotificationKind::TooOld, query);
-            }
             After::NotYet => return Due::Wait,
             After::TooOld => return self.state(NotificationKind::TooOld, query),
             After::Updates(all) => all,

@@ -8,7 +8,7 @@ use crate::{
         SubscribeError,
     },
 };
-use chinwag_proto::{ClusterSecret, Gap, Group, Refusal, Restore, Timestamp};
+use chinwag_proto::{ClusterSecret, Gap, Group, Refusal, Timestamp};
 use std::{
     collections::VecDeque,
     future::poll_fn,
@@ -100,7 +100,7 @@ impl SubscriberQueue {
         self.is_isolated.swap(is_isolated, Ordering::Relaxed) != is_isolated
     }
 
-    /// Checks further tokens and positions against the secret and the restores of this replica.
+    /// Checks further tokens and positions against the secret and the losses of this replica.
     pub fn set_issuer(&self, replica: &Replica) {
         *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::of(replica);
     }
@@ -343,7 +343,6 @@ impl Mailbox {
 #[derive(Default)]
 struct Issuer {
     secret: Option<ClusterSecret>,
-    restores: Vec<Restore>,
     gaps: Vec<Gap>,
     group: Option<Arc<Group>>,
 }
@@ -352,7 +351,6 @@ impl Issuer {
     fn of(replica: &Replica) -> Self {
         Self {
             secret: replica.history.secret,
-            restores: replica.restores().to_vec(),
             gaps: replica.gaps().to_vec(),
             group: replica.group().cloned(),
         }
@@ -366,7 +364,7 @@ impl Issuer {
                 let claims = token.claims(codec)?;
                 for claim in &claims {
                     claim.verify(self.secret.ok_or(SessionError::Unverified)?)?;
-                    self.check_kept(claim.ts())?;
+                    self.check_claim(claim)?;
                 }
                 Ok(Cursor::Session(Claim::merged(&claims, codec.membership.replicas.into())))
             }
@@ -377,15 +375,25 @@ impl Issuer {
                         .secret
                         .map_or(SessionError::Unverified, |_| SessionError::NotIssued));
                 }
-                self.check_kept(&place.ts)?;
+                for claim in position.session().claims(codec)? {
+                    self.check_claim(&claim)?;
+                }
                 Ok(Cursor::ResumePoint(place))
             }
         }
     }
 
+    fn check_claim(&self, claim: &Claim) -> Result<(), SessionError> {
+        let timelines =
+            self.group.as_ref().map(|group| group.timelines.clone()).unwrap_or_default();
+        if !timelines.keeps(claim.timeline(), claim.ts()) {
+            return Err(SessionError::Lost);
+        }
+        self.check_kept(claim.ts())
+    }
+
     fn check_kept(&self, ts: &Timestamp) -> Result<(), SessionError> {
-        if self.restores.iter().any(|restore| restore.lacks(ts))
-            || self.gaps.iter().any(|gap| gap.has_lost(ts))
+        if self.gaps.iter().any(|gap| gap.has_lost(ts))
             || self.group.as_ref().is_some_and(|group| group.has_lost_entry(ts))
         {
             Err(SessionError::Lost)
@@ -408,12 +416,11 @@ mod tests {
     fn newer_claim_does_not_hide_a_lost_one() {
         let codec = Codec::new(ClusterId(7), Membership::of(1), COUNTER);
         let secret = Some(ClusterSecret::new([1; 24]));
-        let kept = Timestamp::from_iter([5]);
-        let restores = vec![Restore { backup: 1, kept, start: 1_000, agreed: true }];
+        let gaps = vec![Gap { origin: chinwag_proto::ReplicaId(0), last: 5, end: 1_000 }];
         let claims = [6, 1_001].map(|count| Claim::new(secret, &Timestamp::from_iter([count])));
         let since = Since::Session(SessionToken::of(codec.cluster, &claims));
 
-        let opened = Issuer { secret, restores, ..Issuer::default() }.open(&since, codec);
+        let opened = Issuer { secret, gaps, ..Issuer::default() }.open(&since, codec);
 
         assert!(matches!(opened, Err(SessionError::Lost)));
     }

@@ -117,7 +117,7 @@ impl Subscribers {
         Subscriptions { queue: Arc::clone(&self.queue), waker }
     }
 
-    /// Checks further tokens and positions against the secret and the restores of this replica.
+    /// Checks further tokens and positions against the secret and the losses of this replica.
     pub fn set_issuer(&self, replica: &Replica) {
         self.queue.set_issuer(replica);
     }

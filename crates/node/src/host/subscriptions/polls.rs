@@ -119,7 +119,7 @@ impl Polls {
         replica: &Replica,
         panics: &mut Vec<ServicePanic>,
     ) -> Result<(), Refusal> {
-        if replica.has_lost(&poll.ts) {
+        if codec.depends_on_lost(envelope.bytes, &poll.ts, replica) {
             return Err(Refusal::Restored);
         }
         // A service migrates answers to an earlier version, but not the operations in a notification.
@@ -290,6 +290,15 @@ mod tests {
         all.map(|(_, id, bytes)| (id.client.0, kind(&bytes))).collect()
     }
 
+    #[track_caller]
+    fn assert_only_refused(replica: &Harness, client: u64) {
+        let [(_, id, bytes)] = &replica.subscribers.polls.replies[..] else { panic!("one reply") };
+        assert_eq!(
+            (id.client.0, bytes),
+            (client, &encode_error(PollError::Refused(Refusal::Restored)))
+        );
+    }
+
     #[test]
     fn update_skips_polls_of_other_keys() {
         let mut replica = Harness::new();
@@ -321,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn poll_that_waits_for_a_lost_update_starts_over() {
+    fn poll_that_waits_for_a_lost_update_is_refused() {
         let mut replica = Harness::new();
         poll(&mut replica, 7, 1);
         poll(&mut replica, 8, 0);
@@ -332,24 +341,25 @@ mod tests {
         replica.subscribers.on_gap(&state);
         replica.publish();
 
-        assert_eq!(replies(&mut replica), [(7, NotificationKind::TooOld)]);
+        assert_only_refused(&replica, 7);
     }
 
     #[test]
-    fn poll_with_a_lost_entry_starts_over() {
+    fn poll_with_a_lost_entry_is_refused() {
         let mut replica = Harness::new();
         poll_at(&mut replica, 7, Timestamp::from_iter([0, 1]));
         poll_at(&mut replica, 8, Timestamp::from_iter([0, 101]));
 
         let mut state = empty_replica(ServiceTable::of::<Counted>(), 1);
         let founders = Group::founding(replica.codec.membership, &["rm0:7400".into()]);
-        let group = Group { epoch: 1, floor: 100, ..founders }.into();
-        let enter = Change::Enter { group, is_member: true };
+        let mut group = Group { epoch: 1, ..founders };
+        group.timelines.current.start = 100;
+        let enter = Change::Enter { group: group.into(), is_member: true };
         replica.codec.service.scope(|| state.commit(&STANDARD, &enter));
         replica.subscribers.on_gap(&state);
         replica.publish();
 
-        assert_eq!(replies(&mut replica), [(7, NotificationKind::TooOld)]);
+        assert_only_refused(&replica, 7);
     }
 
     #[test]

@@ -101,15 +101,20 @@ impl Cluster {
         codec: Codec,
         bytes: &[u8],
     ) -> (&'static str, Option<Vec<u8>>) {
-        let Self { timeline, .. } = *self;
+        let timeline = super::timeline_at(self.timeline);
+        let mut group = self.group.clone();
+        group.timelines.current = timeline;
         if description::is_request(bytes) {
             let description = Description {
                 replica: name.id,
                 settings: String::new(),
-                timeline,
-                group: self.group.clone(),
+                group,
                 unconfirmed: Vec::new(),
-                is_leaving: false,
+                leave: None,
+                replica_ts: Timestamp::zero(1),
+                heard: Vec::new(),
+                can_vote: true,
+                is_outvoted: false,
             };
             return ("group", Some(description::reply(&description)));
         }
@@ -130,7 +135,8 @@ impl Cluster {
             }
             _ => return ("poll", None),
         };
-        let member_epoch = MemberEpoch { epoch: self.group.epoch, generation: name.generation };
+        let member_epoch =
+            MemberEpoch { timeline, epoch: self.group.epoch, generation: name.generation };
         let codec = Codec { secret: Some(secret()), timeline, member_epoch, ..codec };
         (kind, codec.encode(Sender::Replica(name.id), &packet).ok())
     }

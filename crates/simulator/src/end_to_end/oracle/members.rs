@@ -10,7 +10,7 @@ use crate::{
 };
 use chinwag_node::protocol::{Change, Replica};
 use chinwag_proto::{
-    Group, Member, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timestamp,
+    Group, Member, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timeline, Timestamp,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,15 +25,16 @@ type Directory = (ReplicaId, u32);
 /// The facts since the last restore.
 #[derive(Default)]
 pub struct Members {
-    /// Each recovery begins a further history. The key is its [`Group::floor`].
-    histories: BTreeMap<u64, History>,
+    histories: BTreeMap<Timeline, History>,
     /// The last durable state of each directory, also of deleted ones.
     stored: BTreeMap<Directory, Stored>,
     given_up: Tags,
-    /// The names of all members that have joined.
+    /// The names of all members that have joined in the present timeline.
     names: BTreeSet<MemberName>,
     /// The members that have left since the last recovery, and so have handed over their updates.
     left: BTreeSet<Directory>,
+    /// The members that the last prompt of `recover` has promised to keep.
+    survivors: Vec<Directory>,
     /// The members whose loss the operator has accepted.
     accepted_losses: BTreeSet<MemberName>,
     /// The number of members that were removed as lost.
@@ -46,8 +47,6 @@ pub struct Members {
     wrong_values: u64,
     /// The newest directory at the time when an audit outvoted a wrong value.
     outvoted_at: Option<u32>,
-    /// Whether a member has had this value without the verdict since then.
-    lacked_verdict: bool,
 }
 
 /// The decisions on which all members must agree.
@@ -59,7 +58,7 @@ struct History {
     ordered: Vec<(u32, u64)>,
     /// The updates that were first stored in this history.
     updates: Tags,
-    /// Whether the operator has agreed to a recovery. The survivors can then decide a position again.
+    /// Whether the operator has agreed to a recovery, or has started an old copy.
     is_given_up: bool,
 }
 
@@ -125,10 +124,10 @@ impl Members {
         let updates = updates_of(replica);
         let new =
             self.histories.values().fold(updates.clone(), |new, old| new.without(&old.updates));
-        let history = self.histories.entry(floor_of(replica)).or_default();
+        let history = self.histories.entry(replica.timeline()).or_default();
         history.updates.merge(&new);
         history.is_given_up |= has_old_copy;
-        if !history.is_given_up {
+        if !has_old_copy {
             history.check(replica, &changes)?;
         }
         now.held.merge(&updates);
@@ -181,20 +180,14 @@ impl Members {
         };
         let is_wrong = Ledger::of(host.state().replica.value()).is_wrong;
         if is_wrong && self.outvoted_at.is_some_and(|newest| *directory > newest) {
-            let cause =
-                if self.lacked_verdict { "a verdict is missing" } else { "despite the verdict" };
-            return Err(format!("an outvoted value never reaches a new member: {cause}"));
+            return Err("an outvoted value never reaches a new member".into());
         }
-        let divergence = host.status().divergence;
-        self.lacked_verdict |=
-            is_wrong && !divergence.as_ref().is_some_and(|found| found.is_outvoted);
-        let Some(divergence) = divergence else { return Ok(()) };
+        let Some(divergence) = host.status().divergence else { return Ok(()) };
         if self.wrong_values == 0 {
             return Err(format!("no audit raises a false alarm: {divergence:?}"));
         }
         if is_wrong && divergence.is_outvoted && self.outvoted_at.is_none() {
             self.outvoted_at = cluster.nodes.iter().map(|node| node.directory).max();
-            self.lacked_verdict = false;
             cluster.log(|| format!("machine {} is outvoted", id.0));
             cluster.counts.add(Feature::Outvoted);
         }
@@ -202,22 +195,27 @@ impl Members {
     }
 
     fn check_group(&mut self, cluster: &mut Replicas, group: &Group) -> Result<(), String> {
-        let history = self.histories.entry(group.floor).or_default();
+        let history = self.histories.entry(group.timeline()).or_default();
         let known = history.groups.entry(group.epoch).or_insert_with(|| group.clone());
         if known != group && !history.is_given_up {
             return Err(format!("each epoch has one group: {known} and {group}"));
         }
-        if (group.floor, group.epoch) <= (cluster.group.floor, cluster.group.epoch) {
+        if !group.is_after(&cluster.group) {
             return Ok(());
         }
         cluster.log(|| format!("the group is {group}"));
         let before = std::mem::replace(&mut cluster.group, group.clone());
-        if group.floor > before.floor {
+        if group.timeline() > before.timeline() {
             if !self.histories.values().any(|history| history.is_given_up) {
                 return Err(format!("{LOSS_IS_REPORTED}: a recovery"));
             }
+            let mut survivors = self.survivors.iter().filter_map(|one| self.stored.get(one));
+            if survivors.any(|stored| !group.cut.covers(&stored.replica_ts)) {
+                return Err("a recovery keeps the records of all survivors".into());
+            }
             cluster.counts.add(Feature::Recovery);
             self.left.clear();
+            self.names.clear();
             self.disasters += 1;
             // The operator has chosen the survivors with their values.
             self.outvoted_at = None;
@@ -275,14 +273,16 @@ impl Members {
     }
 
     /// Notes that the operator has accepted the losses of a recovery.
-    pub fn on_recovery_confirmed(&mut self) {
+    pub fn on_recovery_confirmed(&mut self, survivors: Vec<Directory>) {
+        self.survivors = survivors;
         self.histories.values_mut().for_each(|history| history.is_given_up = true);
         self.disasters += 1;
     }
 
     /// Notes that the operator has deleted the directories of all other machines, to undo a recovery.
     pub fn on_undo(&mut self, group: &Group, machines: &[ReplicaId]) {
-        self.on_recovery_confirmed();
+        self.on_recovery_confirmed(Vec::new());
+        self.names.clear();
         let deleted: Vec<_> =
             self.stored.extract_if(.., |(machine, _), _| !machines.contains(machine)).collect();
         for (_, stored) in deleted {
@@ -380,7 +380,7 @@ impl Members {
 
     /// Returns the updates that were made after the last recovery.
     pub(super) fn of_present_history(&self, group: &Group) -> Tags {
-        match self.histories.get(&group.floor) {
+        match self.histories.get(&group.timeline()) {
             Some(history) if !history.is_given_up => history.updates.clone(),
             _ => Tags::default(),
         }
@@ -414,7 +414,10 @@ pub fn unfinished_change(cluster: &Replicas) -> Option<String> {
         [
             (node.name.is_none() || node.name == node.name_in(group), "a former member ends"),
             (!node.is_applying(), "every join ends"),
-            (replica.epoch() == group.epoch, "all replicas enter the newest group"),
+            (
+                replica.timeline() == group.timeline() && replica.epoch() == group.epoch,
+                "all replicas enter the newest group",
+            ),
             (replica.leave().is_none(), "every leave ends"),
             (group.membership().lost == 0, "the entries of lost members are closed"),
         ]
@@ -463,10 +466,6 @@ fn first_violated<const N: usize>(
         Some((rank, all[rank].1, node.id.0))
     });
     violated.min().map(|(_, property, machine)| format!("{property}: machine {machine}"))
-}
-
-fn floor_of(replica: &Replica) -> u64 {
-    replica.group().map_or(0, |group| group.floor)
 }
 
 fn directory_of(member: &Member) -> Directory {

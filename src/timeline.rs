@@ -1,0 +1,65 @@
+//! Timelines: the histories of a cluster. `replica_manager/timelines.rs` has the handlers that begin one.
+//!
+//! After the loss of a majority, or from a backup, one replica begins a new timeline as its only member. It
+//! needs no vote. The others then join it as new members. Replicas ignore the messages of other timelines,
+//! and a session continues in the new one only if that has kept all updates which the session has seen.
+
+use crate::{GAP_NUMBERS, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of earlier timelines that a cluster remembers. It refuses the sessions of older ones.
+pub const EARLIER_TIMELINES_MAX: usize = 6;
+
+/// The identity of one history of a cluster. A later timeline compares as greater, unless a clock was wrong.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct Timeline {
+    /// Records have numbers after this one. It is the time of the beginning in microseconds since 1970, so
+    /// that positions stay valid as fencing numbers: no earlier timeline has used one in each microsecond.
+    pub start: u64,
+    /// A random number, which tells timelines with the same start apart.
+    pub random: u32,
+}
+
+/// The timeline of a cluster, and those from which it descends.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Timelines {
+    /// The present timeline.
+    pub current: Timeline,
+    /// The earlier timelines, oldest first, each with its records that the next one has kept.
+    pub earlier: Vec<(Timeline, Timestamp)>,
+}
+
+impl Timeline {
+    /// The timeline of a cluster that was never restored or recovered.
+    pub const FIRST: Self = Self { start: 0, random: 0 };
+
+    /// Returns the number after which an origin continues in this timeline, if it has reached `used` before.
+    pub(crate) fn number_after(self, used: u64) -> u64 {
+        if used < self.start {
+            return self.start;
+        }
+        // A gap has taken the numbers ahead of the clock, or the clock is wrong. The remainder gives other
+        // numbers to each restore of one backup.
+        used + GAP_NUMBERS + self.start % GAP_NUMBERS
+    }
+}
+
+impl Timelines {
+    /// Returns whether the present timeline continues the records that `ts` counts in `timeline`.
+    pub fn keeps(&self, timeline: Timeline, ts: &Timestamp) -> bool {
+        timeline == self.current
+            || ts.weight() == 0
+            || self.earlier.iter().any(|(earlier, kept)| *earlier == timeline && kept.covers(ts))
+    }
+
+    /// Ends the present timeline with the records in `kept`, and continues with `next`.
+    pub fn begin(&mut self, next: Timeline, kept: Timestamp) {
+        if self.earlier.len() == EARLIER_TIMELINES_MAX {
+            self.earlier.remove(0);
+        }
+        self.earlier.push((self.current, kept));
+        self.current = next;
+    }
+}
