@@ -163,7 +163,7 @@ pub enum ChangeRefusal {
     NoMajority,
     /// The member to remove as lost answers.
     NotLost,
-    /// Fewer members would remain than must acknowledge an update, which is this number.
+    /// Fewer members that answer would remain than must acknowledge an update, which is this number.
     TooFew(u16),
 }
 
@@ -189,6 +189,27 @@ pub struct GroupReport {
     pub record: Option<Arc<Group>>,
     /// The records that have left the log of the sender, if a member may lack some of them.
     pub trimmed: Option<Timestamp>,
+    /// The members that leave, as far as the sender knows.
+    pub leaving: Leaving,
+}
+
+/// The members that have asked to leave. Their copies do not count towards `ack_replicas`, because a leave
+/// hands over only the records from before the request. This travels with all gossip that reports a copy.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct Leaving {
+    /// [`Group::changes`] in their requests. After a further change, they have left or stay.
+    pub changes: u64,
+    /// Their entries, one bit each.
+    pub members: u16,
+}
+
+impl Leaving {
+    /// Returns whether the member with this entry leaves.
+    pub fn contains(self, id: ReplicaId) -> bool {
+        id.0 < MEMBERS_MAX && self.members >> id.0 & 1 == 1
+    }
 }
 
 impl Member {
@@ -341,8 +362,9 @@ impl Group {
         }
         // A lost member acknowledges nothing anyway, and its successor may need its address.
         let is_leave = matches!(action, GroupAction::Leave { .. });
-        (is_leave && self.members().count() <= ack_replicas.into())
-            .then_some(ChangeRefusal::TooFew(ack_replicas))
+        (is_leave
+            && self.members().filter(|(name, _)| answers(name.id)).count() <= ack_replicas.into())
+        .then_some(ChangeRefusal::TooFew(ack_replicas))
     }
 
     /// Returns the next group, in which an action without a [`ChangeRefusal`] is carried out.
@@ -492,7 +514,11 @@ impl GroupReport {
             (a, b) => a.is_some().cmp(&b.is_some()),
         };
         let records = || groups_cmp(&self.record, &other.record);
-        self.sender.cmp(&other.sender).then_with(records).then_with(trimmed)
+        self.sender
+            .cmp(&other.sender)
+            .then_with(records)
+            .then_with(trimmed)
+            .then(self.leaving.cmp(&other.leaving))
     }
 }
 
@@ -550,7 +576,9 @@ impl fmt::Display for ChangeRefusal {
             Self::NotLost => {
                 f.write_str("the member to remove is not lost: it has answered in the last seconds")
             }
-            Self::TooFew(count) => write!(f, "`durability.ack_replicas` needs {count} members"),
+            Self::TooFew(count) => {
+                write!(f, "`durability.ack_replicas` needs {count} members that answer")
+            }
         }
     }
 }

@@ -67,15 +67,15 @@ impl<Note> HeldReplies<Note> {
     }
 }
 
-/// Returns whether at least this number of replicas, including this one, is known to have all updates in
-/// `ts`.
+/// Returns whether this replica has all updates in `ts`, and at least `count` members that stay have them.
 fn is_held_by<S: Service>(
     count: u16,
     me: ReplicaId,
     state: &ManagerState<S>,
     ts: &Timestamp,
 ) -> bool {
-    let rows = state.causal.timestamp_table.iter().enumerate().filter(|(i, _)| *i != me.index());
-    let others = rows.filter(|(_, row)| row.covers(ts)).count();
-    state.replica.replica_ts().covers(ts) && others + 1 >= usize::from(count)
+    let leaving = state.leaving(me);
+    let rows = (0..).map(ReplicaId).zip(&state.causal.timestamp_table);
+    let copies = rows.filter(|(id, row)| !leaving.contains(*id) && (*id == me || row.covers(ts)));
+    state.replica.replica_ts().covers(ts) && copies.count() >= usize::from(count)
 }

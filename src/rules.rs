@@ -245,6 +245,9 @@ rules! {
     /// A member of another timeline counts as removed, whatever its name and its epoch are there.
     fn shares_timeline(own: Timeline, other: Timeline) -> bool { own == other }
 
+    /// A peer that asks to leave can be gone at any moment until the next change, so its copies do not count.
+    fn notes_leave(asked_at: u64, changes: u64) -> bool { asked_at == changes }
+
     /// A new timeline skips the numbers on which blocked records depend, so that these take effect.
     fn skips_dependency(count: u64, highest: u64) -> bool { count <= highest }
 

@@ -42,6 +42,11 @@ impl<S: Service> Replica<S> {
         self.group().map_or(0, |group| group.epoch)
     }
 
+    /// Returns [`Group::changes`] of the newest group record, or 0 without one.
+    pub fn changes(&self) -> u64 {
+        self.group().map_or(0, |group| group.changes)
+    }
+
     /// Returns the timeline of the newest group record.
     pub fn timeline(&self) -> Timeline {
         self.group().map_or(Timeline::FIRST, |group| group.timeline())

@@ -11,9 +11,9 @@
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
 use crate::{
-    Ballot, Change, Effects, Gossip, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch,
-    MemberName, Membership, Phase, Proposal, Refusal, Replica, ReplicaId, Sequencing, Service,
-    Timer,
+    Ballot, Change, Effects, Gossip, Group, GroupAction, GroupCommand, GroupReport, Leaving,
+    MemberEpoch, MemberName, Membership, Phase, Proposal, Refusal, Replica, ReplicaId, Sequencing,
+    Service, Timer,
 };
 use std::{borrow::Cow, sync::Arc};
 
@@ -290,7 +290,12 @@ impl ReplicaManager {
     /// Returns the part of gossip about the group, for a receiver that is known to have this epoch.
     pub(crate) fn group_report<S: Service>(replica: &Replica<S>, known: u64) -> GroupReport {
         let record = replica.group().filter(|group| known < group.epoch).cloned();
-        GroupReport { sender: replica.member_epoch(), record, trimmed: replica.trimmed().cloned() }
+        GroupReport {
+            sender: replica.member_epoch(),
+            record,
+            trimmed: replica.trimmed().cloned(),
+            leaving: Leaving::default(),
+        }
     }
 
     /// Enters a chosen group whose cut this replica holds, and continues the work that has waited for it.
@@ -383,6 +388,9 @@ impl ReplicaManager {
     ) {
         let group = self.group(&state.replica);
         let membership = group.membership();
+        if group.changes != before.changes {
+            state.leaving_peers = 0;
+        }
         let places = group.entries.len();
         state.causal.timestamp_table.resize(places, membership.zero());
         state.epoch_by_peer.resize(places, 0);

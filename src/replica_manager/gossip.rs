@@ -38,6 +38,10 @@ impl ReplicaManager {
         let is_member = relation(&state.replica) == Relation::Member;
         let is_understood = is_member && sender.epoch <= state.replica.epoch();
         let is_complete = gossip.complete;
+        let leaving = gossip.group.leaving;
+        if is_member && self.rules.notes_leave(leaving.changes, state.replica.changes()) {
+            state.leaving_peers |= leaving.members;
+        }
         gossip.asks &= is_member;
         gossip.complete &= is_understood;
         if !self.rules.takes_table(sender.epoch, state.replica.epoch()) {

@@ -17,9 +17,9 @@ pub use changes::Relation;
 pub use ticks::{TICK_INTERVAL_MS, TICK_MS_MAX};
 
 use crate::{
-    Change, Destination, Effects, Event, GossipWindow, Hashable, Limits, Membership, Message,
-    Order, Pacing, Refusal, Replica, ReplicaId, RequestId, Rules, Sequencer, Service, Timer,
-    Timestamp, Update, WaitingQuery, causal, rules, validate,
+    Change, Destination, Effects, Event, GossipWindow, Hashable, Leaving, Limits, Membership,
+    Message, Order, Pacing, Refusal, Replica, ReplicaId, RequestId, Rules, Sequencer, Service,
+    Timer, Timestamp, Update, WaitingQuery, causal, rules, validate,
 };
 use derive_where::derive_where;
 use std::collections::BTreeMap;
@@ -63,6 +63,8 @@ pub struct ManagerState<S: Service> {
     pub causal: causal::VolatileState<S>,
     /// The epoch that each replica has confirmed. This replica has all records that the peer had by then.
     pub epoch_by_peer: Vec<u64>,
+    /// The peers that have asked to leave since the last change of the members, one bit each.
+    pub leaving_peers: u16,
     /// The vote on ordered updates.
     pub sequencer: Sequencer<S>,
     /// The latest timestamps that peers reported but that did not change the table. Only while the log is too
@@ -71,6 +73,15 @@ pub struct ManagerState<S: Service> {
 }
 
 impl<S: Service> ManagerState<S> {
+    /// Returns the members that are known to leave. `me` is the entry of this replica.
+    pub fn leaving(&self, me: ReplicaId) -> Leaving {
+        let own = if self.replica.leave().is_some() { 1 << me.0 } else { 0 };
+        match self.leaving_peers | own {
+            0 => Leaving::default(),
+            members => Leaving { changes: self.replica.changes(), members },
+        }
+    }
+
     /// Drops a blocked query or a kept ordered update, as if the request had been lost. Returns whether the
     /// replica had it. A client that still waits repeats its request.
     pub fn give_up(&mut self, id: RequestId) -> bool {
@@ -151,6 +162,7 @@ impl ReplicaManager {
                 unsent: 0,
             },
             epoch_by_peer: vec![0; members],
+            leaving_peers: 0,
             sequencer: Sequencer::default(),
             claimed: BTreeMap::new(),
             replica: saved,
@@ -386,6 +398,7 @@ impl ReplicaManager {
             let Destination::Replica(to) = to else { return false };
             if let Message::Gossip(gossip) = message {
                 gossip.group = Self::group_report(replica, state.epoch_by_peer[to.index()]);
+                gossip.group.leaving = state.leaving(self.id);
                 gossip.asks |= gossip.group.record.is_some();
                 return false;
             }

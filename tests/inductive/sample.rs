@@ -238,6 +238,6 @@ fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> G
         epoch: 0,
         generation: u32::from(below(g, 6) == 0),
     };
-    let group = GroupReport { sender, record: None, trimmed: None };
+    let group = GroupReport { leaving: Default::default(), sender, record: None, trimmed: None };
     Gossip { log, ts, complete: bool::arbitrary(g), asks: bool::arbitrary(g), table, group }
 }

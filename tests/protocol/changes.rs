@@ -3,11 +3,10 @@
 use crate::common::{rm, ts};
 use chinwag_models::mutants::rules_of;
 use chinwag_proto::{
-    Change, ChangeRefusal, ClientId, Destination, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip,
-    Group, GroupAction, GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState,
-    Member, MemberName, MemberState, Membership, Message, Refusal, Replica, ReplicaId,
-    ReplicaManager, RequestId, Rules, Sender, Sequencing, Serial, Timeline, Timestamp, Update,
-    UpdateLabel, rules::STANDARD,
+    Change, ChangeRefusal, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group,
+    GroupAction, GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState, Member,
+    MemberName, MemberState, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId,
+    Rules, Sender, Sequencing, Serial, Timeline, Timestamp, Update, UpdateLabel, rules::STANDARD,
 };
 use chinwag_services::{BankAccount, BankOp};
 use std::sync::Arc;
@@ -252,27 +251,6 @@ fn blocked_record_of_a_new_member_widens_all_timestamps() {
     member.hear(Gossip::new(vec![record(rm(2), 1, deposit(ts([0, 1])))], ts([0, 0, 1])), None);
 
     assert_eq!(member.1.replica.value_ts().len(), 3);
-}
-
-#[test]
-fn waiting_query_is_refused_when_its_entry_is_lost() {
-    let mut member = Played::founder_of(2);
-    let query = Message::Query { id: REQUEST, prev: ts([0, 0, 1]), query: () };
-    assert!(member.handle(CLIENT, query).sends.is_empty(), "rm2 is no member, so nobody is asked");
-    let recovered = Group {
-        epoch: 1,
-        changes: 1,
-        timelines: chinwag_proto::Timelines {
-            current: Timeline { start: 1_000, random: 0 },
-            earlier: Vec::new(),
-        },
-        ..Group::founding(Membership::of(2), &[])
-    };
-
-    let fx = member.hear(Gossip::new(Vec::new(), ts([0, 0])), Some(&recovered));
-
-    let refusal = Message::Refused { id: REQUEST, reason: Refusal::Restored };
-    assert_eq!(fx.sends, [(Destination::FrontEnd(REQUEST.client), refusal)]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use chinwag_node::{
     host::{Verdict, lagging_replicas},
     session::KnownReplica,
     transport::CongestionControl,
-    wire::{LinkError, LostPeer, PanicReport, Status},
+    wire::{LinkError, LostPeer, PanicReport, Readiness, Status},
 };
 use chinwag_proto::{MemberName, ReplicaId};
 use chinwag_runtime::{client::QuicConnection, net};
@@ -180,6 +180,12 @@ impl Probe<'_> {
                 "its disk {since}, and it refuses updates while there is no space. Free some space; a \
                  restart is not necessary"
             ));
+        }
+        if status.needs_copy {
+            found.push(Readiness::Behind.to_string());
+        }
+        if status.cannot_acknowledge {
+            found.push(Readiness::ReadOnly.to_string());
         }
         found.extend(status.data_problem.clone());
         found.extend(status.divergence.as_ref().map(ToString::to_string));

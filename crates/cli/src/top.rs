@@ -299,6 +299,8 @@ mod tests {
             full: true,
             log_full: false,
             was_full: false,
+            needs_copy: false,
+            cannot_acknowledge: false,
             recovering: false,
             updates: 0,
             queries: 0,

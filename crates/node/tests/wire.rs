@@ -378,7 +378,7 @@ fn chunks_outside_of_a_snapshot_are_rejected() {
 #[test]
 fn client_cannot_disguise_a_packet_between_replicas() {
     let client = Sender::FrontEnd(ClientId(7));
-    let mut bytes = codec().encode(client, &Packet::TimelinesRequest).unwrap();
+    let mut bytes = codec().encode(client, &Packet::LossesRequest).unwrap();
     let peer = Sender::Replica(ReplicaId(1));
     let of_peer = codec()
         .encode(peer, &Packet::GroupReply(chinwag_node::wire::GroupReply::Submitted))
@@ -394,7 +394,7 @@ fn client_cannot_disguise_a_packet_between_replicas() {
 #[test]
 fn client_cannot_disguise_gossip_as_a_request() {
     let client = Sender::FrontEnd(CLIENT);
-    let request = codec().encode(client, &Packet::TimelinesRequest).unwrap();
+    let request = codec().encode(client, &Packet::LossesRequest).unwrap();
     let read = |rows| {
         let gossip = Gossip { table: vec![GROUP.zero(); rows], ..empty_gossip() };
         let bytes = codec().encode(client, &Packet::Message(Message::Gossip(gossip))).unwrap();

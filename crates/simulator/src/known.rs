@@ -3,7 +3,7 @@
 //! No check makes an exception for them. A campaign only lists them apart, so that a new failure stands out.
 //! It recognises them by their symptom, so another cause can hide behind one. Delete each with its repair.
 
-use crate::{End, Feature, Plan, RunResult, outcome::Counts, plan::Action};
+use crate::{End, Feature, Plan, RunResult, outcome::Counts};
 
 /// A fault that is not repaired yet.
 pub struct KnownFault {
@@ -18,37 +18,12 @@ pub struct KnownFault {
 }
 
 /// All known faults.
-pub const KNOWN: &[KnownFault] = &[
-    KnownFault {
-        name: "fencing numbers fall after an undone recovery",
-        seed: 29,
-        symptoms: &["fencing numbers never fall"],
-        is_possible: |_, counts| counts.of(Feature::UndoneRecovery) > 0,
-    },
-    KnownFault {
-        name: "a member that has left counts towards `ack_replicas`",
-        seed: 3_270,
-        symptoms: &["an update survives fewer losses than `ack_replicas`"],
-        is_possible: |_, counts| {
-            counts.of(Feature::Leave) > 0 && counts.of(Feature::LostMember) > 0
-        },
-    },
-    KnownFault {
-        name: "a newer token hides the loss of an update in an older one",
-        seed: 934,
-        symptoms: &["a session that has seen a lost update gets an error"],
-        is_possible: |plan, counts| {
-            plan.operations.iter().any(|one| matches!(one.action, Action::Tell(_)))
-                && counts.of(Feature::LostMember) > 0
-        },
-    },
-    KnownFault {
-        name: "members renew their group in a loop when they cannot trim their logs",
-        seed: 2_171,
-        symptoms: &["renewals do not repeat without a change"],
-        is_possible: |plan, _| plan.settings.backlog + plan.settings.log_records_max > 0,
-    },
-];
+pub const KNOWN: &[KnownFault] = &[KnownFault {
+    name: "fencing numbers fall after an undone recovery",
+    seed: 29,
+    symptoms: &["fencing numbers never fall"],
+    is_possible: |_, counts| counts.of(Feature::UndoneRecovery) > 0,
+}];
 
 /// Returns the known fault that explains the violation in a run.
 pub fn fault_in(plan: &Plan, result: &RunResult) -> Option<&'static KnownFault> {

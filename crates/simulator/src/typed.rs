@@ -137,6 +137,7 @@ impl<A: Service, B: Service> Conversion<A, B> {
                 unsent: state.causal.unsent,
             },
             epoch_by_peer: state.epoch_by_peer,
+            leaving_peers: state.leaving_peers,
             sequencer: self.sequencer(state.sequencer),
             claimed: state.claimed,
         }

@@ -83,6 +83,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
     let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
     let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
     let group = GroupReport {
+        leaving: Default::default(),
         sender: MemberEpoch { timeline, epoch: 1, generation: 0 },
         record,
         trimmed: None,
@@ -133,8 +134,12 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ("backup-request", client, Packet::BackupRequest(wanted)),
         ("backup-part", replica, Packet::BackupChunk(copy)),
         ("superseded", replica, Packet::Superseded { to, group: later }),
-        ("timelines-request", client, Packet::TimelinesRequest),
-        ("timelines", replica, Packet::Timelines(timelines)),
+        ("losses-request", client, Packet::LossesRequest),
+        (
+            "losses",
+            replica,
+            Packet::Losses(chinwag_node::wire::Losses { timelines, ..Default::default() }),
+        ),
         ("removed", replica, Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
         ("group-request", replica, Packet::GroupRequest(GroupRequest::Submit(timeline, command))),
         ("repair-request", replica, Packet::GroupRequest(GroupRequest::Repair(repair))),
@@ -198,6 +203,8 @@ fn status(ts: &Timestamp) -> Status {
         full: true,
         log_full: true,
         was_full: true,
+        needs_copy: false,
+        cannot_acknowledge: false,
         recovering: true,
         updates: 1,
         queries: 2,
@@ -205,7 +212,12 @@ fn status(ts: &Timestamp) -> Status {
         data_problem: None,
         panic: None,
         service_version: 2,
-        lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, link_error: LinkError::Silent }],
+        lost: vec![LostPeer {
+            peer: ReplicaId(2),
+            generation: 1,
+            seconds: 300,
+            link_error: LinkError::Silent,
+        }],
         conflicts: vec![(ReplicaId(2), Conflict::SecondProcess)],
         links: vec![PeerLink {
             peer: ReplicaId(2),

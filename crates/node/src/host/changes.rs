@@ -19,14 +19,19 @@ pub const COMMAND_KEPT_FOR: Duration = Duration::from_secs(10);
 const LEAVE_REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The progress of a member towards its end.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Departure {
     /// The members that have told this replica of its removal.
     told_by: BTreeSet<ReplicaId>,
     repeat_at: Option<Duration>,
+    ack_replicas: u16,
 }
 
 impl Departure {
+    pub fn new(ack_replicas: u16) -> Self {
+        Self { told_by: BTreeSet::new(), repeat_at: None, ack_replicas }
+    }
+
     /// Returns the request of this member to leave, if it is time to repeat it.
     ///
     /// The first request can be lost, and the operator's command can have ended. The timeout for the leader
@@ -61,7 +66,11 @@ impl Departure {
             return Err(HostError::Removed { peer: from });
         }
         let manager = machine.manager();
-        if !manager.may_end(replica, self.told_by.len(), members.into())
+        // Until then, this directory has one of the promised copies.
+        let known = manager.membership.members().filter(|id| *id != manager.id).count();
+        let copies = known.min(self.ack_replicas.min(members).into());
+        let is_needed = replica.leave().is_some() && self.told_by.len() < copies;
+        if (is_needed || !manager.may_end(replica, self.told_by.len(), members.into()))
             && !manager.is_superseded(replica, changes)
         {
             return Ok(());

@@ -83,8 +83,8 @@ use crate::{
     transport::{Address, Link},
     wire::{
         AuditMessage, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GROUP_BYTES_MAX,
-        GroupReply, GroupRequest, LAGS_MAX, LinkError, NameProbe, Packet, Readiness, Schema,
-        Status, description, payload,
+        GroupReply, GroupRequest, LAGS_MAX, LinkError, Losses, NameProbe, Packet, Readiness,
+        Schema, Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -460,6 +460,8 @@ impl Host {
             was_full: self.cx.journal.was_disk_full(),
             log_full: self.admission.is_log_full(),
             recovering: !self.lifecycle.is_serving(),
+            needs_copy: self.needs_copy(),
+            cannot_acknowledge: self.cannot_acknowledge(),
             data_problem: problem
                 .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
             conflicts: self.peers.conflicts(),
@@ -677,12 +679,17 @@ impl Host {
                 self.peers.on_heartbeat_reply(now, peer);
                 self.lifecycle.on_report(peer, report.secret);
             }
-            (_, Packet::TimelinesRequest) => {
-                if let Some(group) = self.cx.machine.replica().group() {
-                    self.cx
-                        .outbox
-                        .queue_addressed(from, &Packet::Timelines(group.timelines.clone()));
-                }
+            (_, Packet::LossesRequest) => {
+                let replica = self.cx.machine.replica();
+                let losses = Losses {
+                    timelines: replica
+                        .group()
+                        .map(|group| group.timelines.clone())
+                        .unwrap_or_default(),
+                    gaps: replica.gaps().to_vec(),
+                    known: replica.replica_ts().counts().collect(),
+                };
+                self.cx.outbox.queue_addressed(from, &Packet::Losses(losses));
             }
             (Sender::FrontEnd(client), Packet::BackupRequest(request)) => {
                 if !self.lifecycle.accepts_updates(now) {
@@ -763,7 +770,7 @@ impl Host {
                 | Packet::SnapshotRequest(_)
                 | Packet::SnapshotChunk(_)
                 | Packet::Superseded { .. }
-                | Packet::Timelines(_)
+                | Packet::Losses(_)
                 | Packet::GroupRequest(_)
                 | Packet::GroupReply(_)
                 | Packet::Removed { .. }
@@ -1500,20 +1507,35 @@ impl Host {
         if let Role::Reader(reader) = &self.role {
             return reader.following.is_lost();
         }
+        2 * self.answering_members() <= self.cx.machine.manager().membership.members().count()
+    }
+
+    /// Returns how many members have answered in the last seconds, including this one.
+    fn answering_members(&self) -> usize {
         let manager = self.cx.machine.manager();
-        let members = || manager.membership.members();
-        let answering =
-            members().filter(|id| *id == manager.id || self.peers.answers(*id, self.cx.now));
-        2 * answering.count() <= members().count()
+        let answers = |id: &ReplicaId| *id == manager.id || self.peers.answers(*id, self.cx.now);
+        manager.membership.members().filter(answers).count()
+    }
+
+    fn needs_copy(&self) -> bool {
+        self.peers.have_trimmed_beyond(self.cx.machine.replica().replica_ts())
+    }
+
+    fn cannot_acknowledge(&self) -> bool {
+        let needed = usize::from(self.clients.ack_replicas());
+        let lacks_peers = needed > 1 && self.answering_members() < needed;
+        self.role.is_member() && (lacks_peers || self.cx.machine.replica().leave().is_some())
     }
 
     fn readiness(&self) -> Readiness {
-        Readiness::of(
-            !self.lifecycle.is_serving() || self.role.is_joining(),
-            self.audits.is_outvoted(),
-            self.cx.journal.is_disk_full(),
-            self.admission.is_log_full(),
-        )
+        Readiness::first_of([
+            (!self.lifecycle.is_serving() || self.role.is_joining(), Readiness::Recovering),
+            (self.audits.is_outvoted(), Readiness::Diverged),
+            (self.cx.journal.is_disk_full(), Readiness::Full),
+            (self.admission.is_log_full(), Readiness::LogFull),
+            (self.needs_copy(), Readiness::Behind),
+            (self.cannot_acknowledge(), Readiness::ReadOnly),
+        ])
     }
 
     /// Returns the earliest time at which any part has work to do.

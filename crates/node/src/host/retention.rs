@@ -196,7 +196,10 @@ impl LogRetention {
         let needs_cut = self.target.is_none()
             && self.needless(now, machine, inputs).is_some_and(|needless| {
                 let all = replica.count_beyond(replica.discarded());
-                all.saturating_sub(replica.count_beyond(&needless)) * WORTH_A_CUT_ONE_IN > all
+                let has_cut = replica.group().is_some_and(|group| group.cut.covers(&needless));
+                !has_cut
+                    && all.saturating_sub(replica.count_beyond(&needless)) * WORTH_A_CUT_ONE_IN
+                        > all
             });
         if !ends_period && !needs_cut {
             return None;

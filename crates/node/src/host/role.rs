@@ -61,7 +61,7 @@ impl Role {
             Self::Member(Box::new(Member {
                 readers: Readers::new(config),
                 repair: Repair::default(),
-                departure: Departure::default(),
+                departure: Departure::new(config.ack_replicas),
                 name_probe: None,
             }))
         }

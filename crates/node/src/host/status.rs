@@ -79,6 +79,8 @@ impl Statistics {
             ack_replicas: 1,
             full: false,
             was_full: false,
+            needs_copy: false,
+            cannot_acknowledge: false,
             log_full: false,
             recovering: false,
             data_problem: None,

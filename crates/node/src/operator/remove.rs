@@ -160,9 +160,15 @@ impl Removal {
         if !self.is_member(group) {
             // The operator may delete the directory next, and the others must not depend on it.
             let behind = survey.unconfirmed();
-            let is_known = 2 * behind.len() < group.members().count();
+            let members = group.members().count();
+            let is_leave = matches!(self.command.action, GroupAction::Leave { .. });
+            let copies =
+                survey.settings.joining_ack_replicas.filter(|_| is_leave).map_or(1, usize::from);
+            let is_known = members - behind.len() >= copies.clamp(members / 2 + 1, members);
             let behind = texts(&behind).join(", ");
-            return Ok((!is_known).then(|| format!("a majority to confirm the removal: {behind}")));
+            return Ok(
+                (!is_known).then(|| format!("more members to confirm the removal: {behind}"))
+            );
         }
         if group.changes != self.command.changes {
             return Err(self.refusal(ChangeRefusal::Changed, survey));

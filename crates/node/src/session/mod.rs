@@ -584,13 +584,20 @@ impl Session {
             self.setup.codec.extensions_in(bytes);
         let name = MemberName { id, generation: member_epoch.generation };
         let Some(sender) = self.replicas.directory().sender(name, from) else { return };
-        if let Packet::Timelines(timelines) = &packet {
-            self.trust.on_timelines(timelines);
+        if let Packet::Losses(losses) = &packet {
+            self.trust.on_losses(losses);
         }
         let is_reader = id == ReplicaId::READER;
         let issuer = secret.map(|secret| Issuer { secret, timeline });
         let was_verified = self.trust.is_verified();
-        let verdict = self.verify(now, sender, is_reader, issuer);
+        let verdict = self.verify(now, is_reader, issuer);
+        // A replica that is behind would give the same reply again.
+        if verdict == Verdict::NeedsLosses
+            && !matches!(packet, Packet::Losses(_))
+            && let Some(address) = self.replicas.address(sender)
+        {
+            self.send(self.setup.codec, address, &Packet::LossesRequest);
+        }
         if !matches!(verdict, Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)) {
             let entries = if is_reader { None } else { entries_in(&packet, self.setup.codec) };
             self.on_sighting(
@@ -614,7 +621,7 @@ impl Session {
             (_, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. }) => true,
             // A request that was sent before the session got its lost updates must still end.
             (Verdict::Refuted(Refusal::Restored), packet) => !matches!(packet, Packet::Status(..)),
-            (Verdict::NeedsTimelines | Verdict::Refuted(_), _) => false,
+            (Verdict::NeedsLosses | Verdict::Refuted(_), _) => false,
         };
         if !is_usable {
             return;
@@ -635,13 +642,7 @@ impl Session {
     }
 
     /// Verifies the session with the cluster that a reply names.
-    fn verify(
-        &mut self,
-        now: Duration,
-        sender: Contact,
-        is_reader: bool,
-        issuer: Option<Issuer>,
-    ) -> Verdict {
+    fn verify(&mut self, now: Duration, is_reader: bool, issuer: Option<Issuer>) -> Verdict {
         let Some(issuer) = issuer else { return Verdict::Accepted };
         let known = self.trust.issuer();
         let on_reply = if is_reader { Trust::on_reader_reply } else { Trust::on_reply };
@@ -649,11 +650,6 @@ impl Session {
             on_reply(&mut self.trust, now, issuer, &self.requests.dispatcher().state().ts);
         if known.is_some() && known != self.trust.issuer() {
             self.replicas.forget_statuses();
-        }
-        if verdict == Verdict::NeedsTimelines
-            && let Some(address) = self.replicas.address(sender)
-        {
-            self.send(self.setup.codec, address, &Packet::TimelinesRequest);
         }
         verdict
     }

@@ -9,9 +9,12 @@ use crate::{
     },
     protocol::Update,
     storage::MemoryStorage,
+    wire::Losses,
     wire::{Claim, ClusterId, Position, ResumePoint},
 };
-use chinwag_proto::{ClusterSecret, Membership, ReplicaManager, Timeline, Timelines};
+use chinwag_proto::{
+    ClusterSecret, GAP_NUMBERS, Gap, Membership, ReplicaManager, Timeline, Timelines,
+};
 use chinwag_services::Counter;
 
 const START: Duration = Duration::ZERO;
@@ -276,7 +279,7 @@ fn contact_restored_cluster(session: &mut Session) {
     let id = session.requests.dispatcher().id(99);
     reply_in(RESTORED, session, &Packet::AnswerTooLarge { id, bytes: 0 });
     let codec = session.setup.codec;
-    let asks = |sent: &Transmit| codec.decode(&sent.bytes).unwrap().1 == Packet::TimelinesRequest;
+    let asks = |sent: &Transmit| codec.decode(&sent.bytes).unwrap().1 == Packet::LossesRequest;
     if transmits(session).iter().any(asks) {
         reply_in(RESTORED, session, &timelines(&[(5, RESTORED)]));
     }
@@ -301,6 +304,23 @@ fn newer_token_does_not_hide_lost_updates() {
     assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
     session.submit(START, Operation::Update(add(1))).unwrap();
     assert_eq!(sent_updates(&mut session), []);
+}
+
+#[test]
+fn newer_token_does_not_hide_the_update_of_a_lost_member() {
+    let gap = Gap { origin: ReplicaId(0), last: 5, end: 5 + GAP_NUMBERS };
+    let losses = Losses { gaps: vec![gap], known: vec![gap.end], ..Losses::default() };
+
+    let are_lost = [[5, gap.end], [6, gap.end], [gap.end, 6]].map(|[first, second]| {
+        let mut session = session_before_the_restore(first);
+        session.merge_token(&token(0, second)).unwrap();
+        // This replica does not know the gap yet.
+        reply_in(0, &mut session, &timelines(&[]));
+        reply_in(0, &mut session, &Packet::Losses(losses.clone()));
+        session.check_tokens().is_err()
+    });
+
+    assert_eq!(are_lost, [false, true, true]);
 }
 
 #[test]
@@ -358,7 +378,7 @@ fn timelines(restores: &[(u64, u64)]) -> Packet {
     for (kept, start) in restores {
         timelines.begin(timeline_at(*start), Timestamp::from_iter([*kept]));
     }
-    Packet::Timelines(timelines)
+    Packet::Losses(Losses { timelines, ..Losses::default() })
 }
 
 #[test]

@@ -4,12 +4,12 @@
 //! Each reply contains the secret of its cluster. A session that knows the secret verifies a token at once.
 //! Otherwise it keeps the token until the first reply.
 //!
-//! The numbers of a new timeline are higher than all earlier ones. Merging them into an earlier timestamp
-//! would hide that some of its updates are lost. So a session checks that the new timeline has kept each of
-//! its timestamps, before it continues there.
+//! The numbers after a loss are higher than all earlier ones. Merging them into an earlier timestamp would
+//! hide that some of its updates are lost. So a session checks each of its timestamps against the losses of
+//! the cluster, before it continues in a later timeline or beyond a gap.
 
-use crate::wire::{Claim, ClusterId, Codec, SessionError, SessionToken};
-use chinwag_proto::{ClusterSecret, Period, Refusal, Timeline, Timelines, Timestamp};
+use crate::wire::{Claim, ClusterId, Codec, Losses, SessionError, SessionToken};
+use chinwag_proto::{ClusterSecret, GAP_NUMBERS, Period, Refusal, Timeline, Timestamp};
 use std::time::Duration;
 
 /// Maximum number of tokens that a session keeps until a replica answers. Each takes less than 300 bytes.
@@ -29,8 +29,8 @@ pub(super) struct Trust {
     issuer: Option<Issuer>,
     /// The time of the last reply in which a member has named `issuer`.
     heard_at: Option<Duration>,
-    /// The timelines of the cluster, if the session has needed them. They can be outdated.
-    timelines: Timelines,
+    /// The losses of the cluster, if the session has needed them. They can be outdated.
+    losses: Losses,
     /// Since when all replies of members are from earlier timelines than that of the session.
     outdated_since: Option<Duration>,
     /// Claims that are part of the session's timestamp, but not verified. All name the same identity.
@@ -59,8 +59,8 @@ impl Issuer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Accepted,
-    /// The cluster has a later timeline, and the session must first ask which updates are lost.
-    NeedsTimelines,
+    /// The session must first ask which updates are lost.
+    NeedsLosses,
     /// The reply is from an earlier timeline, or from a reader with other data, and so proves nothing.
     Outdated,
     Refuted(Refusal),
@@ -69,8 +69,8 @@ pub(super) enum Verdict {
 impl Trust {
     /// Forgets all tokens, for a session that begins again.
     pub fn restart(&mut self) {
-        let timelines = std::mem::take(&mut self.timelines);
-        *self = Self { issuer: self.issuer, heard_at: self.heard_at, timelines, ..Self::default() };
+        let losses = std::mem::take(&mut self.losses);
+        *self = Self { issuer: self.issuer, heard_at: self.heard_at, losses, ..Self::default() };
     }
 
     /// Admits the claims of a token to a session that has seen `seen`. After an error, nothing has changed.
@@ -86,7 +86,10 @@ impl Trust {
         }
         if let Some(issuer) = self.issuer.filter(|issuer| issuer.secret.identity == identity) {
             claims.iter().try_for_each(|claim| claim.verify(issuer.secret))?;
-            if self.is_verified() && claims.iter().all(|claim| claim.timeline() == issuer.timeline)
+            if let [claim] = claims
+                && self.is_verified()
+                && claim.timeline() == issuer.timeline
+                && self.may_merge(issuer, claim.ts(), seen)
             {
                 return Ok(());
             }
@@ -104,11 +107,21 @@ impl Trust {
     /// Admits the updates that another session of this process has seen with `issuer`. Returns false if they
     /// belong to another cluster.
     pub fn adopt(&mut self, issuer: Issuer, other_ts: &Timestamp, seen: &Timestamp) -> bool {
-        if self.judge(issuer, seen) == Verdict::Accepted {
+        if self.judge(issuer, seen) == Verdict::Accepted && self.may_merge(issuer, other_ts, seen) {
             self.accept(issuer);
             return true;
         }
         self.admit(&[issuer.claim(other_ts)], seen).is_ok()
+    }
+
+    /// Admits the updates that a replica has applied, before a session catches up with them.
+    pub fn on_catch_up(&mut self, applied: &Timestamp, seen: &Timestamp) {
+        if let Some(issuer) = self.issuer
+            && !self.may_merge(issuer, applied, seen)
+        {
+            self.keep_own_claim(seen);
+            self.unverified.push(issuer.claim(applied));
+        }
     }
 
     /// Handles the cluster that the reply of a reader names. A reader can still have the data of a cluster
@@ -135,6 +148,9 @@ impl Trust {
 
     /// Handles the cluster that the reply of a member names.
     pub fn on_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
+        if self.issuer.is_some_and(|known| known.secret != issuer.secret) {
+            self.losses = Losses::default();
+        }
         let is_later =
             |known: Issuer| known.secret == issuer.secret && known.timeline > issuer.timeline;
         if self.issuer.is_some_and(is_later) && self.is_recently_heard(now) {
@@ -149,7 +165,7 @@ impl Trust {
         match verdict {
             Verdict::Outdated => return verdict,
             Verdict::Accepted => self.accept(issuer),
-            Verdict::NeedsTimelines => self.refutation = None,
+            Verdict::NeedsLosses => self.refutation = None,
             // The loss is final, so no later timestamp may hide it.
             Verdict::Refuted(Refusal::Restored) => {
                 self.keep_own_claim(seen);
@@ -184,8 +200,8 @@ impl Trust {
         }
     }
 
-    pub fn on_timelines(&mut self, timelines: &Timelines) {
-        self.timelines.clone_from(timelines);
+    pub fn on_losses(&mut self, losses: &Losses) {
+        self.losses.clone_from(losses);
     }
 
     fn judge(&self, issuer: Issuer, seen: &Timestamp) -> Verdict {
@@ -198,15 +214,43 @@ impl Trust {
         if self.parts(seen).any(|(timeline, _)| timeline > issuer.timeline) {
             return Verdict::Outdated;
         }
-        for (timeline, ts) in self.parts(seen).filter(|(timeline, _)| *timeline < issuer.timeline) {
-            if self.timelines.current != issuer.timeline {
-                return Verdict::NeedsTimelines;
-            }
-            if !self.timelines.keeps(timeline, ts) {
-                return Verdict::Refuted(Refusal::Restored);
-            }
+        let mut verdicts =
+            self.parts(seen).map(|(timeline, ts)| self.judge_part(issuer, timeline, ts, seen));
+        verdicts.find(|verdict| *verdict != Verdict::Accepted).unwrap_or(Verdict::Accepted)
+    }
+
+    /// Judges a timestamp of this or an earlier timeline, which a session merges with `other`.
+    fn judge_part(
+        &self,
+        issuer: Issuer,
+        timeline: Timeline,
+        ts: &Timestamp,
+        other: &Timestamp,
+    ) -> Verdict {
+        let Losses { timelines, gaps, known } = &self.losses;
+        // No member makes so many updates in isolation, so a lost number is this far below the end of its gap.
+        let is_far_below = |low: u64, high: u64| high.saturating_sub(low) >= GAP_NUMBERS / 2;
+        let entries = ts.counts().zip(other.counts()).enumerate();
+        let mut hidden =
+            entries.filter(|(_, (own, other))| *own > 0 && is_far_below(*own, *other)).peekable();
+        if timeline == issuer.timeline && hidden.peek().is_none() {
+            return Verdict::Accepted;
+        }
+        let lacks_gap = hidden
+            .any(|(entry, (_, other))| is_far_below(known.get(entry).copied().unwrap_or(0), other));
+        if timelines.current != issuer.timeline || lacks_gap {
+            return Verdict::NeedsLosses;
+        }
+        if !timelines.keeps(timeline, ts) || gaps.iter().any(|gap| gap.has_lost(ts)) {
+            return Verdict::Refuted(Refusal::Restored);
         }
         Verdict::Accepted
+    }
+
+    /// Returns whether merging two timestamps of the issuer's timeline is known to hide no loss.
+    fn may_merge(&self, issuer: Issuer, one: &Timestamp, other: &Timestamp) -> bool {
+        self.judge_part(issuer, issuer.timeline, one, other) == Verdict::Accepted
+            && self.judge_part(issuer, issuer.timeline, other, one) == Verdict::Accepted
     }
 
     /// Returns the timestamps that `seen` has merged, each with its timeline.

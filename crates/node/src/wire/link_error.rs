@@ -1,7 +1,7 @@
 //! The reasons why a replica has no contact with a peer. `host/peers/liveness.rs` detects them.
 
 use crate::wire::DecodeError;
-use chinwag_proto::{ReplicaId, ServiceTypes};
+use chinwag_proto::{MemberName, ReplicaId, ServiceTypes};
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::SocketAddr};
 
@@ -130,6 +130,8 @@ impl fmt::Display for LinkError {
 pub struct LostPeer {
     /// The peer.
     pub peer: ReplicaId,
+    /// The number of earlier members with its entry, which completes its name.
+    pub generation: u32,
     /// Seconds since its last answer, or since the start of this replica if it has never answered.
     pub seconds: u32,
     /// The reason.
@@ -140,7 +142,8 @@ pub struct LostPeer {
 /// `no contact with rm2 for 12 s: ..`.
 impl fmt::Display for LostPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { peer, seconds, link_error } = self;
+        let Self { peer, generation, seconds, link_error } = *self;
+        let peer = MemberName { id: peer, generation };
         write!(f, "no contact with {peer:?} for {seconds} s: {link_error}")
     }
 }

@@ -56,7 +56,7 @@ pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
 pub use notification::{
     Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
 };
-pub use packet::{Direction, LAGS_MAX, Packet, PeerReport};
+pub use packet::{Direction, LAGS_MAX, Losses, Packet, PeerReport};
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
 pub use position::Position;
 pub use readers::{Pace, ReaderAnswer, ReaderPoll};

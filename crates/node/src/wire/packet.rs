@@ -8,7 +8,7 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ClusterSecret, Group, Promises, RecordKey, RequestId, ServiceTypes, Timelines, Timestamp,
+    ClusterSecret, Gap, Group, Promises, RecordKey, RequestId, ServiceTypes, Timelines, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -103,10 +103,10 @@ pub enum Packet {
         /// The group of the sender.
         group: Group,
     },
-    /// A client asks which updates the timeline of the cluster has kept.
-    TimelinesRequest,
-    /// The timeline of the cluster, and the earlier ones.
-    Timelines(Timelines),
+    /// A client asks which updates the cluster has lost.
+    LossesRequest,
+    /// The updates that the cluster has lost.
+    Losses(Losses),
     /// An operator or a new replica asks a member for a change of the members.
     GroupRequest(GroupRequest),
     /// The reply of the member.
@@ -173,4 +173,15 @@ pub struct PeerReport {
     pub promises: Promises,
     /// The secret of the peer's cluster, unless the cluster is just being created.
     pub secret: Option<ClusterSecret>,
+}
+
+/// The updates that a cluster has given up, as far as one replica knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Losses {
+    /// The present timeline, and what it has kept of earlier ones.
+    pub timelines: Timelines,
+    /// The numbers that no record has.
+    pub gaps: Vec<Gap>,
+    /// The number of records of each entry at the replica. It knows all gaps below these numbers.
+    pub known: Vec<u64>,
 }

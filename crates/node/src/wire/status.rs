@@ -41,6 +41,10 @@ pub struct Status {
     pub was_full: bool,
     /// Whether the replica refuses updates until its peers have answered after a start.
     pub recovering: bool,
+    /// Whether the member lacks updates that its peers have trimmed, and so needs a copy.
+    pub needs_copy: bool,
+    /// Whether the member cannot acknowledge updates: it leaves, or fewer than `ack_replicas` members answer.
+    pub cannot_acknowledge: bool,
     /// Whether the replica leads the vote on ordered updates, as far as it knows.
     pub leads: bool,
     /// The number of client updates that the replica has recorded since its start.
@@ -125,7 +129,14 @@ impl Status {
     /// Returns whether the replica accepts updates, or the reason why it does not.
     pub fn readiness(&self) -> Readiness {
         let is_outvoted = self.divergence.as_ref().is_some_and(|found| found.is_outvoted);
-        Readiness::of(self.recovering, is_outvoted, self.full, self.log_full)
+        Readiness::first_of([
+            (self.recovering, Readiness::Recovering),
+            (is_outvoted, Readiness::Diverged),
+            (self.full, Readiness::Full),
+            (self.log_full, Readiness::LogFull),
+            (self.needs_copy, Readiness::Behind),
+            (self.cannot_acknowledge, Readiness::ReadOnly),
+        ])
     }
 
     /// Serializes the status for a message. JSON omits the optional fields that are `None`, but `postcard`
@@ -208,28 +219,29 @@ pub enum Readiness {
     Full,
     /// The log is full, because a member is absent.
     LogFull,
+    /// The member needs a copy. It still serves from its old data.
+    Behind,
+    /// The member cannot acknowledge updates. It still answers queries.
+    ReadOnly,
     /// The replica accepts updates, unless it is a reader, and answers queries.
     Ready,
 }
 
 impl Readiness {
     /// All states.
-    pub const ALL: [Self; 5] =
-        [Self::Recovering, Self::Diverged, Self::Full, Self::LogFull, Self::Ready];
+    pub const ALL: [Self; 7] = [
+        Self::Recovering,
+        Self::Diverged,
+        Self::Full,
+        Self::LogFull,
+        Self::Behind,
+        Self::ReadOnly,
+        Self::Ready,
+    ];
 
-    /// Combines four conditions into one state.
-    pub(crate) fn of(recovering: bool, outvoted: bool, disk_full: bool, log_full: bool) -> Self {
-        if recovering {
-            Self::Recovering
-        } else if outvoted {
-            Self::Diverged
-        } else if disk_full {
-            Self::Full
-        } else if log_full {
-            Self::LogFull
-        } else {
-            Self::Ready
-        }
+    /// Returns the first state whose condition holds, or else [`Readiness::Ready`].
+    pub(crate) fn first_of(conditions: [(bool, Self); 6]) -> Self {
+        conditions.into_iter().find(|(holds, _)| *holds).map_or(Self::Ready, |(_, state)| state)
     }
 
     /// Returns the readiness as a short text, for metrics and tables.
@@ -239,6 +251,8 @@ impl Readiness {
             Self::Diverged => "diverged",
             Self::Full => "full",
             Self::LogFull => "log full",
+            Self::Behind => "behind",
+            Self::ReadOnly => "read-only",
             Self::Ready => "ready",
         }
     }
@@ -254,6 +268,11 @@ impl fmt::Display for Readiness {
             Self::Full => "its disk is full: updates are refused",
             Self::LogFull => {
                 "its log is full of updates that an absent replica lacks: updates are refused"
+            }
+            Self::Behind => "it needs a copy, because its peers have trimmed updates that it lacks: see its log",
+            Self::ReadOnly => {
+                "it acknowledges no update, because it leaves, or fewer members than `ack_replicas` answer: \
+                 see `chinwag members`"
             }
             Self::Ready => "ready",
         })

@@ -75,8 +75,8 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         | Packet::SnapshotRequest(_)
         | Packet::BackupRequest(_)
         | Packet::Rejected { .. }
-        | Packet::Timelines(_)
-        | Packet::TimelinesRequest
+        | Packet::Losses(_)
+        | Packet::LossesRequest
         | Packet::GroupRequest(GroupRequest::Probe { .. } | GroupRequest::Repair(_))
         | Packet::GroupReply(_)
         | Packet::Removed { .. } => Ok(()),

@@ -102,6 +102,7 @@ fn report() -> impl Strategy<Value = GroupReport> {
     let changed = (1..99u64, 0..3u32, any::<bool>()).prop_map(|(epoch, generation, has_record)| {
         let group = Group { epoch, ..Group::founding(GROUP, &["a.example.org:7400".into()]) };
         GroupReport {
+            leaving: Default::default(),
             sender: MemberEpoch { timeline: Timeline::FIRST, epoch, generation },
             record: has_record.then(|| Arc::new(group)),
             trimmed: (generation > 1).then(|| GROUP.zero().with(ReplicaId(1), epoch)),
@@ -169,7 +170,12 @@ fn sequencing() -> impl Strategy<Value = Sequencing> {
 
 fn lost_peer(seconds: u32) -> LostPeer {
     let address = ([2, 0, 0, 1, 0, 0, 0, seconds as u16], 7_400).into();
-    LostPeer { peer: ReplicaId(300), seconds, link_error: LinkError::OtherAddress(address) }
+    LostPeer {
+        peer: ReplicaId(300),
+        generation: 1,
+        seconds,
+        link_error: LinkError::OtherAddress(address),
+    }
 }
 
 pub fn from_replica() -> impl Strategy<Value = Packet> {
@@ -228,6 +234,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     full: waiting % 2 == 1,
                     log_full: true,
                     was_full: true,
+                    needs_copy: false,
+                    cannot_acknowledge: false,
                     recovering: dedup_entries % 2 == 1,
                     updates: dedup_entries,
                     queries: waiting,
@@ -279,8 +287,12 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         copy_part().prop_map(Packet::BackupChunk),
         (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
         instance().prop_map(|to| Packet::Superseded { to, group: Group::founding(GROUP, &[]) }),
-        (timeline(), vec((timeline(), timestamp()), 0..3))
-            .prop_map(|(current, earlier)| Packet::Timelines(Timelines { current, earlier })),
+        (timeline(), vec((timeline(), timestamp()), 0..3)).prop_map(|(current, earlier)| {
+            Packet::Losses(chinwag_node::wire::Losses {
+                timelines: Timelines { current, earlier },
+                ..Default::default()
+            })
+        }),
         (any::<u32>(), timestamp(), "[a-z]{0,240}").prop_map(|(round, value_ts, reason)| {
             let digest = Err(NoDigest::Failed(reason));
             Packet::ValueReport(round, ValueReport { types: TYPES, value_ts, digest })

@@ -63,6 +63,8 @@ pub struct Api {
     credentials: Arc<Credentials>,
     memory: Arc<Budget>,
     metrics: ApiMetrics,
+    /// The sessions, if no replica runs in this process.
+    of_gateway: Option<Arc<Sessions>>,
 }
 
 impl Api {
@@ -96,6 +98,7 @@ impl Api {
         let memory = Arc::clone(sessions.memory());
         let body_bytes_max = sessions.body_bytes_max();
         let readiness = readiness::route(Arc::clone(&sessions), settings.pages.clone());
+        let of_gateway = subscriptions.is_none().then(|| Arc::clone(&sessions));
         let routes = routes(sessions, subscriptions).merge(readiness);
         let admission = Admission::new(
             routes,
@@ -104,7 +107,7 @@ impl Api {
             body_bytes_max,
             metrics.clone(),
         );
-        Ok(Self { admission: Arc::new(admission), credentials, memory, metrics })
+        Ok(Self { admission: Arc::new(admission), credentials, memory, metrics, of_gateway })
     }
 
     /// Serves the metrics of the API at this address, for a gateway. A replica has them among its own.
@@ -155,6 +158,9 @@ impl Api {
             .thread_stack_size(STACK_BYTES)
             .enable_all()
             .build()?;
+        if let Some(sessions) = &self.of_gateway {
+            runtime.spawn(readiness::follow_members(Arc::clone(sessions)));
+        }
         let listening = listener.start(socket, runtime)?;
         let scheme = if has_tls { "https" } else { "http" };
         info!("the HTTP API is at {scheme}://{}/v1", listening.address());

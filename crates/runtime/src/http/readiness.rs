@@ -12,13 +12,19 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::Mutex,
+    time::{sleep, timeout},
+};
 
 /// How long a gateway waits for the first replica.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a gateway repeats its last result, so that requests without a token cannot load the cluster.
 const RESULT_KEPT_FOR: Duration = Duration::from_secs(1);
+
+/// How often a gateway asks the cluster by itself.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The path of the page.
 pub const PATH: &str = "/readyz";
@@ -41,6 +47,15 @@ pub fn route(sessions: Arc<Sessions>, pages: Option<Pages>) -> Router {
         })
     };
     Router::new().route(PATH, get(respond))
+}
+
+/// Keeps asking the cluster, so that a gateway without requests knows new members before the old ones leave.
+pub async fn follow_members(sessions: Arc<Sessions>) {
+    let mut probe = Probe { sessions, connection: None, last: None };
+    loop {
+        sleep(FOLLOW_INTERVAL).await;
+        probe.is_ready().await;
+    }
 }
 
 fn of_replica(pages: &Pages) -> Response {
@@ -74,6 +89,7 @@ impl Probe {
         };
         connection.restart();
         connection.execute(Operation::CatchUpNearest(None)).await.ok()?;
+        self.sessions.exchange_group(&connection);
         self.connection = Some(connection);
         Some(())
     }

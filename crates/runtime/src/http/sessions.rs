@@ -277,7 +277,7 @@ impl Sessions {
 
     /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a
     /// replica, each session learns the group from that replica.
-    fn exchange_group(&self, client: &AsyncConnection) {
+    pub fn exchange_group(&self, client: &AsyncConnection) {
         if self.in_process.is_some() {
             return;
         }

@@ -134,7 +134,9 @@ impl<C: Clock> Telemetry<C> {
                      `chinwag remove --lost`"
                 );
             }
-            Readiness::Diverged | Readiness::Full => warn!("{me:?}: {readiness}"),
+            Readiness::Diverged | Readiness::Full | Readiness::Behind | Readiness::ReadOnly => {
+                warn!("{me:?}: {readiness}")
+            }
             Readiness::Recovering | Readiness::Ready => info!("{me:?}: {readiness}"),
         }
         self.readiness = Some(readiness);

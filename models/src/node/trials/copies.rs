@@ -19,7 +19,11 @@ impl Trial<'_> {
             return Ok(());
         }
 
-        self.try_install(before, copy.clone(), self.is_member())?;
+        self.try_install(
+            before,
+            copy.clone(),
+            self.is_member() && before.timeline() == after.timeline(),
+        )?;
         if self.is_member() {
             let is_recent = before.epoch() == after.epoch()
                 && before.gaps() == after.gaps()

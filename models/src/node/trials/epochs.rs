@@ -7,14 +7,16 @@ use crate::{
     node::vote_step::open,
 };
 use chinwag_proto::{
-    Ballot, Gossip, Input, MemberEpoch, MemberName, Message, OrderedRequest, Phase, Proposal,
-    Refusal, ReplicaId, Sender, Sequencing, Timer, Timestamp, View, WaitingQuery,
+    Ballot, Gossip, HeldReplies, Input, MemberEpoch, MemberName, Message, OrderedRequest, Phase,
+    Proposal, Refusal, Relation, ReplicaId, Sender, Sequencing, Timer, Timestamp, View,
+    WaitingQuery,
 };
 use std::sync::Arc;
 
 impl Trial<'_> {
     pub(super) fn try_epochs(&self) -> Outcome {
         self.try_lost_dependencies()?;
+        self.check_copies_of_leaving()?;
         if let Input::Message(Sender::Replica(from), Message::Gossip(whole)) = &self.input
             && whole.group.sender.timeline == self.before.replica.timeline()
             && (whole.group.sender.epoch > 0 || self.before.replica.epoch() > 0)
@@ -28,6 +30,34 @@ impl Trial<'_> {
             self.try_old_knowledge()?;
             self.try_strangers()?;
         }
+        Ok(())
+    }
+
+    /// Gossip names each leaving member, whose copy then releases no reply, until the next change.
+    fn check_copies_of_leaving(&self) -> Outcome {
+        if !self.is_member() {
+            return Ok(());
+        }
+        let replica = &self.after.replica;
+        let mut leaving = u16::from(replica.leave().is_some()) << self.node.id.0;
+        if replica.changes() == self.before.replica.changes() {
+            leaving |= self.before.leaving_peers;
+        }
+        if let Input::Message(Sender::Replica(from), Message::Gossip(gossip)) = &self.input
+            && self.node.relation(replica, *from, gossip.group.sender) == Relation::Member
+            && gossip.group.leaving.changes == replica.changes()
+        {
+            leaving |= gossip.group.leaving.members;
+        }
+        let is_silent = |sent: &Message<_>| matches!(sent, Message::Gossip(own) if own.group.leaving.members != leaving);
+        ensure!(self.has_entered() || !self.sent().any(is_silent), "does not pass on who leaves");
+
+        // Every row covers the empty timestamp, so only a leave can hold this reply.
+        let id = visit(Payload::Noop, 0, Timestamp::zero(1)).id;
+        let all = self.node.members(replica).replicas;
+        let is_held =
+            HeldReplies::new(self.node.id, all).hold(id, &Timestamp::zero(1), (), &self.after);
+        ensure!(is_held == (leaving != 0), "miscounts the copies while a member leaves");
         Ok(())
     }
 

@@ -365,7 +365,12 @@ mod tests {
         let machine = Parts::new(&config()).machine;
         let peer_ts = MEMBERS.zero().with(PEER, 5);
         let sender = machine.replica().member_epoch();
-        let report = GroupReport { sender, record: None, trimmed: Some(peer_ts.clone()) };
+        let report = GroupReport {
+            leaving: Default::default(),
+            sender,
+            record: None,
+            trimmed: Some(peer_ts.clone()),
+        };
         let other = ReplicaId(2);
         let mut installer = SnapshotInstaller::new(0);
         installer.begin(Duration::ZERO, PEER, Reason::Trimmed);

@@ -10,7 +10,7 @@ use crate::{
     transport::canonical,
     wire::{LinkError, LostPeer},
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::MemberName;
 use std::{net::SocketAddr, time::Duration};
 
 /// How often a peer that replies gets a heartbeat.
@@ -119,13 +119,14 @@ impl Liveness {
     pub fn lost(
         &self,
         now: Duration,
-        peer: ReplicaId,
+        peer: MemberName,
         address: Option<SocketAddr>,
     ) -> Option<LostPeer> {
         let seconds =
             u32::try_from(now.saturating_sub(self.replied_at).as_secs()).unwrap_or(u32::MAX);
         self.is_lost(now).then(|| LostPeer {
-            peer,
+            peer: peer.id,
+            generation: peer.generation,
             seconds,
             link_error: self.diagnose(now, address),
         })
@@ -170,7 +171,7 @@ mod tests {
             liveness.probe(second * SECOND);
         }
         event(&mut liveness);
-        liveness.lost(60 * SECOND, ReplicaId(1), configured).map(|lost| lost.link_error)
+        liveness.lost(60 * SECOND, "rm1".parse().unwrap(), configured).map(|lost| lost.link_error)
     }
 
     #[test]

@@ -29,8 +29,8 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    Destination, GossipWindow, Group, MEMBERS_MAX, Relation, ReplicaId, ReplicaManager, Timestamp,
-    View,
+    Destination, GossipWindow, Group, MEMBERS_MAX, MemberName, Relation, ReplicaId, ReplicaManager,
+    Timestamp, View,
 };
 use history::History;
 use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
@@ -665,6 +665,11 @@ impl Peers {
         }
     }
 
+    /// Returns whether a peer has trimmed records that are not in `replica_ts`.
+    pub fn have_trimmed_beyond(&self, replica_ts: &Timestamp) -> bool {
+        self.active().any(|peer| !replica_ts.covers(&peer.trimmed))
+    }
+
     /// Returns gossip that came too early, if this replica now has the records of its timestamp.
     pub fn take_early(&mut self, replica_ts: &Timestamp) -> Option<EarlyGossip> {
         self.all
@@ -807,15 +812,22 @@ impl Peer {
 
     /// Describes the peer if it does not answer, or if gossip does not reach it.
     fn lost(&self, now: Duration) -> Option<LostPeer> {
-        self.liveness.lost(now, self.id, self.address).or_else(|| {
-            // A conflict is reported by itself, and explains why gossip has no effect.
-            if !self.conflicts.is_empty() {
-                return None;
-            }
-            let waited = self.replication.stalled_for(now)?;
-            let seconds = u32::try_from(waited.as_secs()).unwrap_or(u32::MAX);
-            Some(LostPeer { peer: self.id, seconds, link_error: LinkError::Stalled })
-        })
+        self.liveness
+            .lost(now, MemberName { id: self.id, generation: self.generation }, self.address)
+            .or_else(|| {
+                // A conflict is reported by itself, and explains why gossip has no effect.
+                if !self.conflicts.is_empty() {
+                    return None;
+                }
+                let waited = self.replication.stalled_for(now)?;
+                let seconds = u32::try_from(waited.as_secs()).unwrap_or(u32::MAX);
+                Some(LostPeer {
+                    peer: self.id,
+                    generation: self.generation,
+                    seconds,
+                    link_error: LinkError::Stalled,
+                })
+            })
     }
 
     fn verify_identity(

@@ -159,12 +159,13 @@ impl Following {
 
     /// Reports the first choice as lost while no member answers a poll.
     pub fn report_lost(&mut self, cx: &mut Context, installer: &SnapshotInstaller) {
-        let Member { id, address, error, link, .. } = self.members[self.first_choice];
+        let Member { id, generation, address, error, link, .. } = self.members[self.first_choice];
         let waited = cx.now.saturating_sub(self.answered_at);
         let is_lost = waited >= LOST_AFTER + link.round_trip * 2 && !installer.is_installing();
         let silence = if address.is_some() { LinkError::Silent } else { LinkError::NoAddress };
         let lost = is_lost.then(|| LostPeer {
             peer: id,
+            generation,
             seconds: u32::try_from(waited.as_secs()).unwrap_or(u32::MAX),
             link_error: error.unwrap_or(silence),
         });

@@ -420,6 +420,7 @@ impl Requests {
                     return Ok(Some(task));
                 };
                 let fence = required_fence(cx.setup.codec.service, cx.replicas)?;
+                cx.trust.on_catch_up(&applied, self.seen());
                 self.dispatcher.observe(&applied);
                 if let Some(fence) = fence {
                     self.check_op(cx.setup.codec, &fence)?;
@@ -454,6 +455,7 @@ impl Requests {
         scope: Scope,
     ) -> Result<bool, ClientError> {
         let Some(applied) = self.find_latest(cx, order, scope)? else { return Ok(false) };
+        cx.trust.on_catch_up(&applied, self.seen());
         self.dispatcher.observe(&applied);
         Ok(true)
     }

@@ -87,7 +87,7 @@ fn request(length: usize) -> Vec<u8> {
 }
 
 fn reply(length: usize) -> Vec<u8> {
-    message(Sender::Replica(ReplicaId(0)), &Packet::Timelines(Default::default()), length)
+    message(Sender::Replica(ReplicaId(0)), &Packet::Losses(Default::default()), length)
 }
 
 fn pull() -> Vec<u8> {
