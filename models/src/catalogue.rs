@@ -291,6 +291,7 @@ pub const CATALOGUE: &[Model] = &[
     changes::LEAVE,
     changes::LEAVE_BOTH,
     changes::LEAVE_RENEW,
+    changes::LEAVE_HELD,
     changes::LEAVE_AND_JOIN,
     changes::LEAVE_FORCED,
     changes::LEAVE_IMMEDIATE,

@@ -472,6 +472,7 @@ impl Model {
             node.limits.barrier_tries = 1;
         }
         node.pulls &= self.pulls;
+        node.reports_leaves = self.ack_replicas > 1;
         node.relays &= self.has_relays();
         ReplicaNode {
             node,

@@ -324,7 +324,7 @@ pub const BUGS: &[Bug] = bugs! {
     "hears the members of another timeline", "their epoch is newer",
         { shares_timeline: |_, _| true } => killed("recover", "removed members and lost updates have no effect");
     "counts the copy of a leaving member", "it is still a member",
-        { notes_leave: |_, _| false } => killed("leave", "removed members and lost updates have no effect");
+        { notes_leave: |_, _| false } => killed("leave-held", "removed members and lost updates have no effect");
     "lets a subscriber keep a lost update", "the value timestamp covers its position",
         { must_start_over: |_| false } => killed("remove-subscribers", "a subscriber gets every update once and in order");
     "skips only a million numbers", "a lost member stops soon",

@@ -43,6 +43,8 @@ pub struct ReplicaManager {
     /// Whether it forwards its timestamp table, because two replicas may reach each other only through a
     /// third. A host omits the table while all is well.
     pub relays: bool,
+    /// Whether its gossip names the members that leave. Only [`HeldReplies`](crate::HeldReplies) needs that.
+    pub reports_leaves: bool,
     /// Limits for blocked requests and for messages.
     pub limits: Limits,
     /// Further limits for the gossip of the next step, which the runtime sets from the state of its link.
@@ -126,6 +128,7 @@ impl ReplicaManager {
             batch: 0,
             pulls: true,
             relays: true,
+            reports_leaves: true,
             limits,
             window: None,
             deputies: Vec::new(),
@@ -398,7 +401,9 @@ impl ReplicaManager {
             let Destination::Replica(to) = to else { return false };
             if let Message::Gossip(gossip) = message {
                 gossip.group = Self::group_report(replica, state.epoch_by_peer[to.index()]);
-                gossip.group.leaving = state.leaving(self.id);
+                if self.reports_leaves {
+                    gossip.group.leaving = state.leaving(self.id);
+                }
                 gossip.asks |= gossip.group.record.is_some();
                 return false;
             }

@@ -281,7 +281,7 @@ pub const RECOVER: Model = Model {
     purpose: "one of two members continues alone, while a session uses both",
     changes: Changes::of(&[Recover(1).at(1)]),
     trials: Trials::OfSteps,
-    expected_size: (5_956, 27),
+    expected_size: (2_381, 25),
     ..REMOVE
 };
 
@@ -292,7 +292,7 @@ pub const HAND_OVER: Model = Model {
     scripts: &["u"],
     changes: Changes::of(&[HandOver(0).at(0), Renew.at(1)]).with_gossip(&[]),
     trials: Trials::OfSteps,
-    expected_size: (1, 1),
+    expected_size: (948, 19),
     ..DEFAULTS
 };
 
@@ -301,7 +301,7 @@ pub const RECOVER_SPLIT: Model = Model {
     name: "recover-split",
     purpose: "one of three members continues alone, while the others renew their group",
     changes: Changes::of(&[Renew.at(0), Recover(2).at(2)]).with_gossip(&[(0, 2)]),
-    expected_size: (23_529, 21),
+    expected_size: (4_861, 19),
     ..REMOVE_THREE
 };
 
@@ -311,7 +311,7 @@ pub const RECOVER_FORCED: Model = Model {
     purpose: "one of two members continues alone, during withdrawals at both",
     changes: Changes::of(&[Recover(1).at(1)]).with_gossip(&[(0, 1)]),
     trials: Trials::OfSteps,
-    expected_size: (4_095, 22),
+    expected_size: (2_559, 22),
     ..LEAVE_FORCED
 };
 
@@ -325,7 +325,7 @@ pub const RECOVER_AND_JOIN: Model = Model {
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
     trials: Trials::OfSteps,
-    expected_size: (1_193, 25),
+    expected_size: (993, 25),
     ..DEFAULTS
 };
 
@@ -338,6 +338,17 @@ pub const LEAVE_RENEW: Model = Model {
     trials: Trials::OfSteps,
     expected_size: (81, 13),
     ..DEFAULTS
+};
+
+/// The leaving member can get the update after its request, so that it hands over no copy of it.
+pub const LEAVE_HELD: Model = Model {
+    name: "leave-held",
+    purpose: "a reply waits for a second copy while a member leaves",
+    ack_replicas: 2,
+    changes: Changes::of(&[Leave(2).at(2)]).with_gossip(&[(0, 2), (2, 0)]),
+    trials: Trials::OfSteps,
+    expected_size: (1, 1),
+    ..REMOVE_THREE
 };
 
 /// The new replica must not take the entry of the lost member before that is closed.
@@ -376,6 +387,6 @@ pub const RECOVER_AFTER_REMOVE: Model = Model {
     scripts: &[],
     changes: Changes::of(&[Expel(0).at(2), Recover(2).at(2).after(1)]).with_gossip(&[(1, 2)]),
     trials: Trials::OfSteps,
-    expected_size: (293, 19),
+    expected_size: (218, 19),
     ..DEFAULTS
 };

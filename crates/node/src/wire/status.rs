@@ -252,7 +252,7 @@ impl Readiness {
             Self::Full => "full",
             Self::LogFull => "log full",
             Self::Behind => "behind",
-            Self::ReadOnly => "read-only",
+            Self::ReadOnly => "read only",
             Self::Ready => "ready",
         }
     }

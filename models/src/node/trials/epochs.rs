@@ -35,7 +35,7 @@ impl Trial<'_> {
 
     /// Gossip names each leaving member, whose copy then releases no reply, until the next change.
     fn check_copies_of_leaving(&self) -> Outcome {
-        if !self.is_member() {
+        if !self.node.reports_leaves || !self.is_member() {
             return Ok(());
         }
         let replica = &self.after.replica;
