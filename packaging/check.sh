@@ -63,7 +63,7 @@ chinwag keygen "$work/ring"
 export CHINWAG_KEYS=$work/ring
 start() {
   env HOSTNAME=chinwag-0 CHINWAG_CLUSTER="$work/cluster.toml" CHINWAG_DATA="$work/data" CHINWAG_RING="$work/ring" \
-    CHINWAG_LISTEN="[::]:$port" CHINWAG_HTTP="[::]:$port" ./start.sh 2>>"$work/log" &
+    CHINWAG_LISTEN="[::]:$port" CHINWAG_HTTP="[::]:$port" CHINWAG_ADDRESS="127.0.0.1:$port" ./start.sh "$@" 2>>"$work/log" &
   pid=$!
 }
 healthy() {
@@ -74,6 +74,7 @@ healthy() {
   cat "$work/log" >&2
   exit 1
 }
+start init >/dev/null && wait "$pid"
 start
 healthy
 chinwag update --config "$work/cluster.toml" put door open >/dev/null

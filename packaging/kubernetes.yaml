@@ -1,6 +1,8 @@
 # Three replicas. First create a key ring, and store it as a secret:
 #   chinwag keygen ring && kubectl create secret generic chinwag-ring --from-file=ring
-# Further pods join by themselves, and so does a pod whose volume was deleted. `replicas` in cluster.toml never changes.
+# Apply this file, and then create the cluster, once:
+#   kubectl exec chinwag-0 -- /usr/libexec/chinwag/start.sh init && kubectl delete pod chinwag-0
+# The other pods join by themselves, and so does a pod whose volume was deleted. `replicas` in cluster.toml never changes.
 # Before you scale down, let the last pod leave: chinwag remove chinwag-4.chinwag:4001
 # The network policy admits only the replicas themselves, and pods of this namespace with
 # the label chinwag/client.
@@ -35,7 +37,7 @@ metadata:
 spec:
   serviceName: chinwag
   replicas: 3
-  # Start all pods at once, because the first one does not become ready without the others.
+  # Start all pods at once, because one with an empty volume needs the others.
   podManagementPolicy: Parallel
   # The directory of a replica that has left must not return with the next pod of its name.
   persistentVolumeClaimRetentionPolicy: { whenScaled: Delete, whenDeleted: Retain }

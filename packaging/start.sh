@@ -1,11 +1,14 @@
 #!/bin/sh
 # Starts the replica of this container. It writes nothing, so a container can restart on a full volume.
+# A replica with an empty volume joins the cluster, in the place of its predecessor at this address. It never creates one:
+#   start.sh init             does that, once and in one container
+#   start.sh restore BACKUP   does so from a backup
 #   CHINWAG_CLUSTER  the configuration of the cluster (default /etc/chinwag/cluster.toml)
 #   CHINWAG_RING     the key ring (default /etc/chinwag-ring/ring). Other users must not be able to read it
 #   CHINWAG_DATA     a directory that outlives the container (default /var/lib/chinwag)
 #   CHINWAG_ID       the place of this replica in `replicas` (default: the number at the end of the host name)
-#   CHINWAG_ADDRESS  the address at which others reach this replica, as HOST:PORT. With it, a replica joins if its number
-#                    is beyond `replicas`, and replaces its predecessor at this address if its volume is empty
+#   CHINWAG_ADDRESS  the address at which others reach this replica, as HOST:PORT
+#   CHINWAG_JOIN     the address of a member, if none of those in `replicas` has one
 #   CHINWAG_LISTEN, CHINWAG_HTTP   the addresses to listen on (default [::]:4001 and [::]:9464, for IPv4 and IPv6)
 set -eu
 cluster=${CHINWAG_CLUSTER:-/etc/chinwag/cluster.toml}
@@ -18,12 +21,7 @@ case $id in
     ;;
 esac
 
-# An empty volume means a first start. If the volume was wiped, the peers notice. The replica then joins in the place of
-# its predecessor, or stops with exit code 5 if it does not know its address.
-set --
-[ -e "$data/identity" ] || set -- --init
-if [ -n "${CHINWAG_ADDRESS:-}" ]; then
-  set -- "$@" --join "$CHINWAG_ADDRESS" --advertise "$CHINWAG_ADDRESS" --replacing "$CHINWAG_ADDRESS"
-fi
-exec chinwag serve --config "$cluster" --keys "${CHINWAG_RING:-/etc/chinwag-ring/ring}" --id "$id" \
-  --data-dir "$data" --listen "${CHINWAG_LISTEN:-[::]:4001}" --http "${CHINWAG_HTTP:-[::]:9464}" "$@"
+[ $# -gt 0 ] || set -- serve --advertise "${CHINWAG_ADDRESS:?give the address of this replica}" \
+  --join "${CHINWAG_JOIN:-$CHINWAG_ADDRESS}" --replacing "$CHINWAG_ADDRESS" \
+  --listen "${CHINWAG_LISTEN:-[::]:4001}" --http "${CHINWAG_HTTP:-[::]:9464}"
+exec chinwag "$@" --config "$cluster" --keys "${CHINWAG_RING:-/etc/chinwag-ring/ring}" --id "$id" --data-dir "$data"

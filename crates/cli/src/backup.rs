@@ -1,4 +1,4 @@
-//! `chinwag backup` and `chinwag restore`.
+//! `chinwag backup`, `chinwag init` and `chinwag restore`.
 
 use crate::{
     CliError, config_with, contents, progress::Bar, read_config, services, status, terminal,
@@ -63,7 +63,14 @@ pub struct BackupArgs {
 pub struct RestoreArgs {
     /// A backup, or a copy of a data directory.
     backup: PathBuf,
-    /// The configuration of the replica that gets the data. The replicas of further files join it when they
+    #[command(flatten)]
+    member: FirstMemberArgs,
+}
+
+/// Options of `chinwag init` and `chinwag restore`.
+#[derive(Args)]
+pub struct FirstMemberArgs {
+    /// The configuration of the first member. The replicas of further files join it when they
     /// start. Each data directory must be empty or missing.
     #[arg(long, env = "CHINWAG_CONFIG", value_name = "FILE", num_args = 1.., required = true)]
     config: Vec<PathBuf>,
@@ -167,9 +174,19 @@ fn to_cli_error(error: &BackupError) -> CliError {
     CliError::new(code, error)
 }
 
-/// Makes the data directory of the only member of a new timeline, and of replicas that join it. If anything
-/// is wrong with one of them, none is made.
+/// Creates an empty cluster.
+pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
+    create(args, None)
+}
+
+/// Creates a cluster from a backup.
 pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
+    create(&args.member, Some(&args.backup))
+}
+
+/// Makes the data directory of the only member of a cluster, and of replicas that join it. If anything is
+/// wrong with one of them, none is made.
+fn create(args: &FirstMemberArgs, backup: Option<&Path>) -> Result<(), CliError> {
     let (path, others) = args.config.split_first().expect("one file is required");
     let mut config = config_with(path, args.keys.as_ref())?;
     if let Some(data_dir) = &args.data_dir {
@@ -185,39 +202,45 @@ pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let others: Vec<_> = others.collect::<Result<_, _>>()?;
     let service = services::select_for(&config, path)?.table;
     let bar = Bar::new();
-    let backup = read(service, &args.backup, &bar)?;
-    backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
-    backup.replica(service).map_err(|error| to_cli_error(&error))?;
+    let backup = backup.map(|path| read(service, path, &bar)).transpose()?;
+    if let Some(backup) = &backup {
+        backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
+        backup.replica(service).map_err(|error| to_cli_error(&error))?;
+    }
     check_stopped(&config)?;
 
     // The file of a member that has joined has no number.
     let id =
         ReplicaId(if usize::from(replica.id) < config.replicas.len() { replica.id } else { 0 });
     let address = replica.address(&config).expect("a checked configuration has it");
-    bar.begin(format!("restoring {id:?}"), backup.bytes());
-    files::restore(service, &backup, &config.identity(service, id), &replica.data_dir, address)
-        .map_err(|error| to_cli_error(&error))?;
-    bar.clear();
+    let identity = config.identity(service, id);
+    if let Some(backup) = &backup {
+        bar.begin(format!("restoring {id:?}"), backup.bytes());
+        files::restore(service, backup, &identity, &replica.data_dir, address)
+            .map_err(|error| to_cli_error(&error))?;
+        bar.clear();
+    } else {
+        files::create(service, &identity, &replica.data_dir, address).map_err(CliError::usage)?;
+    }
     for other in &others {
         join_at_next_start(&other.data_dir, &[address.into()]).map_err(CliError::usage)?;
     }
+    let header = backup.map(|backup| backup.header);
     let directory = replica.data_dir.display().to_string();
     if args.json {
         println!(
             "{}",
-            json!({ "replica": id.0, "data_dir": directory, "address": address, "backup": backup.header })
+            json!({ "replica": id.0, "data_dir": directory, "address": address, "backup": header })
         );
         return Ok(());
     }
-    println!(
-        "{directory}: the only member of cluster {:?}, with {:?}",
-        config.cluster, backup.header.holds
-    );
+    let data = header.map_or("no data".into(), |header| format!("{:?}", header.holds));
+    println!("{directory}: the only member of cluster {:?}, with {data}", config.cluster);
     for other in &others {
         println!("{}: joins when it starts", other.data_dir.display());
     }
     println!(
-        "Start without --init. Do not restore further replicas: start them with --join {address}"
+        "Start without --init. Do not repeat this for further replicas: start them with --join {address}"
     );
     Ok(())
 }
@@ -233,13 +256,13 @@ fn empty_member(path: &Path, config: &Config) -> Result<ReplicaConfig, CliError>
     Ok(replica)
 }
 
-/// Refuses a restore while a member answers, because the new timeline would end it.
+/// Refuses while a member answers, because a restore would end it, and an empty cluster would hide it.
 fn check_stopped(config: &Config) -> Result<(), CliError> {
     let Ok(survey) = terminal::survey(config, Duration::from_secs(1)) else { return Ok(()) };
     let Some(name) = survey.answering().first().copied() else { return Ok(()) };
     let address = survey.address_of(name);
     Err(CliError::usage(format!(
-        "nothing is restored, because {name} still runs at {address}. To keep its data, start this replica \
+        "nothing is created, because {name} still runs at {address}. To keep its data, start this replica \
          with --join {address}, and with --replacing NAME if it was a member. Without a majority, run \
          `chinwag recover` first. To give these data up, stop all members"
     )))

@@ -80,7 +80,9 @@ commands! {
     /// Back up a running replica.
     #[command(after_help = backup::ABOUT)]
     Backup(backup::BackupArgs) => backup::backup;
-    /// Create the data directories of a new cluster from a backup.
+    /// Create an empty cluster of one member, which others then join.
+    Init(backup::FirstMemberArgs) => backup::init;
+    /// Create a cluster of one member from a backup.
     #[command(after_help = backup::STEPS)]
     Restore(backup::RestoreArgs) => backup::restore;
     /// Check a data directory or a backup for damage.

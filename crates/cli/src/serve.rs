@@ -50,7 +50,7 @@ pub struct ReplicaArgs {
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// Create the data directory. Only for the first start of a founding member.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "join")]
     init: bool,
     /// The number of this replica, instead of `id` in the file.
     #[arg(long, value_name = "NUMBER")]

@@ -347,7 +347,7 @@ pub const LEAVE_HELD: Model = Model {
     ack_replicas: 2,
     changes: Changes::of(&[Leave(2).at(2)]).with_gossip(&[(0, 2), (2, 0)]),
     trials: Trials::OfSteps,
-    expected_size: (1, 1),
+    expected_size: (2_867, 20),
     ..REMOVE_THREE
 };
 

@@ -7,8 +7,12 @@ use chinwag_node::config::Config;
 use chinwag_services::Store;
 use std::{env, fs, path::Path, process::Command};
 
-/// Starts the pod with this number. Its volume is a directory.
 fn pod(cluster: &Cluster, number: u16, address: &str) -> Process {
+    spawn(&mut script(cluster, number, address))
+}
+
+/// Returns the start script in the pod with this number. Its volume is a directory.
+fn script(cluster: &Cluster, number: u16, address: &str) -> Command {
     let volume = cluster.file(&format!("volume{number}"));
     fs::create_dir_all(&volume).unwrap();
     let path = format!("{}:{}", cluster.file("bin").display(), env::var("PATH").unwrap());
@@ -25,11 +29,11 @@ fn pod(cluster: &Cluster, number: u16, address: &str) -> Process {
         .env("CHINWAG_ADDRESS", address)
         .env("CHINWAG_LISTEN", address)
         .env("CHINWAG_HTTP", address);
-    spawn(&mut start)
+    start
 }
 
 #[test]
-fn stateful_set_grows_replaces_a_volume_and_shrinks() {
+fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
     let cluster = Cluster::of::<Store>(3).with_keys();
     cluster.configure(|_| {});
     fs::write(
@@ -40,29 +44,57 @@ fn stateful_set_grows_replaces_a_volume_and_shrinks() {
     fs::create_dir(cluster.file("bin")).unwrap();
     std::os::unix::fs::symlink(fs::canonicalize(program()).unwrap(), cluster.file("bin/chinwag"))
         .unwrap();
-    let founders = &cluster.config.replicas;
-    let mut pods: Vec<_> =
-        (0..).zip(founders).map(|(number, at)| pod(&cluster, number, at)).collect();
+    let listed = &cluster.config.replicas;
+    text(&script(&cluster, 0, &listed[0]).arg("init").output().unwrap());
+    let mut pods = Vec::new();
+    for (number, at) in (0..).zip(listed) {
+        pods.push(pod(&cluster, number, at));
+        wait_for_members(&cluster, at, &["rm0", "rm1.1", "rm2.1"][..pods.len()]);
+    }
     text(&run(&cluster, &["update", "--session", "ann", "put", "door", "open"]));
     let get =
         |at| text(&run(&cluster, &["query", "--session", "ann", "--replica", at, "get", "door"]));
 
     let fourth = free_address();
     pods.push(pod(&cluster, 3, &fourth));
-    wait_for_members(&cluster, &fourth, &["rm0", "rm1", "rm2", "rm3"]);
+    wait_for_members(&cluster, &fourth, &["rm0", "rm1.1", "rm2.1", "rm3"]);
     assert_eq!(get("3"), "open");
 
     drop(pods.remove(0));
     fs::remove_dir_all(cluster.file("volume0")).unwrap();
-    pods.insert(0, pod(&cluster, 0, &founders[0]));
-    wait_for_members(&cluster, &founders[0], &["rm0.1", "rm1", "rm2", "rm3"]);
+    pods.insert(0, pod(&cluster, 0, &listed[0]));
+    wait_for_members(&cluster, &listed[0], &["rm0.1", "rm1.1", "rm2.1", "rm3"]);
     assert_eq!(get("0"), "open");
 
     text(&run(&cluster, &["remove", &fourth]));
     assert!(pods.pop().unwrap().wait().success());
     // The container restarts until the StatefulSet is scaled down, and must not join again.
     assert!(pod(&cluster, 3, &fourth).wait().success());
-    drop(pods.remove(0));
-    let _restarted = pod(&cluster, 0, &founders[0]);
-    wait_for_members(&cluster, &founders[0], &["rm0.1", "rm1", "rm2"]);
+    let lose_volumes = |pods: &mut Vec<Process>, count: u16| {
+        pods.drain(..usize::from(count));
+        for number in 0..count {
+            fs::remove_dir_all(cluster.file(&format!("volume{number}"))).unwrap();
+        }
+        for number in 0..count {
+            pods.insert(number.into(), pod(&cluster, number, &listed[usize::from(number)]));
+        }
+    };
+    lose_volumes(&mut pods, 2);
+    text(&run(&cluster, &["recover", "--yes"]));
+    wait_for_members(&cluster, &listed[2], &["rm0.2", "rm1.2", "rm2.1"]);
+    assert_eq!(get("0"), "open");
+
+    text(&run(&cluster, &["backup", "night"]));
+    lose_volumes(&mut pods, 3);
+    text(
+        &script(&cluster, 2, &listed[2])
+            .arg("restore")
+            .arg(cluster.file("night"))
+            .output()
+            .unwrap(),
+    );
+    drop(pods.pop());
+    pods.push(pod(&cluster, 2, &listed[2]));
+    wait_for_members(&cluster, &listed[2], &["rm0.3", "rm1.3", "rm2.1"]);
+    assert_eq!(get("0"), "open");
 }

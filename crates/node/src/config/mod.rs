@@ -101,10 +101,6 @@ pub struct ReplicaConfig {
     pub follow: Option<String>,
     /// Makes this process a new member: the address of any present one. If that does not answer, the
     /// addresses in `replicas` are tried too. After the join, the setting has no effect.
-    ///
-    /// A replica that also has the `id` of a founding member, and creates its directory, first tries to be
-    /// that member. It joins only if the cluster has already begun without this directory. This needs several
-    /// founders.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
     /// The name or the address of a lost member, which is removed before the join. Updates that only that
@@ -398,7 +394,7 @@ impl Config {
             ));
         }
         self.replicas = shared.replicas;
-        self.value_bytes_max = shared.value_bytes_max;
+        self.value_bytes_max = self.value_bytes_max.or(shared.value_bytes_max);
         self.joining_ack_replicas = self.joining_ack_replicas.or(shared.joining_ack_replicas);
         self.joining_retention = self.joining_retention.or(shared.joining_retention);
         self.group = shared.group;

@@ -39,7 +39,7 @@ pub enum HostError {
     /// its next start.
     #[error("this replica must join its cluster as a new member. Start it again")]
     MustJoin {
-        /// The addresses of the present members, if the replica knows them.
+        /// The addresses of the present members.
         members: Vec<String>,
     },
     /// The address of a new replica belongs to a member.

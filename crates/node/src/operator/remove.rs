@@ -44,7 +44,7 @@ impl Remove {
         match (self.lost, survey.answer_of(name)) {
             (false, Some(_)) if !others.is_empty() && others.iter().all(is_outvoted) => {
                 Err(refused(&format!(
-                    "only members with an outvoted value would remain. Run `chinwag repair {} --from {name}` first",
+                    "only outvoted members would remain. Run `chinwag repair {} --from {name}` first",
                     others[0]
                 )))
             }

@@ -77,7 +77,7 @@ impl Survey {
         let warning = |(address, _): &(String, _)| {
             format!(
                 "The reader at {address} has updates that no answering member has, and will drop them. To \
-                 keep a copy, run `chinwag backup --replica NUMBER` first, with its number in `chinwag status`."
+                 keep a copy, run `chinwag backup --replica NUMBER` first."
             )
         };
         ahead.map(warning).collect()

@@ -400,6 +400,7 @@ impl Session {
             fingerprint: self.setup.codec.types,
         };
         let mut poll = Poll { id, types, ts: self.seen().clone(), answer: None, proof: 0, query };
+        let mut resumed = None;
         if let Since::Position(position) = since {
             let opened = position.open(self.setup.codec);
             let (place, proof) = opened.map_err(SubscribeError::Token)?;
@@ -408,11 +409,11 @@ impl Session {
             if secret.is_some() && !place.is_issued_with(secret, proof) {
                 return Err(SubscribeError::Token(SessionError::NotIssued));
             }
-            // Only the token in the position names its timeline.
-            self.merge_token(position.session()).map_err(SubscribeError::Token)?;
+            resumed =
+                position.session().claims(self.setup.codec).map_err(SubscribeError::Token)?.pop();
             poll = Poll { ts: place.ts, answer: Some(place.answer), proof, ..poll };
         }
-        self.subscription.start(poll);
+        self.subscription.start(poll, resumed);
         Ok(())
     }
 
@@ -634,7 +635,7 @@ impl Session {
                 dispatcher.on_declined(&mut cx, sender, id, ts, reason);
             }
             Packet::AnswerTooLarge { id, bytes } => dispatcher.on_oversized_reply(id, bytes),
-            Packet::PollReply { id, result } => subscription.on_reply(sender, id, result),
+            Packet::PollReply { id, result } => subscription.on_reply(sender, timeline, id, result),
             Packet::Status(round, status) => self.on_status(now, sender, round, status),
             // All other packets are for replicas or for tools.
             _ => {}
@@ -704,7 +705,7 @@ impl Session {
             .advance(&mut cx, |cx, token| requests.merge_token(cx.setup, cx.trust, token));
         if let Some((address, poll)) = poll {
             let codec = self.trust.request_codec(self.setup.codec, self.seen());
-            self.send(codec, address, &Packet::Poll(poll));
+            self.send(self.subscription.poll_codec(codec), address, &Packet::Poll(poll));
         }
         for (address, round) in self.replicas.take_status_requests(now) {
             self.trust.on_question();

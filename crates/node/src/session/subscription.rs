@@ -4,12 +4,13 @@
 use crate::{
     protocol::ErasedService,
     session::{ClientError, Completion, Contact, Context, OperationId, Output, Replicas, Route},
+    wire::{Claim, Codec},
     wire::{
         Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll, PollError,
         PollResult, SessionError, SessionToken,
     },
 };
-use chinwag_proto::{Refusal, RequestId, encoding};
+use chinwag_proto::{Refusal, RequestId, Timeline, encoding};
 use std::{
     collections::{BTreeSet, VecDeque},
     net::SocketAddr,
@@ -37,12 +38,15 @@ struct State {
     /// The request for the next notification. Its identifier changes with its position, so that only one
     /// reply for each position counts.
     poll: Poll,
+    /// The claim in the position from which the subscription resumes, until its first notification. The session
+    /// does not merge it before that, because a false position must end only the subscription.
+    resumed: Option<Claim>,
     /// The replica that got the poll last, if any has an address, and the deadline for its reply.
     sent: Option<(Option<Contact>, Duration)>,
     /// Whether the poll waits for the first status, which shows the nearest replica.
     is_held: bool,
     /// The encoded reply, until an operation waits for it.
-    reply: Option<(Contact, Vec<u8>)>,
+    reply: Option<(Contact, Timeline, Vec<u8>)>,
     /// The number of polls without a notification since the last notification or error.
     failures: u32,
     refusal: Option<Refusal>,
@@ -54,13 +58,14 @@ struct State {
 
 impl Subscription {
     /// Replaces the subscription by one that begins with this poll. The poll gets a new number.
-    pub fn start(&mut self, mut poll: Poll) {
+    pub fn start(&mut self, mut poll: Poll, resumed: Option<Claim>) {
         self.polls += 1;
         poll.id.serial.number = self.polls;
         let reported = poll.ts.weight();
         self.notifications.clear();
         self.state = Some(State {
             poll,
+            resumed,
             sent: None,
             is_held: false,
             reply: None,
@@ -78,6 +83,18 @@ impl Subscription {
 
     pub fn is_active(&self) -> bool {
         self.state.is_some()
+    }
+
+    /// Returns the encoding of the poll, which names the cluster and the timeline of its position.
+    pub fn poll_codec(&self, of_session: Codec) -> Codec {
+        match self.state.as_ref().and_then(|state| state.resumed.as_ref()) {
+            Some(claim) => Codec {
+                identity: of_session.identity.or(Some(claim.identity())),
+                timeline: claim.timeline(),
+                ..of_session
+            },
+            None => of_session,
+        }
     }
 
     pub fn waiter_count(&self) -> usize {
@@ -111,9 +128,15 @@ impl Subscription {
         Some(state.sent.map_or(Duration::ZERO, |(_, deadline)| deadline))
     }
 
-    pub fn on_reply(&mut self, replica: Contact, id: RequestId, reply: Vec<u8>) {
+    pub fn on_reply(
+        &mut self,
+        replica: Contact,
+        timeline: Timeline,
+        id: RequestId,
+        reply: Vec<u8>,
+    ) {
         if let Some(state) = self.state.as_mut().filter(|state| state.poll.id == id) {
-            state.reply = Some((replica, reply));
+            state.reply = Some((replica, timeline, reply));
         }
     }
 
@@ -158,7 +181,7 @@ impl Subscription {
         merge_token: impl FnOnce(&mut Context<'_>, &SessionToken) -> Result<(), SessionError>,
     ) -> Result<(), ClientError> {
         let Some(state) = &mut self.state else { return Ok(()) };
-        let Some((replica, bytes)) = state.reply.take() else { return Ok(()) };
+        let Some((replica, timeline, bytes)) = state.reply.take() else { return Ok(()) };
         let Ok((result, rest)) = postcard::take_from_bytes::<PollResult>(&bytes) else {
             return Ok(());
         };
@@ -171,7 +194,10 @@ impl Subscription {
                 return Err(ClientError::AnswerTooLarge { bytes });
             }
             PollResult::Failed(PollError::Refused(reason)) => {
-                if reason.ends_session()
+                // Another replica can have the timeline of the position.
+                let is_outdated =
+                    state.resumed.as_ref().is_some_and(|claim| timeline < claim.timeline());
+                if reason.ends_session() && !is_outdated
                     || matches!(reason, Refusal::Encoding | Refusal::ServiceFailed)
                 {
                     return Err(ClientError::Refused(reason));
@@ -191,6 +217,7 @@ impl Subscription {
         state.poll.ts = place.ts;
         state.poll.answer = Some(place.answer);
         state.poll.proof = proof;
+        state.resumed = None;
         state.sent = None;
         state.failures = 0;
         state.refusal = None;

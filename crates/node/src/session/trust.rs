@@ -228,7 +228,7 @@ impl Trust {
         other: &Timestamp,
     ) -> Verdict {
         let Losses { timelines, gaps, known } = &self.losses;
-        // No member makes so many updates in isolation, so a lost number is this far below the end of its gap.
+        // No member makes so many updates in isolation, so a lost number is far below the end of its gap.
         let is_far_below = |low: u64, high: u64| high.saturating_sub(low) >= GAP_NUMBERS / 2;
         let entries = ts.counts().zip(other.counts()).enumerate();
         let mut hidden =

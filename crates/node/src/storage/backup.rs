@@ -4,7 +4,7 @@
 //! stream of `stream.rs`.
 
 use crate::{
-    protocol::{Replica, ServiceTable},
+    protocol::{Change, Replica, ServiceTable, empty_replica},
     storage::{
         Checkpoint, Disk, FileStorage, Identity, Progress, ReadAt, Saved, Storage, StorageError,
         StreamReader,
@@ -17,7 +17,9 @@ use crate::{
     },
     wire::{Schema, StateError},
 };
-use chinwag_proto::{ReplicaId, ReplicaManager, Rows, Timeline, Timestamp};
+use chinwag_proto::{
+    Group, MemberState, ReplicaId, ReplicaManager, Rows, Timeline, Timestamp, rules::STANDARD,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     any::Any,
@@ -333,6 +335,32 @@ impl Backup {
         let expected = name.to_owned();
         if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
     }
+}
+
+/// Makes the storage of the only member of a new, empty cluster. The arguments are those of
+/// [`Backup::restore_on`].
+pub fn create_on<D: Disk>(
+    service: &'static ServiceTable,
+    disk: D,
+    identity: &Identity,
+    number: u64,
+    address: &str,
+) -> Result<D, StorageError> {
+    FileStorage::restore_on(disk, identity, number, |storage| {
+        let mut group = Group { epoch: 1, changes: 1, ..Group::founding(identity.membership, &[]) };
+        for member in &mut group.entries {
+            member.state = MemberState::Free;
+        }
+        let me = &mut group.entries[identity.replica.index()];
+        me.state = MemberState::Active;
+        me.address = address.into();
+        me.directory = storage.number();
+        service.scope(|| {
+            let mut replica = empty_replica(service, group.entries.len());
+            replica.commit(&STANDARD, &Change::Enter { group: Arc::new(group), is_member: true });
+            write_rows(storage, &mut replica)
+        })
+    })
 }
 
 /// Writes a checkpoint of a replica, and frees the memory of its changes.

@@ -23,7 +23,7 @@ pub mod snapshot;
 mod stream;
 
 pub use background::{Background, catch_read_failure};
-pub use backup::{Backup, BackupError, BackupHeader, BackupWriter, StoredReplica};
+pub use backup::{Backup, BackupError, BackupHeader, BackupWriter, StoredReplica, create_on};
 pub use checkpoint::{Checkpoint, RowSink, verify_tables};
 pub use disk::Disk;
 pub use durability::{Durability, DurabilityConfig};

@@ -4,7 +4,8 @@ use crate::files::{DirectoryDisk, directory::random_number, inspect, is_empty};
 use chinwag_node::{
     protocol::ServiceTable,
     storage::{
-        Backup, BackupError, BackupHeader, Identity, Progress, TABLES, journal_name, no_progress,
+        Backup, BackupError, BackupHeader, Identity, Progress, StorageError, TABLES, create_on,
+        journal_name, no_progress,
     },
 };
 use chinwag_proto::Timeline;
@@ -64,6 +65,18 @@ pub fn restore(
     backup
         .restore_on(service, disk, identity, random_number(directory)?, address, timeline)
         .map(drop)
+}
+
+/// Makes the data directory of the only member of a new, empty cluster, as [`restore`] does from a backup.
+pub fn create(
+    service: &'static ServiceTable,
+    identity: &Identity,
+    directory: &Path,
+    address: &str,
+) -> Result<(), StorageError> {
+    is_empty(directory)?;
+    let disk = DirectoryDisk::open(directory, true)?;
+    create_on(service, disk, identity, random_number(directory)?, address).map(drop)
 }
 
 /// Returns the identity for a timeline that begins now. Errors: the system has no random numbers.

@@ -14,7 +14,7 @@ use chinwag_node::{
         conversion::{demote_in, promote_in},
         replica_manager,
     },
-    protocol::{Replica, ServiceTable},
+    protocol::ServiceTable,
 };
 use chinwag_proto::{MemberName, ReplicaId};
 use std::{
@@ -69,15 +69,12 @@ pub(super) fn join(
         // that one is gone anyway.
         replica.join = members.first().cloned();
         replica.replacing.take_if(|lost| Some(&*lost) != replica.advertise.as_ref());
-        start.init = false;
     }
     config.replica = Some(replica.clone());
     let found = files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
-    // A sole founder has no peers that would refuse it, so it would begin a second cluster.
-    let founders = config.replicas.len();
-    start.init &= found.is_none() && usize::from(replica.id) < founders && founders > 1;
+    // A replica that joins never creates a cluster.
+    start.init = false;
     let id = match found.map(|found| found.replica) {
-        None if start.init => ReplicaId(replica.id),
         None | Some(ReplicaId::READER) => {
             let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
             serve_as_reader(service, &mut config, members, start)?.ok_or_else(stopped)?.id
@@ -97,22 +94,7 @@ pub(super) fn join(
     Ok(Config { replica: Some(replica), group: None, ..config })
 }
 
-/// Returns whether a replica that has stopped with this error can join instead: it has tried to be a founding
-/// member, but its peers have known another data directory, and its own holds nothing.
-pub(super) fn can_join_instead(config: &Config, replica: &Replica, error: &HostError) -> bool {
-    let is_refused = matches!(
-        error,
-        HostError::OtherDirectory { accepted: false, .. }
-            | HostError::Removed { .. }
-            | HostError::StateLost { .. }
-            | HostError::VotesLost { .. }
-    );
-    let is_empty = replica.replica_ts().weight() == 0 && replica.epoch() == 0;
-    is_refused && is_empty && config.replica.as_ref().is_some_and(|own| own.join.is_some())
-}
-
-/// Turns the directory of a member into that of a reader which joins these members, or else those of the
-/// settings.
+/// Turns the directory of a member into that of a reader which joins these members.
 pub(super) fn prepare_join(
     service: &'static ServiceTable,
     config: &Config,
@@ -139,7 +121,8 @@ fn serve_as_reader(
     members.retain(|member| Some(member.as_str()) != replica.advertised());
     if members.is_empty() {
         return Err(invalid(
-            "replica.join: this is the replica's own address; name a member".into(),
+            "replica.join: this is the replica's own address; name a member, or run `chinwag init`"
+                .into(),
         ));
     }
     let Some((member, settings)) =

@@ -217,16 +217,7 @@ impl ErasedServer {
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
         let served = serve(&mut host, &mut transport, &clock, &peers, &stop);
         has_ended.store(true, Ordering::Relaxed);
-        let must_join = match &served {
-            Err(ServerError::Host(HostError::MustJoin { members })) => Some(members.clone()),
-            Err(ServerError::Host(error))
-                if joining::can_join_instead(&config, &host.state().replica, error) =>
-            {
-                Some(Vec::new())
-            }
-            _ => None,
-        };
-        if let Some(members) = must_join {
+        if let Err(ServerError::Host(HostError::MustJoin { members })) = served {
             let service = host.service();
             drop(host);
             joining::prepare_join(service, &config, &members)?;

@@ -84,7 +84,9 @@ pub fn fetch_config_until(
             return Err(error);
         }
         if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
-            warn!("waits for {address}: {error}");
+            warn!(
+                "waits for {address}: {error}. Without any member, run `chinwag init` or `chinwag restore`"
+            );
         }
         thread::sleep(FETCH_TIMEOUT.saturating_sub(began.elapsed()));
     }

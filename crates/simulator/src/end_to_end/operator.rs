@@ -324,8 +324,7 @@ fn run(world: &mut EndToEnd, command: Remedy, name: MemberName) -> Result<(), Co
         let oracle = &mut console.world.oracle;
         oracle.expect(command == Remedy::Recover || !after.members().contains(&name), TRUE_SUCCESS);
         if before.members().any(is_removed) {
-            oracle
-                .expect(oracle.members.is_majority_after(&after.group, before.epoch), TRUE_SUCCESS);
+            oracle.expect(oracle.members.is_majority_after(&after.group, &before), TRUE_SUCCESS);
         }
         Ok(())
     })
@@ -452,7 +451,7 @@ fn change_value(world: &mut EndToEnd, id: ReplicaId) -> bool {
         return false;
     };
     node.disk = Some(disk);
-    world.oracle.members.on_wrong_value();
+    world.oracle.members.on_wrong_value((id, node.directory));
     true
 }
 
@@ -476,7 +475,7 @@ fn repair(
     let group = &world.cluster.group;
     let wrong_now = world.oracle.members.with_wrong_value(group);
     // A returning member can have taken a wrong copy before the comparison.
-    wrong.extend(wrong_now.iter().filter(|other| **other != name));
+    wrong.extend(wrong_now.iter().filter(|other| **other != name || !is_replaced));
     if facts(world) == before && 2 * wrong.len() <= group.members().count() {
         let is_right = !wrong_now.contains(&name);
         world.oracle.expect(is_right, "`repair` leaves a wrong value only if a majority has it");

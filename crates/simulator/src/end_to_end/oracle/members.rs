@@ -64,6 +64,7 @@ struct History {
 
 #[derive(Clone, PartialEq)]
 struct Stored {
+    timeline: Timeline,
     epoch: u64,
     replica_ts: Timestamp,
     value_ts: Timestamp,
@@ -102,6 +103,7 @@ impl Members {
         let replica = node.replica().expect("a running host has the disk");
         let before = self.stored.get(&(id, node.directory)).cloned();
         let mut now = Stored {
+            timeline: replica.timeline(),
             epoch: replica.epoch(),
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),
@@ -186,7 +188,18 @@ impl Members {
         if self.wrong_values == 0 {
             return Err(format!("no audit raises a false alarm: {divergence:?}"));
         }
-        if is_wrong && divergence.is_outvoted && self.outvoted_at.is_none() {
+        // All wrong values of a run are equal, so a second one without a verdict could be the source.
+        let has_verdict = |name: &MemberName| {
+            let node = &cluster.nodes[machine_of(&cluster.group.entries[name.id.index()]).index()];
+            node.replica().is_some_and(|own| !own.history.outvoted_by.is_empty())
+        };
+        let mut others = self.with_wrong_value(&cluster.group);
+        others.retain(|other| Some(*other) != cluster.nodes[id.index()].name);
+        if is_wrong
+            && divergence.is_outvoted
+            && self.outvoted_at.is_none()
+            && others.iter().all(has_verdict)
+        {
             self.outvoted_at = cluster.nodes.iter().map(|node| node.directory).max();
             cluster.log(|| format!("machine {} is outvoted", id.0));
             cluster.counts.add(Feature::Outvoted);
@@ -290,7 +303,8 @@ impl Members {
         }
     }
 
-    pub fn on_wrong_value(&mut self) {
+    pub fn on_wrong_value(&mut self, directory: Directory) {
+        self.stored.entry(directory).and_modify(|stored| stored.is_wrong = true);
         self.wrong_values += 1;
         self.outvoted_at = None;
     }
@@ -310,9 +324,11 @@ impl Members {
         self.select(group, |stored| stored.is_wrong)
     }
 
-    /// Returns whether most members of a group have stored a later epoch than this one.
-    pub fn is_majority_after(&self, group: &Group, epoch: u64) -> bool {
-        2 * self.select(group, |stored| stored.epoch > epoch).len() > group.members().count()
+    /// Returns whether most members of a group have stored a later group than `before`.
+    pub fn is_majority_after(&self, group: &Group, before: &Group) -> bool {
+        let is_later =
+            |stored: &Stored| (stored.timeline, stored.epoch) > (before.timeline(), before.epoch);
+        2 * self.select(group, is_later).len() > group.members().count()
     }
 
     fn select(&self, group: &Group, holds: impl Fn(&Stored) -> bool) -> Vec<MemberName> {
