@@ -14,7 +14,7 @@ use chinwag_proto::ReplicaId;
 use chinwag_runtime::{
     client::QuicConnection,
     files::{self, BackupFile, is_empty},
-    server::joining::join_at_next_start,
+    server::joining::Invitation,
 };
 use clap::Args;
 use serde_json::json;
@@ -223,7 +223,8 @@ fn create(args: &FirstMemberArgs, backup: Option<&Path>) -> Result<(), CliError>
         files::create(service, &identity, &replica.data_dir, address).map_err(CliError::usage)?;
     }
     for other in &others {
-        join_at_next_start(&other.data_dir, &[address.into()]).map_err(CliError::usage)?;
+        let invitation = Invitation { members: vec![address.into()], ..Invitation::default() };
+        invitation.store(&other.data_dir).map_err(CliError::usage)?;
     }
     let header = backup.map(|backup| backup.header);
     let directory = replica.data_dir.display().to_string();

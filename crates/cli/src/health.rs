@@ -4,10 +4,12 @@ use crate::{
     CliError, comparison, config_with,
     output::rename_program,
     status::{self, StatusArgs},
+    terminal::Terminal,
 };
 use chinwag_node::{
     config::Config,
     host::{Verdict, lagging_replicas},
+    operator::Survey,
     session::KnownReplica,
     transport::CongestionControl,
     wire::{LinkError, LostPeer, PanicReport, Readiness, Status},
@@ -75,6 +77,8 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
     problems.extend(quorum_problem(&known, &statuses).map(|problem| (None, problem)));
+    let second_clusters = Survey::find_second_clusters(&mut Terminal::open(args, false)?);
+    problems.extend(second_clusters.into_iter().map(|problem| (None, problem)));
     problems.extend(mismatch(&statuses).map(|problem| (None, problem)));
     problems
         .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));

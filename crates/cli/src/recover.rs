@@ -44,6 +44,8 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
             "{}",
             json!({ "removed": texts(&lost), "epoch": survey.group.epoch, "members": members })
         );
+    } else if lost.is_empty() {
+        println!("Nothing is left to recover, because all members answer: {}", members.join(", "));
     } else {
         println!("The cluster is recovered. The members are {}", members.join(", "));
     }

@@ -8,6 +8,7 @@ use chinwag_node::{
     storage::StorageError,
     wire::StateError,
 };
+use chinwag_proto::Timeline;
 use chinwag_runtime::{
     server::{ErasedServer, ServerError, ServerOptions},
     settings,
@@ -151,10 +152,13 @@ impl ReplicaArgs {
                     .unwrap_or(stored),
             )),
             Some(stored) => Ok(Some(stored)),
-            None => {
-                settings::fetch_config_until(slice::from_ref(address), self.keys.as_deref(), stop)
-                    .map(|found| found.map(|(_, config)| config))
-            }
+            None => settings::fetch_config_until(
+                slice::from_ref(address),
+                Timeline::FIRST,
+                self.keys.as_deref(),
+                stop,
+            )
+            .map(|found| found.map(|(_, config)| config)),
         });
         let config = found.map_err(|error| to_cli_error(&place, error.into()))?;
         Ok(config.map(|config| (place, config)))

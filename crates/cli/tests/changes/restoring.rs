@@ -248,6 +248,35 @@ fn second_restore_refuses_sessions_of_the_first() {
 }
 
 #[test]
+fn old_member_ends_and_second_restore_is_reported() {
+    let mut cluster = Cluster::start::<Counter>(3, 0);
+    text(&run(&cluster, &["update", "--config", "rm0.toml", "add", "7"]));
+    cluster.wait_until_all_agree::<Counter>();
+    text(&run(&cluster, &["backup", "monday", "--config", "rm0.toml"]));
+    for id in cluster.ids() {
+        cluster.kill(id);
+    }
+
+    // The restored replicas have fewer addresses in their files, and each gets a timeline of its own.
+    for id in [0, 1] {
+        fs::remove_dir_all(data_dir(&cluster, id)).unwrap();
+        let mut config = Config::read(cluster.path(id)).unwrap();
+        config.replicas.pop();
+        fs::write(cluster.path(id), toml_of(&config)).unwrap();
+        text(&run(&cluster, &["restore", "monday", "--config", &format!("rm{id}.toml")]));
+    }
+    for id in cluster.ids() {
+        cluster.run(id, false);
+    }
+
+    assert_eq!(cluster.exit(2).code(), Some(5));
+    wait_until("doctor reports both", || {
+        let (code, report) = said(&run(&cluster, &["doctor", "--config", "rm0.toml"]));
+        code == Some(1) && report.contains("another cluster or timeline")
+    });
+}
+
+#[test]
 fn copy_of_a_live_directory_seeds_a_different_cluster() {
     let cluster = Cluster::start::<Counter>(3, 0);
     text(&run(&cluster, &["update", "--config", "rm0.toml", "--replica", "0", "add", "7"]));

@@ -91,7 +91,7 @@ pub(super) fn end_of_superseded(replica: &Replica, later: &Group, is_empty: bool
         replica.leave().is_some_and(|leave| leave.action == GroupAction::HandOver)
             && later.timelines.keeps(replica.timeline(), replica.replica_ts());
     if has_handed_over || is_empty {
-        HostError::MustJoin { members }
+        HostError::MustJoin { members, timeline: later.timeline() }
     } else {
         HostError::Superseded { address: members.swap_remove(0) }
     }

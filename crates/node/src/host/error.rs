@@ -1,7 +1,7 @@
 //! Why a host stops.
 
 use crate::{storage::StorageError, wire::StateError};
-use chinwag_proto::{MemberName, ReplicaId};
+use chinwag_proto::{MemberName, ReplicaId, Timeline};
 use std::{fmt, net::SocketAddr};
 
 /// Why a host stops. Nothing was sent that is not durable.
@@ -41,6 +41,8 @@ pub enum HostError {
     MustJoin {
         /// The addresses of the present members.
         members: Vec<String>,
+        /// Their timeline.
+        timeline: Timeline,
     },
     /// The address of a new replica belongs to a member.
     #[error(

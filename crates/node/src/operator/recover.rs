@@ -53,12 +53,13 @@ impl Recover {
         let leaves = |own: &Description| matches!(own.leave, Some(GroupAction::Leave { .. }));
         let stays =
             |name: &&MemberName| **name == keeper || !survey.answer_of(**name).is_some_and(leaves);
-        let recovery = Recovery {
+        let mut recovery = Recovery {
             keeper,
             members: survivors.iter().filter(stays).count(),
             survivors,
             old: survey.group.timeline(),
             new: env.new_timeline()?,
+            may_have_begun: false,
         };
         let began = env.now();
         while let Some(step) = recovery.advance(env, &survey)? {
@@ -134,12 +135,14 @@ struct Recovery {
     members: usize,
     old: Timeline,
     new: Timeline,
+    /// Whether the keeper was asked to begin the timeline.
+    may_have_begun: bool,
 }
 
 impl Recovery {
     /// Sends the requests that are due. Returns the unfinished step with its remedy, if there is one.
     fn advance(
-        &self,
+        &mut self,
         env: &mut dyn Environment,
         survey: &Survey,
     ) -> Result<Option<String>, CommandError> {
@@ -150,6 +153,12 @@ impl Recovery {
                 survey.listed()
             );
             return Ok((survey.answering().len() < self.members).then_some(step));
+        }
+        if self.may_have_begun && survey.answer_of(keeper).is_none() {
+            return Ok(Some(format!(
+                "{keeper} does not answer, and may have begun the new timeline. Start it now. If you continue \
+                 without it, never start its data directory again: it would end the other members"
+            )));
         }
         if survey.has_majority() {
             let reason = "a majority has returned during the recovery. See `chinwag members`";
@@ -180,6 +189,7 @@ impl Recovery {
                  each other, or stop {name} to give these up. Then repeat the command"
             )));
         }
+        self.may_have_begun = true;
         submit(keeper, kept, GroupAction::Recover { timeline: self.new })?;
         Ok(Some(format!(
             "{keeper} has not begun the new timeline. See its log, and repeat the command"

@@ -25,6 +25,8 @@ pub struct Surveyor {
     /// The addresses that are still to be asked, unless they were asked before.
     unasked: Vec<String>,
     asked: BTreeSet<String>,
+    /// Whether to wait for further addresses after all members have answered.
+    awaits_all: bool,
     /// The number of questions with a result.
     ended: usize,
     survey: Option<Survey>,
@@ -35,13 +37,35 @@ pub struct Surveyor {
 impl Survey {
     /// Asks the addresses of the configuration, and the members that their answers name.
     pub fn take(env: &mut dyn Environment) -> Result<Self, CommandError> {
-        Surveyor::run(env, Vec::new())
+        Surveyor::run(env, Vec::new(), false)
+    }
+
+    /// Asks all addresses. Returns a report for each replica that serves as a member of another group than
+    /// the newest one, such as that of a second restore. No peer may ever tell it so.
+    pub fn find_second_clusters(env: &mut dyn Environment) -> Vec<String> {
+        let Ok(survey) = Surveyor::run(env, Vec::new(), true) else { return Vec::new() };
+        let is_foreign = |answer: &Description| {
+            let Some(name) = answer.group.name_of(answer.replica) else { return false };
+            let directory = |group: &Group| group.entries[name.id.index()].directory;
+            let is_member = survey.members().contains(&name)
+                && directory(&answer.group) == directory(&survey.group);
+            answer.leave.is_none()
+                && (answer.group.timeline() != survey.group.timeline() || !is_member)
+        };
+        let report = |(address, _): &(String, _)| {
+            format!(
+                "the replica at {address} serves as a member of another cluster or timeline than {}. Stop the \
+                 side that you give up, and let its replicas --join the other one with empty directories",
+                survey.listed()
+            )
+        };
+        survey.answers.iter().filter(|(_, answer)| is_foreign(answer)).map(report).collect()
     }
 
     /// Takes a further survey, which also works after the members of the configuration have gone.
     pub(super) fn refresh(&mut self, env: &mut dyn Environment) {
         // The replicas that answer now can be behind those that answered before.
-        if let Ok(next) = Surveyor::run(env, self.addresses())
+        if let Ok(next) = Surveyor::run(env, self.addresses(), false)
             && !self.group.is_after(&next.group)
         {
             *self = next;
@@ -146,7 +170,8 @@ impl Surveyor {
 
     /// Returns whether all members have answered, or all questions have a result.
     pub fn is_done(&self) -> bool {
-        let is_complete = |survey: &Survey| survey.answering() == survey.members();
+        let is_complete =
+            |survey: &Survey| !self.awaits_all && survey.answering() == survey.members();
         self.ended == self.asked.len() || self.survey.as_ref().is_some_and(is_complete)
     }
 
@@ -163,11 +188,22 @@ impl Surveyor {
         }
     }
 
-    fn run(env: &mut dyn Environment, mut unasked: Vec<String>) -> Result<Survey, CommandError> {
+    fn run(
+        env: &mut dyn Environment,
+        mut unasked: Vec<String>,
+        awaits_all: bool,
+    ) -> Result<Survey, CommandError> {
         let config = env.config().clone();
         unasked.extend(config.addresses());
-        let mut surveyor =
-            Self { config, unasked, asked: BTreeSet::new(), ended: 0, survey: None, problem: None };
+        let mut surveyor = Self {
+            config,
+            unasked,
+            awaits_all,
+            asked: BTreeSet::new(),
+            ended: 0,
+            survey: None,
+            problem: None,
+        };
         env.describe(&mut surveyor);
         let Self { asked, survey, problem, .. } = surveyor;
         survey.ok_or_else(|| {

@@ -272,7 +272,7 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::Restored => {
             "this session has seen updates that are lost, because the cluster was restored from an older \
-             backup, or all their replicas were given up. Start a new session: on the command line, \
+             backup, or their replicas were removed as lost. Start a new session: on the command line, \
              with another file for `--session`"
         }
     };

@@ -129,8 +129,8 @@ pub enum StorageError {
     },
     /// The directory contains no replica, and initialisation was not requested.
     #[error(
-        "{path}: no replica is here. Only for the very first start, add --init. Otherwise mount or \
-         restore the directory, because a replica that lost its data must not come back"
+        "{path}: no replica is here. Only for the very first start, add --init. Otherwise mount the \
+         directory, or add --join ADDRESS, because a replica that lost its data must become a new member"
     )]
     Uninitialised {
         /// The directory.

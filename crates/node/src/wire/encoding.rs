@@ -255,10 +255,20 @@ impl Codec {
         }
         let [version, kind] = reader.array()?;
         let version = service_version(version, self.service.version).ok_or(DecodeError::Version)?;
-        if u64::from_le_bytes(reader.array()?) != self.cluster_in(kind) {
-            return Err(DecodeError::Cluster);
+        let cluster = u64::from_le_bytes(reader.array()?);
+        let sender = self.sender(&mut reader);
+        if cluster != self.cluster_in(kind) {
+            // A later timeline has no founders. Its members must hear those from before a restore into another
+            // size, to end them.
+            let theirs =
+                sender.as_ref().map_or(Timeline::FIRST, |(_, extensions)| extensions.timeline);
+            let is_later = self.timeline.max(theirs) != Timeline::FIRST;
+            ensure(
+                is_later && cluster ^ self.cluster.0 <= MEMBERS_MAX.into(),
+                DecodeError::Cluster,
+            )?;
         }
-        let (sender, _) = self.sender(&mut reader)?;
+        let (sender, _) = sender?;
         let direction = direction(kind);
         if direction == Some(Direction::BetweenReplicas) {
             let _: [u8; INSTANCE_ID_BYTES] = reader.last()?;

@@ -271,8 +271,8 @@ impl fmt::Display for Readiness {
             }
             Self::Behind => "it needs a copy, because its peers have trimmed updates that it lacks: see its log",
             Self::ReadOnly => {
-                "it acknowledges no update, because it leaves, or fewer members than `ack_replicas` \
-                 answer: see `chinwag members`"
+                "it acknowledges no update, because it leaves, waits for `chinwag recover`, or hears fewer \
+                 members than `ack_replicas`: see `chinwag members`"
             }
             Self::Ready => "ready",
         })

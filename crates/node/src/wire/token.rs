@@ -250,7 +250,7 @@ pub enum SessionError {
     /// The token or position contains updates that the cluster lost in a restore, or with a removed member.
     #[error(
         "the token or position has updates that are lost, because the cluster was restored from an older \
-         backup, or all their replicas were given up. Start again without it"
+         backup, or their replicas were removed. Start again without it"
     )]
     Lost,
     /// The token or position cannot be verified yet, because no replica that knows the secret has answered.

@@ -33,7 +33,7 @@ use std::{
     thread,
     time::Duration,
 };
-use tokio::runtime;
+use tokio::{net::TcpSocket, runtime};
 use tracing::{info, warn};
 
 /// Maximum number of open connections. A further one closes a connection of the client with the most.
@@ -125,8 +125,8 @@ impl Api {
         self.credentials.reloaded()
     }
 
-    /// Serves the API and its page at this address. Errors are as those of [`Api::new`].
-    pub fn listen(&self, at: SocketAddr) -> io::Result<Listening> {
+    /// Checks that the API could listen at this address, but accepts no connection.
+    pub(crate) fn check_address(&self, at: SocketAddr) -> io::Result<()> {
         if !at.ip().is_loopback() && self.credentials.tokens().is_none() {
             let reason = format!(
                 "{at}: without tokens, anyone who reaches this address could change the data. Name a \
@@ -134,6 +134,14 @@ impl Api {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
+        let socket = if at.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(at).map_err(|error| io::Error::new(error.kind(), format!("{at}: {error}")))
+    }
+
+    /// Serves the API and its page at this address. Errors are as those of [`Api::new`].
+    pub fn listen(&self, at: SocketAddr) -> io::Result<Listening> {
+        self.check_address(at)?;
         let has_tls = self.credentials.tls().is_some();
         if !at.ip().is_loopback() && !has_tls {
             warn!(

@@ -54,17 +54,19 @@ impl HttpServers {
         reload: &Arc<AtomicBool>,
     ) -> io::Result<()> {
         if let Some(at) = config.replica.as_ref().and_then(ReplicaConfig::api_address) {
-            let server = self.api(config, subscriptions, reload)?.listen(at);
-            let server = server.map_err(|error| of_setting("replica.api", &error))?;
-            // A replica that joins only tries its API. It must not become a voter and then fail to start,
+            let api = self.api(config, subscriptions, reload)?;
+            let failed = |error| of_setting("replica.api", &error);
+            // A replica that joins only checks its API. It must not become a voter and then fail to start,
             // but applications must not send their updates here yet.
             let is_joining = config
                 .replica
                 .as_ref()
                 .is_some_and(|own| own.join.is_some() && own.follow.is_some());
-            if !is_joining {
-                self.listening.push(server);
+            if is_joining {
+                return api.check_address(at).map_err(failed);
             }
+            let server = api.listen(at).map_err(failed)?;
+            self.listening.push(server);
         }
         Ok(())
     }

@@ -16,29 +16,49 @@ use chinwag_node::{
     },
     protocol::ServiceTable,
 };
-use chinwag_proto::{MemberName, ReplicaId};
+use chinwag_proto::{MemberName, ReplicaId, Timeline};
+use serde::{Deserialize, Serialize};
 use std::{
+    fs,
     io::{self, ErrorKind},
     path::Path,
 };
 use tracing::info;
 
-/// The file in a data directory with the addresses through which its replica must join, one in each line.
+/// The file in a data directory with its [`Invitation`].
 const JOIN_FILE: &str = "join";
 
-/// Lets the replica of a data directory join these members at its next start, whatever its settings say.
-pub fn join_at_next_start(directory: &Path, members: &[String]) -> io::Result<()> {
-    let path = directory.join(JOIN_FILE);
-    files::create_private_directory(directory)
-        .and_then(|()| replace_file(&path, members.join("\n").as_bytes()))
-        .map_err(|error| of_file(&path, &error))
+/// Lets the replica of a data directory join at its next start, even if its settings are those of a founder.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Invitation {
+    /// The addresses to ask first.
+    pub members: Vec<String>,
+    /// The earliest timeline to join. In an earlier one, a former member would get its old name back, but
+    /// without its votes.
+    pub timeline: Timeline,
 }
 
-/// Returns the addresses of [`join_at_next_start`], or none.
-fn members_to_join(directory: &Path) -> io::Result<Vec<String>> {
-    let path = directory.join(JOIN_FILE);
-    let bytes = files::directory::read_if_there(&path).map_err(|error| of_file(&path, &error))?;
-    Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).lines().map(String::from).collect())
+impl Invitation {
+    /// Writes the invitation into a data directory, which need not exist yet.
+    pub fn store(&self, directory: &Path) -> io::Result<()> {
+        let path = directory.join(JOIN_FILE);
+        let text = toml::to_string(self).map_err(io::Error::other)?;
+        files::create_private_directory(directory)
+            .and_then(|()| replace_file(&path, text.as_bytes()))
+            .map_err(|error| of_file(&path, &error))
+    }
+
+    fn read(directory: &Path) -> io::Result<Option<Self>> {
+        let path = directory.join(JOIN_FILE);
+        // The storage reports an unusable directory.
+        if !path.exists() {
+            return Ok(None);
+        }
+        let parse = |text: String| {
+            toml::from_str(&text).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
+        };
+        fs::read_to_string(&path).and_then(parse).map(Some).map_err(|error| of_file(&path, &error))
+    }
 }
 
 fn of_file(path: &Path, error: &io::Error) -> io::Error {
@@ -56,20 +76,19 @@ pub(super) fn join(
     let Some(mut replica) = config.replica.clone().filter(|own| own.follow.is_none()) else {
         return Ok(config);
     };
-    let mut members = members_to_join(&replica.data_dir)?;
-    if members.is_empty() && replica.join.is_none() {
+    let invitation = Invitation::read(&replica.data_dir)?;
+    if invitation.is_none() && replica.join.is_none() {
         return Ok(config);
     }
     replica.advertise = replica.address(&config).map(String::from);
     replica.listen = replica.listen.or(replica.advertise.clone());
-    if members.is_empty() {
-        members = replica.join.iter().chain(&config.replicas).cloned().collect();
-    } else {
-        // The other addresses of the settings can still lead to the earlier timeline, and a lost member of
-        // that one is gone anyway.
-        replica.join = members.first().cloned();
+    if invitation.is_some() {
+        // A lost member of the earlier timeline is gone anyway.
         replica.replacing.take_if(|lost| Some(&*lost) != replica.advertise.as_ref());
     }
+    let mut invitation = invitation.unwrap_or_default();
+    invitation.members.extend(replica.join.iter().chain(&config.replicas).cloned());
+    replica.join = invitation.members.first().cloned();
     config.replica = Some(replica.clone());
     let found = files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
     // A replica that joins never creates a cluster.
@@ -77,7 +96,7 @@ pub(super) fn join(
     let id = match found.map(|found| found.replica) {
         None | Some(ReplicaId::READER) => {
             let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
-            serve_as_reader(service, &mut config, members, start)?.ok_or_else(stopped)?.id
+            serve_as_reader(service, &mut config, invitation, start)?.ok_or_else(stopped)?.id
         }
         Some(id) => {
             if let Some(settings) = settings::stored_config(&replica.data_dir)? {
@@ -94,14 +113,14 @@ pub(super) fn join(
     Ok(Config { replica: Some(replica), group: None, ..config })
 }
 
-/// Turns the directory of a member into that of a reader which joins these members.
+/// Turns the directory of a member into that of a reader which joins.
 pub(super) fn prepare_join(
     service: &'static ServiceTable,
     config: &Config,
-    members: &[String],
+    invitation: &Invitation,
 ) -> Result<(), ServerError> {
     let replica = config.replica.as_ref().expect("only a replica joins");
-    join_at_next_start(&replica.data_dir, members)?;
+    invitation.store(&replica.data_dir)?;
     let [found, next] =
         [ReplicaId(replica.id), ReplicaId::READER].map(|id| config.identity(service, id));
     let storage =
@@ -114,7 +133,7 @@ pub(super) fn prepare_join(
 fn serve_as_reader(
     service: &'static ServiceTable,
     config: &mut Config,
-    mut members: Vec<String>,
+    Invitation { mut members, timeline }: Invitation,
     start: &ServerOptions,
 ) -> Result<Option<MemberName>, ServerError> {
     let replica = config.replica.clone().expect("only a replica joins");
@@ -126,7 +145,7 @@ fn serve_as_reader(
         ));
     }
     let Some((member, settings)) =
-        settings::fetch_config_until(&members, config.key_file.as_deref(), &start.stop)?
+        settings::fetch_config_until(&members, timeline, config.key_file.as_deref(), &start.stop)?
     else {
         return Ok(None);
     };

@@ -217,11 +217,15 @@ impl ErasedServer {
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
         let served = serve(&mut host, &mut transport, &clock, &peers, &stop);
         has_ended.store(true, Ordering::Relaxed);
-        if let Err(ServerError::Host(HostError::MustJoin { members })) = served {
+        if let Err(ServerError::Host(HostError::MustJoin { members, timeline })) = served {
             let service = host.service();
             drop(host);
-            joining::prepare_join(service, &config, &members)?;
-            return Err(HostError::MustJoin { members }.into());
+            joining::prepare_join(
+                service,
+                &config,
+                &joining::Invitation { members: members.clone(), timeline },
+            )?;
+            return Err(HostError::MustJoin { members, timeline }.into());
         }
         // A new member starts again with the same flag.
         if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {

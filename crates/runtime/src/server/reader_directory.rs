@@ -7,7 +7,7 @@ use chinwag_node::{
     protocol::{ServiceTable, empty_replica},
     storage::{Checkpoint, Identity, Storage},
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::{ReplicaId, Timeline};
 use std::{io, path::Path, slice, sync::atomic::AtomicBool, time::Duration};
 use tempfile::TempDir;
 use tracing::info;
@@ -41,7 +41,7 @@ pub(super) fn learn_members(
     if config.group.is_none() {
         let keys = config.key_file.as_deref();
         let fetched = if is_new && config.followed_member().is_none() {
-            settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
+            settings::fetch_config_until(slice::from_ref(&address), Timeline::FIRST, keys, stop)?
                 .map(|(_, settings)| settings)
         } else {
             settings::fetch_config(&address, keys, FOUNDER_TIMEOUT).ok()

@@ -14,7 +14,7 @@ use chinwag_node::{
     transport::{Clock, Transport},
     wire::{Description, description},
 };
-use chinwag_proto::{ClientId, ReplicaId};
+use chinwag_proto::{ClientId, ReplicaId, Timeline};
 use std::{
     fs,
     io::{self, ErrorKind},
@@ -58,10 +58,11 @@ pub fn fetch_config(address: &str, key_file: Option<&Path>, wait: Duration) -> i
     Ok(Config { key_file: key_file.map(Path::to_path_buf), group: Some(group), ..config })
 }
 
-/// Repeats [`fetch_config`] with each of these addresses in turn, until a member answers. Also returns
-/// its address. Returns `None` if `stop` is set before.
+/// Repeats [`fetch_config`] with each of these addresses in turn, until a member of the timeline `earliest`
+/// or of a later one answers. Also returns its address. Returns `None` if `stop` is set before.
 pub fn fetch_config_until(
     addresses: &[String],
+    earliest: Timeline,
     key_file: Option<&Path>,
     stop: &AtomicBool,
 ) -> io::Result<Option<(String, Config)>> {
@@ -75,6 +76,11 @@ pub fn fetch_config_until(
             key_file,
             FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1),
         ) {
+            Ok(config)
+                if config.group.as_ref().is_some_and(|group| group.timeline() < earliest) =>
+            {
+                io::Error::new(ErrorKind::HostUnreachable, "it is still in an earlier timeline")
+            }
             Ok(config) => return Ok(Some((address.clone(), config))),
             Err(error) => error,
         };
@@ -85,7 +91,8 @@ pub fn fetch_config_until(
         }
         if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
             warn!(
-                "waits for {address}: {error}. Without any member, run `chinwag init` or `chinwag restore`"
+                "waits for {address}: {error}. If all members are lost, `chinwag restore` takes a backup \
+                 or a data directory. Only a new cluster needs `chinwag init`"
             );
         }
         thread::sleep(FETCH_TIMEOUT.saturating_sub(began.elapsed()));
