@@ -35,14 +35,20 @@ impl Timeline {
     /// The timeline of a cluster that was never restored or recovered.
     pub const FIRST: Self = Self { start: 0, random: 0 };
 
-    /// Returns the number after which an origin continues in this timeline, if it has reached `used` before.
-    pub(crate) fn number_after(self, used: u64) -> u64 {
-        if used < self.start {
-            return self.start;
+    /// Returns this timeline with a start above this position. Only a wrong clock makes a change necessary.
+    pub(crate) fn after_position(self, position: u64) -> Self {
+        if position < self.start {
+            self
+        } else {
+            Self { start: self.number_after(position), ..self }
         }
-        // A gap has taken the numbers ahead of the clock, or the clock is wrong. The remainder gives other
-        // numbers to each restore of one backup.
-        used + GAP_NUMBERS + self.start % GAP_NUMBERS
+    }
+
+    /// Returns the number after which an entry continues in this timeline, if it has reached `used` before.
+    pub(crate) fn number_after(self, used: u64) -> u64 {
+        // Gaps can take an entry ahead of the clock. The remainder then gives other numbers to each restore of
+        // one backup.
+        self.start.max(used + GAP_NUMBERS + self.start % GAP_NUMBERS)
     }
 }
 

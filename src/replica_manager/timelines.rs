@@ -52,7 +52,7 @@ impl ReplicaManager {
     /// gap, so that no number of a lost record returns, and no acknowledged record stays blocked by one.
     fn first_group<S: Service>(&self, replica: &Replica<S>, timeline: Timeline) -> Group {
         let cut = replica.replica_ts().clone();
-        let timeline = Timeline { start: timeline.number_after(cut.ordered()), ..timeline };
+        let timeline = timeline.after_position(cut.ordered());
         let mut group = self.group(replica).into_owned();
 
         // A blocked record can depend on entries and gaps that only the lost members knew.

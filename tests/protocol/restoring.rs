@@ -8,7 +8,7 @@ use chinwag_proto::{
 };
 use chinwag_services::{OrSet, Store, StoreOp, StoreQuery};
 
-const START: u64 = 1_000;
+const START: u64 = 1 << 50;
 
 fn node(id: u16, membership: Membership) -> ReplicaManager {
     ReplicaManager::new(rm(id), membership)

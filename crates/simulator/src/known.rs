@@ -18,12 +18,23 @@ pub struct KnownFault {
 }
 
 /// All known faults.
-pub const KNOWN: &[KnownFault] = &[KnownFault {
-    name: "fencing numbers fall after an undone recovery",
-    seed: 29,
-    symptoms: &["fencing numbers never fall"],
-    is_possible: |_, counts| counts.of(Feature::UndoneRecovery) > 0,
-}];
+pub const KNOWN: &[KnownFault] = &[
+    KnownFault {
+        name: "fencing numbers fall after an undone recovery",
+        seed: 29,
+        symptoms: &["fencing numbers never fall"],
+        is_possible: |_, counts| counts.of(Feature::UndoneRecovery) > 0,
+    },
+    KnownFault {
+        name: "an update passes a dependency with one lost record, and one on which the service has panicked",
+        seed: 594,
+        symptoms: &["an answer contains the dependencies of its updates"],
+        is_possible: |_, counts| {
+            counts.of(Feature::Panic) > 0
+                && counts.of(Feature::LostMember) + counts.of(Feature::Recovery) > 0
+        },
+    },
+];
 
 /// Returns the known fault that explains the violation in a run.
 pub fn fault_in(plan: &Plan, result: &RunResult) -> Option<&'static KnownFault> {

@@ -68,8 +68,8 @@ pub(super) struct LogRetention {
     /// host reads no clock, so its next call tells the duration.
     work: Option<(Duration, u32)>,
     rests_until: Duration,
-    /// The epoch and the time of the last request for a renewal.
-    asked: Option<(u64, Duration)>,
+    /// The size of the cut and the period at the last request for a renewal, and its time.
+    asked: Option<((u128, Period), Duration)>,
     /// The latest copy that each member has got from this replica.
     copies: BTreeMap<ReplicaId, SentCopy>,
 }
@@ -186,8 +186,10 @@ impl LogRetention {
         if self.period.0 != replica.period() {
             self.period = (replica.period(), now);
         }
+        // A leader that lacks the records of this member renews the group without a newer cut.
+        let progress = (replica.group().map_or(0, |group| group.cut.weight()), replica.period());
         let has_asked =
-            self.asked.is_some_and(|(of, at)| of == epoch && now < at + ASK_AGAIN_AFTER);
+            self.asked.is_some_and(|(of, at)| of == progress && now < at + ASK_AGAIN_AFTER);
         if has_asked || manager.is_reader() || manager.is_removed(replica) {
             return None;
         }
@@ -196,15 +198,12 @@ impl LogRetention {
         let needs_cut = self.target.is_none()
             && self.needless(now, machine, inputs).is_some_and(|needless| {
                 let all = replica.count_beyond(replica.discarded());
-                let has_cut = replica.group().is_some_and(|group| group.cut.covers(&needless));
-                !has_cut
-                    && all.saturating_sub(replica.count_beyond(&needless)) * WORTH_A_CUT_ONE_IN
-                        > all
+                all.saturating_sub(replica.count_beyond(&needless)) * WORTH_A_CUT_ONE_IN > all
             });
         if !ends_period && !needs_cut {
             return None;
         }
-        self.asked = Some((epoch, now));
+        self.asked = Some((progress, now));
         let group = manager.group(replica);
         let action = GroupAction::Renew { epoch, ends_period };
         let risk = group.risk(&action, 1, |id| id == manager.id || (inputs.is_present)(id));

@@ -73,7 +73,7 @@ impl Trial<'_> {
         let kept = backup.replica_ts();
         let skips = kept.entries().all(|(origin, count)| {
             let lost = kept.with(origin, count + 1);
-            new.value_ts().get(origin) >= count + GAP_NUMBERS / 2
+            new.value_ts().get(origin) >= count + GAP_NUMBERS
                 && new.has_lost(&lost)
                 && !new.keeps(old, &lost)
         });
