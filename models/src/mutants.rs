@@ -418,7 +418,7 @@ pub const BUGS: &[Bug] = bugs! {
     "tells a reader only of new records", "a reply without records is useless",
         { has_news_for_reader: |reader, member| !reader.replica_ts.covers(&member.replica_ts) } => killed("reader", "logs are eventually empty");
     "gives a reader the votes of its copy", "a copy is a copy",
-        {} on Copy(CopyBug::ReaderTakesVotes) => killed("reader-vote", "gossip terminates");
+        {} on Copy(CopyBug::ReaderTakesVotes) => killed("reader-vote", "one of two members can give the other a copy");
 
     // ---- the start ----
     "starts with an empty disk alone", "silent peers know nothing",

@@ -129,21 +129,13 @@ impl Timestamp {
         beyond.map(|(origin, seq)| RecordKey { origin, seq })
     }
 
-    /// Returns a copy with this number of entries. Further entries are zero, because a new replica has
-    /// recorded nothing yet.
-    ///
-    /// If there are fewer, the last one gets the sum of those that are dropped. So a timestamp that covers
-    /// another still does, and no timestamp of an update becomes zero. Only a cluster that is restored from a
-    /// backup of a larger one needs this.
+    /// Returns a copy with at least this number of entries. Further entries are zero, because a new replica
+    /// has recorded nothing yet.
     #[doc(hidden)]
     pub fn widened(&self, entries: usize) -> Self {
         let mut wide = self.clone();
         let ordered = wide.0.pop().unwrap_or(0);
-        if entries > 0 && entries < self.len() {
-            wide.0[entries - 1] =
-                self.0[entries - 1..self.len()].iter().fold(0, |sum, n| sum.saturating_add(*n));
-        }
-        wide.0.resize(entries.max(1), 0);
+        wide.0.resize(entries.max(self.len()).max(1), 0);
         wide.0.push(ordered);
         wide
     }

@@ -135,6 +135,10 @@ impl ReplicaNode {
                 if self.driver != DriverMutation::Copy(CopyBug::ReaderTakesVotes) {
                     self.node.adopt_copy(&mut next.disk);
                 }
+                // With a proposal of its source, the reader would try to lead the vote without end.
+                if self.step_properties && next.disk.votes().accepted.is_some() {
+                    next.violations |= violation::COPY;
+                }
                 self.check_place(&before, next);
                 let held = next.reader.take().map(|state| Box::new(state.without_own_polls()));
                 self.restart_from_disk(next);
