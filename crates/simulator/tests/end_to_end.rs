@@ -29,8 +29,15 @@ fn assert_passes_with(plan: &Plan, features: &[Feature]) {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn small_campaign_exercises_every_feature() {
-    let summary =
-        campaign::run_seeds(0..=399, Shard::ALL, generate::end_to_end, None, 2, None, false);
+    let summary = campaign::run_seeds(
+        20_000..=20_399,
+        Shard::ALL,
+        generate::end_to_end,
+        None,
+        2,
+        None,
+        false,
+    );
 
     assert_eq!(summary.failures, []);
     let is_unused = |feature| summary.features.get(feature).is_none_or(|count| *count == 0);
