@@ -53,6 +53,7 @@ impl ReaderProgress {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[serde(bound = "")]
+#[allow(clippy::large_enum_variant, reason = "a reply lives only while it is encoded or handled")]
 pub enum ReaderReply<S: Service> {
     /// The next records, for [`ReplicaManager::on_gossip`].
     Records(Gossip<S>),

@@ -121,7 +121,8 @@ fn timestamp(ts: &mut Timestamp, members: Membership) -> Checked {
     ensure(ts.len() <= ENTRIES_MAX, DecodeError::Count)?;
     let entries = written_entries(ts).max(members.replicas.into());
     if entries != ts.len() {
-        *ts = ts.widened(entries);
+        let trimmed: Timestamp = ts.widened(entries).counts().take(entries).collect();
+        *ts = trimmed.with(ReplicaId::SEQUENCER, ts.ordered());
     }
     ts.entries().try_for_each(|(_, entry)| count(entry))
 }
