@@ -165,6 +165,7 @@ impl<S: Hashable> WrittenStep<S> {
 
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
+#[allow(clippy::large_enum_variant, reason = "only tests keep traces")]
 enum Cause<S: Service> {
     Start,
     Message(Sender, Message<S>),

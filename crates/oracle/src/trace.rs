@@ -31,6 +31,7 @@ pub struct TraceEvent<S: Hashable> {
 
 /// The cause of an event.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "only tests keep traces")]
 pub enum TraceEventKind<S: Hashable> {
     /// The replica started, for the first time or after a crash.
     Start,
