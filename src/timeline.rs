@@ -46,8 +46,8 @@ impl Timeline {
 
     /// Returns the number after which an entry continues in this timeline, if it has reached `used` before.
     pub(crate) fn number_after(self, used: u64) -> u64 {
-        // Gaps can take an entry ahead of the clock. The remainder then gives other numbers to each restore of
-        // one backup.
+        // Gaps can take an entry ahead of the clock. The remainder then gives other numbers to each restore
+        // of one backup.
         self.start.max(used + GAP_NUMBERS + self.start % GAP_NUMBERS)
     }
 }

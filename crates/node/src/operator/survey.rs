@@ -54,8 +54,8 @@ impl Survey {
         };
         let report = |(address, _): &(String, _)| {
             format!(
-                "the replica at {address} serves as a member of another cluster or timeline than {}. Stop the \
-                 side that you give up, and let its replicas --join the other one with empty directories",
+                "the replica at {address} serves as a member of another cluster or timeline than {}. Stop \
+                 the side that you give up, and let its replicas --join the other one with empty directories",
                 survey.listed()
             )
         };
