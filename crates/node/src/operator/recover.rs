@@ -156,8 +156,8 @@ impl Recovery {
         }
         if self.may_have_begun && survey.answer_of(keeper).is_none() {
             return Ok(Some(format!(
-                "{keeper} does not answer, and may have begun the new timeline. Start it now. If you continue \
-                 without it, never start its data directory again: it would end the other members"
+                "{keeper} does not answer, and may have begun the new timeline. Start it now. If you \
+                 continue without it, never start its data directory again: it would end the other members"
             )));
         }
         if survey.has_majority() {

@@ -38,8 +38,8 @@ struct State {
     /// The request for the next notification. Its identifier changes with its position, so that only one
     /// reply for each position counts.
     poll: Poll,
-    /// The claim in the position from which the subscription resumes, until its first notification. The session
-    /// does not merge it before that, because a false position must end only the subscription.
+    /// The claim in the position from which the subscription resumes, until its first notification.
+    /// The session does not merge it before that, because a false position must end only the subscription.
     resumed: Option<Claim>,
     /// The replica that got the poll last, if any has an address, and the deadline for its reply.
     sent: Option<(Option<Contact>, Duration)>,

@@ -258,8 +258,8 @@ impl Codec {
         let cluster = u64::from_le_bytes(reader.array()?);
         let sender = self.sender(&mut reader);
         if cluster != self.cluster_in(kind) {
-            // A later timeline has no founders. Its members must hear those from before a restore into another
-            // size, to end them.
+            // A later timeline has no founders. Its members must hear those from before a restore into
+            // another size, to end them.
             let theirs =
                 sender.as_ref().map_or(Timeline::FIRST, |(_, extensions)| extensions.timeline);
             let is_later = self.timeline.max(theirs) != Timeline::FIRST;
