@@ -346,7 +346,7 @@ impl Walk {
 
     fn deliver(&mut self, node: usize, envelope: &Envelope<Message>) -> bool {
         let Envelope { src, message, .. } = envelope;
-        // The survivor can decide a lost update again, and a second reply would take the session past the gap.
+        // The survivor can decide a lost update again. A second reply would take the session past the gap.
         // A deployed session checks its timeline first, but the client of a model has none.
         if let (Mix::Recovery, NodeState::Client(client), Message::UpdateReply { id, .. }) =
             (self.mix, &self.locals[node], message)

@@ -1,5 +1,5 @@
-//! Members compare their values under load, and are repaired. The random runs have audits during changes of the
-//! members.
+//! Members compare their values under load, and are repaired. The random runs have audits during changes of
+//! the members.
 
 use crate::support::blocking::{Selector, Shared, Traffic, first_update};
 use chinwag_node::{

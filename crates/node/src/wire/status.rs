@@ -269,7 +269,9 @@ impl fmt::Display for Readiness {
             Self::LogFull => {
                 "its log is full of updates that an absent replica lacks: updates are refused"
             }
-            Self::Behind => "it needs a copy, because its peers have trimmed updates that it lacks: see its log",
+            Self::Behind => {
+                "it needs a copy, because its peers have trimmed updates that it lacks: see its log"
+            }
             Self::ReadOnly => {
                 "it acknowledges no update, because it leaves, waits for `chinwag recover`, or hears fewer \
                  members than `ack_replicas`: see `chinwag members`"

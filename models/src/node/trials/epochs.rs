@@ -49,7 +49,10 @@ impl Trial<'_> {
         {
             leaving |= gossip.group.leaving.members;
         }
-        let is_silent = |sent: &Message<_>| matches!(sent, Message::Gossip(own) if own.group.leaving.members != leaving);
+        let is_silent = |sent: &Message<_>| match sent {
+            Message::Gossip(own) => own.group.leaving.members != leaving,
+            _ => false,
+        };
         ensure!(self.has_entered() || !self.sent().any(is_silent), "does not pass on who leaves");
 
         // Every row covers the empty timestamp, so only a leave can hold this reply.

@@ -237,7 +237,7 @@ impl SnapshotInstaller {
         match incoming.reason {
             Reason::Reader => {
                 cx.machine.manager().adopt_copy(&mut replica);
-                // This program can be a corrected one, which applies the records that have failed at the source.
+                // This program can be a corrected one, which applies records that failed at the source.
                 let failures = [cx.machine.replica().failures(), &self.failures].concat();
                 if let Err(interruption) = catch_interruption(|| replica.resume(failures))? {
                     error!("reader: drops the copy of {from:?}: {}", interruption.panic);
