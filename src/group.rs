@@ -10,11 +10,11 @@
 //! A cluster has no group record until its first change or renewal. Its epoch is 0 until then.
 
 use super::{
-    EARLIER_TIMELINES_MAX, MEMBERS_MAX, Membership, ReplicaId, Rules, Timeline, Timelines,
-    Timestamp,
+    EARLIER_TIMELINES_MAX, KeyId, MEMBERS_MAX, Membership, REVOKED_KEYS_MAX, ReplicaId, Rules,
+    Setting, Settings, Timeline, Timelines, Timestamp,
 };
 use serde::{Deserialize, Serialize};
-use std::{fmt, str::FromStr, sync::Arc};
+use std::{fmt, num::NonZeroU64, str::FromStr, sync::Arc};
 
 /// How many numbers an entry skips when it is closed. No member can record so many updates in isolation.
 pub const GAP_NUMBERS: u64 = 1 << 32;
@@ -43,6 +43,8 @@ pub struct Group {
     pub timelines: Timelines,
     /// The newest period.
     pub period: Period,
+    /// The settings that all members obey.
+    pub settings: Settings,
 }
 
 /// The present or last member with one entry in timestamps.
@@ -56,6 +58,8 @@ pub struct Member {
     pub address: String,
     /// The random number of its data directory. Zero for a founding member.
     pub directory: u32,
+    /// The key that ends with the removal of the member. `None` if it has none of its own.
+    pub key: Option<KeyId>,
     /// The first record of this entry has the number after this one. It is zero unless the entry was added
     /// in a later timeline, because lost sessions can have lower numbers.
     pub start: u64,
@@ -106,7 +110,7 @@ pub struct GroupCommand {
     pub action: GroupAction,
 }
 
-/// A change of the members.
+/// A change of the members or of their settings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum GroupAction {
     /// A reader becomes a member.
@@ -115,6 +119,29 @@ pub enum GroupAction {
         address: String,
         /// The random number of its data directory.
         directory: u32,
+        /// Its key, if it has one of its own.
+        key: Option<KeyId>,
+    },
+    /// A member has started at another address, or with another key. Only this member can request that.
+    Move {
+        /// The member.
+        id: ReplicaId,
+        /// The address at which it is reached: `host:port`.
+        address: String,
+        /// Its key, if it has one of its own. Its earlier key ends.
+        key: Option<KeyId>,
+    },
+    /// A shared setting gets another value.
+    Set {
+        /// The setting.
+        setting: Setting,
+        /// The new value.
+        value: NonZeroU64,
+    },
+    /// A key that no member has gives no access any more.
+    Revoke {
+        /// The key.
+        key: KeyId,
     },
     /// A member leaves, and loses nothing. Only this member can request that.
     Leave {
@@ -136,6 +163,8 @@ pub enum GroupAction {
     Recover {
         /// The new timeline. The member raises its start if the positions are higher already.
         timeline: Timeline,
+        /// The keys of the survivors, which will join again. Those of all other members end.
+        kept_keys: Vec<KeyId>,
     },
     /// The members stay, and get a group record with a newer cut. Members request this themselves.
     Renew {
@@ -157,14 +186,18 @@ pub enum ChangeRefusal {
     LastMember,
     /// Every entry in timestamps has a member, or is not closed yet.
     NoFreeEntry,
-    /// A member has the address or the data directory of the new replica.
-    InUse(ReplicaId),
+    /// Another member has the address, the data directory or the key in the command.
+    InUse(MemberName),
+    /// The cluster has revoked [`REVOKED_KEYS_MAX`] keys.
+    TooManyKeys,
+    /// The key of the sender does not permit the command.
+    NotPermitted,
     /// Too few members answer for a vote, before or after the change.
     NoMajority,
     /// The member to remove as lost answers.
     NotLost,
     /// Fewer members that answer would remain than must acknowledge an update, which is this number.
-    TooFew(u16),
+    TooFew(u64),
 }
 
 /// The epoch of a replica, and the member that it is in this epoch.
@@ -219,6 +252,7 @@ impl Member {
             state: MemberState::Active,
             address,
             directory: 0,
+            key: None,
             start: 0,
             period: 0,
             previous_period: 0,
@@ -240,6 +274,7 @@ impl Group {
             entries,
             gaps: Vec::new(),
             timelines: Timelines::default(),
+            settings: Settings::default(),
             period: 0,
         }
     }
@@ -295,6 +330,11 @@ impl Group {
         self.members().find(|(_, member)| member.directory == directory).map(|(name, _)| name)
     }
 
+    /// Returns the present member with this key.
+    pub fn holder_of(&self, key: KeyId) -> Option<MemberName> {
+        self.members().find(|(_, member)| member.key == Some(key)).map(|(name, _)| name)
+    }
+
     /// Returns the present member with this name or address.
     pub fn find(&self, name_or_address: &str) -> Option<MemberName> {
         let named = name_or_address.parse().ok();
@@ -315,16 +355,34 @@ impl Group {
             return Some(ChangeRefusal::Changed);
         }
         match &command.action {
-            GroupAction::Join { address, directory } => {
+            GroupAction::Join { key: Some(key), .. } | GroupAction::Revoke { key }
+                if let Some(holder) = self.holder_of(*key) =>
+            {
+                Some(ChangeRefusal::InUse(holder))
+            }
+            GroupAction::Move { id, key: Some(key), .. }
+                if let Some(holder) = self.holder_of(*key)
+                    && holder.id != *id =>
+            {
+                Some(ChangeRefusal::InUse(holder))
+            }
+            GroupAction::Join { address, directory, .. } => {
                 let is_rival =
                     |member: &Member| member.address == *address || member.directory == *directory;
                 match self.members().find(|(_, member)| is_rival(member)) {
-                    Some((rival, _)) => Some(ChangeRefusal::InUse(rival.id)),
+                    Some((rival, _)) => Some(ChangeRefusal::InUse(rival)),
                     None => (self.free_entry() >= MEMBERS_MAX.into())
                         .then_some(ChangeRefusal::NoFreeEntry),
                 }
             }
-            GroupAction::HandOver | GroupAction::Recover { .. } => None,
+            GroupAction::HandOver | GroupAction::Recover { .. } | GroupAction::Set { .. } => None,
+            // Another member can still have the address in the record, because members can exchange theirs.
+            GroupAction::Move { id, .. } => {
+                self.name_of(*id).is_none().then_some(ChangeRefusal::NoMember)
+            }
+            GroupAction::Revoke { .. } => {
+                self.settings.is_full().then_some(ChangeRefusal::TooManyKeys)
+            }
             GroupAction::Renew { epoch, .. } => {
                 (*epoch != self.epoch).then_some(ChangeRefusal::Changed)
             }
@@ -343,7 +401,6 @@ impl Group {
     pub fn risk(
         &self,
         action: &GroupAction,
-        ack_replicas: u16,
         answers: impl Fn(ReplicaId) -> bool,
     ) -> Option<ChangeRefusal> {
         let lacks_majority = |without: Option<ReplicaId>| {
@@ -353,18 +410,34 @@ impl Group {
         let removed = match *action {
             // Only the operator's command knows which of the members that answer can vote.
             GroupAction::HandOver | GroupAction::Recover { .. } => return None,
-            GroupAction::Join { .. } | GroupAction::Renew { .. } => None,
+            GroupAction::Join { .. }
+            | GroupAction::Move { .. }
+            | GroupAction::Set { .. }
+            | GroupAction::Revoke { .. }
+            | GroupAction::Renew { .. } => None,
             GroupAction::RemoveLost { id } if answers(id) => return Some(ChangeRefusal::NotLost),
             GroupAction::RemoveLost { id } | GroupAction::Leave { id, .. } => Some(id),
         };
         if lacks_majority(None) || lacks_majority(removed) {
             return Some(ChangeRefusal::NoMajority);
         }
-        // A lost member acknowledges nothing anyway, and its successor may need its address.
-        let is_leave = matches!(action, GroupAction::Leave { .. });
-        (is_leave
-            && self.members().filter(|(name, _)| answers(name.id)).count() <= ack_replicas.into())
-        .then_some(ChangeRefusal::TooFew(ack_replicas))
+        let answering = self.members().filter(|(name, _)| answers(name.id)).count() as u64;
+        let (needed, remaining) = match action {
+            GroupAction::Leave { .. } => (self.settings.get(Setting::AckReplicas), answering - 1),
+            GroupAction::Set { setting: Setting::AckReplicas, value } => (value.get(), answering),
+            // A lost member acknowledges nothing anyway, and its successor may need its address.
+            _ => return None,
+        };
+        (remaining < needed).then_some(ChangeRefusal::TooFew(needed))
+    }
+
+    /// Revokes those of these keys that no member has.
+    pub(super) fn revoke_unused(&mut self, keys: impl IntoIterator<Item = KeyId>) {
+        for key in keys {
+            if self.holder_of(key).is_none() && !self.settings.is_full() {
+                self.settings.revoked.insert(key);
+            }
+        }
     }
 
     /// Returns the next group, in which an action without a [`ChangeRefusal`] is carried out.
@@ -379,7 +452,7 @@ impl Group {
         let mut next =
             Self { epoch: self.epoch + 1, changes: self.changes + 1, cut, ..self.clone() };
         match action {
-            GroupAction::Join { address, directory } => {
+            GroupAction::Join { address, directory, key } => {
                 let place = self.free_entry();
                 let generation = self.entries.get(place).map_or(0, |last| last.generation + 1);
                 let start =
@@ -390,6 +463,7 @@ impl Group {
                     state: MemberState::Active,
                     address,
                     directory: *directory,
+                    key: *key,
                     start,
                     period: self.period,
                     previous_period: self.period,
@@ -401,6 +475,14 @@ impl Group {
             }
             GroupAction::Leave { id, .. } => next.entries[id.index()].state = MemberState::Free,
             GroupAction::RemoveLost { id } => next.entries[id.index()].state = MemberState::Lost,
+            GroupAction::Move { id, address, key } => {
+                next.entries[id.index()].address.clone_from(address);
+                next.entries[id.index()].key = *key;
+            }
+            GroupAction::Set { setting, value } => {
+                next.settings.values.insert(*setting, *value);
+            }
+            GroupAction::Revoke { key } => next.revoke_unused([*key]),
             GroupAction::HandOver => {}
             GroupAction::Recover { .. } => unreachable!("no leader keeps this command"),
             GroupAction::Renew { ends_period, .. } => {
@@ -415,6 +497,7 @@ impl Group {
                 }
             }
         }
+        next.revoke_unused(self.members().filter_map(|(_, member)| member.key));
         next
     }
 
@@ -441,6 +524,7 @@ impl Group {
             && self.gaps.len() <= self.entries.len() + 1
             && self.timelines.earlier.len() <= EARLIER_TIMELINES_MAX
             && self.cut.len() <= MEMBERS_MAX.into()
+            && self.settings.revoked.len() <= REVOKED_KEYS_MAX
             && self.changes <= self.epoch
             && self.epoch < 1 << 30
             && self.members().next().is_some()
@@ -470,6 +554,7 @@ impl Group {
                 &other.gaps,
             ))
             .then_with(|| self.cut.total_cmp(&other.cut))
+            .then_with(|| self.settings.cmp(&other.settings))
     }
 
     /// Returns whether a timestamp counts updates in an entry that only an earlier timeline had.
@@ -569,7 +654,11 @@ impl fmt::Display for ChangeRefusal {
                 "a cluster has at most {MEMBERS_MAX} members, including lost ones whose entries are not \
                  closed yet"
             ),
-            Self::InUse(id) => write!(f, "{id:?} has this address or this data directory"),
+            Self::InUse(name) => {
+                write!(f, "the member {name} has this address, data directory or key")
+            }
+            Self::TooManyKeys => write!(f, "a cluster revokes at most {REVOKED_KEYS_MAX} keys"),
+            Self::NotPermitted => f.write_str("this change needs the operator's key"),
             Self::NoMajority => f.write_str(
                 "a change needs a majority of the members that answers, before and afterwards",
             ),
@@ -577,9 +666,16 @@ impl fmt::Display for ChangeRefusal {
                 f.write_str("the member to remove is not lost: it has answered in the last seconds")
             }
             Self::TooFew(count) => {
-                write!(f, "`durability.ack_replicas` needs {count} members that answer")
+                write!(f, "`ack_replicas` needs {count} members that answer")
             }
         }
+    }
+}
+
+/// The name of the first member with this entry.
+impl From<ReplicaId> for MemberName {
+    fn from(id: ReplicaId) -> Self {
+        Self { id, generation: 0 }
     }
 }
 

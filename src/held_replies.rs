@@ -29,6 +29,11 @@ impl<Note> HeldReplies<Note> {
         self.ack_replicas
     }
 
+    /// Changes how many replicas must have an update, also for the replies that wait already.
+    pub fn set_ack_replicas(&mut self, ack_replicas: u16) {
+        self.ack_replicas = ack_replicas;
+    }
+
     /// Holds the reply to an update if too few replicas have the update. Returns whether it must wait.
     pub fn hold<S: Service>(
         &mut self,

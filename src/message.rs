@@ -72,7 +72,7 @@ impl<S: Service> Gossip<S> {
     }
 
     /// Returns a fragment that is not the last one. It claims only the records that it carries.
-    fn fragment(&self, log: Vec<Arc<LogRecord<S>>>) -> Self {
+    pub(crate) fn fragment(&self, log: Vec<Arc<LogRecord<S>>>) -> Self {
         let mut ts = Timestamp::zero(self.ts.len());
         for record in log.iter() {
             ts.set(record.origin, record.key().seq);
@@ -129,6 +129,8 @@ pub enum Refusal {
         /// The period of the replica.
         period: Period,
     },
+    /// The key of the client is unknown or revoked, or its role does not permit the request.
+    NotPermitted,
 }
 
 impl Refusal {

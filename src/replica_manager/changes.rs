@@ -7,13 +7,13 @@
 //! | leave | the member stops recording; a group record whose cut has all of its records |
 //! | remove as lost | a group record; all members confirm it; a second record closes the entry |
 //! | recover | the other survivors stop recording; one begins a timeline (`timelines.rs`); they join it |
-//! | renew | a group record with the same members |
+//! | move, set, revoke, renew | a group record with the same members |
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
 use crate::{
     Ballot, Change, Effects, Gossip, Group, GroupAction, GroupCommand, GroupReport, Leaving,
     MemberEpoch, MemberName, Membership, Phase, Proposal, Refusal, Replica, ReplicaId, Sequencing,
-    Service, Timer,
+    Service, Settings, Timer,
 };
 use std::{borrow::Cow, sync::Arc};
 
@@ -37,17 +37,17 @@ impl ReplicaManager {
     /// Returns the newest group record of a replica, or else the founding group.
     pub fn group<'a, S: Service>(&self, replica: &'a Replica<S>) -> Cow<'a, Group> {
         match replica.group() {
-            // The configuration has the addresses until the first change, also after renewals.
-            Some(group) if group.changes == 0 && !self.is_reader() => {
-                let mut group = Group::clone(group);
-                for (member, address) in group.entries.iter_mut().zip(&self.addresses) {
-                    member.address.clone_from(address);
-                }
-                Cow::Owned(group)
-            }
             Some(group) => Cow::Borrowed(group),
-            None => Cow::Owned(Group::founding(self.membership, &self.addresses)),
+            None => Cow::Owned(Group {
+                settings: self.settings.clone(),
+                ..Group::founding(self.membership, &self.addresses)
+            }),
         }
+    }
+
+    /// Returns the shared settings that a replica obeys now.
+    pub fn settings<'a, S: Service>(&'a self, replica: &'a Replica<S>) -> &'a Settings {
+        replica.group().map_or(&self.settings, |group| &group.settings)
     }
 
     /// Returns how the sender of a message relates to the group of this replica.
@@ -128,9 +128,11 @@ impl ReplicaManager {
             return;
         }
         match &mut command.action {
-            GroupAction::Leave { id, .. } if *id != from => return,
+            GroupAction::Leave { id, .. } | GroupAction::Move { id, .. } if *id != from => return,
             GroupAction::Recover { .. } if from != self.id => return,
-            GroupAction::Recover { timeline } => return self.recover(state, *timeline, fx),
+            GroupAction::Recover { timeline, kept_keys } => {
+                return self.recover(state, *timeline, kept_keys, fx);
+            }
             GroupAction::Leave { replica_ts, .. } if from == self.id => {
                 *replica_ts = self.rules.handed_over(state.replica.replica_ts(), self.id);
                 self.stop_recording(state, command, fx);
@@ -145,6 +147,9 @@ impl ReplicaManager {
             // Any other group record brings a newer cut too.
             GroupAction::Renew { .. } if Self::keeps_change(state) => return,
             GroupAction::Join { .. }
+            | GroupAction::Move { .. }
+            | GroupAction::Set { .. }
+            | GroupAction::Revoke { .. }
             | GroupAction::RemoveLost { .. }
             | GroupAction::HandOver
             | GroupAction::Renew { .. } => {
@@ -200,6 +205,9 @@ impl ReplicaManager {
             let has_records = match &command.action {
                 GroupAction::Leave { replica_ts, .. } => replica.replica_ts().covers(replica_ts),
                 GroupAction::Join { .. }
+                | GroupAction::Move { .. }
+                | GroupAction::Set { .. }
+                | GroupAction::Revoke { .. }
                 | GroupAction::RemoveLost { .. }
                 | GroupAction::Recover { .. }
                 | GroupAction::HandOver

@@ -19,7 +19,7 @@ pub use ticks::{TICK_INTERVAL_MS, TICK_MS_MAX};
 use crate::{
     Change, Destination, Effects, Event, GossipWindow, Hashable, Leaving, Limits, Membership,
     Message, Order, Pacing, Refusal, Replica, ReplicaId, RequestId, Rules, Sequencer, Service,
-    Timer, Timestamp, Update, WaitingQuery, causal, rules, validate,
+    Settings, Timer, Timestamp, Update, WaitingQuery, causal, rules, validate,
 };
 use derive_where::derive_where;
 use std::collections::BTreeMap;
@@ -33,6 +33,8 @@ pub struct ReplicaManager {
     pub membership: Membership,
     /// The addresses of the founding members, for the first group record. Empty in models.
     pub addresses: Vec<String>,
+    /// The shared settings until the first group record, and those that a restore changes.
+    pub settings: Settings,
     /// Founding members to which the replica sends gossip without being asked. After a change, it sends to
     /// all.
     pub partners: Vec<ReplicaId>,
@@ -124,6 +126,7 @@ impl ReplicaManager {
             id,
             membership,
             addresses: Vec::new(),
+            settings: Settings::default(),
             partners,
             batch: 0,
             pulls: true,
@@ -375,7 +378,8 @@ impl ReplicaManager {
             keeps_records_for: others()
                 .filter(|peer| self.rules.blocks_discard(*peer, membership))
                 .collect(),
-            batch: self.batch,
+            // A held reply waits for reports from peers, so they get the update at once.
+            batch: if self.settings(replica).ack_replicas() > 1 { 1 } else { self.batch },
             pulls: self.pulls && !self.is_reader(),
             relays: self.relays,
             pacing: self.pacing(claimed),

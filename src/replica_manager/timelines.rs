@@ -2,7 +2,8 @@
 
 use super::{ManagerState, ReplicaManager};
 use crate::{
-    Effects, GAP_NUMBERS, Gap, Group, Member, MemberState, Replica, ReplicaId, Service, Timeline,
+    Effects, GAP_NUMBERS, Gap, Group, KeyId, Member, MemberState, Replica, ReplicaId, Service,
+    Timeline,
 };
 use std::sync::Arc;
 
@@ -25,6 +26,10 @@ impl ReplicaManager {
         directory: u32,
     ) -> Replica<S> {
         let mut group = self.first_group(&backup, timeline);
+        group.settings.values.extend(&self.settings.values);
+        // The backup can be that of another machine, which keeps its key to join again.
+        group.entries[self.id.index()].key = None;
+        group.revoke_unused(self.settings.revoked.iter().copied());
         let me = &mut group.entries[self.id.index()];
         me.address = address.into();
         me.directory = directory;
@@ -42,9 +47,14 @@ impl ReplicaManager {
         &self,
         state: &mut ManagerState<S>,
         timeline: Timeline,
+        kept_keys: &[KeyId],
         fx: &mut Effects<S>,
     ) {
-        let group = self.first_group(&state.replica, timeline);
+        let last = self.group(&state.replica);
+        let mut ending: Vec<_> = last.members().filter_map(|(_, member)| member.key).collect();
+        ending.retain(|key| !kept_keys.contains(key));
+        let mut group = self.first_group(&state.replica, timeline);
+        group.revoke_unused(ending);
         self.follow_chosen(state, &Arc::new(group), fx);
     }
 

@@ -6,7 +6,8 @@ use chinwag_proto::{
     Change, ChangeRefusal, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group,
     GroupAction, GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState, Member,
     MemberName, MemberState, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId,
-    Rules, Sender, Sequencing, Serial, Timeline, Timestamp, Update, UpdateLabel, rules::STANDARD,
+    Rules, Sender, Sequencing, Serial, Setting, Timeline, Timestamp, Update, UpdateLabel,
+    rules::STANDARD,
 };
 use chinwag_services::{BankAccount, BankOp};
 use std::sync::Arc;
@@ -46,7 +47,7 @@ impl Played {
 }
 
 fn join(directory: u32) -> GroupAction {
-    GroupAction::Join { address: format!("new:{directory}"), directory }
+    GroupAction::Join { key: None, address: format!("new:{directory}"), directory }
 }
 
 fn founding(members: u16) -> Group {
@@ -108,7 +109,10 @@ fn gap_does_not_use_up_the_limit_of_a_discard() {
     let mut survivor = Played::start(rm(1), 2, &STANDARD, saved);
     survivor.update(2, BankOp::Deposit(5));
 
-    survivor.submit(GroupAction::Recover { timeline: Timeline { start: 1 << 50, random: 0 } });
+    survivor.submit(GroupAction::Recover {
+        kept_keys: Vec::new(),
+        timeline: Timeline { start: 1 << 50, random: 0 },
+    });
 
     assert_eq!(survivor.1.replica.log_len(), 0);
 }
@@ -141,7 +145,7 @@ fn impossible_commands_are_refused() {
     assert_eq!(objection(&joined, 0, remove(1)), None);
     assert_eq!(objection(&joined, 1, remove(1)), Some(ChangeRefusal::Changed));
     assert_eq!(objection(&joined, 0, remove(2)), Some(ChangeRefusal::NoMember));
-    assert_eq!(objection(&joined, 0, join(7)), Some(ChangeRefusal::InUse(rm(1))));
+    assert_eq!(objection(&joined, 0, join(7)), Some(ChangeRefusal::InUse(rm(1).into())));
     assert_eq!(objection(&founding(1), 0, remove(0)), Some(ChangeRefusal::LastMember));
     assert_eq!(objection(&founding(MEMBERS_MAX - 1), 0, join(7)), None);
     assert_eq!(objection(&founding(MEMBERS_MAX), 0, join(7)), Some(ChangeRefusal::NoFreeEntry));
@@ -161,7 +165,9 @@ fn unwise_commands_are_refused() {
         (4, 2, 1, &lost, Some(ChangeRefusal::NoMajority)),
         (2, 1, 1, &join(7), Some(ChangeRefusal::NoMajority)),
     ] {
-        let risk = founding(members).risk(action, ack_replicas, |id| id.0 < answering);
+        let mut group = founding(members);
+        group.settings.values.insert(Setting::AckReplicas, ack_replicas.try_into().unwrap());
+        let risk = group.risk(action, |id| id.0 < answering);
         assert_eq!(risk, expected, "{action:?} with {answering} of {members}");
     }
 }

@@ -111,7 +111,7 @@ fn update_with_dependencies_beyond_the_backup_takes_effect() {
 fn member_that_joins_after_a_restore_skips_the_lost_numbers() {
     let membership = Membership::of(1);
     let mut state = restored(&fresh::<OrSet>(membership).replica, membership.replicas);
-    let action = GroupAction::Join { address: "new:1".into(), directory: 7 };
+    let action = GroupAction::Join { key: None, address: "new:1".into(), directory: 7 };
     let join = Message::Sequencing(Sequencing::Command(GroupCommand { changes: 1, action }));
 
     node(0, membership).handle(

@@ -12,7 +12,7 @@ use chinwag_node::{
     transport::Address,
     wire::{ClusterId, Codec, DurabilityLevel, Packet},
 };
-use chinwag_proto::{Membership, Sender};
+use chinwag_proto::{Membership, Sender, Setting};
 use std::{net::SocketAddr, time::Duration};
 
 const GROUP: Membership = Membership::of(3);
@@ -141,7 +141,8 @@ fn peers_learn_only_of_synced_updates() {
 
 #[test]
 fn reply_waits_until_enough_replicas_hold_the_update() {
-    let config = HostConfig { ack_replicas: 2, ..config(0) };
+    let mut config = config(0);
+    config.manager.settings.values.insert(Setting::AckReplicas, 2.try_into().unwrap());
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
     let sent = send(&mut host, MS, &update(1)).unwrap();
     assert!(!sent.iter().any(|(_, packet)| is_reply(packet)), "no peer has the update");

@@ -1,13 +1,13 @@
 //! `chinwag backup`, `chinwag init` and `chinwag restore`.
 
 use crate::{
-    CliError, config_with, contents, progress::Bar, read_config, services, status, terminal,
+    CliError, config_with, contents, keys, progress::Bar, read_config, services, status, terminal,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     protocol::ServiceTable,
     session::KnownReplica,
-    storage::{Backup, BackupError, BackupHeader, BackupWriter},
+    storage::{Backup, BackupError, BackupHeader, BackupWriter, FirstMember},
     wire::{Readiness, Status},
 };
 use chinwag_proto::ReplicaId;
@@ -80,7 +80,8 @@ pub struct FirstMemberArgs {
     /// With --data-dir: the place of the replica's address in `replicas`.
     #[arg(long, value_name = "NUMBER", default_value_t = 0, requires = "data_dir")]
     id: u16,
-    /// The key ring, instead of the configuration's, to check that the cluster has stopped.
+    /// The key ring, instead of the configuration's, to check that the cluster has stopped. A restore also
+    /// takes the revocations from the operator's ring.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
     /// Print a JSON object.
@@ -106,6 +107,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
         }
     };
     let (header, bytes) = save(&mut client, &config, at, &args.file, wait)?;
+    let at = status::names(&client).get(at);
     let file = args.file.display();
     let summary = if args.json {
         json!({ "file": file.to_string(), "backup": header, "bytes": bytes }).to_string()
@@ -130,7 +132,7 @@ pub fn save(
     wait: Duration,
 ) -> Result<(BackupHeader, u64), CliError> {
     let bar = Bar::new();
-    bar.begin(format!("backup of {at:?}"), 0);
+    bar.begin(format!("backup of {}", status::names(client).get(at)), 0);
     let service = client.service();
     let mut bytes = 0;
     let mut fetch = |out: &mut dyn Write| {
@@ -213,18 +215,26 @@ fn create(args: &FirstMemberArgs, backup: Option<&Path>) -> Result<(), CliError>
     let id =
         ReplicaId(if usize::from(replica.id) < config.replicas.len() { replica.id } else { 0 });
     let address = replica.address(&config).expect("a checked configuration has it");
+    let mut first = FirstMember { address, settings: replica.shared_settings() };
+    first.settings.revoked.extend(keys::revoked_in(&config).iter().map(|key| key.id));
     let identity = config.identity(service, id);
     if let Some(backup) = &backup {
-        bar.begin(format!("restoring {id:?}"), backup.bytes());
-        files::restore(service, backup, &identity, &replica.data_dir, address)
+        bar.begin("restoring", backup.bytes());
+        files::restore(service, backup, &identity, &replica.data_dir, &first)
             .map_err(|error| to_cli_error(&error))?;
         bar.clear();
     } else {
-        files::create(service, &identity, &replica.data_dir, address).map_err(CliError::usage)?;
+        files::create(service, &identity, &replica.data_dir, &first).map_err(CliError::usage)?;
     }
     for other in &others {
         let invitation = Invitation { members: vec![address.into()], ..Invitation::default() };
         invitation.store(&other.data_dir).map_err(CliError::usage)?;
+    }
+    if backup.is_some() && terminal::check_keys(&config).is_err() {
+        eprintln!(
+            "Keys that ended after the backup work again. `chinwag doctor` with the operator's ring \
+             lists them"
+        );
     }
     let header = backup.map(|backup| backup.header);
     let directory = replica.data_dir.display().to_string();

@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
-    members, output, recover, repair, serve, services, status, store, top,
+    members, output, recover, repair, serve, services, set, status, store, top,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -72,9 +72,11 @@ commands! {
     /// Continue with the members that answer, after a majority is lost for good.
     #[command(after_help = recover::ABOUT)]
     Recover(recover::RecoverArgs) => recover::recover;
-    /// Create a key ring.
+    /// Show or change the settings that all members share.
+    Set(set::SetArgs) => set::set;
+    /// Create the key ring of a cluster.
     Keygen(keys::KeygenArgs) => keys::generate;
-    /// List or change the keys of a key ring.
+    /// Issue, revoke and rotate keys.
     #[command(after_help = keys::ROTATION)]
     Keys(keys::KeysArgs) => keys::run;
     /// Back up a running replica.

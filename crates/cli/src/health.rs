@@ -1,7 +1,7 @@
 //! `chinwag doctor`: finds the problems of a cluster, and prints their remedies.
 
 use crate::{
-    CliError, comparison, config_with,
+    CliError, comparison, config_with, keys,
     output::rename_program,
     status::{self, StatusArgs},
     terminal::Terminal,
@@ -12,7 +12,7 @@ use chinwag_node::{
     operator::Survey,
     session::KnownReplica,
     transport::CongestionControl,
-    wire::{LinkError, LostPeer, PanicReport, Readiness, Status},
+    wire::{LinkError, LostPeer, Names, PanicReport, Readiness, Status},
 };
 use chinwag_proto::{MemberName, ReplicaId};
 use chinwag_runtime::{client::QuicConnection, net};
@@ -52,10 +52,18 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     // Connects and measures the round trips, so that neither counts against the first replica.
     status::ask_all(&mut client, wait / 2);
     let known = client.known_replicas();
+    let names = status::names(&client);
     let asked = known.iter().map(|KnownReplica { name, address, .. }| {
         let start = Instant::now();
         let status = client.status(name.id, wait);
-        Probe { replica: name.id, member: *name, name: address, status, took: start.elapsed() }
+        Probe {
+            replica: name.id,
+            member: *name,
+            names,
+            name: address,
+            status,
+            took: start.elapsed(),
+        }
     });
     let asked: Vec<_> = asked.collect();
     let mut problems = Vec::new();
@@ -77,8 +85,11 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
     problems.extend(quorum_problem(&known, &statuses).map(|problem| (None, problem)));
-    let second_clusters = Survey::find_second_clusters(&mut Terminal::open(args, false)?);
-    problems.extend(second_clusters.into_iter().map(|problem| (None, problem)));
+    if let Ok(survey) = Survey::of_all(&mut Terminal::open(args, false)?) {
+        let found =
+            survey.second_clusters().into_iter().chain(missed_revocations(&config, &survey));
+        problems.extend(found.map(|problem| (None, problem)));
+    }
     problems.extend(mismatch(&statuses).map(|problem| (None, problem)));
     problems
         .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));
@@ -93,7 +104,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     }
     let verdicts = compare(&mut client, &asked, Duration::from_millis((*compare_ms).into()));
     for verdict in &verdicts {
-        print_verdict(verdict, json);
+        print_verdict(verdict, &names, json);
     }
     let differences = verdicts.iter().filter(|verdict| matches!(verdict, Verdict::Different(..)));
     match problems.len() + differences.count() {
@@ -119,9 +130,9 @@ fn compare(client: &mut QuicConnection, asked: &[Probe<'_>], within: Duration) -
     verdicts
 }
 
-fn print_verdict(verdict: &Verdict, json: bool) {
+fn print_verdict(verdict: &Verdict, names: &Names, json: bool) {
     let numbers = |ids: &[ReplicaId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
-    let mut text = verdict.to_string();
+    let mut text = verdict.explain(names);
     let object = match verdict {
         Verdict::Equal(ids) => json!({ "values": "equal", "replicas": numbers(ids) }),
         Verdict::NotCompared(ids, reason) => {
@@ -147,6 +158,7 @@ fn print_verdict(verdict: &Verdict, json: bool) {
 struct Probe<'a> {
     replica: ReplicaId,
     member: MemberName,
+    names: Names,
     name: &'a str,
     status: Option<Status>,
     took: Duration,
@@ -170,7 +182,7 @@ impl Probe<'_> {
                 "{:.1} % of its packets to {:?} are lost, which slows down replication. If the link is not \
                  simply full, set `congestion_control = \"bbr\"`",
                 f64::from(worst.loss_permille) / 10.0,
-                worst.peer
+                self.names.get(worst.peer)
             )
         })
     }
@@ -192,7 +204,7 @@ impl Probe<'_> {
             found.push(Readiness::ReadOnly.to_string());
         }
         found.extend(status.data_problem.clone());
-        found.extend(status.divergence.as_ref().map(ToString::to_string));
+        found.extend(status.divergence.as_ref().map(|found| found.explain(&self.names)));
         let lasting =
             status.panic.as_deref().filter(|report| !matches!(report, PanicReport::Request(_)));
         found.extend(lasting.map(PanicReport::to_string));
@@ -209,10 +221,11 @@ impl Probe<'_> {
             found.extend(lagging_replicas(&lags).into_iter().map(|absent| {
                 let log = status.log;
                 let member = all.iter().find(|one| one.replica == absent).map(|one| one.member);
-                let remedy = match member {
+                let absent = self.names.get(absent);
+let remedy = match member {
                     Some(name) => format!(
                         "Start {name}; if its data directory is lost, remove it with \
-                         `chinwag remove {name} --lost`"
+                         `chinwag remove {name}`"
                     ),
                     None => "`chinwag members` shows for whom its removal waits".into(),
                 };
@@ -229,10 +242,15 @@ impl Probe<'_> {
         found.extend(status.lost.iter().filter(answers).map(|lost| {
             match status.lag.get(lost.peer.index()) {
                 None | Some(0) => lost.to_string(),
-                Some(lag) => format!("{lost}. Updates that wait here for {:?}: {lag}", lost.peer),
+                Some(lag) => format!(
+                    "{lost}. Updates that wait here for {:?}: {lag}",
+                    self.names.get(lost.peer)
+                ),
             }
         }));
-        found.extend(status.conflicts.iter().map(|(peer, conflict)| conflict.explain(*peer)));
+        found.extend(
+            status.conflicts.iter().map(|(peer, conflict)| conflict.explain(self.names.get(*peer))),
+        );
         if matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. })) {
             return found;
         }
@@ -266,12 +284,12 @@ impl Probe<'_> {
                 "its name {name:?} has no address here. Correct `replicas` or the name server"
             );
         }
-        let statuses = all.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
+        let statuses = all.iter().filter_map(|one| Some((one.member, one.status.as_ref()?)));
         let reports =
             statuses.flat_map(|(by, status)| status.lost.iter().map(move |lost| (by, lost)));
         let reports: Vec<_> = reports.filter(|(_, lost)| lost.peer == self.replica).collect();
         // A peer that hears something of the replica knows more than one that hears nothing.
-        let knows = |(_, lost): &&(ReplicaId, &LostPeer)| lost.link_error != LinkError::Silent;
+        let knows = |(_, lost): &&(MemberName, &LostPeer)| lost.link_error != LinkError::Silent;
         if let Some((by, lost)) = reports.iter().find(knows) {
             return format!("does not answer at {name} within {wait:?}. {by:?} reports: {lost}");
         }
@@ -281,7 +299,7 @@ impl Probe<'_> {
         format!(
             "does not answer at {name} within {wait:?}{since}. Check that `chinwag serve` runs there, that \
              this command uses the right key ring, and that no firewall drops UDP in between. A replica \
-             behind a NAT answers only at its own site"
+             behind a NAT answers only at its own site. If a member is gone for good, run `chinwag remove`"
         )
     }
 }
@@ -301,13 +319,24 @@ fn quorum_problem(known: &[KnownReplica], answers: &[(ReplicaId, &Status)]) -> O
     })
 }
 
+/// Finds the keys that are revoked in the operator's ring, but not in the cluster.
+fn missed_revocations(config: &Config, survey: &Survey) -> Vec<String> {
+    let mut missed = keys::revoked_in(config);
+    missed.retain(|key| !survey.group.settings.revoked.contains(&key.id));
+    let report = |key: &net::NamedKey| {
+        format!("a revoked key still works. Run `chinwag keys revoke RING {}` again", key.name)
+    };
+    missed.iter().map(report).collect()
+}
+
 /// Finds differences between the replicas.
 fn mismatch(all: &[(ReplicaId, &Status)]) -> Option<String> {
     let levels = |(_, status): &(_, &Status)| (status.durability, status.ack_replicas);
     let first = all.first().map(levels)?;
     let differs = all.iter().any(|status| levels(status) != first);
     differs.then(|| {
-        "the replicas have different durability levels; give each the same `[replica.durability]`"
+        "the replicas have different durability levels; give each the same `level`, and use `chinwag set` \
+         for `ack_replicas`"
             .into()
     })
 }

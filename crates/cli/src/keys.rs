@@ -1,27 +1,40 @@
-//! `chinwag keygen` and `chinwag keys`: the file of pre-shared keys.
+//! `chinwag keygen` and `chinwag keys`: the operator's key ring, and the keys that it issues.
 
-use crate::CliError;
-use chinwag_runtime::net::{Key, KeyRing, KeyUse, NamedKey};
+use crate::{CliError, config_with, terminal::Terminal};
+use chinwag_node::{
+    config::Config,
+    operator::{Configure, Survey},
+    transport::KeyRole,
+};
+use chinwag_runtime::net::{Key, KeyRing, NamedKey};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// The end of the help of `keys`.
 pub const ROTATION: &str =
-    "To change a key without downtime, do each step everywhere before the next one:
-  1  chinwag keys add RING client, and copy the file over all others
-  2  chinwag keys activate RING ID, and copy the file again
-  3  chinwag keys remove RING OLD-ID, and copy the file again
-Replicas and gateways read the file again on SIGHUP; clients when they start.
-Give clients only the file from `chinwag keys for-clients RING FILE`, because the
-peers' keys would let them gossip.
+    "To replace all keys without downtime, do each step everywhere before the next one:
+  1  chinwag keys add RING
+  2  chinwag keys activate RING ID
+  3  chinwag keys remove RING OLD-ID
+After each step, write the file of each replica again with `issue`, and send SIGHUP.
 Between steps 2 and 3, clients need a new file from `for-clients` or `issue`.";
+
+/// How long a revocation waits for each reply, and for its outcome.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of `chinwag keygen`.
 #[derive(Args)]
 pub struct KeygenArgs {
-    /// The new file.
+    /// The new file. It permits everything, so keep it away from the replicas.
     ring: PathBuf,
+    /// Also issue a key for each of these members, in the file RING.NAME.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    members: Vec<String>,
     /// Print a JSON object for each key.
     #[arg(long)]
     json: bool,
@@ -44,12 +57,10 @@ enum KeysCommand {
         /// The key ring.
         ring: PathBuf,
     },
-    /// Add a random key. It is accepted, but not used for new connections yet.
+    /// Add a random root key. It is accepted, but not used for new connections yet.
     Add {
         /// The key ring.
         ring: PathBuf,
-        /// The users of the key.
-        used_by: KeyRole,
     },
     /// Use this key for new connections.
     Activate {
@@ -65,63 +76,80 @@ enum KeysCommand {
         /// The key's number.
         id: u16,
     },
-    /// Write the client keys to a file for clients.
+    /// Write the key that clients can share. Only a rotation ends it.
     ForClients {
         /// The key ring.
         ring: PathBuf,
         /// The file to write.
         file: PathBuf,
     },
-    /// Write a key for one client to a file. Replicas accept it when they have read the changed ring.
+    /// Write a key for one client, reader or member to a file. It works at once.
     Issue {
         /// The key ring.
         ring: PathBuf,
-        /// The name of the client.
+        /// The name of the holder.
         name: String,
         /// The file to write.
         file: PathBuf,
+        /// What the holder may do.
+        #[arg(long, default_value = "client")]
+        role: Role,
     },
-    /// Revoke the keys of one client. Replicas refuse them when they have read the changed ring.
+    /// Revoke a key in the running cluster. The key of a member ends with its removal instead.
     Revoke {
+        /// The configuration of the cluster or of any of its replicas.
+        #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
+        config: PathBuf,
         /// The key ring.
         ring: PathBuf,
-        /// The name of the client.
+        /// The name of the holder.
         name: String,
     },
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum KeyRole {
-    /// Replicas.
-    Peer,
-    /// Clients.
+enum Role {
+    /// Reads and changes the data.
     Client,
+    /// Follows the members, and answers queries.
+    Reader,
+    /// Joins, and serves until it is removed.
+    Member,
 }
 
-/// Creates a key ring with one peer key and one client key.
-pub fn new_ring() -> Result<KeyRing, String> {
-    let mut ring = KeyRing::default();
-    ring.add(KeyUse::Peer)?;
-    ring.add(KeyUse::Client)?;
-    Ok(ring)
+/// Returns the keys that are revoked in the ring of a configuration, if that is the operator's.
+pub fn revoked_in(config: &Config) -> Vec<NamedKey> {
+    let ring = config.key_file.as_ref().and_then(|path| KeyRing::read(path).ok());
+    ring.iter().flat_map(KeyRing::named_keys).filter(|key| key.revoked).cloned().collect()
 }
 
 /// Makes a ring.
 pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
-    let KeygenArgs { ring: path, json } = args;
+    let KeygenArgs { ring: path, members, json } = args;
     if path.exists() {
         let path = path.display();
         let reason = format!("{path}: already exists. `chinwag keys add` adds a key to it");
         return Err(CliError::usage(reason));
     }
-    let ring = new_ring().map_err(CliError::usage)?;
+    let mut ring = KeyRing::generate().map_err(CliError::usage)?;
+    for name in members {
+        let own = ring.issue(name, KeyRole::Member).map_err(CliError::usage)?;
+        let file = path.with_added_extension(name);
+        protect_operator_ring(&file)?;
+        own.write(&file).map_err(CliError::usage)?;
+    }
     ring.write(path).map_err(CliError::usage)?;
     if *json {
         list(ring.keys(), true);
         return Ok(());
     }
-    println!("{}: {:?}. Copy it to every replica; clients need", path.display(), ring.keys());
-    println!("only the ring that `chinwag keys for-clients` writes");
+    println!(
+        "{}: the operator's ring. `chinwag keys issue` makes further keys from it",
+        path.display()
+    );
+    for name in members {
+        println!("{}: the key of a member", path.with_added_extension(name).display());
+    }
     Ok(())
 }
 
@@ -144,45 +172,57 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
             return Ok(());
         }
         KeysCommand::ForClients { file, .. } => {
-            protect_replica_ring(file)?;
-            let clients = ring.for_clients();
-            if clients.keys().is_empty() {
-                return Err(problem("there is no client key; `chinwag keys add` makes one".into()));
-            }
+            protect_operator_ring(file)?;
+            let clients = ring.for_clients().map_err(problem)?;
             return save_ring(&clients, file, args.json, None);
         }
-        KeysCommand::Issue { name, file, .. } => {
-            protect_replica_ring(file)?;
-            let own = ring.issue(name).map_err(problem)?;
+        KeysCommand::Issue { name, file, role, .. } => {
+            protect_operator_ring(file)?;
+            let role = match role {
+                Role::Client => KeyRole::Client,
+                Role::Reader => KeyRole::Reader,
+                Role::Member => KeyRole::Member,
+            };
+            let own = ring.issue(name, role).map_err(problem)?;
             // A wrong path must not leave the name in the ring.
             own.write(file).map_err(CliError::usage)?;
             ring.write(path).map_err(CliError::usage)?;
-            print_saved(&own, args.json, own.keys().first().map(|key| key.id));
+            list_named(
+                ring.named_keys().iter().filter(|key| key.id == own.sender_key().id),
+                args.json,
+            );
             return Ok(());
         }
-        KeysCommand::Revoke { name, .. } => {
-            ring.revoke(name).map_err(problem)?;
+        KeysCommand::Revoke { name, config, .. } => {
+            let keys = ring.revoke(name).map_err(problem)?;
+            let mut terminal =
+                Terminal::new(config_with(config, Some(path))?, REPLY_TIMEOUT, false, ());
+            let mut survey = Survey::take(&mut terminal)?;
+            if let Some(member) = keys.iter().find_map(|key| survey.group.holder_of(*key)) {
+                let reason = format!(
+                    "this is the key of {member}. Run `chinwag remove {member}`, or give it another key"
+                );
+                return Err(CliError::new(1, reason));
+            }
+            // With this note, `doctor` reports a revocation that does not reach the cluster.
             ring.write(path).map_err(CliError::usage)?;
+            for key in keys.into_iter().rev() {
+                survey = Configure::Revoke(key).run(&mut terminal, survey, REVOCATION_TIMEOUT)?;
+            }
             list_named(ring.named_keys().iter().filter(|key| key.name == *name), args.json);
             return Ok(());
         }
-        KeysCommand::Add { used_by, .. } => {
-            let used_by = match used_by {
-                KeyRole::Peer => KeyUse::Peer,
-                KeyRole::Client => KeyUse::Client,
-            };
-            added = Some(ring.add(used_by).map_err(problem)?);
-        }
+        KeysCommand::Add { .. } => added = Some(ring.add().map_err(problem)?),
         KeysCommand::Activate { id, .. } => ring.make_primary(*id).map_err(problem)?,
         KeysCommand::Remove { id, .. } => ring.remove(*id).map_err(problem)?,
     }
     save_ring(&ring, path, args.json, added)
 }
 
-/// Fails if the ring of a client would overwrite one with the keys of replicas.
-fn protect_replica_ring(file: &Path) -> Result<(), CliError> {
-    if KeyRing::read(file).is_ok_and(|old| old.primary(KeyUse::Peer).is_some()) {
-        let reason = format!("{}: has the keys of replicas; name another file", file.display());
+/// Fails if an issued key would overwrite an operator's ring.
+fn protect_operator_ring(file: &Path) -> Result<(), CliError> {
+    if KeyRing::read(file).is_ok_and(|old| old.check_operator().is_ok()) {
+        let reason = format!("{}: is an operator's ring; name another file", file.display());
         return Err(CliError::usage(reason));
     }
     Ok(())
@@ -208,8 +248,7 @@ fn print_saved(ring: &KeyRing, json: bool, added: Option<u16>) {
 fn list<'a>(keys: impl IntoIterator<Item = &'a Key>, as_json: bool) {
     for key in keys {
         if as_json {
-            let used_by = key.used_by.to_string();
-            println!("{}", json!({ "id": key.id, "use": used_by, "primary": key.primary }));
+            println!("{}", json!({ "id": key.id, "primary": key.primary }));
         } else {
             println!("{key:?}")
         }

@@ -44,6 +44,7 @@ pub mod relay;
 mod repair;
 mod serve;
 mod services;
+mod set;
 mod status;
 mod store;
 mod syntax;
@@ -105,9 +106,10 @@ fn run_program(services: Vec<ErasedSyntax>) -> ExitCode {
     })
 }
 
-/// Reads a configuration, with another key ring if one is given.
+/// Reads the configuration of a command, with another key ring if one is given.
 fn config_with(path: &Path, keys: Option<&PathBuf>) -> Result<Config, CliError> {
     let mut config = read_config(path)?;
+    config.members_file = Some(path.with_added_extension("members"));
     config.key_file = keys.cloned().or(config.key_file);
     Ok(config)
 }

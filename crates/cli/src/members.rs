@@ -1,29 +1,31 @@
 //! `chinwag members` and `chinwag remove`. A replica joins by `chinwag serve --join`.
 
-use crate::{CliError, status::StatusArgs, terminal::Terminal};
+use crate::{
+    CliError,
+    status::StatusArgs,
+    terminal::{Terminal, check_keys},
+};
 use chinwag_node::operator::{Remove, Survey, texts};
 use chinwag_proto::{GroupAction, MemberName, MemberState};
+use chinwag_runtime::net::KeyRing;
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
 
 /// The end of the help of `remove`.
 pub const ABOUT: &str =
-    "The member stops taking updates, hands over its records, and exits. Nothing is lost.
-With --lost, the others remove a member that does not answer. Updates that only this
-member had are lost.
-The command needs the key ring of the replicas. It can be interrupted and repeated.";
+    "A member that answers stops taking updates, hands over its records, and exits. Nothing is lost.
+The others remove a member that does not answer. Updates that only this member had are lost,
+so the command fetches those that readers have, and asks first. The key of the member ends.
+The command needs the operator's key ring. It can be interrupted and repeated.";
 
 /// Options of `chinwag remove`.
 #[derive(Args)]
 pub struct RemoveArgs {
     /// The name or the address of the member, as `chinwag members` shows them.
     member: String,
-    /// Remove a member that does not answer. Updates that only this member had are lost.
+    /// Do not ask before the removal of a member that does not answer.
     #[arg(long)]
-    lost: bool,
-    /// With --lost: do not ask.
-    #[arg(long, requires = "lost")]
     yes: bool,
     /// How long to wait for the outcome, in seconds.
     #[arg(long, default_value_t = 60)]
@@ -71,11 +73,21 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
 pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, args.yes)?;
     let survey = Survey::take(&mut terminal)?;
+    check_keys(&survey.settings)?;
     let name = survey.find(&args.member)?;
     let is_gone = !survey.members().contains(&name);
+    let is_lost = survey.answer_of(name).is_none();
+    let key = survey.group.entries[name.id.index()].key;
     let patience = Duration::from_secs(args.wait_s.into());
-    let survey = Remove { name, lost: args.lost, patience }.run(&mut terminal, survey)?;
+    let survey = Remove { name, patience }.run(&mut terminal, survey)?;
+    after_removal(&survey);
     let group = &survey.group;
+    let has_key_ended = key.is_some_and(|key| group.settings.revoked.contains(&key));
+    if !is_gone && !has_key_ended && survey.settings.key_file.is_some() {
+        eprintln!(
+            "{name} had no key of its own, so its key still works. Delete that copy, or rotate the keys"
+        );
+    }
     if args.cluster.json {
         let object = json!({
             "removed": name.to_string(), "already": is_gone, "epoch": group.epoch,
@@ -86,7 +98,7 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     }
     let outcome = if is_gone {
         "is no member any more"
-    } else if args.lost {
+    } else if is_lost {
         "is removed"
     } else {
         "has left"
@@ -97,6 +109,25 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
         println!("{name}: {}", closing(&unconfirmed));
     }
     Ok(())
+}
+
+/// Notes the ended keys in the operator's ring, so that the restore of an earlier backup does not revive
+/// them. Warns if too few members remain.
+pub fn after_removal(survey: &Survey) {
+    let settings = &survey.group.settings;
+    if let Some(path) = &survey.settings.key_file
+        && let Ok(mut ring) = KeyRing::read(path)
+        && ring.note_revoked(&settings.revoked)
+        && let Err(error) = ring.write(path)
+    {
+        eprintln!("{error}. A restore of an earlier backup would accept the removed keys again");
+    }
+    let members = survey.members().len();
+    if members < settings.ack_replicas().into() {
+        eprintln!(
+            "No update succeeds until you add members, or run `chinwag set ack_replicas {members}`"
+        );
+    }
 }
 
 /// Explains why the entry of a lost member is still open.

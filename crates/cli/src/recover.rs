@@ -1,6 +1,11 @@
 //! `chinwag recover`: lets the members that are left continue without a majority that is gone for good.
 
-use crate::{CliError, status::StatusArgs, terminal::Terminal};
+use crate::{
+    CliError,
+    members::after_removal,
+    status::StatusArgs,
+    terminal::{Terminal, check_keys},
+};
 use chinwag_node::operator::{Recover, Survey, texts};
 use clap::Args;
 use serde_json::json;
@@ -11,7 +16,7 @@ pub const ABOUT: &str =
     "One member gets the updates of all that answer, and begins a new timeline. The others
 that answer join it, under new names. Use this only if the silent ones are gone for
 good. If they still run, there are two clusters, and both grant locks.
-The command needs the key ring of the replicas. If it is interrupted, repeat it.";
+The command needs the operator's key ring. If it is interrupted, repeat it.";
 
 /// Options of `chinwag recover`.
 #[derive(Args)]
@@ -33,11 +38,13 @@ pub struct RecoverArgs {
 pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, args.yes)?;
     let survey = Survey::take(&mut terminal)?;
+    check_keys(&survey.settings)?;
     let keeper = args.keep.as_deref().map(|text| survey.find(text)).transpose()?;
     let mut lost = survey.members();
     lost.retain(|name| survey.answer_of(*name).is_none());
     let patience = Duration::from_secs(args.wait_s.into());
     let survey = Recover { keeper, patience }.run(&mut terminal, survey)?;
+    after_removal(&survey);
     let members = texts(&survey.members());
     if args.cluster.json {
         println!(

@@ -15,7 +15,7 @@ pub const ABOUT: &str =
     "The command compares the values, saves the member as a backup, lets it install a copy
 of another member, and compares again. The member keeps the updates that only it has.
 Correct the cause first, or the values will differ again.
-The command needs the key ring of the replicas. It can be interrupted and repeated.";
+The command needs the operator's key ring. It can be interrupted and repeated.";
 
 /// Options of `chinwag repair`.
 #[derive(Args)]
@@ -47,7 +47,7 @@ pub fn repair(args: &RepairArgs) -> Result<(), CliError> {
     let survey = terminal::survey(&config, wait)?;
     let name = survey.find(&args.member)?;
     let from = args.from.as_ref().map(|text| survey.find(text)).transpose()?;
-    terminal::check_keys(&survey)?;
+    terminal::check_keys(&config)?;
     let mut client = status::data_client(service, &config, wait)?;
     // The replies tell the client the present members.
     status::ask_all(&mut client, wait);

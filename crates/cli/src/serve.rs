@@ -2,7 +2,7 @@
 
 use crate::{CliError, logs, read_config, reload_flag, services, stop_flag};
 use chinwag_node::{
-    config::{Config, ReplicaConfig},
+    config::{Config, ReplicaConfig, advertise_problem},
     host::HostError,
     protocol::ServiceTable,
     storage::StorageError,
@@ -36,18 +36,18 @@ pub struct ReplicaArgs {
     #[arg(long, env = "CHINWAG_CONFIG", required_unless_present_any = ["follow", "join"])]
     config: Option<PathBuf>,
     /// Serve as a reader: copy the data of the member at this address, keep them up to date, and answer
-    /// queries. No member waits for a reader. It needs --listen, and the key ring of the replicas.
+    /// queries. No member waits for a reader. It needs --listen, and the key of a reader.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "id")]
     follow: Option<String>,
     /// Become a member of a running cluster: copy the data of the member at this address, and join. It needs
-    /// --listen, --data-dir, and the key ring of the replicas. Later starts can use the same command line.
+    /// --listen, --data-dir, and the key of a member. Later starts can use the same command line.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "follow")]
     join: Option<String>,
     /// With --join: first remove this lost member, given by its name or its address. Updates that only that
     /// member had are lost. The replica gives up if the member still answers after 30 s.
     #[arg(long, value_name = "MEMBER")]
     replacing: Option<String>,
-    /// With --join: the address at which others reach this replica, if it differs from --listen.
+    /// The address at which others reach this member, if it differs from --listen. They follow a new one.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// Create the data directory. Only for the first start of a founding member.
@@ -183,6 +183,11 @@ impl ReplicaArgs {
             text(&self.join, &mut replica.join);
             text(&self.replacing, &mut replica.replacing);
             text(&self.advertise, &mut replica.advertise);
+            // The file can be that of another member, whose `id` names another address.
+            if self.join.is_some() && replica.advertise.is_none() {
+                replica.advertise =
+                    self.listen.clone().filter(|own| advertise_problem(own).is_none());
+            }
             text(&self.listen, &mut replica.listen);
             text(&self.http, &mut replica.http_listen);
             text(&self.api, &mut replica.api);
@@ -255,6 +260,9 @@ fn exit_code(error: &HostError) -> u8 {
             | StateError::ServiceFailed(_) => 4,
         },
         HostError::OpaqueType(_)
+        | HostError::KeyRevoked
+        | HostError::KeyInUse(_)
+        | HostError::OtherSetting { .. }
         | HostError::AddressInUse { .. }
         | HostError::NoSuchMember(_)
         | HostError::NotLost(_) => 2,

@@ -1,7 +1,12 @@
 //! `chinwag status`: prints the status that each replica reports.
 
 use crate::{CliError, config_with};
-use chinwag_node::{config::Config, protocol::ServiceTable, session::KnownReplica, wire::Status};
+use chinwag_node::{
+    config::Config,
+    protocol::ServiceTable,
+    session::KnownReplica,
+    wire::{Names, Status},
+};
 use chinwag_proto::ReplicaId;
 use chinwag_runtime::client::QuicConnection;
 use chinwag_services::Counter;
@@ -42,6 +47,11 @@ pub fn with_replicas(
         (replica, status)
     };
     client.known_replicas().into_iter().map(paired).collect()
+}
+
+/// Returns the names of the members that a client knows.
+pub fn names(client: &QuicConnection) -> Names {
+    client.known_replicas().iter().map(|replica| replica.name).collect()
 }
 
 /// Returns the replica in `--replica`. Asks the cluster first, because it can have other members by now.
@@ -111,7 +121,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
         if let Some(status) = &status
             && !json
         {
-            print_links(status);
+            print_links(status, &names(&client));
         }
     }
     let lost: usize = statuses.iter().flatten().map(|status| status.lost.len()).sum();
@@ -123,12 +133,12 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
 }
 
 /// Prints one line for the link to each peer, and the changes of the leader.
-fn print_links(status: &Status) {
+fn print_links(status: &Status, names: &Names) {
     for link in &status.links {
         let lag = status.lag.get(link.peer.index()).copied().unwrap_or_default();
         println!(
             "  to {:?}: round trip {:.1} ms, loss {:.1} %, backlog {lag} updates, {} bytes in flight",
-            link.peer,
+            names.get(link.peer),
             link.round_trip().as_secs_f64() * 1e3,
             f64::from(link.loss_permille) / 10.0,
             link.in_flight_bytes

@@ -13,8 +13,8 @@ use chinwag_proto::{MemberName, ReplicaId, Sender, Timeline};
 use chinwag_runtime::{
     client::QuicConnection,
     files,
-    net::{ReplicaTransport, lookup},
-    settings::{self, replica_options},
+    net::{ReplicaTransport, Role, lookup},
+    settings::{self, MembersFile, key_file, replica_options},
 };
 use chinwag_services::Counter;
 use std::{
@@ -35,6 +35,7 @@ pub struct Terminal<D = ()> {
     yes: bool,
     began: Instant,
     link: Option<Link>,
+    members_file: Option<MembersFile>,
     data: D,
 }
 
@@ -50,9 +51,10 @@ pub fn survey(config: &Config, wait: Duration) -> Result<Survey, CliError> {
     Ok(Survey::take(&mut Terminal::new(config.clone(), wait, false, ()))?)
 }
 
-/// Checks that the key ring allows requests to the members, for a command with long work before them.
-pub fn check_keys(survey: &Survey) -> Result<(), CommandError> {
-    replica_options(&survey.settings, ReplicaId::READER).map(drop).map_err(unusable)
+/// Checks that the key ring is the operator's, so that a command fails before it asks or does anything.
+pub fn check_keys(config: &Config) -> Result<(), CommandError> {
+    let Some(keys) = key_file(config, Role::Client).map_err(unusable)? else { return Ok(()) };
+    keys.ring().check_operator().map_err(|reason| CommandError::new(2, format!("--keys: {reason}")))
 }
 
 impl Terminal {
@@ -63,8 +65,9 @@ impl Terminal {
 }
 
 impl<D> Terminal<D> {
-    pub fn new(config: Config, wait: Duration, yes: bool, data: D) -> Self {
-        Self { config, wait, yes, began: Instant::now(), link: None, data }
+    pub fn new(mut config: Config, wait: Duration, yes: bool, data: D) -> Self {
+        let members_file = MembersFile::open(&mut config);
+        Self { members_file, config, wait, yes, began: Instant::now(), link: None, data }
     }
 }
 
@@ -105,12 +108,19 @@ impl<D> Environment for Terminal<D> {
                 });
             }
             if surveyor.is_done() {
-                return;
+                break;
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            let Ok((address, answer)) = receiver.recv_timeout(left) else { return };
+            let Ok((address, answer)) = receiver.recv_timeout(left) else { break };
             surveyor.on_answer(address, answer);
         }
+        if let (Some(file), Some(group)) = (&mut self.members_file, surveyor.group()) {
+            file.remember(group);
+        }
+    }
+
+    fn look_up(&self, address: &str) -> Option<SocketAddr> {
+        lookup(address)
     }
 
     fn ask(
@@ -177,7 +187,7 @@ impl From<CommandError> for CliError {
     }
 }
 
-/// A socket with the key of the replicas.
+/// A socket with the operator's key.
 struct Link {
     transport: ReplicaTransport,
     codec: Codec,
@@ -185,6 +195,7 @@ struct Link {
 
 impl Link {
     fn open(settings: &Config, to: SocketAddr) -> Result<Self, CommandError> {
+        check_keys(settings)?;
         let own: IpAddr = match to.ip() {
             ip if ip.is_loopback() => ip,
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -112,17 +112,90 @@ fn new_member_starts_again_without_its_peers() {
 }
 
 #[test]
-fn new_member_takes_over_ack_replicas() {
-    let durability = DurabilityConfig { ack_replicas: 2, ..DurabilityConfig::default() };
-    let cluster = Cluster::start_at::<OrSet>(2, 0, durability);
+fn all_members_obey_a_shared_setting_or_refuse_their_file() {
+    let durability = DurabilityConfig { ack_replicas: Some(2), ..DurabilityConfig::default() };
+    let mut cluster = Cluster::start_at::<OrSet>(2, 0, durability);
     let address = free_address();
-
     let _new = spawn(&mut joining(&cluster, 0, &address));
-
+    let obeys = |cluster: &Cluster, id, count| {
+        wait_until("it obeys", || {
+            cluster.status::<OrSet>(id).is_some_and(|status| status.ack_replicas == count)
+        })
+    };
     wait_for_members(&cluster, &address, &["rm0", "rm1", "rm2"]);
-    wait_until("rm2 needs a second replica", || {
-        cluster.status::<OrSet>(2).is_some_and(|status| status.ack_replicas == 2)
+    obeys(&cluster, 2, 2);
+
+    assert_eq!(run(&cluster, &["set", "ack_replicas", "4"]).status.code(), Some(1));
+    assert_eq!(text(&run(&cluster, &["set", "ack_replicas", "3"])), "ack_replicas = 3");
+    cluster.kill(0);
+    let held = run(&cluster, &["update", "--timeout-ms", "1000", "add", "x"]);
+    assert!(!held.status.success(), "two members are not enough");
+    cluster.run(0, false);
+    obeys(&cluster, 0, 3);
+
+    cluster.kill(0);
+    cluster.configure(|replica| replica.durability.ack_replicas = Some(1));
+    cluster.run(0, false);
+    assert_eq!(cluster.exit(0).code(), Some(2));
+}
+
+#[test]
+fn new_cluster_needs_equal_shared_settings() {
+    let cluster = Cluster::of::<OrSet>(2);
+    cluster.configure(|replica| replica.durability.ack_replicas = Some(replica.id + 1));
+
+    let mut members = ["rm0.toml", "rm1.toml"]
+        .map(|file| spawn(&mut command(&cluster, &["serve", "--init", "--config", file])));
+
+    wait_until("one refuses", || {
+        members.iter_mut().any(|one| one.status().is_some_and(|ended| ended.code() == Some(2)))
     });
+}
+
+/// rqlite/rqlite#1066: each member knows only its own new address, and that of the first one.
+#[test]
+fn members_are_followed_when_all_move_at_once() {
+    let mut cluster = Cluster::start::<Store>(5, 0);
+    text(&run(&cluster, &["update", "lock", "door", "ann"]));
+    cluster.wait_until_all_agree::<Store>();
+    (0..5).for_each(|id| cluster.kill(id));
+
+    let mut new = [(); 5].map(|()| free_address());
+    // Two of them exchange their addresses.
+    new[3].clone_from(&cluster.config.replicas[4]);
+    new[4].clone_from(&cluster.config.replicas[3]);
+    let _members = [0, 1, 2, 3, 4].map(|id| {
+        spawn(
+            chinwag()
+                .args(["serve", "--join", &new[0], "--listen", &new[id], "--data-dir"])
+                .arg(cluster.file(&format!("rm{id}"))),
+        )
+    });
+
+    wait_until("the group has the new addresses", || {
+        group_at(&cluster, &new[1])
+            .is_some_and(|group| group.entries.iter().map(|member| &member.address).eq(&new))
+    });
+    text(&run(&cluster, &["update", "replace", "door", "ann", "bob"]));
+}
+
+#[test]
+fn running_client_follows_a_member_that_moves() {
+    let mut cluster = Cluster::start::<Store>(2, 0);
+    let mut client = cluster.client::<Store>(TIMEOUT);
+    client.synchronize().unwrap();
+
+    for _ in 0..2 {
+        let address = free_address();
+        cluster.kill(1);
+        cluster.run_with(1, |serve| {
+            serve.args(["--listen", &address]);
+        });
+
+        wait_until("the client reaches it", || {
+            client.connection().statuses(Duration::from_millis(300))[1].is_some()
+        });
+    }
 }
 
 /// Returns a cluster of one founder, and the address of a member that has joined and is stopped.

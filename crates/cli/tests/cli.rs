@@ -306,23 +306,17 @@ fn keys_are_printed_as_json_without_secrets() {
     let file = |name| one.0.file(name).to_str().unwrap().to_owned();
     let ring = file("ring");
     let clients = file("clients");
-    let key = |id: u16, used_by: &str, primary: bool| json!({ "id": id, "use": used_by, "primary": primary });
+    let key = |id: u16, primary: bool| json!({ "id": id, "primary": primary });
     let made = objects(&one, &["keygen", &ring, "--json"]);
-    let old = made[1]["id"].as_u64().unwrap() as u16;
-    assert_eq!(
-        made,
-        [key(made[0]["id"].as_u64().unwrap() as u16, "peer", true), key(old, "client", true)]
-    );
+    assert_eq!(made, [key(1, true)]);
 
-    let added = objects(&one, &["keys", "add", &ring, "client", "--json"]);
-    let new = added[0]["id"].as_u64().unwrap() as u16;
-    assert_eq!(added, [key(new, "client", false)]);
-    let all = objects(&one, &["keys", "activate", &ring, &new.to_string(), "--json"]);
-    assert_eq!(all, [made[0].clone(), key(old, "client", false), key(new, "client", true)]);
-    let left = objects(&one, &["keys", "remove", &ring, &old.to_string(), "--json"]);
+    assert_eq!(objects(&one, &["keys", "add", &ring, "--json"]), [key(2, false)]);
+    let all = objects(&one, &["keys", "activate", &ring, "2", "--json"]);
+    assert_eq!(all, [key(1, false), key(2, true)]);
+    let left = objects(&one, &["keys", "remove", &ring, "1", "--json"]);
     assert_eq!(left, objects(&one, &["keys", "--json", "list", &ring]));
     let given = objects(&one, &["keys", "for-clients", &ring, &clients, "--json"]);
-    assert_eq!(given, [key(new, "client", true)]);
+    assert_eq!(given, [key(2, true)]);
     assert_eq!(one.says(&["keys", "for-clients", &ring, &ring]).0, 2, "the ring would be lost");
 }
 

@@ -461,7 +461,7 @@ fn replica_that_only_its_peers_reach_is_not_removed() {
     let config = cluster.path("outside.toml");
     fs::write(&config, toml_of(&cluster.as_seen_by(End::Client(0)))).unwrap();
 
-    let words = ["remove", "rm0", "--lost", "--yes", "--config"];
+    let words = ["remove", "rm0", "--yes", "--config"];
     let output = chinwag().args(words).arg(&config).output().unwrap();
 
     let said = String::from_utf8(output.stderr).unwrap();

@@ -136,18 +136,18 @@ fn clients_follow_from_one_to_five_to_three() {
             members.push(join(&cluster, &first));
         }
         for name in ["rm0", "rm1"] {
-            text(&call(&cluster, &members[3].address, &["remove", name]));
+            text(&call(&cluster, &first, &["remove", name]));
             continues();
         }
     });
 
     assert!(cluster.exit(0).success() && members.remove(0).process.wait().success());
-    let last = &members[2].address;
+    // The configuration still names only the first member.
     assert_eq!(
-        fields(&call(&cluster, last, &["members", "--json"]), "name"),
+        fields(&call(&cluster, &first, &["members", "--json"]), "name"),
         ["rm2", "rm3", "rm4"]
     );
-    assert_eq!(text(&call(&cluster, last, &["query"])), sent.into_inner().to_string());
+    assert_eq!(text(&call(&cluster, &first, &["query"])), sent.into_inner().to_string());
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn commands_need_only_one_address_of_a_member() {
     assert!(text(&run(&["top", "--once", "--interval-ms", "100"])).contains("\nrm0.1 ready"));
     assert!(text(&run(&["doctor"])).contains("rm0.1 is healthy"));
     assert!(
-        text(&run(&["backup", backup.to_str().unwrap(), "--replica", "0"])).contains("rm0 at [1")
+        text(&run(&["backup", backup.to_str().unwrap(), "--replica", "0"])).contains("rm0.1 at [1")
     );
     assert_eq!(
         text(&run(&["remove", "rm0"])),
@@ -182,12 +182,12 @@ fn api_and_gateway_outlive_the_founding_member() {
     let first = cluster.config.replicas[0].clone();
     let api = free_address();
     let mut gateway = command(&cluster, &[&first], &["gateway", "--listen", &api]);
-    let _gateway = Process::spawn(gateway.stdout(Stdio::null()).stderr(Stdio::null()));
+    let running = Process::spawn(gateway.stdout(Stdio::null()).stderr(Stdio::null()));
     wait_until("the gateway listens", || TcpStream::connect(&api).is_ok());
     let members = [(); 2].map(|()| join(&cluster, &first));
     add_by_http(&api);
 
-    text(&call(&cluster, &first, &["remove", "rm0"]));
+    text(&cluster.call(&["remove", "rm0"]));
     cluster.exit(0);
 
     let recorded = || {
@@ -212,6 +212,11 @@ fn api_and_gateway_outlive_the_founding_member() {
             scope.spawn(|| add_by_http(&api));
         }
     });
+
+    drop(running);
+    let _restarted = Process::spawn(&mut gateway);
+    wait_until("the gateway listens", || TcpStream::connect(&api).is_ok());
+    add_by_http(&api);
 }
 
 #[test]
@@ -221,19 +226,13 @@ fn lost_member_is_removed_only_after_consent() {
     let remove = |cluster: &Cluster, more: &[&str]| {
         call(cluster, &at, &[&["remove", "rm4", "--timeout-ms", "500"], more].concat())
     };
-    let answering = failure(&remove(&cluster, &["--lost", "--yes"]));
     cluster.kill(3);
     cluster.kill(4);
 
-    let silent = failure(&remove(&cluster, &[]));
-    let unasked = failure(&remove(&cluster, &["--lost"]));
-    let removed = text(&remove(&cluster, &["--lost", "--yes"]));
+    let (code, said) = failure(&remove(&cluster, &[]));
+    let removed = text(&remove(&cluster, &["--yes"]));
 
-    for ((code, said), remedy) in
-        [(answering, "Leave out --lost"), (silent, "add --lost"), (unasked, "add --yes")]
-    {
-        assert!(code == Some(1) && said.contains(remedy), "{said}");
-    }
+    assert!(code == Some(1) && said.contains("add --yes"), "{said}");
     assert!(removed.starts_with("rm4 is removed. The members are rm0, rm1, rm2, rm3"), "{removed}");
     let members = call(&cluster, &at, &["members", "--json"]);
     assert_eq!(fields(&members, "state"), ["member", "member", "member", "member", "lost"]);

@@ -17,7 +17,7 @@ use chinwag_runtime::{
         BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEADERS_MAX, TRANSFER_TIMEOUT,
         serve_monitoring,
     },
-    net::{KeyRing, KeyUse, ReplicaTransport, SystemClock},
+    net::{KeyRing, ReplicaTransport, SystemClock},
     settings,
     telemetry::{
         HEALTHY_WITHIN, Health, Metrics, SAMPLE_INTERVAL, Telemetry, TimedStorage, pages::Pages,
@@ -311,6 +311,8 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
         let packet = Packet::HeartbeatReply(PeerReport {
+            first_settings: None,
+            moved: Vec::new(),
             replica_ts: GROUP.zero(),
             digests: Vec::new(),
             promises: Default::default(),
@@ -455,10 +457,7 @@ fn clock_jumps_cause_only_delays() {
 fn dropped_datagrams_are_counted_by_reason() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ring");
-    let mut ring = KeyRing::default();
-    for used_by in [KeyUse::Peer, KeyUse::Client] {
-        ring.add(used_by).unwrap();
-    }
+    let ring = KeyRing::generate().unwrap();
     ring.write(&path).unwrap();
     let text = "cluster = 'c'\nservice = 'counter'\nreplicas = ['127.0.0.1:1']\nkey_file = 'x'";
     let mut config = Config::parse(Path::new("f.toml"), text).unwrap();

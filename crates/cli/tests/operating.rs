@@ -260,8 +260,8 @@ fn operator_is_told_which_absent_replica_fills_the_log() {
     assert!(said.contains("refused, without effect: its log is full"), "{said}");
     assert!(doctor.contains("updates that rm2 lacks. Start rm2"), "{doctor}");
     assert!(status.contains("LOG FULL"), "{status}");
-    assert!(log.contains("are kept for rm1 and rm2"), "{log}");
-    site.wait_for_page(0, "/readyz", "200");
+    assert!(log.contains("are kept for rm1, rm2"), "{log}");
+    site.wait_for_page(0, "/readyz", "503");
 }
 
 #[test]

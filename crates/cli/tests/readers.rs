@@ -192,7 +192,7 @@ fn reader_continues_after_the_removal_of_its_member() {
     site.assert_reader_shows_update_of(1, "a");
 
     site.cluster.kill(1);
-    text(&site.run(&["remove", "rm1", "--lost", "--yes", "--config", "rm0.toml"]));
+    text(&site.run(&["remove", "rm1", "--yes", "--config", "rm0.toml"]));
 
     site.assert_reader_shows_update_of(2, "b");
     assert_eq!(site.read("a").unwrap(), ["new"]);

@@ -1,7 +1,8 @@
 //! SIGHUP changes the key ring of every process that serves the HTTP API.
 
 use crate::common::processes::{Process, TIMEOUT, chinwag, wait_until};
-use chinwag_runtime::net::{KeyRing, KeyUse};
+use chinwag_node::transport::KeyRole;
+use chinwag_runtime::net::KeyRing;
 use rustix::process::Signal;
 use std::{
     fs,
@@ -64,12 +65,10 @@ fn cluster_and_gateway_keep_the_last_valid_keys() {
     // The second gateway opens its first session while the file is faulty.
     assert!(servers[..2].iter().all(Server::can_write));
     let path = directory.path().join("chinwag-cluster/keys.toml");
-    let mut ring = KeyRing::default();
-    ring.add(KeyUse::Peer).unwrap();
-    ring.add(KeyUse::Client).unwrap();
+    let mut ring = KeyRing::generate().unwrap();
 
     // With a named key, the gateways' sessions also change their identifiers.
-    let named = ring.issue("gateway").unwrap();
+    let named = ring.issue("gateway", KeyRole::Client).unwrap();
     ring.write(&path).unwrap();
     servers[0].reload("has read its credentials");
     servers[0].logged("read the key ring again");

@@ -156,7 +156,7 @@ fn repair_without_a_majority_needs_a_source() {
 
     expect(&cluster, &["repair", "rm1", "--yes"], 1, "no majority agrees");
     let with_client_key = ["repair", "rm1", "--from", "rm2", "--yes", "--keys", "clients"];
-    expect(&cluster, &with_client_key, 2, "cannot ask the members");
+    expect(&cluster, &with_client_key, 2, "the key of a client");
     expect(&cluster, &["repair", "rm1", "--from", "rm2", "--yes"], 0, "rm1 is repaired");
     expect(&cluster, &["repair", "rm0", "--yes"], 0, "rm0 is repaired");
 

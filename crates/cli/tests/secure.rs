@@ -1,11 +1,11 @@
 //! Replica processes with keys: they reject other processes that have wrong keys or none.
 
-use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, wait_until};
-use chinwag_node::{config::Config, wire::Status};
-use chinwag_proto::ReplicaId;
+use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, text, wait_until};
+use chinwag_node::{config::Config, session::ClientError, wire::Status};
+use chinwag_proto::{Refusal, ReplicaId};
 use chinwag_runtime::{
     client::{AsyncClient, Client},
-    net::{self, KeyRing, KeyUse},
+    net,
 };
 use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
 use rustix::process::Signal;
@@ -21,7 +21,7 @@ use std::{
 
 /// Runs `chinwag WORDS RING MORE`.
 fn keys(cluster: &Cluster, words: &[&str], more: &[&str]) -> Output {
-    chinwag().args(words).arg(cluster.file("ring")).args(more).output().unwrap()
+    cluster.command(words).arg(cluster.file("ring")).args(more).output().unwrap()
 }
 
 fn client_with(cluster: &Cluster, key_file: Option<PathBuf>, timeout: Duration) -> Client<Counter> {
@@ -46,7 +46,6 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     let for_clients = cluster.directory.path().join("clients");
     let file = for_clients.to_str().unwrap();
     assert!(keys(&cluster, &["keys", "for-clients"], &[file]).status.success());
-    assert!(KeyRing::read(&for_clients).unwrap().primary(KeyUse::Peer).is_none());
     let mut client = client_with(&cluster, Some(for_clients.clone()), TIMEOUT);
     client.update(1).unwrap();
     assert_eq!(client.query(()).unwrap(), 1);
@@ -57,21 +56,15 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     assert!(status(&cluster, 0).dropped > before || status(&cluster, 1).dropped > 0);
 
     // There are three rounds. Clients that started before the last one have both keys.
-    for words in [["add", "peer"], ["add", "client"]] {
-        assert!(keys(&cluster, &["keys", words[0]], &[words[1]]).status.success());
-    }
+    text(&keys(&cluster, &["keys", "add"], &[]));
     reload(&cluster);
     let mut early = cluster.client::<Counter>(TIMEOUT);
     early.update(1).unwrap();
-    for id in ["3", "4"] {
-        assert!(keys(&cluster, &["keys", "activate"], &[id]).status.success());
-    }
+    text(&keys(&cluster, &["keys", "activate"], &["2"]));
     reload(&cluster);
     early.update(1).unwrap();
     client.update(1).unwrap();
-    for id in ["1", "2"] {
-        assert!(keys(&cluster, &["keys", "remove"], &[id]).status.success());
-    }
+    text(&keys(&cluster, &["keys", "remove"], &["1"]));
     reload(&cluster);
     let mut late = cluster.client::<Counter>(TIMEOUT);
     late.update(1).unwrap();
@@ -93,25 +86,68 @@ fn revoking_a_name_excludes_only_that_client() {
         );
         client_with(&cluster, Some(file), TIMEOUT)
     });
-    reload(&cluster);
     alice.update(1).unwrap();
 
     let revoked = keys(&cluster, &["keys", "revoke"], &["alice"]);
-    reload(&cluster);
 
-    assert_eq!(revoked.stdout, b"key 3 (client alice, from key 2, revoked)\n");
-    alice.set_timeout(Duration::from_millis(500));
-    wait_until("alice is excluded", || alice.query(()).is_err());
+    assert_eq!(text(&revoked), "client alice, revoked");
+    assert!(matches!(alice.query(()), Err(ClientError::Refused(Refusal::NotPermitted))));
     bob.merge_token(&alice.token()).unwrap();
     bob.update(2).unwrap();
     assert_eq!(bob.query(()).unwrap(), 3);
+}
+
+#[test]
+fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
+    let mut cluster = Cluster::of::<Counter>(4);
+    cluster.config.readers = cluster.config.replicas.split_off(3);
+    cluster.config.key_file = Some(cluster.file("ring"));
+    let own = [0, 1, 2, 3].map(|id| cluster.file(&format!("ring.{id}")).display().to_string());
+    text(&keys(&cluster, &["keygen"], &["--members", "0,1,2"]));
+    text(&keys(&cluster, &["keys", "issue"], &["3", &own[3], "--role", "reader"]));
+    cluster.configure(|_| {});
+    let start = |cluster: &mut Cluster, id: u16, is_first: bool| {
+        cluster.run_with(id, |serve| {
+            serve.args(["--keys", &own[usize::from(id)]]).args(is_first.then_some("--init"));
+        })
+    };
+    let works = |cluster: &Cluster, id: usize, command: &str, words: &[&str]| {
+        cluster.call(&[&[command, "--keys", &own[id]], words].concat()).status.success()
+    };
+    (0..4).for_each(|id| start(&mut cluster, id, true));
+    wait_until("each member has announced its key", || {
+        cluster.call(&["members"]).stdout.starts_with(b"epoch 3")
+    });
+    assert!(
+        works(&cluster, 2, "update", &["add", "1"]) && !works(&cluster, 3, "update", &["add", "2"])
+    );
+    assert!(!works(&cluster, 2, "remove", &["rm1"]));
+    wait_until("the reader follows", || cluster.answers::<Counter>(&()) == [1; 4]);
+
+    cluster.kill(2);
+    text(&cluster.call(&["remove", "rm2", "--yes"]));
+
+    assert!(!works(&cluster, 2, "backup", &["-"]) && works(&cluster, 1, "backup", &["-"]));
+    start(&mut cluster, 2, false);
+    assert_eq!(cluster.exit(2).code(), Some(5), "it still learns of its removal");
+    assert!(text(&keys(&cluster, &["keys", "list"], &[])).contains("member 2, revoked"));
+
+    text(&keys(&cluster, &["keys", "revoke"], &["3"]));
+    assert_eq!(cluster.exit(3).code(), Some(2), "a revoked reader would serve old data");
+    cluster.kill(1);
+    for wrong in [0, 2] {
+        cluster.run_with(1, |serve| {
+            serve.args(["--keys", &own[wrong]]);
+        });
+        assert_eq!(cluster.exit(1).code(), Some(2));
+    }
 }
 
 /// The operator forgot the key ring of rm2 in a rotation.
 #[test]
 fn doctor_names_a_peer_with_an_unknown_key() {
     let cluster = Cluster::start_with_keys::<Counter>(3);
-    for words in [["keys", "add", "peer"], ["keys", "activate", "3"], ["keys", "remove", "1"]] {
+    for words in [&["keys", "add"][..], &["keys", "activate", "2"], &["keys", "remove", "1"]] {
         assert!(keys(&cluster, &words[..2], &words[2..]).status.success());
     }
     for id in 0..2 {
@@ -122,14 +158,11 @@ fn doctor_names_a_peer_with_an_unknown_key() {
         let output = cluster.call(&["doctor"]);
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
     };
-    let expected = [("rm0", "rm2"), ("rm1", "rm2"), ("rm2", "rm0"), ("rm2", "rm1")];
-    let is_said = |said: &str, (by, peer): (&str, &str)| {
-        let start = format!("{by}: no contact with {peer} for ");
-        said.lines().any(|line| line.starts_with(&start) && line.contains("key ring"))
-    };
-    wait_until("doctor names all pairs", || {
+    wait_until("doctor names the cause", || {
         let (code, said) = doctor();
-        code == Some(1) && expected.into_iter().all(|pair| is_said(&said, pair))
+        code == Some(1)
+            && said.contains("no contact with rm2")
+            && said.contains("not in the key ring here")
     });
 }
 
@@ -206,7 +239,7 @@ fn private_key_ring_is_accepted() {
         .unwrap();
     let access = || fs::metadata(&ring).map(|ring| (ring.uid(), ring.gid(), ring.mode())).unwrap();
     let before = access();
-    assert!(chinwag().args(["keys", "add"]).arg(&ring).arg("peer").status().unwrap().success());
+    assert!(chinwag().args(["keys", "add"]).arg(&ring).status().unwrap().success());
     assert_eq!(access(), before);
 }
 

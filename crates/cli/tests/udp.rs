@@ -327,6 +327,7 @@ fn address_of_another_cluster_harms_neither() {
         client.update(100).unwrap();
     }
     staging.wait_until_all_agree::<Counter>();
+    staging.kill(0);
     staging.kill(1);
     let wrong = fs::read_to_string(staging.path(1)).unwrap();
     let wrong = wrong.replace(&staging.config.replicas[0], &production.config.replicas[0]);
@@ -393,7 +394,7 @@ fn at_the_weaker_levels_killing_every_process_loses_nothing() {
 
 #[test]
 fn update_waits_for_its_second_replica() {
-    let durability = DurabilityConfig { ack_replicas: 2, ..DurabilityConfig::default() };
+    let durability = DurabilityConfig { ack_replicas: Some(2), ..DurabilityConfig::default() };
     let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
     let mut client = cluster.client::<Counter>(TIMEOUT);
     client.update(1).unwrap();

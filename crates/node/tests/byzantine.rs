@@ -6,10 +6,12 @@ use chinwag_node::{
     host::{Counters, DropReason, Host, HostConfig, Input, WAITING_UPDATES_MAX},
     protocol::{ErasedOp, ErasedQuery, Message, Update},
     storage::MemoryStorage,
-    wire::{Codec, Packet},
+    transport::{Address, KeyRole, SenderKey},
+    wire::{Codec, GroupRequest, IncomingSnapshot, Packet},
 };
 use chinwag_proto::{
-    ClientId, Membership, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp,
+    ClientId, GroupAction, GroupCommand, Membership, Refusal, ReplicaId, RequestId, Sender, Serial,
+    Timeline, Timestamp,
 };
 use chinwag_services::Counter;
 use std::{net::SocketAddr, time::Duration};
@@ -152,4 +154,80 @@ fn waiting_queries_fill_only_their_own_share() {
         5_000,
         "dropped queries free their share"
     );
+}
+
+#[test]
+fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
+    use KeyRole::{Client, Member, Operator, Reader};
+    let [peer, reader] = [ReplicaId(1), ReplicaId::READER].map(Sender::Replica);
+    let (client, update) = update(1, 0, [0, 0]);
+    let chunk = IncomingSnapshot::new(1, 1).end();
+    let submit = |action| {
+        Packet::GroupRequest(GroupRequest::Submit(
+            Timeline::FIRST,
+            GroupCommand { changes: 0, action },
+        ))
+    };
+    let join = |key| submit(GroupAction::Join { address: "new:1".into(), directory: 1, key });
+    let cases: [(_, _, &[_]); _] = [
+        (client, Packet::StatusRequest { round: 0 }, &[Client, Reader, Member, Operator]),
+        (client, Packet::Message(update), &[Client, Member, Operator]),
+        (client, Packet::BackupRequest(chunk), &[Client, Member, Operator]),
+        (reader, Packet::SnapshotRequest(chunk), &[Reader, Member, Operator]),
+        (peer, Packet::SnapshotRequest(chunk), &[Member, Operator]),
+        (peer, Packet::Heartbeat { replica_ts: GROUP.zero() }, &[Member, Operator]),
+        (reader, join(Some(1)), &[Member, Operator]),
+        (reader, join(None), &[Operator]),
+        (reader, submit(GroupAction::RemoveLost { id: ReplicaId(1) }), &[Operator]),
+        (
+            reader,
+            Packet::GroupRequest(GroupRequest::Collect { reader: hosts::address(9) }),
+            &[Operator],
+        ),
+    ];
+
+    for (sender, packet, expected) in cases {
+        let bytes = codec().encode(sender, &packet).unwrap();
+        let is_permitted = |id, role| {
+            let mut config = config(0, GROUP);
+            config.manager.settings.revoked.insert(2);
+            let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+            let from = Address { key: SenderKey { id, role }, ..hosts::address(1).into() };
+            host.handle(Duration::ZERO, Input::Message { from, bytes: &bytes }).unwrap();
+            !host.observer::<Counters>().dropped.contains_key(&DropReason::NotPermitted)
+        };
+        for role in [Client, Reader, Member, Operator] {
+            assert_eq!(
+                [1, 2].map(|id| is_permitted(id, role)),
+                [expected.contains(&role), false],
+                "{role}: {packet:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn member_takes_records_only_from_the_reader_that_the_operator_names() {
+    let pass = |host: &mut Host, from, packet: &Packet| {
+        let bytes = codec().encode(Sender::Replica(ReplicaId::READER), packet).unwrap();
+        let input = Input::Message { from: hosts::address(from).into(), bytes: &bytes };
+        let output = host.handle(Duration::from_secs(1), input).unwrap();
+        let mut packets = output.messages.iter().map(|(_, bytes)| codec().decode(bytes).unwrap().1);
+        packets.find(|packet| matches!(packet, Packet::ReaderPoll(_) | Packet::ReaderAnswer(_)))
+    };
+    let mut member = host();
+    // The peer gives the same answer as a reader with its record would.
+    let mut peer = open(config(1, GROUP), MemoryStorage::default(), Duration::ZERO);
+    let (client, update) = update(1, 0, [0, 0]);
+    give(&mut peer, client, update);
+
+    let request = Packet::GroupRequest(GroupRequest::Collect { reader: hosts::address(8) });
+    let poll = pass(&mut member, 5, &request).unwrap();
+    let answer = pass(&mut peer, 0, &poll).unwrap();
+
+    let held = [9, 8].map(|from| {
+        pass(&mut member, from, &answer);
+        member.state().replica.count_of(ReplicaId(1))
+    });
+    assert_eq!(held, [0, 1]);
 }

@@ -295,6 +295,7 @@ impl<S: Hashable> Names<S> {
                     | Refusal::LogFull
                     | Refusal::Restored
                     | Refusal::Encoding
+                    | Refusal::NotPermitted
                     | Refusal::UnknownSession
                     | Refusal::OtherVersion { .. }
                     | Refusal::Invalid

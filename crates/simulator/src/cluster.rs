@@ -18,6 +18,7 @@ use chinwag_node::{
     host::{BATCH_INPUTS_MAX, HostError, Input},
     protocol::{Change, Message},
     storage::{Durability, StorageError},
+    transport::{Address, KeyRole, SenderKey},
     wire::{Codec, DurabilityLevel, Packet, StateError, Status},
 };
 use chinwag_proto::{ClientId, Group, Member, MemberName, Membership, ReplicaId, Sender};
@@ -378,6 +379,9 @@ impl<C: Checker> Cluster<C> {
             return self.arrive_at_client(client, &bytes);
         }
         let sender = self.nodes.iter().find(|node| node_address(node.id) == from);
+        let key = sender
+            .and_then(|node| node.key)
+            .map_or(SenderKey::OPERATOR, |id| SenderKey { id, role: KeyRole::Member });
         let sender_version = sender.map(|node| node.service.version);
         let node = &mut self.nodes[usize::from(place)];
         if node.host.is_none() {
@@ -390,7 +394,7 @@ impl<C: Checker> Cluster<C> {
             self.counts.overflowed += 1;
             return;
         }
-        node.inbox.push_back((from, bytes));
+        node.inbox.push_back((Address { key, ..from.into() }, bytes));
         self.due(ReplicaId(place), self.now);
     }
 
@@ -437,7 +441,7 @@ impl<C: Checker> Cluster<C> {
             update_addresses(host, &mut node.known_members);
             for (from, bytes) in &inputs {
                 if !is_ignored(mutation, &codec, bytes)? {
-                    host.handle_input(time, Input::Message { from: (*from).into(), bytes })?;
+                    host.handle_input(time, Input::Message { from: *from, bytes })?;
                 }
             }
             host.measure_links(time, &links);

@@ -98,9 +98,9 @@ pub enum Kind {
     /// A new replica on `target` has the member on machine `amount` removed as lost, and joins. If both
     /// machines are the same, the old data directory is deleted.
     Replace,
-    /// The operator runs `chinwag remove` for the member on `target`.
+    /// The operator runs `chinwag remove` for the member on `target`, and accepts no loss.
     Leave,
-    /// The operator runs `chinwag remove --lost` for the member on `target`.
+    /// The operator runs `chinwag remove --yes` for the member on `target`.
     RemoveLost,
     /// All members go off, except `target` and the set `amount`. After `duration_ms`, the operator runs
     /// `chinwag recover`.
@@ -113,6 +113,10 @@ pub enum Kind {
     Repair,
     /// The first version of the service panics on the next update of a user. An upgrade corrects it.
     Poison,
+    /// The member on `target` restarts with a new key of its own. From now on, replicas join with such keys.
+    NewKey,
+    /// The operator runs `chinwag set ack_replicas` with `amount` more than the plan has.
+    Set,
 }
 
 /// All kinds, by name.
@@ -164,6 +168,8 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::WrongValue, "wrong-value"),
     (Kind::Repair, "repair"),
     (Kind::Poison, "poison"),
+    (Kind::NewKey, "new-key"),
+    (Kind::Set, "set"),
 ];
 
 impl Kind {

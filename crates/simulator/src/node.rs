@@ -13,14 +13,14 @@ use chinwag_node::{
     host::{Applicant, DropReason, Host, HostConfig, HostError, Observer, conversion},
     protocol::{Event, Message, Replica, ServiceTable},
     storage::{Durability, DurabilityConfig, FileStorage, Identity},
+    transport::Address,
     wire::{ClusterId, Codec, Divergence, LostPeer, Schema},
 };
 use chinwag_proto::{
-    Destination, Group, Member, MemberName, Membership, ReplicaId, ReplicaManager, Sender,
+    Destination, Group, KeyId, Member, MemberName, Membership, ReplicaId, ReplicaManager, Sender,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::SocketAddr,
     num::NonZeroU64,
     path::PathBuf,
     time::Duration,
@@ -154,7 +154,9 @@ impl ClusterConfig {
 
     /// Returns the group with which the cluster begins.
     pub fn founding_group(&self) -> Group {
-        Group::founding(self.membership, &self.config(ReplicaId(0)).replicas)
+        let Config { replicas, replica, .. } = self.config(ReplicaId(0));
+        let settings = replica.expect("it is the file of a replica").shared_settings();
+        Group { settings, ..Group::founding(self.membership, &replicas) }
     }
 
     /// Returns the identity in the data directory of a replica.
@@ -176,7 +178,7 @@ impl ClusterConfig {
         let membership = self.membership;
         let mut durability = DurabilityConfig {
             level: self.durability.level(),
-            ack_replicas: self.ack_replicas,
+            ack_replicas: Some(self.ack_replicas),
             ..DurabilityConfig::default()
         };
         if let Durability::Interval(interval) = self.durability {
@@ -201,8 +203,8 @@ impl ClusterConfig {
             group: None,
             key_file: None,
             value_bytes_max: None,
-            joining_ack_replicas: None,
-            joining_retention: None,
+            described_by: None,
+            members_file: None,
             congestion_control: None,
             replica: Some(replica),
             client: Default::default(),
@@ -217,9 +219,7 @@ impl ClusterConfig {
         let mut config =
             HostConfig::of(&self.config(id), service, (now ^ (now >> 16)) as u16, secret);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
-        if self.maintenance.is_none() {
-            config.retention = None;
-        }
+        config.has_retention = self.maintenance.is_some();
         if self.fragment > 0 {
             config.codec = config.codec.with_records_max(self.fragment);
         }
@@ -251,6 +251,8 @@ pub struct Node {
     pub name: Option<MemberName>,
     /// The number of its data directory in group records: zero for a founding member.
     pub directory: u32,
+    /// The key that ends with the removal of its member. With `None`, it has the operator's key.
+    pub key: Option<KeyId>,
     /// The request of a reader that wants to become a member.
     pub applicant: Option<Applicant>,
     /// Whether the process runs, or restarts by itself.
@@ -276,7 +278,7 @@ pub struct Node {
     /// The changes that the host has written.
     pub written: Written,
     /// Messages that wait for the next step.
-    pub inbox: VecDeque<(SocketAddr, Vec<u8>)>,
+    pub inbox: VecDeque<(Address, Vec<u8>)>,
     /// The reason why it must refuse to serve when it hears from its peers, if there is one.
     pub suspect: Option<Suspect>,
     /// The time of the next step on the clock of the run. `None` if no step is scheduled.
@@ -313,6 +315,7 @@ impl Node {
             id,
             name: None,
             directory: 0,
+            key: None,
             applicant: None,
             is_on: false,
             error: None,
@@ -418,6 +421,8 @@ impl Node {
             config.first_group = Some(group.clone());
             config.applicant = self.applicant.clone();
         }
+        config.address = Some(node_address(self.id).to_string());
+        config.key = self.key;
         (cluster.adjust)(&mut config);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
         self.known_members.clear();

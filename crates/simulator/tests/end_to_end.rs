@@ -158,3 +158,18 @@ fn member_that_is_replaced_during_its_leave_reports_its_lost_update() {
 
     assert_passes_with(&plan, &[Feature::LostMember, Feature::LostUpdate]);
 }
+
+#[test]
+fn updates_that_only_a_reader_has_are_collected() {
+    for command in ["remove-lost 2 0 0", "recover 0 0 0"] {
+        let plan = plan(&format!(
+            "seed 1\nspares 1\nfaults_end_ms 40000\nfault 1000 follow 3 0 0\nfault 2000 isolate 2 8 12000\n\
+             do 2010 0 update\ndo 2010 1 update\nfault 13000 off 2 0 0\nfault 18000 {command}"
+        ));
+
+        let result = run(&plan, None, true);
+
+        let counts = [Feature::Collection, Feature::LostUpdate].map(|one| result.counts.of(one));
+        assert_eq!((result.end, counts), (End::Passed, [1, 0]), "{:#?}", result.story);
+    }
+}

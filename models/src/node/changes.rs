@@ -134,7 +134,8 @@ impl ChangeRole {
             GroupChange::Join => {
                 let earlier = Changes::of(&self.changes.requests[..index]).joins();
                 let directory = u32::from(self.first_new() + earlier);
-                let join = GroupAction::Join { address: format!("node{directory}"), directory };
+                let join =
+                    GroupAction::Join { key: None, address: format!("node{directory}"), directory };
                 group.owner_of(directory).is_none().then_some(join)
             }
             GroupChange::Leave(member) => (is_safe && member == self.place).then(|| {
@@ -147,6 +148,7 @@ impl ChangeRole {
             GroupChange::Recover(keeper) => {
                 let is_due = group.timeline() == Timeline::FIRST && keeper == self.place;
                 is_due.then_some(GroupAction::Recover {
+                    kept_keys: Vec::new(),
                     timeline: Timeline { start: 1 << 40, random: 0 },
                 })
             }

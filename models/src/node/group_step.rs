@@ -109,18 +109,20 @@ impl GroupStep<'_> {
         let me = self.node.id;
         let mut invalid = vec![
             (me, GroupAction::RemoveLost { id: STRANGER }),
+            (STRANGER, GroupAction::Move { id: STRANGER, address: "new".into(), key: None }),
             (me, GroupAction::Renew { epoch: group.epoch - 1, ends_period: true }),
         ];
         if let Some((_, member)) = group.members().last() {
             let address = member.address.clone();
             let directory = member.directory;
-            invalid.push((me, GroupAction::Join { address, directory: u32::MAX }));
-            invalid.push((me, GroupAction::Join { address: "new".into(), directory }));
+            invalid.push((me, GroupAction::Join { key: None, address, directory: u32::MAX }));
+            invalid.push((me, GroupAction::Join { key: None, address: "new".into(), directory }));
         }
         match self.any_peer() {
             Some(peer) => invalid.extend([
+                (peer, GroupAction::Move { id: me, address: "new".into(), key: None }),
                 (peer, GroupAction::Leave { id: me, replica_ts: Timestamp::zero(0) }),
-                (peer, GroupAction::Recover { timeline: group.timeline() }),
+                (peer, GroupAction::Recover { kept_keys: Vec::new(), timeline: group.timeline() }),
             ]),
             None => invalid.push((me, GroupAction::RemoveLost { id: me })),
         }
@@ -177,7 +179,7 @@ impl GroupStep<'_> {
 
 /// Returns a join that every group of a model could carry out.
 fn new_join() -> GroupAction {
-    GroupAction::Join { address: "new".into(), directory: u32::MAX }
+    GroupAction::Join { key: None, address: "new".into(), directory: u32::MAX }
 }
 
 /// A vote changes at most one member, and only a renewal begins a period. The end of a handover counts as a

@@ -133,8 +133,10 @@ impl<S: Service> Cluster<S> {
     pub fn client(&self) -> ClusterClient<S> {
         let mut world = self.0.0.borrow_mut();
         world.count += 1;
-        let address =
-            Address { socket: ([127, 0, 0, 1], CLIENT_PORT).into(), channel: world.count };
+        let address = Address {
+            channel: world.count,
+            ..SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT)).into()
+        };
         world.inboxes.insert(address, VecDeque::new());
         let config = &world.nodes[0].config;
         let setup = ClientSetup {

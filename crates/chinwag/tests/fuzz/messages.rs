@@ -235,5 +235,12 @@ fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
     let key = RecordKey { origin: ReplicaId(1), seq: number };
     let promises = Promises { barrier: number, ..Default::default() };
     let secret = Some(ClusterSecret::new([7; 24]));
-    PeerReport { replica_ts, digests: vec![(key, number)], promises, secret }
+    PeerReport {
+        first_settings: None,
+        moved: Vec::new(),
+        replica_ts,
+        digests: vec![(key, number)],
+        promises,
+        secret,
+    }
 }

@@ -6,6 +6,7 @@ use chinwag_history::formats::{self, Format};
 use chinwag_node::{
     pool::parse_idempotency_key,
     protocol::ServiceTable,
+    transport::KeyRole,
     wire::{ClusterId, Codec},
 };
 use chinwag_proto::Membership;
@@ -13,7 +14,7 @@ use chinwag_runs::scenario::{Command, Script};
 use chinwag_runtime::{
     client::import::{Import, Step},
     http::Tokens,
-    net::{KeyRing, KeyUse},
+    net::KeyRing,
 };
 use chinwag_simulator::{Plan, generate};
 use std::{fs, path::Path};
@@ -46,9 +47,8 @@ pub fn key_ring(bytes: &[u8]) -> bool {
 }
 
 pub fn key_ring_seeds() -> Vec<Vec<u8>> {
-    let mut ring = KeyRing::default();
-    ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).unwrap();
-    let named = ring.issue("ann").unwrap();
+    let mut ring = KeyRing::generate().unwrap();
+    let named = ring.issue("ann", KeyRole::Client).unwrap();
     let file = NamedTempFile::new().unwrap();
     let written = |ring: KeyRing| ring.write(file.path()).map(|()| fs::read(&file).unwrap());
     [ring, named].map(|ring| written(ring).unwrap()).into()

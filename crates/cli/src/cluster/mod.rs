@@ -2,9 +2,7 @@
 
 pub mod links;
 
-use crate::{
-    CliError, keys, live, output::program_name, read_config, reload_flag, stop_flag, terminal,
-};
+use crate::{CliError, live, output::program_name, read_config, reload_flag, stop_flag, terminal};
 use chinwag_node::{
     config::{Config, Origin, REPLICAS_MAX, ReplicaConfig},
     operator::Survey,
@@ -38,6 +36,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The key ring of a new cluster. It needs keys even on loopback, because other users of the machine can
 /// reach it.
 const KEYS: &str = "keys.toml";
+
+/// An empty file which shows that all replicas have had their first start.
+const CREATED: &str = "created";
 
 /// The extension of an empty file beside the configuration of a member that has left.
 const LEFT_EXTENSION: &str = "left";
@@ -89,6 +90,8 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     }
     let stop = stop_flag()?;
     let reload = reload_flag()?;
+    // Later, an empty directory means lost data.
+    let is_new = !args.dir.join(CREATED).exists();
     let configs = cluster_configs(args)?;
     let io = |error: io::Error| CliError::new(1, error);
     let program = std::env::current_exe().map_err(io)?;
@@ -110,12 +113,18 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
             command.arg("--log=warn");
         }
         let member = read_config(path)?.replica.filter(|replica| replica.follow.is_none());
-        if member.is_some_and(|member| !member.data_dir.join("identity").exists()) {
+        if is_new && member.is_some_and(|member| !member.data_dir.join("identity").exists()) {
             command.arg("--init");
         }
         children.push((*id, command.spawn().map_err(io)?));
     }
     wait_until_ready(&configs, &mut children, &stop)?;
+    if children.iter_mut().all(|(_, child)| matches!(child.try_wait(), Ok(None)))
+        && is_new
+        && !stop.load(Ordering::Relaxed)
+    {
+        replace_file(&args.dir.join(CREATED), &[]).map_err(io)?;
+    }
     let watch = args.watch.then(|| live::serve(&main, links.clone())).transpose().map_err(io)?;
     if args.json {
         let mut started = describe_processes(&main, &configs, &children)?;
@@ -267,7 +276,7 @@ fn exit_message(replica: ReplicaId, dir: &Path, links: &Links, status: ExitStatu
         Some(0) => "asked to stop".to_string(),
         Some(2) => "fix the error above first".to_string(),
         Some(4) => "its disk failed; see the error above".to_string(),
-        Some(5) => "it had lost state that its peers know of; see docs/recovery.md".to_string(),
+        Some(5) => "it had lost state that its peers know of; see docs/lost.md".to_string(),
         Some(_) => "see the error above".to_string(),
     };
     let config = dir.join(format!("rm{}.toml", replica.0));
@@ -368,7 +377,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
     let http = net::free_addresses(2 * count).map_err(io)?;
     let mut replicas: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let readers = replicas.split_off(args.replicas.unwrap_or(REPLICAS).into());
-    let ring = keys::new_ring().map_err(CliError::usage)?;
+    let ring = net::KeyRing::generate().map_err(CliError::usage)?;
     ring.write(&args.dir.join(KEYS)).map_err(CliError::usage)?;
     let mut config = Config {
         // The name is random, so that a session file of an earlier one is recognised.
@@ -378,8 +387,8 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         readers,
         group: None,
         value_bytes_max: None,
-        joining_ack_replicas: None,
-        joining_retention: None,
+        described_by: None,
+        members_file: None,
         congestion_control: None,
         key_file: Some(KEYS.into()),
         replica: None,

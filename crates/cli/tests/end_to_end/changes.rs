@@ -18,7 +18,7 @@ pub enum Change {
     Join,
     /// `remove`.
     Leave,
-    /// A member gets SIGKILL and loses its data, and then `remove --lost`.
+    /// A member gets SIGKILL and loses its data, and then `remove --yes`.
     RemoveLost,
     /// A member gets SIGKILL and loses its data, and then `serve --join --replacing` on a free machine.
     Replace,
@@ -59,7 +59,7 @@ impl Operator {
             }
             Change::RemoveLost => {
                 let lost = round.without_requests(|| deployment.destroy(members[0]));
-                (members[0], Some(vec![lost.to_string(), "--lost".into(), "--yes".into()]))
+                (members[0], Some(vec![lost.to_string(), "--yes".into()]))
             }
             Change::Replace => {
                 let lost = round.without_requests(|| deployment.destroy(members[0]));

@@ -277,6 +277,38 @@ impl Deployment {
         Process::spawn(command.stdout(log()).stderr(log()))
     }
 
+    // ---- disasters ----
+
+    /// Deletes all members but one, and continues in a new timeline: by `recover`, or by `restore` after the
+    /// loss of the last one too. Two new members then join. No request may be open meanwhile.
+    pub fn survive_disaster(&mut self, loses_all: bool) {
+        self.wait_until_settled();
+        // The clients know the address of this machine, because there are three members on five machines.
+        let machines = self.replicas();
+        let keeper = machines[0];
+        for lost in &machines[1..] {
+            self.clear(*lost);
+        }
+        let config = self.path(&format!("{}.toml", name_of(keeper)));
+        let backup = self.path("backup").display().to_string();
+        let run = |words: &[&str]| {
+            text(&chinwag().args(words).arg("--config").arg(&config).output().unwrap())
+        };
+        if loses_all {
+            run(&["backup", &backup]);
+            self.clear(keeper);
+            run(&["restore", &backup]);
+            self.spawn(keeper, Role::Joining, self.command(keeper));
+            wait_until("the restored member serves", || self.has_joined(keeper));
+        } else {
+            run(&["recover", "--yes", "--timeout-ms", "2000"]);
+        }
+        for new in &machines[1..3] {
+            self.begin_join(*new, keeper, None);
+            wait_until("a new member joins", || self.has_joined(*new));
+        }
+    }
+
     // ---- results ----
 
     /// Returns the data of each member at a moment when all have applied the same updates.
@@ -285,17 +317,17 @@ impl Deployment {
         // A server can still work on an update whose client has given up.
         wait_until("no update arrives while the replicas are read", || {
             let before = self.wait_until_settled();
-            replicas = self.entries().into_iter().map(|id| self.read_replica(id)).collect();
+            replicas = self.names().into_iter().map(|name| self.read_replica(name.id)).collect();
             self.wait_until_settled() == before
         });
         replicas
     }
 
-    /// Returns the entries of the members in timestamps, in ascending order.
-    pub fn entries(&self) -> Vec<ReplicaId> {
-        let mut entries: Vec<_> = self.members().map(|(_, name)| name.id).collect();
-        entries.sort();
-        entries
+    /// Returns the names of the members, in ascending order.
+    pub fn names(&self) -> Vec<MemberName> {
+        let mut names: Vec<_> = self.members().map(|(_, name)| name).collect();
+        names.sort();
+        names
     }
 
     /// Returns the output of `chinwag doctor`, as soon as it has compared all replicas.

@@ -3,7 +3,8 @@
 //! The test runs in rounds. In each round, the clients work on new keys while every kind of fault occurs.
 //! Then the faults end, every client must succeed again, and the checks run. Old keys are deleted, so a round
 //! takes the same memory and time however long the test runs. Data directories and sessions continue.
-//! During the faults, members join, leave, are lost and are replaced.
+//! During the faults, members join, leave, are lost and are replaced. Before the checks of the first round, a
+//! majority is lost, and then the whole cluster.
 //! In the first round and every second one after it, the processes are at three distant sites.
 //!
 //! [`deployment`] has the processes, [`faults`] disturbs them, [`changes`] adds and removes them,
@@ -69,6 +70,12 @@ fn all_clients_keep_their_guarantees_under_faults() {
         report.count_requests(&round.events());
         workload.run_until_all_succeed(&round);
         deployment.network().set_distant(false);
+        if round.is_first() {
+            for loses_all in [false, true] {
+                deployment.survive_disaster(loses_all);
+                workload.run_until_all_succeed(&round);
+            }
+        }
 
         let events = round.events();
         let replicas = deployment.read_replicas();
@@ -101,7 +108,7 @@ fn all_clients_keep_their_guarantees_under_faults() {
 
     assert_eq!(report.violated(), [], "the report has examples");
     let said = deployment.doctor();
-    let members: Vec<_> = deployment.entries().iter().map(|id| format!("{id:?}")).collect();
+    let members: Vec<_> = deployment.names().iter().map(ToString::to_string).collect();
     assert!(said.ends_with(&format!("values: equal on {}\n", members.join(", "))), "{said}");
 }
 

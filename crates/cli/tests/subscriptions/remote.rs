@@ -5,6 +5,7 @@ use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag_node::{
     protocol::ErasedOp,
     session::{ClientError, IdempotencyKey, Route},
+    transport::KeyRole,
     wire::{Notification, NotificationKind, Since},
 };
 use chinwag_proto::{ReplicaId, Service};
@@ -160,13 +161,10 @@ fn commands_treat_no_other_service_as_the_store() {
 fn named_key_carries_long_updates_and_notifications() {
     use chinwag_node::config::Config;
     use chinwag_runtime::{client::AsyncClient, net::KeyRing};
-    let mut cluster = Cluster::start_with_keys::<Store>(1);
+    let cluster = Cluster::start_with_keys::<Store>(1);
     let [all, own] = ["ring", "own"].map(|name| cluster.directory.path().join(name));
     let mut ring = KeyRing::read(&all).unwrap();
-    ring.issue("gateway").unwrap().write(&own).unwrap();
-    ring.write(&all).unwrap();
-    cluster.kill(0);
-    cluster.run(0, false);
+    ring.issue("gateway", KeyRole::Client).unwrap().write(&own).unwrap();
     let config = Config { key_file: Some(own), ..cluster.config.clone() };
     let put = StoreOp::Put { key: "key".into(), value: "a".repeat(5_000) };
 

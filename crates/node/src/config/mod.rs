@@ -23,7 +23,9 @@ use crate::{
     transport::CongestionControl,
     wire::{ClusterId, Codec, ENTRIES_MAX, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE},
 };
-use chinwag_proto::{ADDRESS_BYTES_MAX, Group, MemberName, Membership, ReplicaId};
+use chinwag_proto::{
+    ADDRESS_BYTES_MAX, Group, MemberName, Membership, ReplicaId, Setting, Settings,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -48,14 +50,15 @@ pub struct Config {
     pub cluster: String,
     /// The service's name.
     pub service: String,
-    /// The addresses of the founding members, in the order of their numbers: `host:port`. The list stays as
-    /// it is when members join or leave. For a client, it only names the addresses to start from.
+    /// The addresses at which to look for members: `host:port`. A cluster that is created with several
+    /// members has them in this order.
     pub replicas: Vec<String>,
     /// The addresses of the readers that clients with this configuration use for queries: `host:port`. Their
     /// numbers follow those of the replicas. No replica needs this list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub readers: Vec<String>,
-    /// The members as a replica has just described them. No file has this setting.
+    /// The group as a member has just described it, or as a data directory was created with. No file has this
+    /// setting.
     #[serde(skip)]
     #[doc(hidden)]
     pub group: Option<Group>,
@@ -66,14 +69,14 @@ pub struct Config {
     /// The size of the largest value, in bytes: 16 KiB to 8 MiB. The default is 1 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_bytes_max: Option<usize>,
-    /// The `ack_replicas` of a replica that joins and sets none itself. A member tells it its own number.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// The entry of the member that has described `group`. No file has this setting.
+    #[serde(skip)]
     #[doc(hidden)]
-    pub joining_ack_replicas: Option<u16>,
-    /// The settings for old sessions and absent members of a replica that joins and sets none itself.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    pub described_by: Option<ReplicaId>,
+    /// The file in which a command or a gateway remembers the members. No file has this setting.
+    #[serde(skip)]
     #[doc(hidden)]
-    pub joining_retention: Option<JoiningRetention>,
+    pub members_file: Option<PathBuf>,
     /// How this process finds the rate at which it sends: `"cubic"`, the default, or `"bbr"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
@@ -107,7 +110,7 @@ pub struct ReplicaConfig {
     /// member had are lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replacing: Option<String>,
-    /// The address at which others reach a replica that joins, if it differs from `listen`.
+    /// The address at which others reach this member, if it differs from `listen`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<String>,
     /// The data directory, relative to the file. Without one, a reader uses a temporary directory.
@@ -167,33 +170,6 @@ pub struct ReplicaConfig {
     /// The meaning of an acknowledgement.
     #[serde(default)]
     pub durability: DurabilityConfig,
-}
-
-/// The settings of [`ReplicaConfig`] with these names, which a member tells a replica that joins. Otherwise a
-/// new member would shorten the retry window of the whole cluster to the default.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct JoiningRetention {
-    backlog_records_max: Option<NonZeroU64>,
-    retry_window_s: Option<NonZeroU64>,
-    period_updates_min: Option<NonZeroU64>,
-}
-
-impl JoiningRetention {
-    /// Returns the settings of a member, unless it has the defaults.
-    fn of(replica: &ReplicaConfig) -> Option<Self> {
-        let &ReplicaConfig { backlog_records_max, retry_window_s, period_updates_min, .. } =
-            replica;
-        Some(Self { backlog_records_max, retry_window_s, period_updates_min })
-            .filter(|own| *own != Self::default())
-    }
-
-    /// Gives a replica those settings that it does not have itself.
-    pub fn fill(self, replica: &mut ReplicaConfig) {
-        replica.backlog_records_max = replica.backlog_records_max.or(self.backlog_records_max);
-        replica.retry_window_s = replica.retry_window_s.or(self.retry_window_s);
-        replica.period_updates_min = replica.period_updates_min.or(self.period_updates_min);
-    }
 }
 
 /// How to handle an update whose dependencies have not arrived.
@@ -341,8 +317,8 @@ impl Config {
     #[doc(hidden)]
     pub fn followed_member(&self) -> Option<ReplicaId> {
         let address = self.replica.as_ref()?.follow.as_ref()?;
-        let founding = || Group::founding(self.membership(), &self.replicas);
-        self.group.clone().unwrap_or_else(founding).find(address).map(|name| name.id)
+        self.described_by
+            .or_else(|| Some(Group::founding(self.membership(), &self.replicas).find(address)?.id))
     }
 
     /// Returns the number of the founding members and of the readers that the clients use.
@@ -395,28 +371,22 @@ impl Config {
         }
         self.replicas = shared.replicas;
         self.value_bytes_max = self.value_bytes_max.or(shared.value_bytes_max);
-        self.joining_ack_replicas = self.joining_ack_replicas.or(shared.joining_ack_replicas);
-        self.joining_retention = self.joining_retention.or(shared.joining_retention);
+        self.described_by = shared.described_by;
         self.group = shared.group;
         Ok(())
     }
 
-    /// Returns the text of a configuration file with the settings that all processes share.
+    /// Returns the part of this configuration that a member tells all processes.
     #[doc(hidden)]
-    pub fn description(&self) -> String {
-        let own = self.replica.as_ref().map(|replica| replica.durability.ack_replicas);
-        let retention = self.replica.as_ref().and_then(JoiningRetention::of);
-        let shared = Self {
-            joining_ack_replicas: self.joining_ack_replicas.or(own.filter(|count| *count > 1)),
-            joining_retention: retention.or(self.joining_retention),
+    pub fn shared(&self) -> Self {
+        Self {
             readers: Vec::new(),
             key_file: None,
             congestion_control: None,
             replica: None,
             client: ClientConfig::default(),
             ..self.clone()
-        };
-        toml::to_string(&shared).expect("it has only text and numbers")
+        }
     }
 
     /// How long a client waits for a reply before it asks another replica.
@@ -478,6 +448,19 @@ impl ReplicaConfig {
         self.advertise.as_ref().or(listed).or(self.listen.as_ref()).map(String::as_str)
     }
 
+    /// Returns the shared settings that this section names.
+    pub fn shared_settings(&self) -> Settings {
+        let value_of = |setting| match setting {
+            Setting::AckReplicas => NonZeroU64::new(self.durability.ack_replicas?.into()),
+            Setting::BacklogRecordsMax => self.backlog_records_max,
+            Setting::RetryWindowS => self.retry_window_s,
+            Setting::PeriodUpdatesMin => self.period_updates_min,
+        };
+        let named =
+            Setting::ALL.into_iter().filter_map(|setting| Some((setting, value_of(setting)?)));
+        Settings { values: named.collect(), ..Settings::default() }
+    }
+
     /// Returns the address for metrics and health pages, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
         page_address(self.http_listen.as_deref()?)
@@ -497,10 +480,11 @@ impl ReplicaConfig {
                 .join_problem(address, config)
                 .and_then(|(key, problem)| found(key, &problem));
         }
-        for (key, value) in [("replacing", &self.replacing), ("advertise", &self.advertise)] {
-            if value.is_some() {
-                return found(key, "only for a replica that joins; add `join`, or --join");
-            }
+        if self.replacing.is_some() {
+            return found("replacing", "only for a replica that joins; add `join`, or --join");
+        }
+        if let Some(problem) = self.advertise.as_deref().and_then(advertise_problem) {
+            return found("advertise", &problem);
         }
         let Some(address) = &self.follow else {
             let most = config.replicas.len() - 1;
@@ -516,6 +500,8 @@ impl ReplicaConfig {
             found("follow", &problem)
         } else if !is_no_id(&self.id) {
             found("id", "a reader has no number; leave it out")
+        } else if self.advertise.is_some() {
+            found("advertise", "only for a member; leave it out")
         } else if self.listen.is_none() {
             found("listen", "missing; a reader needs its own address, here or as --listen")
         } else {
@@ -524,8 +510,6 @@ impl ReplicaConfig {
     }
 
     fn join_problem(&self, member: &str, config: &Config) -> Option<(&'static str, String)> {
-        let is_wildcard =
-            |text: &str| text.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified());
         let is_member =
             |text: &str| text.parse::<MemberName>().is_ok() || address_problem(text).is_none();
         let (key, problem) = match self.address(config) {
@@ -539,13 +523,9 @@ impl ReplicaConfig {
             _ if self.listen.is_none() && usize::from(self.id) >= config.replicas.len() => {
                 ("listen", "missing; a new replica needs its own address, here or as --listen")
             }
-            Some(own) if let Some(problem) = address_problem(own) => {
+            Some(own) if let Some(problem) = advertise_problem(own) => {
                 return Some(("advertise", problem));
             }
-            Some(own) if is_wildcard(own) => (
-                "advertise",
-                "name the address at which others reach this replica, here or as --advertise",
-            ),
             _ if !self.replacing.as_deref().is_none_or(is_member) => (
                 "replacing",
                 "use a name such as rm1, or `host:port`, as `chinwag members` shows them",
@@ -573,11 +553,21 @@ impl ReplicaConfig {
         if let Some(problem) = interval_problem(interval_ms) {
             return found("durability.interval_ms", problem);
         }
-        // The cluster can have grown beyond its founding members.
+        let ack_replicas = ack_replicas?;
         let problem = || format!("use 1 to {ENTRIES_MAX}, not {ack_replicas}");
         let sound = (1..=ENTRIES_MAX).contains(&ack_replicas.into());
         (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
     }
+}
+
+/// Returns the reason why others cannot use a text as the address of a member, if there is one.
+pub fn advertise_problem(address: &str) -> Option<String> {
+    if address.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified()) {
+        return Some(
+            "name the address at which others reach this replica, here or as --advertise".into(),
+        );
+    }
+    address_problem(address)
 }
 
 /// Parses the address of an HTTP server. A port alone means loopback.

@@ -1,13 +1,14 @@
 //! Changes of the members at a member: the requests of operators and new replicas, and the end of a removed
 //! replica. `readers/joining.rs` has the side of the new replica, and the protocol makes all decisions.
 
-use super::{HostError, state_machine::StateMachine};
+use super::{HostConfig, HostError, state_machine::StateMachine};
 use crate::{
     protocol::{Gossip, Message, Replica},
-    wire::Packet,
+    wire::{Packet, PeerReport},
 };
 use chinwag_proto::{
-    ChangeRefusal, Group, GroupAction, GroupCommand, Phase, ReplicaId, ReplicaManager,
+    ChangeRefusal, Group, GroupAction, GroupCommand, KeyId, Phase, ReplicaId, ReplicaManager,
+    Setting,
 };
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,23 +16,18 @@ use std::{collections::BTreeSet, time::Duration};
 /// could take effect days later, when the member that it removes is back.
 pub const COMMAND_KEPT_FOR: Duration = Duration::from_secs(10);
 
-/// How often a leaving member sends its request to the leader.
-const LEAVE_REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a member that leaves or has moved sends its request to the leader.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The progress of a member towards its end.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Departure {
     /// The members that have told this replica of its removal.
     told_by: BTreeSet<ReplicaId>,
     repeat_at: Option<Duration>,
-    ack_replicas: u16,
 }
 
 impl Departure {
-    pub fn new(ack_replicas: u16) -> Self {
-        Self { told_by: BTreeSet::new(), repeat_at: None, ack_replicas }
-    }
-
     /// Returns the request of this member to leave, if it is time to repeat it.
     ///
     /// The first request can be lost, and the operator's command can have ended. The timeout for the leader
@@ -43,7 +39,7 @@ impl Departure {
         if state.sequencer.phase != Phase::Follower || ReplicaManager::keeps_change(state) {
             return None;
         }
-        self.repeat_at.get_or_insert(now + LEAVE_REPEAT_INTERVAL);
+        self.repeat_at.get_or_insert(now + REPEAT_INTERVAL);
         self.repeat_at.take_if(|at| now >= *at)?;
         Some(leave.clone())
     }
@@ -63,12 +59,12 @@ impl Departure {
         let replica = machine.replica();
         // A member that wanted to leave can have been removed as lost first.
         if replica.count_of(machine.manager().id) > kept {
-            return Err(HostError::Removed { peer: from });
+            return Err(HostError::Removed { peer: machine.name_of(from) });
         }
         let manager = machine.manager();
         // Until then, this directory has one of the promised copies.
         let known = manager.membership.members().filter(|id| *id != manager.id).count();
-        let copies = known.min(self.ack_replicas.min(members).into());
+        let copies = known.min(machine.settings().ack_replicas().min(members).into());
         let is_needed = replica.leave().is_some() && self.told_by.len() < copies;
         if (is_needed || !manager.may_end(replica, self.told_by.len(), members.into()))
             && !manager.is_superseded(replica, changes)
@@ -78,8 +74,78 @@ impl Departure {
         Err(if replica.leave().is_some_and(|leave| leave.action != GroupAction::HandOver) {
             HostError::Left
         } else {
-            HostError::Removed { peer: from }
+            HostError::Removed { peer: machine.name_of(from) }
         })
+    }
+}
+
+/// Brings the address and the key with which a member has started into the group record.
+#[derive(Debug)]
+pub(super) struct Relocation {
+    address: Option<String>,
+    key: Option<KeyId>,
+    /// [`Group::changes`] in the last request, and its time.
+    asked: Option<(u64, Duration)>,
+}
+
+impl Relocation {
+    pub fn new(config: &HostConfig) -> Self {
+        Self { address: config.address.clone(), key: config.key, asked: None }
+    }
+
+    /// Returns the request that is due. `answers` tells whether a peer is reachable.
+    pub fn next_request(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine,
+        group: &Group,
+        answers: impl Fn(ReplicaId) -> bool,
+    ) -> Option<GroupCommand> {
+        let id = machine.manager().id;
+        let recorded = group.entries.get(id.index())?;
+        let address = self.address.as_ref().unwrap_or(&recorded.address);
+        // A start with the operator's key does not end the member's own one.
+        let key = self.key.or(recorded.key);
+        let has_asked = self
+            .asked
+            .is_some_and(|(changes, at)| changes == group.changes && now < at + REPEAT_INTERVAL);
+        if *address == recorded.address && key == recorded.key
+            || has_asked
+            || machine.replica().leave().is_some()
+        {
+            return None;
+        }
+        self.asked = Some((group.changes, now));
+        let action = GroupAction::Move { id, address: address.clone(), key };
+        let command = GroupCommand { changes: group.changes, action };
+        objection(&command, machine, answers).is_none().then_some(command)
+    }
+}
+
+/// Fails if a member cannot have this key. One that was removed still hands over its group record.
+pub(super) fn check_key(
+    key: KeyId,
+    machine: &StateMachine,
+    group: &Group,
+) -> Result<(), HostError> {
+    match group.holder_of(key) {
+        _ if machine.manager().is_removed(machine.replica()) => Ok(()),
+        Some(holder) if holder != machine.name() => Err(HostError::KeyInUse(holder)),
+        None if group.settings.revoked.contains(&key) => Err(HostError::KeyRevoked),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Fails if a peer creates the cluster with other settings, of which the first group record would keep one.
+pub(super) fn check_first_settings(
+    peer: ReplicaId,
+    report: &PeerReport,
+    machine: &StateMachine,
+) -> Result<(), HostError> {
+    let mut theirs = Setting::ALL.into_iter().zip(report.first_settings.into_iter().flatten());
+    match theirs.find(|(setting, value)| machine.settings().get(*setting) != *value) {
+        Some((setting, _)) => Err(HostError::OtherSetting { peer: machine.name_of(peer), setting }),
+        None => Ok(()),
     }
 }
 
@@ -126,7 +192,6 @@ pub(super) fn may_be_for_successor(gossip: &Gossip, machine: &StateMachine) -> b
 pub(super) fn objection(
     command: &GroupCommand,
     machine: &StateMachine,
-    ack_replicas: u16,
     answers: impl Fn(ReplicaId) -> bool,
 ) -> Option<ChangeRefusal> {
     let manager = machine.manager();
@@ -135,7 +200,7 @@ pub(super) fn objection(
         GroupAction::Leave { id, .. } if id != manager.id => Some(ChangeRefusal::NoMember),
         // A leave cannot be cancelled, so a refusal would be misleading.
         GroupAction::Leave { .. } if machine.replica().leave().is_some() => None,
-        _ => group.risk(&command.action, ack_replicas, |id| id == manager.id || answers(id)),
+        _ => group.risk(&command.action, |id| id == manager.id || answers(id)),
     };
     if manager.is_removed(machine.replica()) {
         return Some(ChangeRefusal::Changed);

@@ -54,8 +54,8 @@ impl Clients {
         }
     }
 
-    pub fn ack_replicas(&self) -> u16 {
-        self.held_replies.ack_replicas()
+    pub fn set_ack_replicas(&mut self, count: u16) {
+        self.held_replies.set_ack_replicas(count);
     }
 
     /// Remembers where to send replies, if the message is from a client. Clients have no configured address.

@@ -1,13 +1,13 @@
 //! The settings of a host, and how they follow from a configuration file.
 
-use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX, Retention};
+use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX};
 use crate::{
-    config::{Config, MissingDependencies, ReplicaConfig},
+    config::{Config, MissingDependencies, ReplicaConfig, advertise_problem},
     protocol::ServiceTable,
     storage::{Background, Durability},
     wire::Codec,
 };
-use chinwag_proto::{ClusterSecret, Group, ReplicaId, ReplicaManager};
+use chinwag_proto::{ClusterSecret, Group, KeyId, ReplicaId, ReplicaManager};
 use std::{num::NonZeroU64, time::Duration};
 
 /// How long a replica takes no updates after its start: some round trips on any network.
@@ -29,8 +29,10 @@ pub struct HostConfig {
     pub grace: Duration,
     /// The meaning of an acknowledgement.
     pub durability: Durability,
-    /// How many replicas must hold an update before its client gets the reply, this one included.
-    pub ack_replicas: u16,
+    /// The address at which others reach this member. It asks for a group record that has it.
+    pub address: Option<String>,
+    /// The key of this replica, if it has one of its own.
+    pub key: Option<KeyId>,
     /// How to handle updates with missing dependencies.
     pub missing_dependencies: MissingDependencies,
     /// How many records the log may have while updates are accepted. With `None`, only the disk limits it.
@@ -39,8 +41,8 @@ pub struct HostConfig {
     /// silent, two thirds. A silent member may be taking updates too, and the log must hold those of all when
     /// it is heard again.
     pub log_records_max: Option<u64>,
-    /// When the replica trims its log and ends a period. With `None`, it does neither.
-    pub retention: Option<Retention>,
+    /// Whether the replica trims its log and ends periods.
+    pub has_retention: bool,
     /// A random number, with which peers tell this process from another one with a copy of its directory.
     pub process_id: u16,
     /// A random secret, which may become that of a new cluster. With `None`, a replica without a stored
@@ -72,10 +74,11 @@ impl HostConfig {
             audit_interval: None,
             grace: START_GRACE,
             durability: Durability::Fsync,
-            ack_replicas: 1,
+            address: None,
+            key: None,
             missing_dependencies: MissingDependencies::default(),
             log_records_max: None,
-            retention: None,
+            has_retention: false,
             process_id: 0,
             proposed_secret: None,
             checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
@@ -101,21 +104,23 @@ impl HostConfig {
         random_secret: [u8; 24],
     ) -> Self {
         let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
-        let (durability, ack_replicas) = replica.durability.of();
         Self {
             gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
             audit_interval: Some(Duration::from_secs(replica.audit_interval_s.into()))
                 .filter(|interval| !interval.is_zero()),
-            durability,
-            ack_replicas,
+            durability: replica.durability.of(),
+            address: replica
+                .address(config)
+                .filter(|own| advertise_problem(own).is_none())
+                .map(String::from),
             missing_dependencies: replica.missing_dependencies,
             log_records_max: replica.log_records_max.map(NonZeroU64::get),
-            retention: Some(Retention::of(replica)),
+            has_retention: true,
             process_id,
             proposed_secret: Some(ClusterSecret::new(random_secret)),
             first_source: config.followed_member().unwrap_or(ReplicaId(0)),
             first_group: config.group.clone(),
-            description: config.description(),
+            description: toml::to_string(&config.shared()).expect("it has only text and numbers"),
             ..Self::new(replica_manager(config, replica), config.codec(service))
         }
     }
@@ -126,9 +131,10 @@ pub fn replica_manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManag
     let mut manager = ReplicaManager::new(ReplicaId(replica.id), config.membership());
     manager.addresses = config.replicas.clone();
     manager.batch = replica.gossip_batch;
-    if replica.durability.ack_replicas > 1 {
-        // A reply waits for reports from peers, so they get the update at once.
-        manager.batch = 1;
+    manager.settings = replica.shared_settings();
+    if let Some(first) = &config.group {
+        manager.addresses = first.entries.iter().map(|member| member.address.clone()).collect();
+        manager.settings = first.settings.clone();
     }
     manager
 }

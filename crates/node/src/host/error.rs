@@ -1,7 +1,7 @@
 //! Why a host stops.
 
 use crate::{storage::StorageError, wire::StateError};
-use chinwag_proto::{MemberName, ReplicaId, Timeline};
+use chinwag_proto::{MemberName, ReplicaId, Setting, Timeline};
 use std::{fmt, net::SocketAddr};
 
 /// Why a host stops. Nothing was sent that is not durable.
@@ -30,7 +30,7 @@ pub enum HostError {
     )]
     Removed {
         /// The peer.
-        peer: ReplicaId,
+        peer: MemberName,
     },
     /// This reader is now the member with this name. It must start again as that member.
     #[error("this replica has joined its cluster as {0}, and must start again")]
@@ -43,6 +43,25 @@ pub enum HostError {
         members: Vec<String>,
         /// Their timeline.
         timeline: Timeline,
+    },
+    /// The cluster has revoked the key of this replica.
+    #[error("the key of this replica is revoked. Make one with a new name by `chinwag keys issue`")]
+    KeyRevoked,
+    /// This other member has the key of this replica.
+    #[error(
+        "this key belongs to {0}, and ends with it. Make one with a new name by `chinwag keys issue`"
+    )]
+    KeyInUse(MemberName),
+    /// The members of a new cluster disagree about a shared setting.
+    #[error(
+        "{setting}: the configuration of {peer} has another value. Give all files the same one, delete the \
+         data directories of those that you change, and start them with --init again"
+    )]
+    OtherSetting {
+        /// The peer.
+        peer: MemberName,
+        /// The setting.
+        setting: Setting,
     },
     /// The address of a new replica belongs to a member.
     #[error(
@@ -103,7 +122,7 @@ pub enum HostError {
     )]
     NumbersReused {
         /// The peer.
-        peer: ReplicaId,
+        peer: MemberName,
     },
     /// The cluster continues in a later timeline, without this replica.
     #[error(
@@ -123,13 +142,13 @@ pub enum HostError {
     )]
     VotesLost {
         /// The peer.
-        peer: ReplicaId,
+        peer: MemberName,
     },
     /// Another process serves as this replica, usually with a copy of its data directory.
     #[error(fmt = second_process)]
     SecondProcess {
         /// The peer that receives messages from both processes.
-        peer: ReplicaId,
+        peer: MemberName,
         /// The address of the other process, as the peer sees it.
         other: Option<SocketAddr>,
     },
@@ -137,7 +156,7 @@ pub enum HostError {
     #[error(fmt = other_directory)]
     OtherDirectory {
         /// The peer.
-        peer: ReplicaId,
+        peer: MemberName,
         /// The address of the peer.
         from: SocketAddr,
         /// Other peers accept this data directory.
@@ -155,7 +174,7 @@ impl From<StorageError> for HostError {
 }
 
 fn second_process(
-    peer: &ReplicaId,
+    peer: &MemberName,
     other: &Option<SocketAddr>,
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
@@ -170,7 +189,7 @@ fn second_process(
 }
 
 fn other_directory(
-    peer: &ReplicaId,
+    peer: &MemberName,
     from: &SocketAddr,
     accepted: &bool,
     f: &mut fmt::Formatter<'_>,

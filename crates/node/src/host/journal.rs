@@ -13,7 +13,7 @@ use crate::{
         encode_changes,
         migration::check_sound,
     },
-    wire::{GROUP_BYTES_MAX, StateError},
+    wire::{StateError, group_bytes_max},
 };
 use chinwag_proto::{Order, Phase, ReplicaId, Rows, Service, ServicePanic, encoding::DataError};
 use std::{any::Any, mem, sync::Arc, time::Duration};
@@ -276,7 +276,8 @@ impl Journal {
     ) -> Result<bool, HostError> {
         match message {
             Message::Gossip(gossip) => {
-                let group = gossip.group.record.as_ref().map_or(0, |_| GROUP_BYTES_MAX);
+                let group =
+                    gossip.group.record.as_ref().map_or(0, |group| group_bytes_max(Some(group)));
                 let records = gossip.log.iter().map(|record| record_bytes_max(&record.update));
                 self.reserve_for_step(now, state, group + records.sum::<usize>())
             }
@@ -595,13 +596,13 @@ fn vote_bytes_max(state: &ManagerState) -> usize {
     let open = all.filter(|proposal| proposal.last() > replica.replica_ts().ordered());
     // A step can accept a group record, enter it, and do the same with one that closes entries.
     let has_group = replica.epoch() > 0 || sequencer.command.is_some();
-    let groups = if has_group { 4 * GROUP_BYTES_MAX } else { 0 };
+    let groups = if has_group { 4 * group_bytes_max(state.replica.group()) } else { 0 };
     groups + open.map(|proposal| proposal_bytes_max(proposal)).sum::<usize>()
 }
 
 /// Returns the space for a proposal, which enters the journal twice: as a vote, and as log records.
 fn proposal_bytes_max(proposal: &Proposal) -> usize {
-    let group = proposal.group.as_ref().map_or(0, |_| 2 * GROUP_BYTES_MAX);
+    let group = proposal.group.as_ref().map_or(0, |group| 2 * group_bytes_max(Some(group)));
     group
         + proposal.records.iter().map(|record| 2 * record_bytes_max(&record.update)).sum::<usize>()
 }

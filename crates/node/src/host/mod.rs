@@ -10,6 +10,7 @@
 //! | Stage | Method here | Part |
 //! |---|---|---|
 //! | decode | `on_bytes` | [`Codec`](crate::wire::Codec) |
+//! | check the key | `on_bytes` | `rights` |
 //! | verify the peer | `on_packet`, `verify_peer` | `peers` |
 //! | admit or refuse | `on_message`, `refuse` | `admission` |
 //! | step | `step` | `state_machine` |
@@ -39,6 +40,7 @@ mod peers;
 mod readers;
 mod repair;
 mod retention;
+mod rights;
 mod role;
 mod snapshots;
 mod state_machine;
@@ -69,7 +71,7 @@ pub use readers::{
     Applicant, PROBE_MEMBERS_INTERVAL, PROBE_TIMEOUT, READER_POLL_HELD_FOR, READERS_MAX,
     RECENT_BYTES_MAX, SOURCE_TIMEOUT,
 };
-pub use retention::{BACKLOG_BYTES_MAX, Retention};
+pub use retention::BACKLOG_BYTES_MAX;
 pub use status::{lagging_replicas, lags, recorded_by};
 use std::any::Any;
 pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
@@ -82,16 +84,16 @@ use crate::{
     storage::{Storage, catch_read_failure},
     transport::{Address, Link},
     wire::{
-        AuditMessage, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GROUP_BYTES_MAX,
-        GroupReply, GroupRequest, LAGS_MAX, LinkError, Losses, NameProbe, Packet, Readiness,
-        Schema, Status, description, payload,
+        AuditMessage, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GroupReply, GroupRequest,
+        LAGS_MAX, LinkError, Losses, NameProbe, Names, Packet, Readiness, Schema, Status,
+        description, group_bytes_max, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
 use audit::Audits;
 use chinwag_proto::{
-    ChangeRefusal, Destination, GossipWindow, Group, GroupAction, GroupCommand, Phase, Refusal,
-    ReplicaId, ReplicaManager, RequestId, Sender, Timer, Timestamp,
+    ChangeRefusal, Destination, GossipWindow, Group, GroupAction, GroupCommand, KeyId, Phase,
+    Refusal, Relation, ReplicaId, ReplicaManager, RequestId, Sender, Timer, Timestamp,
 };
 use clients::Clients;
 use context::Context;
@@ -126,6 +128,8 @@ const OTHER_TYPE: &str = "the caller names the type that it has passed to `Host:
 pub struct Host {
     cx: Context,
     role: Role,
+    /// The key of this replica, if it has one of its own.
+    key: Option<KeyId>,
     lifecycle: Lifecycle,
     peers: Peers,
     installer: SnapshotInstaller,
@@ -141,6 +145,7 @@ pub struct Host {
     snapshots: Snapshots,
     subscribers: Subscribers,
     audits: Audits,
+    started_at: Duration,
     report_links_at: Duration,
     /// The settings that all processes of the cluster share, as the text of a configuration file.
     settings: String,
@@ -233,17 +238,19 @@ impl Host {
             peers: Peers::new(&config, &directories, now),
             role: Role::new(&config, &group, now, !lifecycle.awaits_data()),
             installer: SnapshotInstaller::new(config.process_id),
-            retention: LogRetention::new(config.retention, machine.replica().period(), now),
+            retention: LogRetention::new(config.has_retention, machine.replica().period(), now),
+            key: config.key,
             drop_command_at: now,
             group,
             settings: config.description.clone(),
-            clients: Clients::new(config.manager.id, config.ack_replicas, now),
+            clients: Clients::new(config.manager.id, machine.settings().ack_replicas(), now),
             admission: Admission::new(&config),
             deferred: Deferred::default(),
             timers: Timers::new(config.manager.id, config.gossip_interval),
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),
             audits: Audits::new(&config, now, &machine.replica().history.outvoted_by),
+            started_at: now,
             report_links_at: now,
             spare_effects: Effects::default(),
             lifecycle,
@@ -295,6 +302,11 @@ impl Host {
 
     fn write_and_send(&mut self) -> Result<Output, HostError> {
         let now = self.cx.now;
+        if let Some(key) = self.key
+            && self.role.is_member()
+        {
+            changes::check_key(key, &self.cx.machine, &self.group)?;
+        }
         self.snapshots.advance(&mut self.cx)?;
         self.role.advance(&mut self.cx, &mut self.installer)?;
         self.audits.advance(&mut self.cx, &self.lifecycle, &self.peers)?;
@@ -387,6 +399,11 @@ impl Host {
         }
     }
 
+    /// Sets further addresses at which a member looks for peers that it does not hear.
+    pub fn set_hints(&mut self, hints: Vec<SocketAddr>) {
+        self.peers.set_hints(hints);
+    }
+
     /// Takes over the measurements of the connection to each peer's address. All timeouts towards peers
     /// follow from them. Without this call, the peers count as near.
     pub fn measure_links(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
@@ -455,7 +472,7 @@ impl Host {
         let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
         Status {
             durability: self.cx.journal.durability().level(),
-            ack_replicas: self.clients.ack_replicas(),
+            ack_replicas: self.cx.machine.settings().ack_replicas(),
             full: self.cx.journal.is_disk_full(),
             was_full: self.cx.journal.was_disk_full(),
             log_full: self.admission.is_log_full(),
@@ -523,6 +540,15 @@ impl Host {
     fn on_bytes(&mut self, from: Address, bytes: &[u8], overtakes: bool) -> Result<(), HostError> {
         let now = self.cx.now;
         let dropped = match self.cx.outbox.codec().decode(bytes) {
+            decoded if self.group.settings.revoked.contains(&from.key.id) => {
+                if let Ok((sender, packet)) = decoded {
+                    self.notify_revoked(Envelope { now, sender, from, bytes }, &packet)?;
+                }
+                Some(DropReason::NotPermitted)
+            }
+            Ok((sender, packet)) if !rights::permits(from.key, sender, &packet) => {
+                self.on_forbidden(Envelope { now, sender, from, bytes }, &packet)
+            }
             Ok((_, Packet::Message(Message::Update(_) | Message::Gossip(_))))
                 if overtakes || self.cx.journal.is_behind() =>
             {
@@ -537,6 +563,39 @@ impl Host {
             self.cx.observer.dropped(reason);
         }
         Ok(())
+    }
+
+    /// Tells a replica with a revoked key to end: as a member that was removed, or else because of its key.
+    fn notify_revoked(&mut self, envelope: Envelope<'_>, packet: &Packet) -> Result<(), HostError> {
+        let Sender::Replica(peer) = envelope.sender else { return Ok(()) };
+        let claim = self.cx.outbox.codec().extensions_in(envelope.bytes).member_epoch;
+        if peer != ReplicaId::READER
+            && self.cx.machine.manager().relation(self.cx.machine.replica(), peer, claim)
+                == Relation::Removed
+        {
+            let arrival = peers::Arrival::new(envelope, peer, packet);
+            self.peers.verify_membership(&mut self.cx, &arrival, &self.lifecycle, &self.group)?;
+        } else if self.role.is_member() && !payload::is_notice(envelope.bytes) {
+            self.cx
+                .outbox
+                .queue_addressed(envelope.from, &Packet::KeyRevoked(envelope.from.key.id));
+        }
+        Ok(())
+    }
+
+    /// Refuses a packet that the key of its sender does not permit.
+    fn on_forbidden(&mut self, envelope: Envelope<'_>, packet: &Packet) -> Option<DropReason> {
+        let reply = match packet {
+            Packet::Message(Message::Update(update)) => {
+                Packet::Message(Message::Refused { id: update.id, reason: Refusal::NotPermitted })
+            }
+            Packet::GroupRequest(_) => {
+                Packet::GroupReply(GroupReply::Refused(ChangeRefusal::NotPermitted))
+            }
+            _ => return Some(DropReason::NotPermitted),
+        };
+        self.cx.outbox.queue_addressed(envelope.from, &reply);
+        Some(DropReason::NotPermitted)
     }
 
     /// Handles one batch of the messages that have waited for a checkpoint.
@@ -594,6 +653,9 @@ impl Host {
     fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
         let Envelope { sender, bytes, .. } = envelope;
         if let Sender::Replica(peer) = sender {
+            if matches!(packet, Packet::KeyRevoked(key) if self.key == Some(key)) {
+                return Err(HostError::KeyRevoked);
+            }
             // The sender can have the entry of this replica by now.
             if let Packet::Removed { to, members, kept, changes } = packet {
                 let codec = self.cx.outbox.codec();
@@ -676,7 +738,10 @@ impl Host {
                 self.peers.on_heartbeat(&mut self.cx, peer, &replica_ts);
             }
             (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
-                self.peers.on_heartbeat_reply(now, peer);
+                if self.lifecycle.is_empty_and_waiting() {
+                    changes::check_first_settings(peer, &report, &self.cx.machine)?;
+                }
+                self.peers.on_heartbeat_reply(now, peer, &report.moved);
                 self.lifecycle.on_report(peer, report.secret);
             }
             (_, Packet::LossesRequest) => {
@@ -771,6 +836,7 @@ impl Host {
                 | Packet::SnapshotChunk(_)
                 | Packet::Superseded { .. }
                 | Packet::Losses(_)
+                | Packet::KeyRevoked(_)
                 | Packet::GroupRequest(_)
                 | Packet::GroupReply(_)
                 | Packet::Removed { .. }
@@ -827,6 +893,14 @@ impl Host {
             Packet::ReaderPoll(poll) if let Role::Member(member) = &mut self.role => {
                 member.readers.on_poll(now, from.socket, poll)
             }
+            Packet::ReaderAnswer(answer) if let Role::Member(member) = &self.role => {
+                let Some((peer, gossip)) = member.readers.on_answer(&self.cx, from.socket, answer)
+                else {
+                    return Ok(Some(DropReason::Unexpected));
+                };
+                let envelope = Envelope { sender: Sender::Replica(peer), ..envelope };
+                return self.on_message(envelope, Message::Gossip(gossip));
+            }
             Packet::SnapshotRequest(_) if self.audits.is_outvoted() => Some(DropReason::Diverged),
             Packet::SnapshotRequest(request) => {
                 self.snapshots.on_request(&mut self.cx, Receiver::Reader(from), request)
@@ -875,6 +949,12 @@ impl Host {
                 member.name_probe = Some(probe);
                 return Ok(None);
             }
+            GroupRequest::Collect { reader } => {
+                member.readers.collect(&mut self.cx, reader);
+                let reply = GroupReply::Holds(self.cx.machine.replica().replica_ts().clone());
+                self.cx.outbox.queue_addressed(from, &Packet::GroupReply(reply));
+                return Ok(None);
+            }
             GroupRequest::Repair(request) => {
                 let manager = self.cx.machine.manager();
                 let reply = member.repair.on_request(
@@ -895,13 +975,12 @@ impl Host {
             }
         };
         let answers = |peer| self.peers.answers(peer, now);
-        let objection =
-            changes::objection(&command, &self.cx.machine, self.clients.ack_replicas(), answers);
+        let objection = changes::objection(&command, &self.cx.machine, answers);
         if objection.is_none() {
             if !self.cx.journal.reserve_for_step(
                 now,
                 self.cx.machine.state(),
-                2 * GROUP_BYTES_MAX,
+                2 * group_bytes_max(self.cx.machine.replica().group()),
             )? {
                 return Ok(Some(DropReason::DiskFull));
             }
@@ -927,13 +1006,20 @@ impl Host {
             Role::Member(member) => member
                 .departure
                 .next_request(now, &self.cx.machine)
+                .or_else(|| {
+                    member.relocation.next_request(now, &self.cx.machine, &self.group, is_present)
+                })
                 .or_else(|| self.retention.next_renewal(now, &self.cx.machine, &inputs)),
             Role::Reader(_) => None,
         };
         if trim.is_none() && command.is_none() {
             return Ok(());
         }
-        if !self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 2 * GROUP_BYTES_MAX)? {
+        if !self.cx.journal.reserve_for_step(
+            now,
+            self.cx.machine.state(),
+            2 * group_bytes_max(self.cx.machine.replica().group()),
+        )? {
             self.retention.pause();
             return Ok(());
         }
@@ -953,7 +1039,8 @@ impl Host {
         self.cx.outbox.set_group(manager.membership, replica);
         self.lifecycle.on_group(manager.membership);
         self.audits.on_group(manager.membership);
-        self.cx.observer.started(manager.membership);
+        self.clients.set_ack_replicas(manager.settings(replica).ack_replicas());
+        self.cx.observer.started(manager.membership, Names::of(&manager.group(replica)));
         if let Some(group) = replica.group() {
             self.peers.set_group(group, self.cx.now);
         }
@@ -975,7 +1062,7 @@ impl Host {
             match change {
                 Change::Enter { group, .. } => {
                     let is_change = group.changes != self.group.changes;
-                    info!("{:?}: has entered {group}", self.cx.machine.manager().id);
+                    info!("{:?}: has entered {group}", self.cx.machine.name());
                     if group.timeline() != self.cx.outbox.codec().timeline {
                         self.peers.clear(now);
                         self.update_issuer();
@@ -1003,7 +1090,7 @@ impl Host {
                     };
                     info!(
                         "{:?}: takes no more updates, because it {reason}",
-                        self.cx.machine.manager().id
+                        self.cx.machine.name()
                     )
                 }
                 Change::Log { .. }
@@ -1017,13 +1104,13 @@ impl Host {
     }
 
     fn warn_of_too_few_members(&self) {
-        let needed = self.clients.ack_replicas();
+        let needed = self.cx.machine.settings().ack_replicas();
         let members = self.group.members().count();
         if usize::from(needed) > members && self.role.is_member() {
             warn!(
                 "{:?}: acknowledges no update, because `ack_replicas` is {needed} and the cluster has \
-                 {members} members. Add members, or lower the setting",
-                self.cx.machine.manager().id
+                 {members} members. Add members, or lower it with `chinwag set`",
+                self.cx.machine.name()
             );
         }
     }
@@ -1047,6 +1134,11 @@ impl Host {
             heard: manager.membership.members().filter(is_heard).collect(),
             can_vote: !self.lifecycle.is_empty_and_waiting(),
             is_outvoted: self.audits.is_outvoted(),
+            is_new_to_readers: self.cx.now < self.started_at + PROBE_MEMBERS_INTERVAL,
+            readers: match &self.role {
+                Role::Member(member) => member.readers.addresses(self.cx.now),
+                Role::Reader(_) => Vec::new(),
+            },
         }
     }
 
@@ -1522,7 +1614,7 @@ impl Host {
     }
 
     fn cannot_acknowledge(&self) -> bool {
-        let needed = usize::from(self.clients.ack_replicas());
+        let needed = usize::from(self.cx.machine.settings().ack_replicas());
         let lacks_peers = needed > 1 && self.answering_members() < needed;
         self.role.is_member() && (lacks_peers || self.cx.machine.replica().leave().is_some())
     }

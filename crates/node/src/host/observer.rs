@@ -4,7 +4,7 @@ use super::status::Statistics;
 use crate::{
     protocol::{Change, Event, Input, ManagerState, Message},
     storage::Saved,
-    wire::{Conflict, DecodeError, Divergence, LostPeer, PeerLink, Readiness},
+    wire::{Conflict, DecodeError, Divergence, LostPeer, Names, PeerLink, Readiness},
 };
 use chinwag_proto::{Destination, Membership, Refusal, ReplicaId, RequestId, Sender};
 use std::{any::Any, collections::BTreeMap, net::SocketAddr};
@@ -52,8 +52,8 @@ pub trait Observer: Any + Send {
     }
 
     /// The host starts with these members, or they have changed.
-    fn started(&mut self, membership: Membership) {
-        let _ = membership;
+    fn started(&mut self, membership: Membership, names: Names) {
+        let _ = (membership, names);
     }
 
     /// These are all peers without contact. Called when that changes, and every second while there are any.
@@ -177,9 +177,9 @@ impl Observer for Observers {
         self.outside.packet_sent(kind, bytes);
     }
 
-    fn started(&mut self, membership: Membership) {
-        self.statistics.started(membership);
-        self.outside.started(membership);
+    fn started(&mut self, membership: Membership, names: Names) {
+        self.statistics.started(membership, names);
+        self.outside.started(membership, names);
     }
 
     fn peers_lost(&mut self, peers: &[LostPeer]) {
@@ -239,6 +239,8 @@ pub enum DropReason {
     OwnMessage,
     /// Replicas do not handle this kind of message.
     Unexpected,
+    /// The key of the sender is revoked, or does not permit this message.
+    NotPermitted,
     /// The sender or the receiver is no member of the cluster any more.
     NoMember,
     /// The receiver's address is not known: a peer's name was not resolved yet, or a client has sent nothing
@@ -288,6 +290,7 @@ impl DropReason {
             Self::MissingDependency => "missing dependencies",
             Self::Undecodable(error) => error.reason(),
             Self::OwnMessage => "from itself",
+            Self::NotPermitted => "key not permitted",
             Self::Unexpected => "unexpected message",
             Self::NoMember => "no member",
             Self::NoAddress => "unknown address",
@@ -309,6 +312,7 @@ impl From<Refusal> for DropReason {
             Refusal::Overloaded => Self::Overloaded,
             Refusal::MissingDependency => Self::MissingDependency,
             Refusal::DiskFull => Self::DiskFull,
+            Refusal::NotPermitted => Self::NotPermitted,
             Refusal::LogFull => Self::LogFull,
             Refusal::Encoding => Self::Undecodable(DecodeError::Data),
             Refusal::OtherVersion { .. } => Self::Undecodable(DecodeError::ServiceVersion),

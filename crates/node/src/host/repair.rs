@@ -44,7 +44,7 @@ impl Repair {
         if installer.is_active() {
             return GroupReply::Repair(RepairProgress::Waiting);
         }
-        info!("{me:?}: replaces its value with that of {source:?}, because an operator repairs it");
+        info!("this replica replaces its value with a copy, because an operator repairs it");
         installer.begin(now, source, Reason::Repair { ticket });
         GroupReply::Repair(RepairProgress::Copying)
     }

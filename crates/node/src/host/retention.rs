@@ -5,9 +5,9 @@
 //! Both need a group record, and so a majority. A small or healthy cluster never asks for one.
 
 use super::state_machine::StateMachine;
-use crate::{config::ReplicaConfig, wire::TransferId};
-use chinwag_proto::{GroupAction, GroupCommand, Period, ReplicaId, Timestamp};
-use std::{collections::BTreeMap, num::NonZeroU64, time::Duration};
+use crate::wire::TransferId;
+use chinwag_proto::{GroupAction, GroupCommand, Period, ReplicaId, Setting, Timestamp};
+use std::{collections::BTreeMap, time::Duration};
 
 /// The size of the operations that a replica keeps for an absent member, in bytes.
 pub const BACKLOG_BYTES_MAX: usize = 1 << 30;
@@ -32,34 +32,10 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// twice the time of the transfer. The receiver installs the copy meanwhile.
 const KEPT_AFTER_COPY_FOR: Duration = Duration::from_secs(30);
 
-/// How much a replica remembers for absent members and for repeated updates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
-    /// The length of the log from which the replica removes records that only absent members lack.
-    pub backlog_records_max: u64,
-    /// The shortest duration of a period. An update can be repeated for so long at least.
-    pub retry_window: Duration,
-    /// A period ends only after the deduplication table has this number of updates from the
-    /// newest window.
-    pub period_updates_min: u64,
-}
-
-impl Retention {
-    /// Returns the settings in a configuration, or their defaults.
-    pub fn of(replica: &ReplicaConfig) -> Self {
-        let or = |setting: Option<NonZeroU64>, default| setting.map_or(default, NonZeroU64::get);
-        Self {
-            backlog_records_max: or(replica.backlog_records_max, 500_000),
-            retry_window: Duration::from_secs(or(replica.retry_window_s, 60)),
-            period_updates_min: or(replica.period_updates_min, 100_000),
-        }
-    }
-}
-
 /// The progress of trimming and of renewals at one replica.
 #[derive(Debug)]
 pub(super) struct LogRetention {
-    settings: Option<Retention>,
+    is_on: bool,
     /// The newest period, and when this process has learnt of it.
     period: (Period, Duration),
     /// The records to trim, until they have left the log.
@@ -92,9 +68,9 @@ pub(super) struct RetentionInputs<F> {
 }
 
 impl LogRetention {
-    pub fn new(settings: Option<Retention>, period: Period, now: Duration) -> Self {
+    pub fn new(is_on: bool, period: Period, now: Duration) -> Self {
         Self {
-            settings,
+            is_on,
             period: (period, now),
             target: None,
             work: None,
@@ -179,7 +155,6 @@ impl LogRetention {
         machine: &StateMachine,
         inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<GroupCommand> {
-        let retention = self.settings?;
         let manager = machine.manager();
         let replica = machine.replica();
         let epoch = replica.epoch();
@@ -190,11 +165,13 @@ impl LogRetention {
         let progress = (replica.group().map_or(0, |group| group.cut.weight()), replica.period());
         let has_asked =
             self.asked.is_some_and(|(of, at)| of == progress && now < at + ASK_AGAIN_AFTER);
-        if has_asked || manager.is_reader() || manager.is_removed(replica) {
+        if !self.is_on || has_asked || manager.is_reader() || manager.is_removed(replica) {
             return None;
         }
-        let ends_period = now >= self.period.1.saturating_add(retention.retry_window)
-            && replica.recently_executed_count() as u64 >= retention.period_updates_min;
+        let settings = manager.settings(replica);
+        let retry_window = Duration::from_secs(settings.get(Setting::RetryWindowS));
+        let ends_period = now >= self.period.1.saturating_add(retry_window)
+            && replica.recently_executed_count() as u64 >= settings.get(Setting::PeriodUpdatesMin);
         let needs_cut = self.target.is_none()
             && self.needless(now, machine, inputs).is_some_and(|needless| {
                 let all = replica.count_beyond(replica.discarded());
@@ -206,7 +183,7 @@ impl LogRetention {
         self.asked = Some((progress, now));
         let group = manager.group(replica);
         let action = GroupAction::Renew { epoch, ends_period };
-        let risk = group.risk(&action, 1, |id| id == manager.id || (inputs.is_present)(id));
+        let risk = group.risk(&action, |id| id == manager.id || (inputs.is_present)(id));
         risk.is_none().then_some(GroupCommand { changes: group.changes, action })
     }
 
@@ -217,16 +194,16 @@ impl LogRetention {
         machine: &StateMachine,
         inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<Timestamp> {
-        let backlog_max = self.settings?.backlog_records_max;
         let manager = machine.manager();
         let replica = machine.replica();
+        let backlog_max = manager.settings(replica).get(Setting::BacklogRecordsMax);
         let records = replica.log_len() as u64;
         let bytes = replica.log_bytes() as u64;
         let exceeds = |factor: u64| {
             records >= backlog_max.saturating_mul(factor)
                 || bytes >= BACKLOG_BYTES_MAX as u64 * factor
         };
-        if !exceeds(1) && records < inputs.log_room / 2 {
+        if !self.is_on || !exceeds(1) && records < inputs.log_room / 2 {
             return None;
         }
         let mut needless = replica.replica_ts().clone();
@@ -257,19 +234,20 @@ mod tests {
     use crate::host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, config, update};
 
     const ME: ReplicaId = ReplicaId(0);
-    const RETENTION: Retention = Retention {
-        backlog_records_max: 2,
-        retry_window: Duration::from_secs(60),
-        period_updates_min: 2,
-    };
+    const RECORDS: u64 = 2;
+    const RETRY_WINDOW: Duration = Duration::from_secs(60);
 
     /// Returns a replica with this number of records, all of which its peer lacks.
     fn with_records(count: u64) -> (LogRetention, StateMachine) {
-        let mut parts = Parts::new(&config());
+        let mut config = config();
+        for setting in [Setting::BacklogRecordsMax, Setting::PeriodUpdatesMin] {
+            config.manager.settings.values.insert(setting, RECORDS.try_into().unwrap());
+        }
+        let mut parts = Parts::new(&config);
         for client in 1..=count {
             parts.record(update(client, 0));
         }
-        (LogRetention::new(Some(RETENTION), 0, Duration::ZERO), parts.machine)
+        (LogRetention::new(true, 0, Duration::ZERO), parts.machine)
     }
 
     fn among(present: &[ReplicaId]) -> RetentionInputs<impl Fn(ReplicaId) -> bool> {
@@ -291,7 +269,7 @@ mod tests {
 
     #[test]
     fn lagging_member_gets_a_longer_backlog() {
-        let limit = RETENTION.backlog_records_max * SLOW_FACTOR;
+        let limit = RECORDS * SLOW_FACTOR;
 
         let needless = [limit - 1, limit].map(with_records).map(|(mut retention, machine)| {
             retention.needless(MS, &machine, &among(&[PEER])).unwrap().get(ME)
@@ -302,9 +280,9 @@ mod tests {
 
     #[test]
     fn period_lasts_for_the_retry_window() {
-        let (mut retention, machine) = with_records(RETENTION.period_updates_min);
+        let (mut retention, machine) = with_records(RECORDS);
 
-        let actions = [RETENTION.retry_window - MS, RETENTION.retry_window]
+        let actions = [RETRY_WINDOW - MS, RETRY_WINDOW]
             .map(|now| Some(retention.next_renewal(now, &machine, &among(&[PEER]))?.action));
 
         assert_eq!(actions, [None, Some(GroupAction::Renew { epoch: 0, ends_period: true })]);

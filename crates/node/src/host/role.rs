@@ -3,9 +3,9 @@
 
 use super::{
     Context, Envelope, HostConfig, HostError,
-    changes::Departure,
+    changes::{Departure, Relocation},
     installer::{SnapshotInstaller, SnapshotProgress},
-    readers::{Following, Joining, Readers},
+    readers::{Following, Joining, Readers, answer_to},
     repair::Repair,
 };
 use crate::{
@@ -28,6 +28,7 @@ pub(super) struct Member {
     pub readers: Readers,
     pub repair: Repair,
     pub departure: Departure,
+    pub relocation: Relocation,
     /// The last probe whose name the driver has yet to look up. New replicas repeat theirs.
     pub name_probe: Option<NameProbe>,
 }
@@ -55,13 +56,17 @@ impl Role {
         if config.manager.is_reader() {
             Self::Reader(Box::new(Reader {
                 following: Following::new(config, group, now, has_data),
-                joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),
+                joining: config
+                    .applicant
+                    .clone()
+                    .map(|applicant| Joining::new(applicant, config.key, now)),
             }))
         } else {
             Self::Member(Box::new(Member {
                 readers: Readers::new(config),
                 repair: Repair::default(),
-                departure: Departure::new(config.ack_replicas),
+                departure: Departure::default(),
+                relocation: Relocation::new(config),
                 name_probe: None,
             }))
         }
@@ -136,7 +141,12 @@ impl Reader {
                 ReaderOutcome::Snapshot(progress)
             }
             Packet::GroupReply(reply) if let Some(joining) = &mut self.joining => {
-                joining.on_group_reply(cx.now, member, reply);
+                joining.on_group_reply(cx.now, cx.machine.name_of(member), reply);
+                ReaderOutcome::Done
+            }
+            Packet::ReaderPoll(poll) if member != ReplicaId::READER => {
+                let answer = answer_to(&poll, &Default::default(), &cx.machine);
+                cx.outbox.queue_addressed(envelope.from, &Packet::ReaderAnswer(answer));
                 ReaderOutcome::Done
             }
             _ => ReaderOutcome::Unexpected,

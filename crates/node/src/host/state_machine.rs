@@ -14,10 +14,11 @@ use crate::{
         Saved,
         recovery::{catch_interruption, replay},
     },
+    wire::Names,
 };
 use chinwag_proto::{
-    ClusterSecret, Digests, GossipWindow, Interruption, Membership, ReplicaId, ReplicaManager,
-    RequestId, Sender, Timer,
+    ClusterSecret, Digests, GossipWindow, Interruption, MemberName, Membership, ReplicaId,
+    ReplicaManager, RequestId, Sender, Settings, Timer,
 };
 use std::mem;
 
@@ -59,7 +60,7 @@ impl StateMachine {
         let (replica, feed) = replay(service, &manager, &saved, &[], Vec::new())?;
         let founders = manager.membership;
         manager.membership = manager.members(&replica);
-        observer.started(manager.membership);
+        observer.started(manager.membership, Names::of(&manager.group(&replica)));
         for failure in replica.failures() {
             observer.event(&Event::Panicked(failure.panic.clone()));
         }
@@ -84,6 +85,20 @@ impl StateMachine {
 
     pub fn manager(&self) -> &ReplicaManager {
         &self.manager
+    }
+
+    pub fn settings(&self) -> &Settings {
+        self.manager.settings(&self.state.replica)
+    }
+
+    /// Returns the name of the present or last member with this entry.
+    pub fn name_of(&self, id: ReplicaId) -> MemberName {
+        Names::of(&self.manager.group(&self.state.replica)).get(id)
+    }
+
+    /// Returns the name of this replica.
+    pub fn name(&self) -> MemberName {
+        MemberName { id: self.manager.id, generation: self.state.replica.member_epoch().generation }
     }
 
     pub fn state(&self) -> &ManagerState {

@@ -1,13 +1,16 @@
-//! The decisions of an operator's commands: `remove`, `recover` and `repair`.
+//! The decisions of an operator's commands: `remove`, `recover`, `repair`, `set` and `keys revoke`.
 //!
 //! A command reaches the clock, the network and the operator only through [`Environment`]. The program
 //! `chinwag` implements that with sockets and a terminal, and the simulator with virtual ones.
 
+mod collect;
+mod configure;
 mod recover;
 mod remove;
 mod repair;
 mod survey;
 
+pub use configure::Configure;
 pub use recover::Recover;
 pub use remove::Remove;
 pub use repair::{Repair, Repaired, Values};
@@ -18,7 +21,7 @@ use crate::{
     wire::{GroupReply, GroupRequest},
 };
 use chinwag_proto::{MemberName, Timeline};
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 /// Members notice within this time that a peer has stopped or has returned, also over long links.
 const MEMBERS_NOTICE_WITHIN: Duration = Duration::from_secs(12);
@@ -54,6 +57,11 @@ pub trait Environment {
         request: GroupRequest,
     ) -> Result<Option<GroupReply>, CommandError>;
 
+    /// Returns the socket address for `host:port`, if it has one at present.
+    fn look_up(&self, address: &str) -> Option<SocketAddr> {
+        address.parse().ok()
+    }
+
     /// Shows a text to the operator.
     fn tell(&mut self, text: &str);
 
@@ -77,9 +85,7 @@ pub struct CommandError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// `chinwag remove`.
-    Leave,
-    /// `chinwag remove --lost`.
-    RemoveLost,
+    Remove,
     /// `chinwag recover`.
     Recover,
 }

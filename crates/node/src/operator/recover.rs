@@ -3,7 +3,8 @@
 //! One survivor, the *keeper*, gets the records of the others and begins a timeline. The others then join it.
 
 use super::{
-    CHECK_INTERVAL, CommandError, Environment, MEMBERS_NOTICE_WITHIN, Remedy, Survey, texts,
+    CHECK_INTERVAL, CommandError, Environment, MEMBERS_NOTICE_WITHIN, Remedy, Survey, collect,
+    texts,
 };
 use crate::wire::{Description, GroupRequest};
 use chinwag_proto::{GroupAction, GroupCommand, MemberName, Timeline};
@@ -32,15 +33,15 @@ impl Recover {
             return Ok(survey);
         }
         if survey.has_majority() {
-            let reason = "a majority of the members can vote, so `chinwag remove --lost` works";
-            return Err(refusal(reason, &survey).recommending(Remedy::RemoveLost));
+            let reason = "a majority of the members can vote, so `chinwag remove` works";
+            return Err(refusal(reason, &survey).recommending(Remedy::Remove));
         }
         let keeper = self.choose_keeper(&survey)?;
         confirm(env, &survey, keeper, &lost)?;
 
         // A member can run although this command does not reach it.
         let began = env.now();
-        while let Some(heard) = lost.iter().find(|name| is_heard(&survey, **name)) {
+        while let Some(heard) = lost.iter().find(|name| survey.is_heard(**name)) {
             if env.now() - began >= MEMBERS_NOTICE_WITHIN {
                 let reason =
                     format!("{heard} still runs. Repeat the command where it reaches {heard}");
@@ -106,9 +107,7 @@ fn confirm(
          an error. Locks that they have granted are free again, so stop their holders first. If the \
          removed members still run, there are two clusters until they reach a survivor."
     ));
-    for warning in survey.losses_of_readers() {
-        env.tell(&warning);
-    }
+    collect::from_readers(env, survey, keeper)?;
     let own = survey.answer_of(keeper).expect("the keeper has answered");
     if !own.can_vote {
         env.tell("No survivor has any data, so the cluster will be empty. `chinwag restore` uses a backup.");
@@ -119,12 +118,6 @@ fn confirm(
         ));
     }
     env.confirm(&format!("Remove {lost}?")).map_err(|reason| refusal(reason, survey))
-}
-
-/// Returns whether a member answers this command or any of its peers.
-fn is_heard(survey: &Survey, name: MemberName) -> bool {
-    let mut answers = survey.members().into_iter().filter_map(|peer| survey.answer_of(peer));
-    survey.answer_of(name).is_some() || answers.any(|peer| peer.heard.contains(&name.id))
 }
 
 /// A recovery that the operator has confirmed.
@@ -190,7 +183,12 @@ impl Recovery {
             )));
         }
         self.may_have_begun = true;
-        submit(keeper, kept, GroupAction::Recover { timeline: self.new })?;
+        let kept_keys = self
+            .survivors
+            .iter()
+            .filter_map(|name| kept.group.entries.get(name.id.index())?.key)
+            .collect();
+        submit(keeper, kept, GroupAction::Recover { timeline: self.new, kept_keys })?;
         Ok(Some(format!(
             "{keeper} has not begun the new timeline. See its log, and repeat the command"
         )))

@@ -1,7 +1,7 @@
 //! `chinwag remove`: lets a member leave, or removes it as lost.
 
 use super::{
-    CHECK_INTERVAL, CommandError, Environment, MEMBERS_NOTICE_WITHIN, Remedy, Survey, texts,
+    CHECK_INTERVAL, CommandError, Environment, MEMBERS_NOTICE_WITHIN, Survey, collect, texts,
 };
 use crate::wire::{GroupReply, GroupRequest};
 use chinwag_proto::{
@@ -12,13 +12,11 @@ use std::time::Duration;
 /// How long a step can take before the command says that it waits for it.
 const QUIET_FOR: Duration = Duration::from_millis(500);
 
-/// The command that removes a member.
+/// The command that removes a member. One that answers leaves, and the others remove a silent one as lost.
 #[derive(Clone, Copy, Debug)]
 pub struct Remove {
     /// The present or former member.
     pub name: MemberName,
-    /// Whether the others remove the member without its help.
-    pub lost: bool,
     /// How long to wait for the outcome.
     pub patience: Duration,
 }
@@ -41,43 +39,37 @@ impl Remove {
         let others: Vec<_> = survey.members().into_iter().filter(|other| *other != name).collect();
         let is_outvoted =
             |other: &MemberName| survey.answer_of(*other).is_some_and(|own| own.is_outvoted);
-        match (self.lost, survey.answer_of(name)) {
-            (false, Some(_)) if !others.is_empty() && others.iter().all(is_outvoted) => {
+        // A member can reach peers that this command does not.
+        let hears_majority =
+            survey.answer_of(name).is_some_and(|own| 2 * own.heard.len() >= others.len());
+        if !survey.has_majority() && !hears_majority {
+            return Err(survey.lack_of_majority(&format!("{name} is not removed")));
+        }
+        match survey.answer_of(name) {
+            Some(own) if !own.can_vote => Err(refused(
+                "it has no data, and waits for all of its peers. Stop it, and repeat the command",
+            )),
+            Some(_) if !others.is_empty() && others.iter().all(is_outvoted) => {
                 Err(refused(&format!(
                     "only outvoted members would remain. Run `chinwag repair {} --from {name}` first",
                     others[0]
                 )))
             }
-            (false, Some(_)) => Ok(()),
-            (false, None) => {
-                let reason = format!(
-                    "it does not answer at {address}. Start it, or add --lost if its data are gone"
-                );
-                Err(refused(&reason).recommending(Remedy::RemoveLost))
-            }
-            (true, Some(_)) => {
-                let reason =
-                    format!("it answers at {address}. Leave out --lost, and nothing is lost");
-                Err(refused(&reason).recommending(Remedy::Leave))
-            }
-            (true, None) if !survey.has_majority() => {
-                let reason = format!(
-                    "no majority can vote. The members are {}. Start them, or use `chinwag recover` if they \
-                     are gone for good",
-                    survey.listed()
-                );
-                Err(refused(&reason).recommending(Remedy::Recover))
-            }
-            (true, None) => {
+            Some(_) => Ok(()),
+            None => {
                 env.tell(&format!(
-                    "{name} does not answer at {address}. Updates that only {name} has are lost for good, \
-                     even if it has acknowledged them, and sessions that have seen them get an error. \
-                     Ordered updates are safe, and so are those that several replicas have acknowledged \
-                     (`durability.ack_replicas`)."
-                ));
-                for warning in survey.losses_of_readers() {
-                    env.tell(&warning);
-                }
+                    "{name} does not answer at {address}. If it can start again, start it, and nothing is \
+                     lost. Otherwise, updates that only {name} has are lost for good, even if it has \
+                     acknowledged them, and sessions that have seen them get an error. Ordered updates are \
+                     safe, and so are those that several replicas have acknowledged (`ack_replicas`)."
+));
+                let rank = |other: &MemberName| {
+                    survey
+                        .answer_of(*other)
+                        .map(|own| (own.can_vote, own.group.epoch, own.heard.len()))
+                };
+                let best = others.into_iter().max_by_key(rank).expect("a majority has answered");
+                collect::from_readers(env, survey, best)?;
                 env.confirm(&format!("Remove {name}?")).map_err(refused)
             }
         }
@@ -90,6 +82,7 @@ struct Removal {
     /// It never changes, so that it has no effect after another operator's change.
     command: GroupCommand,
     timeline: Timeline,
+    is_lost: bool,
     began: Duration,
     patience: Duration,
     /// The number of requests that no member has submitted, which selects the next member to ask.
@@ -102,9 +95,11 @@ struct Removal {
 
 impl Removal {
     fn new(now: Duration, remove: &Remove, survey: &Survey) -> Self {
-        let Remove { name, lost, patience } = *remove;
+        let Remove { name, patience } = *remove;
         let id = name.id;
-        let action = if lost {
+        let is_lost = survey.members().contains(&name) && survey.answer_of(name).is_none()
+            || survey.group.membership().is_lost(id);
+        let action = if is_lost {
             GroupAction::RemoveLost { id }
         } else {
             GroupAction::Leave { id, replica_ts: Timestamp::zero(1) }
@@ -113,6 +108,7 @@ impl Removal {
             name,
             command: GroupCommand { changes: survey.group.changes, action },
             timeline: survey.group.timeline(),
+            is_lost,
             began: now,
             patience,
             failures: 0,
@@ -161,9 +157,8 @@ impl Removal {
             // The operator may delete the directory next, and the others must not depend on it.
             let behind = survey.unconfirmed();
             let members = group.members().count();
-            let is_leave = matches!(self.command.action, GroupAction::Leave { .. });
-            let copies =
-                survey.settings.joining_ack_replicas.filter(|_| is_leave).map_or(1, usize::from);
+            // A member that has left and still runs has one of the promised copies.
+            let copies = if self.is_lost { 1 } else { group.settings.ack_replicas().into() };
             let is_known = members - behind.len() >= copies.clamp(members / 2 + 1, members);
             let behind = texts(&behind).join(", ");
             return Ok(
@@ -195,6 +190,8 @@ impl Removal {
             | ChangeRefusal::LastMember
             | ChangeRefusal::NoFreeEntry
             | ChangeRefusal::InUse(_)
+            | ChangeRefusal::TooManyKeys
+            | ChangeRefusal::NotPermitted
             | ChangeRefusal::TooFew(_) => false,
         };
         if may_pass || self.may_be_submitted {
@@ -209,9 +206,8 @@ impl Removal {
         env: &mut dyn Environment,
         survey: &Survey,
     ) -> Result<Option<GroupReply>, CommandError> {
-        let is_leave = matches!(self.command.action, GroupAction::Leave { .. });
         let mut able = survey.answering();
-        able.retain(|name| (*name == self.name) == is_leave);
+        able.retain(|name| (*name == self.name) != self.is_lost);
         let Some(to) = able.get(self.failures % able.len().max(1)) else { return Ok(None) };
         env.ask(survey, *to, GroupRequest::Submit(self.timeline, self.command.clone()))
     }
@@ -223,9 +219,24 @@ impl Removal {
     fn refusal(&self, objection: ChangeRefusal, survey: &Survey) -> CommandError {
         let name = self.name;
         let members = survey.listed();
+        let remedy = match objection {
+            ChangeRefusal::TooFew(_) => ". Add a member, or lower the number with `chinwag set`",
+            ChangeRefusal::NotLost => {
+                ". Run the command where it reaches this member, or correct its --advertise"
+            }
+            ChangeRefusal::NoMajority if survey.answering() != survey.members() => {
+                ". Start or remove the silent ones first"
+            }
+            ChangeRefusal::NoMajority => {
+                ". If this member stays cut off, stop it and repeat the command"
+            }
+            _ => "",
+        };
         CommandError::new(
             1,
-            format!("{name} is not removed, because {objection}. The members are {members}"),
+            format!(
+                "{name} is not removed, because {objection}. The members are {members}{remedy}"
+            ),
         )
     }
 }

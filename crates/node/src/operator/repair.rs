@@ -3,7 +3,7 @@
 use super::{CHECK_INTERVAL, CommandError, Environment, Survey};
 use crate::{
     host::Verdict,
-    wire::{GroupReply, GroupRequest, RepairProgress, RepairRequest},
+    wire::{GroupReply, GroupRequest, Names, RepairProgress, RepairRequest},
 };
 use chinwag_proto::{MemberName, ReplicaId};
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Repair {
 
         // A named source needs no evidence, so that a member that cannot be compared can be repaired too.
         let evidence_within = if from.is_some() { Duration::ZERO } else { patience };
-        let values = groups(env, &answering, &answering, evidence_within);
+        let values = groups(env, survey, &answering, &answering, evidence_within);
         let source = match from {
             Some(source) => source,
             None => self.source_in_majority(survey, &values)?,
@@ -86,7 +86,7 @@ impl Repair {
         env.save(name, patience)?;
         self.copy(env, survey, source)?;
 
-        if !is_equal(&groups(env, &answering, &pair, patience)) {
+        if !is_equal(&groups(env, survey, &answering, &pair, patience)) {
             let reason = "but no comparison has confirmed equal values. See `chinwag doctor`";
             return Err(CommandError::new(
                 1,
@@ -147,7 +147,8 @@ impl Repair {
                 Some(GroupReply::Repair(RepairProgress::Waiting | RepairProgress::Copying)) => {
                     answered_at = env.now();
                 }
-                Some(GroupReply::Submitted | GroupReply::Reached { .. }) | None => {}
+                Some(GroupReply::Submitted | GroupReply::Holds(_) | GroupReply::Reached { .. })
+                | None => {}
             }
             env.sleep(CHECK_INTERVAL);
         }
@@ -164,6 +165,7 @@ impl Repair {
 /// verdicts, and returns the groups with equal values.
 fn groups(
     env: &mut dyn Values,
+    survey: &Survey,
     asked: &[ReplicaId],
     needed: &[ReplicaId],
     patience: Duration,
@@ -179,7 +181,7 @@ fn groups(
         let groups: Vec<_> = groups.collect();
         if contains_all(&groups.concat(), needed) || env.now() - began >= patience {
             for verdict in &verdicts {
-                env.tell(&format!("values: {verdict}"));
+                env.tell(&format!("values: {}", verdict.explain(&Names::of(&survey.group))));
             }
             return groups;
         }

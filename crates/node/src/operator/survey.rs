@@ -1,6 +1,6 @@
 //! Finds the present members of a cluster, from the address of any one.
 
-use super::{CommandError, Environment};
+use super::{CommandError, Environment, Remedy};
 use crate::{config::Config, wire::Description};
 use chinwag_proto::{Group, MemberName, ReplicaId, Timestamp};
 use std::{
@@ -10,6 +10,7 @@ use std::{
 };
 
 /// The descriptions that the replicas of one cluster have given at about the same time.
+#[derive(Clone)]
 pub struct Survey {
     /// The shared settings, with the key ring of the caller.
     pub settings: Config,
@@ -40,26 +41,30 @@ impl Survey {
         Surveyor::run(env, Vec::new(), false)
     }
 
-    /// Asks all addresses. Returns a report for each replica that serves as a member of another group than
-    /// the newest one, such as that of a second restore. No peer may ever tell it so.
-    pub fn find_second_clusters(env: &mut dyn Environment) -> Vec<String> {
-        let Ok(survey) = Surveyor::run(env, Vec::new(), true) else { return Vec::new() };
+    /// Does [`Survey::take`], but also waits for the addresses of no member.
+    pub fn of_all(env: &mut dyn Environment) -> Result<Self, CommandError> {
+        Surveyor::run(env, Vec::new(), true)
+    }
+
+    /// Returns a report for each replica that serves as a member of another group than the newest one, such
+    /// as that of a second restore. No peer may ever tell it so.
+    pub fn second_clusters(&self) -> Vec<String> {
         let is_foreign = |answer: &Description| {
             let Some(name) = answer.group.name_of(answer.replica) else { return false };
             let directory = |group: &Group| group.entries[name.id.index()].directory;
-            let is_member = survey.members().contains(&name)
-                && directory(&answer.group) == directory(&survey.group);
+            let is_member = self.members().contains(&name)
+                && directory(&answer.group) == directory(&self.group);
             answer.leave.is_none()
-                && (answer.group.timeline() != survey.group.timeline() || !is_member)
+                && (answer.group.timeline() != self.group.timeline() || !is_member)
         };
         let report = |(address, _): &(String, _)| {
             format!(
                 "the replica at {address} serves as a member of another cluster or timeline than {}. Stop \
                  the side that you give up, and let its replicas --join the other one with empty directories",
-                survey.listed()
+                self.listed()
             )
         };
-        survey.answers.iter().filter(|(_, answer)| is_foreign(answer)).map(report).collect()
+        self.answers.iter().filter(|(_, answer)| is_foreign(answer)).map(report).collect()
     }
 
     /// Takes a further survey, which also works after the members of the configuration have gone.
@@ -84,27 +89,62 @@ impl Survey {
 
     /// Returns whether the members that have answered and can vote are a majority.
     pub(super) fn has_majority(&self) -> bool {
-        let members = self.members();
-        let answers = members.iter().filter_map(|name| self.answer_of(*name));
-        2 * answers.filter(|answer| answer.can_vote).count() > members.len()
+        2 * self.of_members().filter(|answer| answer.can_vote).count()
+            > self.group.members().count()
     }
 
-    /// Returns a warning for each reader that has records which no answering member has.
-    pub(super) fn losses_of_readers(&self) -> Vec<String> {
+    /// Returns the error of a command that needs a vote, after its `outcome`.
+    pub(super) fn lack_of_majority(&self, outcome: &str) -> CommandError {
+        let reason = format!(
+            "{outcome}: no majority can vote. The members are {}. Start them, or use `chinwag recover` if \
+             they are gone for good",
+            self.listed()
+        );
+        CommandError::new(1, reason).recommending(Remedy::Recover)
+    }
+
+    /// Returns whether a member answers this command or any of its peers.
+    pub(super) fn is_heard(&self, name: MemberName) -> bool {
+        self.answer_of(name).is_some()
+            || self.of_members().any(|peer| peer.heard.contains(&name.id))
+    }
+
+    /// Returns the records that any answering member has.
+    pub(super) fn kept_records(&self) -> Timestamp {
         let mut kept = Timestamp::zero(1);
-        for answer in self.members().into_iter().filter_map(|name| self.answer_of(name)) {
+        self.of_members().for_each(|answer| {
             kept.merge(&answer.replica_ts);
-        }
-        let ahead = self.answers.iter().filter(|(_, answer)| {
-            answer.replica == ReplicaId::READER && !kept.covers(&answer.replica_ts)
         });
-        let warning = |(address, _): &(String, _)| {
-            format!(
-                "The reader at {address} has updates that no answering member has, and will drop them. To \
-                 keep a copy, run `chinwag backup --replica NUMBER` first."
-            )
-        };
-        ahead.map(warning).collect()
+        kept
+    }
+
+    /// Asks the readers that the configuration or a member names. Returns their addresses and records, and
+    /// tells the operator of the silent ones.
+    pub(super) fn readers(&self, env: &mut dyn Environment) -> Vec<(String, Timestamp)> {
+        let known = self.of_members().flat_map(|answer| &answer.readers).map(ToString::to_string);
+        let mut addresses: BTreeSet<_> = known.chain(env.config().readers.clone()).collect();
+        if addresses.is_empty() {
+            return Vec::new();
+        }
+        let mut answers = Surveyor::run(env, addresses.iter().cloned().collect(), true)
+            .map_or(Vec::new(), |all| all.answers);
+        addresses.retain(|asked| {
+            answers.iter().all(|(at, _)| at != asked) && self.group.find(asked).is_none()
+        });
+        for silent in addresses {
+            env.tell(&format!(
+                "The reader at {silent} does not answer, and can have further updates."
+            ));
+        }
+        answers.retain(|(_, own)| {
+            own.replica == ReplicaId::READER && own.group.timeline() == self.group.timeline()
+        });
+        answers.into_iter().map(|(address, own)| (address, own.replica_ts)).collect()
+    }
+
+    /// Returns the descriptions that members have given.
+    pub(super) fn of_members(&self) -> impl Iterator<Item = &Description> {
+        self.group.members().filter_map(|(name, _)| self.answer_of(name))
     }
 
     /// Returns the description that a member has given.
@@ -119,9 +159,9 @@ impl Survey {
 
     /// Returns the members that are not known to have the newest group.
     pub fn unconfirmed(&self) -> Vec<MemberName> {
-        let current = || self.group.members().filter_map(|(name, _)| self.answer_of(name));
         let has_confirmed = |id: ReplicaId| {
-            current().any(|by| by.group.epoch == self.group.epoch && !by.unconfirmed.contains(&id))
+            self.of_members()
+                .any(|by| by.group.epoch == self.group.epoch && !by.unconfirmed.contains(&id))
         };
         self.group.members().map(|(name, _)| name).filter(|name| !has_confirmed(name.id)).collect()
     }
@@ -166,6 +206,11 @@ impl Surveyor {
     /// Returns the addresses to ask now. Each answer can name further ones.
     pub fn take_addresses(&mut self) -> Vec<String> {
         self.unasked.drain(..).filter(|address| self.asked.insert(address.clone())).collect()
+    }
+
+    /// Returns the newest group in the answers so far.
+    pub fn group(&self) -> Option<&Group> {
+        self.survey.as_ref().map(|survey| &survey.group)
     }
 
     /// Returns whether all members have answered, or all questions have a result.

@@ -98,6 +98,11 @@ impl Contact {
 }
 
 impl KnownGroup {
+    /// Returns the group record.
+    pub fn record(&self) -> &Arc<Group> {
+        &self.group
+    }
+
     /// Returns whether this group follows `other` in the same cluster.
     fn is_after(&self, other: &Self) -> bool {
         !self.is_foreign_to(other) && self.group.is_after(&other.group)
@@ -369,10 +374,34 @@ impl ReplicaDirectory {
     /// Takes over a group, unless this session knows a later one, or one of another cluster.
     pub fn adopt(&mut self, new: &KnownGroup) {
         if self.known.as_ref().is_none_or(|known| new.is_after(known)) {
+            self.forget_moved(&new.group);
             self.known = Some(new.clone());
             self.is_confirmed = true;
             self.version += 1;
             self.assign_roles();
+        }
+    }
+
+    /// Forgets where a member has answered if it has another address in this group than it had before. The
+    /// addresses of the configuration count once a reply has agreed with them.
+    fn forget_moved(&mut self, group: &Group) {
+        for (name, member) in group.members() {
+            for entry in self.entries.iter_mut().filter(|entry| entry.heard == Some(name)) {
+                let has_moved = match &self.known {
+                    Some(last) => last
+                        .group
+                        .members()
+                        .any(|(old, was)| old == name && was.address != member.address),
+                    None => {
+                        self.is_confirmed
+                            && !member.address.is_empty()
+                            && !entry.is_at(&member.address)
+                    }
+                };
+                if has_moved {
+                    entry.heard = None;
+                }
+            }
         }
     }
 

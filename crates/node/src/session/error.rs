@@ -231,6 +231,10 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "another update has the same idempotency key. Use a new key for each update, and the same one \
              only to repeat an update with the same content and the same session token"
         }
+        Refusal::NotPermitted => {
+            "the key is missing, revoked, of another cluster, or only for a reader. `chinwag keys issue` \
+             makes a new one"
+        }
         Refusal::Encoding => {
             "the replica cannot decode the request, or cannot encode the answer. Check that it has the same \
              types as this client, and that the answer is not nested too deeply"

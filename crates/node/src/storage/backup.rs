@@ -18,7 +18,8 @@ use crate::{
     wire::{Schema, StateError},
 };
 use chinwag_proto::{
-    Group, MemberState, ReplicaId, ReplicaManager, Rows, Timeline, Timestamp, rules::STANDARD,
+    Group, MemberState, ReplicaId, ReplicaManager, Rows, Settings, Timeline, Timestamp,
+    rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -31,7 +32,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 8;
+pub const BACKUP_VERSION: u16 = 9;
 
 const TITLE: &str = "chinwag backup\n";
 
@@ -70,6 +71,15 @@ pub struct Backup {
     source: Source,
     /// Gets the size of the rows that are read.
     progress: Progress,
+}
+
+/// The choices of the operator for the only member of a new or restored cluster.
+#[derive(Debug)]
+pub struct FirstMember<'a> {
+    /// The address at which others reach the member: `host:port`.
+    pub address: &'a str,
+    /// The shared settings, which take precedence over those in a backup.
+    pub settings: Settings,
 }
 
 /// The content of a data directory that serves as a backup.
@@ -130,7 +140,7 @@ pub enum BackupError {
     #[error(
         "{0:?} cannot provide a backup: it does not answer, is still starting, cannot encode its \
          data, or another backup of it is being taken. `chinwag doctor` shows the cause; --replica \
-         asks another one"
+         asks another one. A reader's key permits no backup"
     )]
     Silent(ReplicaId),
     /// The replica has lost the backup while it was sent, or has sent invalid data.
@@ -299,15 +309,15 @@ impl Backup {
         Ok(replica)
     }
 
-    /// Makes the storage of the only member of a new timeline on an empty disk, and returns the disk. Others
-    /// reach the member at `address`, and no other directory has this `number`.
+    /// Makes the storage of the only member of a new timeline on an empty disk, and returns the disk. No
+    /// other directory has this `number`.
     pub fn restore_on<D: Disk>(
         &self,
         service: &'static ServiceTable,
         disk: D,
         identity: &Identity,
         number: u64,
-        address: &str,
+        first: &FirstMember<'_>,
         timeline: Timeline,
     ) -> Result<D, BackupError> {
         self.check_service(&identity.service)?;
@@ -316,12 +326,14 @@ impl Backup {
             // Users of the new cluster must not be able to sign tokens of the old one.
             saved.history.secret = None;
         }
-        let manager = ReplicaManager::new(identity.replica, identity.membership);
+        let mut manager = ReplicaManager::new(identity.replica, identity.membership);
+        manager.settings = first.settings.clone();
         let fill = |storage: &mut FileStorage<D>| {
             // Blocked updates read single rows, which the engine finds faster than the file.
             write_rows(storage, &mut saved)?;
-            let new =
-                catch_interruption(|| manager.restore(saved, timeline, address, storage.number()))?;
+            let new = catch_interruption(|| {
+                manager.restore(saved, timeline, first.address, storage.number())
+            })?;
             write_rows(storage, &mut new.map_err(|stop| StateError::ServiceFailed(stop.panic))?)
         };
         Ok(FileStorage::restore_on(disk, identity, number, |storage| {
@@ -344,16 +356,17 @@ pub fn create_on<D: Disk>(
     disk: D,
     identity: &Identity,
     number: u64,
-    address: &str,
+    first: &FirstMember<'_>,
 ) -> Result<D, StorageError> {
     FileStorage::restore_on(disk, identity, number, |storage| {
         let mut group = Group { epoch: 1, changes: 1, ..Group::founding(identity.membership, &[]) };
+        group.settings = first.settings.clone();
         for member in &mut group.entries {
             member.state = MemberState::Free;
         }
         let me = &mut group.entries[identity.replica.index()];
         me.state = MemberState::Active;
-        me.address = address.into();
+        me.address = first.address.into();
         me.directory = storage.number();
         service.scope(|| {
             let mut replica = empty_replica(service, group.entries.len());

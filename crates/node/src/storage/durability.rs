@@ -49,26 +49,26 @@ pub struct DurabilityConfig {
     /// The maximum time until an update is synced, if the level is [`DurabilityLevel::Interval`]:
     /// milliseconds, 1 to [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
     pub interval_ms: u64,
-    /// How many replicas must hold an update before it is acknowledged.
-    pub ack_replicas: u16,
+    /// How many replicas must hold an update before it is acknowledged, in a new cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ack_replicas: Option<u16>,
 }
 
 impl Default for DurabilityConfig {
     fn default() -> Self {
-        Self { level: DurabilityLevel::Fsync, interval_ms: 1_000, ack_replicas: 1 }
+        Self { level: DurabilityLevel::Fsync, interval_ms: 1_000, ack_replicas: None }
     }
 }
 
 impl DurabilityConfig {
-    /// The level, and how many replicas must hold an update.
-    pub fn of(&self) -> (Durability, u16) {
-        let durability = match self.level {
+    /// Returns the level with its interval.
+    pub fn of(&self) -> Durability {
+        match self.level {
             DurabilityLevel::Fsync => Durability::Fsync,
             DurabilityLevel::Interval => {
                 Durability::Interval(Duration::from_millis(self.interval_ms))
             }
             DurabilityLevel::Os => Durability::Os,
-        };
-        (durability, self.ack_replicas)
+        }
     }
 }

@@ -9,7 +9,7 @@ use chinwag_proto::{ReadFailure, ReplicaId, Rows, ServiceTypes};
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 11;
+pub const FORMAT_VERSION: u16 = 12;
 
 /// The advice for a damaged data directory.
 pub const REMEDY: &str = "This replica cannot run with damaged data. Give its place to a new \

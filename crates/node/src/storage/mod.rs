@@ -23,7 +23,9 @@ pub mod snapshot;
 mod stream;
 
 pub use background::{Background, catch_read_failure};
-pub use backup::{Backup, BackupError, BackupHeader, BackupWriter, StoredReplica, create_on};
+pub use backup::{
+    Backup, BackupError, BackupHeader, BackupWriter, FirstMember, StoredReplica, create_on,
+};
 pub use checkpoint::{Checkpoint, RowSink, verify_tables};
 pub use disk::Disk;
 pub use durability::{Durability, DurabilityConfig};

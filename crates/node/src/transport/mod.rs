@@ -6,8 +6,10 @@ mod shares;
 pub use shares::{Shares, machine};
 
 use crate::wire::LinkError;
+use chinwag_proto::KeyId;
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
     fmt, io,
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -53,6 +55,17 @@ pub trait Transport {
         false
     }
 
+    /// Returns whether the replica at this address has refused the key in the last attempt to connect.
+    fn is_refused(&self, by: SocketAddr) -> bool {
+        let _ = by;
+        false
+    }
+
+    /// Stops sending to the holders of these keys. A replica still gets the notice that it must end.
+    fn set_revoked(&mut self, keys: &BTreeSet<KeyId>) {
+        let _ = keys;
+    }
+
     /// Returns how many datagrams, connections and messages the transport itself has dropped.
     fn dropped(&self) -> u64 {
         0
@@ -66,6 +79,52 @@ pub struct Address {
     pub socket: SocketAddr,
     /// Tells the sessions at one UDP address apart. Zero for a replica.
     pub channel: u64,
+    /// The key that a sender has proved. Sending ignores it.
+    pub key: SenderKey,
+}
+
+/// The key of a process, as others know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct SenderKey {
+    /// The number by which the key is revoked. Zero for a key without a name, which only a rotation ends.
+    pub id: KeyId,
+    /// What the holder may do.
+    pub role: KeyRole,
+}
+
+/// What the holder of a key may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KeyRole {
+    /// Read and change the data.
+    Client,
+    /// Follow the members, and answer queries.
+    Reader,
+    /// Join the cluster and serve as a member, until this member is removed.
+    Member,
+    /// Everything, including changes of the cluster.
+    Operator,
+}
+
+impl SenderKey {
+    /// The key of the operator. Every process has it in a cluster without keys.
+    pub const OPERATOR: Self = Self { id: 0, role: KeyRole::Operator };
+
+    /// Returns the number if the key belongs to one holder, and so can be revoked.
+    pub fn own_id(self) -> Option<KeyId> {
+        (self.id != 0).then_some(self.id)
+    }
+}
+
+impl fmt::Display for KeyRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Client => "client",
+            Self::Reader => "reader",
+            Self::Member => "member",
+            Self::Operator => "operator",
+        })
+    }
 }
 
 impl Address {
@@ -78,7 +137,7 @@ impl Address {
 /// Returns the address of the replica at this UDP address.
 impl From<SocketAddr> for Address {
     fn from(socket: SocketAddr) -> Self {
-        Self { socket, channel: 0 }
+        Self { socket, channel: 0, key: SenderKey::OPERATOR }
     }
 }
 

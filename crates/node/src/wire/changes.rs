@@ -2,17 +2,19 @@
 //! them.
 
 use chinwag_proto::{
-    ADDRESS_BYTES_MAX, ChangeRefusal, EARLIER_TIMELINES_MAX, GroupCommand, MEMBERS_MAX, ReplicaId,
-    Timeline,
+    ADDRESS_BYTES_MAX, ChangeRefusal, EARLIER_TIMELINES_MAX, Group, GroupCommand, MEMBERS_MAX,
+    ReplicaId, Timeline, Timestamp,
 };
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
-/// Maximum size of an encoded group record, in bytes.
-pub const GROUP_BYTES_MAX: usize =
-    MEMBERS_MAX as usize * (ADDRESS_BYTES_MAX + 96 + 12 * EARLIER_TIMELINES_MAX);
+/// Returns the maximum size of this encoded group record and of the next one, in bytes.
+pub fn group_bytes_max(group: Option<&Arc<Group>>) -> usize {
+    let revoked = group.map_or(0, |group| group.settings.revoked.len());
+    usize::from(MEMBERS_MAX) * (ADDRESS_BYTES_MAX + 112 + 12 * EARLIER_TIMELINES_MAX) + 5 * revoked
+}
 
-/// A request to a member. Its sender has the key of the replicas, and the number of a reader.
+/// A request to a member. Its sender has the number of a reader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum GroupRequest {
     /// Asks for [`GroupReply::Reached`] at the address that a new replica wants to have.
@@ -28,6 +30,11 @@ pub enum GroupRequest {
     Repair(RepairRequest),
     /// Asks for [`GroupReply::Reached`] at the address that the member itself finds for a host name.
     ProbeName(NameProbe),
+    /// Lets the member fetch the next records that a reader has, and asks for [`GroupReply::Holds`].
+    Collect {
+        /// The address of the reader.
+        reader: SocketAddr,
+    },
 }
 
 /// The request to reach a new replica by the host name that it wants to have.
@@ -64,7 +71,7 @@ pub enum RepairProgress {
 }
 
 /// The reply to a [`GroupRequest`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum GroupReply {
     /// The member has reached the address in a probe.
     Reached {
@@ -77,4 +84,6 @@ pub enum GroupReply {
     Refused(ChangeRefusal),
     /// The reply to the request for a repair.
     Repair(RepairProgress),
+    /// The records that the member has stored so far.
+    Holds(Timestamp),
 }

@@ -47,7 +47,7 @@ pub struct Codec {
 }
 
 /// The version of the wire format. Messages of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 10;
+pub const WIRE_VERSION: u8 = 11;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;

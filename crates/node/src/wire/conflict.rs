@@ -1,6 +1,6 @@
 //! Disagreements about the identity of a replica, as operators see them.
 
-use chinwag_proto::ReplicaId;
+use chinwag_proto::MemberName;
 use serde::{Deserialize, Serialize};
 
 /// Why a replica refuses a peer, or is refused by it.
@@ -38,7 +38,7 @@ impl Conflict {
     }
 
     /// The problem and its remedy, for the log and `chinwag doctor`.
-    pub fn explain(self, peer: ReplicaId) -> String {
+    pub fn explain(self, peer: MemberName) -> String {
         match self {
             Self::OtherDirectory => format!(
                 "refuses a replica that claims to be {peer:?} but has another data directory. Check that \

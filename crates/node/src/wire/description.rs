@@ -4,13 +4,14 @@
 //! zeros in those places, and no [`Codec`](super::Codec) reads them.
 
 use super::{
-    MAGIC, Writer,
+    KIND_AT, MAGIC, Writer,
     codec::version_byte,
     encoding::FROM_CLIENT,
     payload::{DESCRIPTION, DESCRIPTION_REQUEST},
 };
 use chinwag_proto::{ClientId, Group, GroupAction, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
 
 /// A cluster as one of its replicas sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +35,10 @@ pub struct Description {
     pub can_vote: bool,
     /// Whether an audit has found that a majority has another value.
     pub is_outvoted: bool,
+    /// The readers that have polled the replica in the last minute.
+    pub readers: Vec<SocketAddr>,
+    /// Whether the replica has started so lately that readers may not have reached it yet.
+    pub is_new_to_readers: bool,
 }
 
 /// Encodes the request of a client.
@@ -45,6 +50,11 @@ pub fn request(client: ClientId) -> Vec<u8> {
 
 pub(crate) fn is_request(bytes: &[u8]) -> bool {
     bytes.starts_with(&finish(header(DESCRIPTION_REQUEST)))
+}
+
+/// Returns whether a message has the kind of a reply.
+pub fn is_reply(bytes: &[u8]) -> bool {
+    bytes.get(KIND_AT) == Some(&DESCRIPTION)
 }
 
 /// Encodes the reply of a replica.

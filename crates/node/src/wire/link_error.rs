@@ -77,8 +77,8 @@ impl fmt::Display for LinkError {
             Self::OtherAddress(address) => {
                 return write!(
                     f,
-                    "its messages come from {address}, but it does not answer at the address in `replicas`. \
-                     Correct `replicas`"
+                    "its messages come from {address}, but it does not answer at its address in the group. \
+                     Start it with --advertise and the right address"
                 );
             }
             Self::OtherTypes { theirs, ours } => {
@@ -93,17 +93,17 @@ impl fmt::Display for LinkError {
                  `replicas`, and that no firewall drops UDP towards it"
             }
             Self::UnknownKey => {
-                "it uses a key that is not in the key ring here. Copy the newest key ring to both replicas \
+                "it uses a key that is not in the key ring here. Issue the keys of both replicas again, \
                  and send SIGHUP to both"
             }
             Self::OtherKey => {
-                "it has another key with the same number. Give both replicas the same key ring"
+                "it has another key with the same number. Issue the keys of both from one key ring"
             }
             Self::WithoutKeys => {
-                "it has no keys, but this replica has. Give both the same key ring by `key_file`"
+                "it has no keys, but this replica has. Give each a key from one key ring by `key_file`"
             }
             Self::WithKeys => {
-                "it has keys, but this replica has none. Give both the same key ring by `key_file`"
+                "it has keys, but this replica has none. Give each a key from one key ring by `key_file`"
             }
             Self::Stalled => {
                 "it answers, but gossip makes no progress. Check that the path to it carries UDP packets of \

@@ -19,6 +19,7 @@ mod flow;
 mod instance;
 pub(crate) mod limits;
 mod link_error;
+mod names;
 mod notification;
 mod outline;
 mod packet;
@@ -35,7 +36,7 @@ mod token;
 pub(crate) mod validate;
 
 pub use changes::{
-    GROUP_BYTES_MAX, GroupReply, GroupRequest, NameProbe, RepairProgress, RepairRequest,
+    GroupReply, GroupRequest, NameProbe, RepairProgress, RepairRequest, group_bytes_max,
 };
 pub use chinwag_proto::ServiceTypes;
 pub use chunks::{
@@ -53,6 +54,7 @@ pub use flow::{Flow, Origins};
 pub use instance::{INSTANCE_ID_BYTES, InstanceId};
 pub use limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
+pub use names::Names;
 pub use notification::{
     Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
 };

@@ -8,7 +8,8 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ClusterSecret, Gap, Group, Promises, RecordKey, RequestId, ServiceTypes, Timelines, Timestamp,
+    ClusterSecret, Gap, Group, KeyId, Promises, RecordKey, RequestId, ServiceTypes, Setting,
+    Timelines, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -144,6 +145,8 @@ pub enum Packet {
         result: Vec<u8>,
     },
 
+    /// The receiver must end if it has this key.
+    KeyRevoked(KeyId),
     // `outline.rs` encodes the variants with data of the service. The skipped variants must be the last ones,
     // because serde counts them when it writes, but not when it reads.
     /// A message of the protocol.
@@ -173,6 +176,10 @@ pub struct PeerReport {
     pub promises: Promises,
     /// The secret of the peer's cluster, unless the cluster is just being created.
     pub secret: Option<ClusterSecret>,
+    /// The addresses at which the peer hears members that its group record has elsewhere.
+    pub moved: Vec<SocketAddr>,
+    /// While a cluster is created: the values of [`Setting::ALL`] at the peer.
+    pub first_settings: Option<[u64; Setting::ALL.len()]>,
 }
 
 /// The updates that a cluster has given up, as far as one replica knows.

@@ -13,6 +13,7 @@ const TO_REPLICA: u8 = 10;
 pub(super) const TO_CLIENT: u8 = 11;
 const TO_PEER: u8 = 12;
 const TO_PEER_WITH_FLOW: u8 = 13;
+const NOTICE: u8 = 14;
 const GOSSIP: u8 = 5;
 const BACKUP_CHUNK: u8 = 20;
 pub(super) const DESCRIPTION_REQUEST: u8 = 33;
@@ -28,7 +29,7 @@ pub fn direction(kind: u8) -> Option<Direction> {
     match kind {
         TO_REPLICA | DESCRIPTION_REQUEST => Some(Direction::ToReplica),
         TO_CLIENT | BACKUP_CHUNK | DESCRIPTION => Some(Direction::ToClient),
-        TO_PEER | TO_PEER_WITH_FLOW | GOSSIP => Some(Direction::BetweenReplicas),
+        TO_PEER | NOTICE | TO_PEER_WITH_FLOW | GOSSIP => Some(Direction::BetweenReplicas),
         _ => None,
     }
 }
@@ -36,6 +37,11 @@ pub fn direction(kind: u8) -> Option<Direction> {
 /// Returns whether an encoded message is gossip.
 pub fn is_gossip(message: &[u8]) -> bool {
     message.get(KIND_AT) == Some(&GOSSIP)
+}
+
+/// Returns whether an encoded message tells its receiver that it must end.
+pub fn is_notice(message: &[u8]) -> bool {
+    message.get(KIND_AT) == Some(&NOTICE)
 }
 
 /// Returns whether messages of this kind carry the secret of the cluster.
@@ -82,10 +88,11 @@ fn kind_and_name(packet: &Packet) -> (u8, &'static str) {
         Packet::ReaderPoll(_) => (TO_PEER, "reader poll"),
         Packet::SnapshotRequest(_) => (TO_PEER, "copy request"),
         Packet::SnapshotChunk(_) => (TO_PEER, "copy part"),
-        Packet::Superseded { .. } => (TO_PEER, "superseded"),
+        Packet::Superseded { .. } => (NOTICE, "superseded"),
         Packet::GroupRequest(_) => (TO_PEER, "group request"),
         Packet::GroupReply(_) => (TO_PEER, "group reply"),
-        Packet::Removed { .. } => (TO_PEER, "removed"),
+        Packet::Removed { .. } => (NOTICE, "removed"),
+        Packet::KeyRevoked(_) => (NOTICE, "key revoked"),
         Packet::Rejected { .. } => (TO_PEER, "rejected"),
     }
 }

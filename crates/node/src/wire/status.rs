@@ -1,6 +1,6 @@
 //! The status of a replica, for operators and clients.
 
-use crate::wire::{Conflict, LostPeer};
+use crate::wire::{Conflict, LostPeer, Names};
 use chinwag_proto::{RecordKey, ReplicaId, ServicePanic, Timestamp};
 use serde::{Deserialize, Serialize, Serializer};
 use std::{fmt, time::Duration};
@@ -87,21 +87,17 @@ pub struct Divergence {
     pub is_outvoted: bool,
 }
 
-/// Names the peers and the remedy.
-impl fmt::Display for Divergence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let peers: Vec<_> = self.peers.iter().map(|peer| format!("{peer:?}")).collect();
-        write!(
-            f,
-            "an audit has found another value on {} after the same updates. ",
-            peers.join(", ")
-        )?;
-        f.write_str(if self.is_outvoted {
+impl Divergence {
+    /// Names the peers and the remedy.
+    pub fn explain(&self, names: &Names) -> String {
+        let remedy = if self.is_outvoted {
             "A majority agrees on that value, so this replica is not ready. Find the cause, and replace its \
              value with `chinwag repair`"
         } else {
             "Find the cause, and replace the wrong value with `chinwag repair`"
-        })
+        };
+        let peers = names.list(&self.peers);
+        format!("an audit has found another value on {peers} after the same updates. {remedy}")
     }
 }
 
@@ -274,7 +270,7 @@ impl fmt::Display for Readiness {
             }
             Self::ReadOnly => {
                 "it acknowledges no update, because it leaves, waits for `chinwag recover`, or hears fewer \
-                 members than `ack_replicas`: see `chinwag members`"
+                 members than `ack_replicas`. Then start or add members, or lower that with `chinwag set`"
             }
             Self::Ready => "ready",
         })

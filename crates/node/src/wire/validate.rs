@@ -4,9 +4,9 @@
 use crate::{
     protocol::{Change, Gossip, Message, Proposal, ReaderReply, Sequencing, Update},
     wire::{
-        AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, LAGS_MAX,
-        LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, ValueReport,
-        fields::written_entries,
+        AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupReply,
+        GroupRequest, LAGS_MAX, LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport,
+        ValueReport, fields::written_entries,
     },
 };
 use chinwag_proto::{
@@ -45,6 +45,7 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         Packet::ValueReport(_, ValueReport { value_ts: ts, .. })
         | Packet::Audit(AuditMessage::Report(_, ValueReport { value_ts: ts, .. }))
         | Packet::Heartbeat { replica_ts: ts }
+        | Packet::GroupReply(GroupReply::Holds(ts))
         | Packet::HeartbeatReply(PeerReport { replica_ts: ts, .. }) => timestamp(ts, members),
         Packet::Audit(AuditMessage::Outcome(digests)) => {
             ensure(digests.is_sorted_by(|a, b| a.0 < b.0), DecodeError::Malformed)?;
@@ -76,8 +77,11 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         | Packet::BackupRequest(_)
         | Packet::Rejected { .. }
         | Packet::Losses(_)
+        | Packet::KeyRevoked(_)
         | Packet::LossesRequest
-        | Packet::GroupRequest(GroupRequest::Probe { .. } | GroupRequest::Repair(_))
+        | Packet::GroupRequest(
+            GroupRequest::Probe { .. } | GroupRequest::Repair(_) | GroupRequest::Collect { .. },
+        )
         | Packet::GroupReply(_)
         | Packet::Removed { .. } => Ok(()),
     }
@@ -221,12 +225,19 @@ fn group(group: &Group) -> Checked {
 
 fn command(command: &GroupCommand) -> Checked {
     let is_sound = match &command.action {
-        GroupAction::Join { address, directory } => {
+        GroupAction::Join { address, directory, .. } => {
             address.len() <= ADDRESS_BYTES_MAX && *directory != 0
         }
         GroupAction::Leave { replica_ts, .. } => fits(replica_ts),
-        GroupAction::RemoveLost { .. } | GroupAction::HandOver | GroupAction::Renew { .. } => true,
-        GroupAction::Recover { timeline } => timeline.start <= START_MAX,
+        GroupAction::Move { address, .. } => address.len() <= ADDRESS_BYTES_MAX,
+        GroupAction::Set { .. }
+        | GroupAction::Revoke { .. }
+        | GroupAction::RemoveLost { .. }
+        | GroupAction::HandOver
+        | GroupAction::Renew { .. } => true,
+        GroupAction::Recover { timeline, kept_keys } => {
+            timeline.start <= START_MAX && kept_keys.len() <= MEMBERS_MAX.into()
+        }
     };
     ensure(is_sound, DecodeError::Record)
 }

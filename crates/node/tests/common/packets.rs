@@ -114,15 +114,18 @@ fn report() -> impl Strategy<Value = GroupReport> {
 fn command() -> impl Strategy<Value = GroupCommand> {
     let id = || (0..16u16).prop_map(ReplicaId);
     let action = prop_oneof![
-        ("[a-z]{1,9}:7", 1..u32::MAX)
-            .prop_map(|(address, directory)| GroupAction::Join { address, directory }),
+        ("[a-z]{1,9}:7", 1..u32::MAX).prop_map(|(address, directory)| GroupAction::Join {
+            key: None,
+            address,
+            directory
+        }),
         (id(), vec(0..99u64, 3)).prop_map(|(id, counts)| GroupAction::Leave {
             id,
             replica_ts: Timestamp::from_iter(counts)
         }),
         id().prop_map(|id| GroupAction::RemoveLost { id }),
         Just(GroupAction::HandOver),
-        timeline().prop_map(|timeline| GroupAction::Recover { timeline }),
+        timeline().prop_map(|timeline| GroupAction::Recover { kept_keys: Vec::new(), timeline }),
     ];
     (any::<u64>(), action).prop_map(|(changes, action)| GroupCommand { changes, action })
 }
@@ -274,6 +277,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         (timestamp(), proptest::option::of(request_id())).prop_map(|(replica_ts, id)| {
             let number = id.map_or(0, |id| id.serial.number);
             Packet::HeartbeatReply(PeerReport {
+                first_settings: None,
+                moved: vec![([10, 0, 0, 1], 7).into()],
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
                 promises: Promises { barrier: number, ..Default::default() },

@@ -6,7 +6,7 @@ use crate::{
         ClientOptions, ClientTransport, Found, InProcess, KeyFile, LOOKUP_POLL, Lookups,
         SystemClock,
     },
-    settings,
+    settings::{self, MembersFile},
 };
 use chinwag_node::{
     config::Config,
@@ -67,6 +67,7 @@ pub struct ClientBuilder<C> {
     /// `None` stands for the key ring of the configuration.
     keys: Option<KeyFile>,
     in_process: Option<InProcess>,
+    members_file: Option<MembersFile>,
     client: PhantomData<fn() -> C>,
 }
 
@@ -79,13 +80,17 @@ pub(super) struct Addresses {
 
 impl<C> ClientBuilder<C> {
     pub(crate) fn new(service: &'static ServiceTable, config: &Config) -> Self {
+        let seen = config.membership().zero();
+        let mut config = config.clone();
+        let members_file = MembersFile::open(&mut config);
         Self {
             service,
-            config: config.clone(),
+            config,
+            members_file,
             timeout: None,
             token: None,
             client_id: None,
-            seen: config.membership().zero(),
+            seen,
             keys: None,
             in_process: None,
             client: PhantomData,
@@ -151,6 +156,7 @@ impl<C> ClientBuilder<C> {
             seen,
             keys,
             in_process,
+            members_file: self.members_file,
             client: PhantomData,
         }
     }
@@ -212,6 +218,7 @@ impl<C> ClientBuilder<C> {
         lookups.is_ipv6 = is_ipv6;
         let mut connection = Connection::of(session, transport, clock);
         connection.continue_lookups(lookups, found);
+        connection.members_file = self.members_file;
         connection.allow_background(config);
         Ok((connection, seed))
     }

@@ -2,7 +2,10 @@
 //! wait, so everything else is here.
 
 use super::background::{BackgroundSender, Barrier, POSTED_MAX};
-use crate::net::{Found, Lookups, Process};
+use crate::{
+    net::{Found, Lookups, Process},
+    settings::MembersFile,
+};
 use chinwag_node::{
     config::Config,
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable},
@@ -11,10 +14,13 @@ use chinwag_node::{
         Output, Route, Session, Transmit,
     },
     transport::{Clock, Transport},
-    wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
+    wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError, description},
 };
-use chinwag_proto::{Order, ReplicaId, RequestId, Service, Timestamp};
-use std::{collections::BTreeMap, time::Duration};
+use chinwag_proto::{Order, Refusal, ReplicaId, RequestId, Service, Timestamp};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// Maximum number of messages to handle in a row, so that a flood cannot delay a request.
 const DRAINED_MAX: usize = 64;
@@ -39,6 +45,9 @@ pub struct Connection<T, C> {
     background: Option<BackgroundSender>,
     /// The number of calls of [`Connection::value_reports`].
     pub(super) report_rounds: u32,
+    pub(super) members_file: Option<MembersFile>,
+    /// The operations in progress that end early if all replicas refuse the key.
+    refusable: BTreeSet<OperationId>,
 }
 
 impl<T: Transport, C: Clock> Connection<T, C> {
@@ -64,6 +73,8 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             config: None,
             background: None,
             report_rounds: 0,
+            members_file: None,
+            refusable: BTreeSet::new(),
         }
     }
 
@@ -265,7 +276,12 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             self.drain_inbox();
         }
         self.session.set_time(time_ms);
+        let is_refusable =
+            reads_statuses || matches!(operation, Operation::Update(_) | Operation::Query(_));
         let id = self.session.submit(self.clock.now(), operation)?;
+        if is_refusable {
+            self.refusable.insert(id);
+        }
         self.take_output();
         Ok(id)
     }
@@ -297,11 +313,29 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             }
         }
         if is_due {
+            self.end_if_refused(now);
             self.session.measure_links(|address| self.transport.link(address));
             self.session.handle_timeout(now);
             self.take_output();
         }
         is_due
+    }
+
+    /// Ends the requests of a client whose key all replicas refuse, which would otherwise wait in vain.
+    fn end_if_refused(&mut self, now: Duration) {
+        let mut addresses = (0..self.session.number_count())
+            .filter_map(|id| self.session.address_of(ReplicaId(id)))
+            .peekable();
+        if addresses.peek().is_none() || !addresses.all(|at| self.transport.is_refused(at)) {
+            return;
+        }
+        for id in self.refusable.clone() {
+            self.session.cancel(now, id);
+            self.take_output();
+            if let Some(Err(error @ ClientError::TimedOut)) = self.results.get_mut(&id) {
+                *error = ClientError::Refused(Refusal::NotPermitted);
+            }
+        }
     }
 
     /// Returns when to call [`Connection::handle_timeouts`].
@@ -314,6 +348,11 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     pub(super) fn receive(&mut self, wait: Duration) -> bool {
         let Ok(Some((from, bytes))) = self.transport.receive(wait) else { return false };
         self.session.handle_message_from(self.clock.now(), from.socket, &bytes);
+        if let (Some(file), Some(known)) = (&mut self.members_file, self.session.known_group())
+            && description::is_reply(&bytes)
+        {
+            file.remember(known.record());
+        }
         self.take_output();
         true
     }
@@ -348,6 +387,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
                 self.session.retract(self.clock.now(), request);
                 result = Err(ClientError::TimedOut);
             }
+            self.refusable.remove(&id);
             self.results.insert(id, result);
         }
     }

@@ -4,8 +4,8 @@ use crate::files::{DirectoryDisk, directory::random_number, inspect, is_empty};
 use chinwag_node::{
     protocol::ServiceTable,
     storage::{
-        Backup, BackupError, BackupHeader, Identity, Progress, StorageError, TABLES, create_on,
-        journal_name, no_progress,
+        Backup, BackupError, BackupHeader, FirstMember, Identity, Progress, StorageError, TABLES,
+        create_on, journal_name, no_progress,
     },
 };
 use chinwag_proto::Timeline;
@@ -49,22 +49,20 @@ pub fn backup_of_directory(
     Ok(Backup::of_replica(header, found.into_backup_source(progress)))
 }
 
-/// Makes the data directory of the only member of a new timeline, which others reach at `address`. An
-/// existing directory must be empty, and stays as it is if not.
+/// Makes the data directory of the only member of a new timeline. An existing directory must be empty,
+/// and stays as it is if not.
 pub fn restore(
     service: &'static ServiceTable,
     backup: &Backup,
     identity: &Identity,
     directory: &Path,
-    address: &str,
+    first: &FirstMember<'_>,
 ) -> Result<(), BackupError> {
     backup.check_service(&identity.service)?;
     is_empty(directory)?;
     let timeline = new_timeline().map_err(|error| BackupError::Io(directory.into(), error))?;
     let disk = DirectoryDisk::open(directory, true)?;
-    backup
-        .restore_on(service, disk, identity, random_number(directory)?, address, timeline)
-        .map(drop)
+    backup.restore_on(service, disk, identity, random_number(directory)?, first, timeline).map(drop)
 }
 
 /// Makes the data directory of the only member of a new, empty cluster, as [`restore`] does from a backup.
@@ -72,11 +70,11 @@ pub fn create(
     service: &'static ServiceTable,
     identity: &Identity,
     directory: &Path,
-    address: &str,
+    first: &FirstMember<'_>,
 ) -> Result<(), StorageError> {
     is_empty(directory)?;
     let disk = DirectoryDisk::open(directory, true)?;
-    create_on(service, disk, identity, random_number(directory)?, address).map(drop)
+    create_on(service, disk, identity, random_number(directory)?, first).map(drop)
 }
 
 /// Returns the identity for a timeline that begins now. Errors: the system has no random numbers.

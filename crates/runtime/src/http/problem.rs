@@ -99,6 +99,7 @@ impl From<ClientError> for Problem {
                 (StatusCode::UNPROCESSABLE_ENTITY, "answer_too_large")
             }
             ClientError::Refused(reason) => match reason {
+                Refusal::NotPermitted => (StatusCode::FORBIDDEN, "forbidden"),
                 Refusal::Encoding => (StatusCode::UNPROCESSABLE_ENTITY, "encoding"),
                 Refusal::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
                 Refusal::ServiceFailed | Refusal::DecisionFailed => {

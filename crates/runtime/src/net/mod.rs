@@ -13,15 +13,15 @@ mod socket;
 mod system_drops;
 
 pub use clock::{STOP_POLL, SystemClock};
-pub use keys::{Key, KeyFile, KeyRing, KeyUse, NamedKey, Role};
+pub use keys::{Key, KeyFile, KeyRing, NamedKey, Role};
 pub use ports::free_addresses;
 pub(crate) use process::Process;
 pub use quic::{
     CLIENT_CONNECTIONS_MAX, ClientOptions, ClientTransport, IN_PROCESS, InProcess, ReplicaOptions,
     ReplicaTransport, TransportDrop,
 };
+pub use resolve::lookup;
 pub(crate) use resolve::{AddressBook, Found, LOOKUP_POLL, Lookups, ProbeLookups};
-pub use resolve::{lookup, resolve};
 #[cfg(feature = "http")]
 pub(crate) use socket::listen;
 pub(crate) use system_drops::SystemDrops;

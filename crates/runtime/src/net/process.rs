@@ -1,5 +1,12 @@
 //! Recognises the child of a `fork`, which has copies of its parent's sockets, identifiers and nonces.
 
+use std::{cell::RefCell, process};
+
+thread_local! {
+    /// The number of this process. Asking the system for each message would cost 6 % of a request.
+    static CURRENT: RefCell<(forkguard::Guard, u32)> = RefCell::new((forkguard::new(), process::id()));
+}
+
 /// The process that created a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process(u32);
@@ -10,7 +17,12 @@ impl Process {
     pub const OTHER: Self = Self(0);
 
     pub fn current() -> Self {
-        Self(std::process::id())
+        CURRENT.with_borrow_mut(|(guard, id)| {
+            if guard.detected_fork() {
+                *id = process::id();
+            }
+            Self(*id)
+        })
     }
 
     pub fn is_current(self) -> bool {

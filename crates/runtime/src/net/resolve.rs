@@ -3,8 +3,8 @@
 //! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
 //! no other name.
 
-use chinwag_node::wire::NameProbe;
-use chinwag_proto::{Group, Member, ReplicaId};
+use chinwag_node::{host::Host, wire::NameProbe};
+use chinwag_proto::{Group, ReplicaId};
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, ToSocketAddrs},
@@ -32,36 +32,25 @@ pub const FURTHER_NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of names of new replicas that a member looks up at once.
 const PROBE_LOOKUPS_MAX: usize = 16;
 
-/// Looks names up, now and every `RESOLVE_INTERVAL`, and reports the addresses. Reports literal addresses
-/// once.
-///
-/// An IPv4 socket (`is_ipv6` is false) gets only addresses that it can reach.
-pub fn resolve(
-    names: Vec<String>,
+/// Looks names up, now and every [`RESOLVE_INTERVAL`], and reports the addresses. Reports literal addresses
+/// once. An IPv4 socket (`is_ipv6` is false) gets only addresses that it can reach.
+fn resolve(
+    names: impl Iterator<Item = (Target, String)>,
     is_ipv6: bool,
-    stop: Arc<AtomicBool>,
-) -> Receiver<(ReplicaId, SocketAddr)> {
-    resolve_members((0..).map(ReplicaId).zip(names), is_ipv6, stop)
-}
-
-/// Does [`resolve`] for replicas with any numbers.
-fn resolve_members(
-    names: impl IntoIterator<Item = (ReplicaId, String)>,
-    is_ipv6: bool,
-    stop: Arc<AtomicBool>,
-) -> Receiver<(ReplicaId, SocketAddr)> {
+    stop: &Arc<AtomicBool>,
+) -> Addresses {
     let (sender, receiver) = channel();
-    for (replica, name) in names {
+    for (target, name) in names.filter(|(_, name)| !name.is_empty()) {
         let sender = sender.clone();
-        let stop = Arc::clone(&stop);
+        let stop = Arc::clone(stop);
         if let Ok(address) = name.parse() {
-            sender.send((replica, address)).expect("the receiver is here");
+            sender.send((target, address)).expect("the receiver is here");
             continue;
         }
         thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 if let Some(address) = lookup_for(&name, is_ipv6)
-                    && sender.send((replica, address)).is_err()
+                    && sender.send((target, address)).is_err()
                 {
                     return;
                 }
@@ -72,50 +61,52 @@ fn resolve_members(
     receiver
 }
 
-type Addresses = Receiver<(ReplicaId, SocketAddr)>;
+type Addresses = Receiver<(Target, SocketAddr)>;
 
-/// The addresses of the members of a replica's group.
-///
-/// The configuration has the addresses of founding members, which can differ between hosts. Group records
-/// have those of later members.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
+enum Target {
+    Member(ReplicaId),
+    /// The hint at this place.
+    Hint(usize),
+}
+
+/// Finds the addresses of the members in the group of a replica.
+#[derive(Debug, Default)]
 pub(crate) struct AddressBook {
-    is_ipv6: bool,
-    configured: BTreeMap<ReplicaId, SocketAddr>,
-    /// The members at the last update.
-    members: Vec<Member>,
-    /// The lookups of later members, with the flag that ends them.
+    /// Further addresses at which members can be.
+    pub hints: Vec<String>,
+    /// For some addresses in the group, those that this replica uses instead.
+    pub aliases: BTreeMap<String, String>,
+    found_hints: BTreeMap<usize, SocketAddr>,
+    /// The running lookups, with the flag that ends them.
     lookups: Option<(Addresses, Arc<AtomicBool>)>,
 }
 
 impl AddressBook {
-    pub fn new(is_ipv6: bool) -> Self {
-        Self { is_ipv6, configured: BTreeMap::new(), members: Vec::new(), lookups: None }
+    /// Begins to look up the members of a group, in place of the earlier ones.
+    pub fn set_group(&mut self, group: &Group, is_ipv6: bool) {
+        self.end_lookups();
+        let members =
+            group.members().map(|(name, member)| (Target::Member(name.id), &member.address));
+        let hints = (0..).map(Target::Hint).zip(&self.hints);
+        let names = members
+            .chain(hints)
+            .map(|(target, name)| (target, self.aliases.get(name).unwrap_or(name).clone()));
+        let stop = Arc::default();
+        self.lookups = Some((resolve(names, is_ipv6, &stop), stop));
     }
 
-    /// Returns the addresses that are new since the last call, and all of them after a change of the group.
-    pub fn update(
-        &mut self,
-        group: &Group,
-        configured: &Receiver<(ReplicaId, SocketAddr)>,
-    ) -> Vec<(ReplicaId, SocketAddr)> {
-        let mut found: Vec<_> = configured.try_iter().collect();
-        self.configured.extend(found.iter().copied());
-        let has_joined = |id: ReplicaId| {
-            group.entries.get(id.index()).is_some_and(|member| member.directory != 0)
-        };
-        if self.members != group.entries {
-            self.members.clone_from(&group.entries);
-            self.end_lookups();
-            let later = group.members().filter(|(name, _)| has_joined(name.id));
-            let names = later.map(|(name, member)| (name.id, member.address.clone()));
-            let stop = Arc::default();
-            self.lookups = Some((resolve_members(names, self.is_ipv6, Arc::clone(&stop)), stop));
-            found = self.configured.clone().into_iter().collect();
+    /// Passes the addresses that were found since the last call to the host.
+    pub fn update(&mut self, host: &mut Host) {
+        for (target, address) in self.lookups.iter().flat_map(|(found, _)| found.try_iter()) {
+            match target {
+                Target::Member(id) => host.set_peer(id, address),
+                Target::Hint(place) => {
+                    self.found_hints.insert(place, address);
+                    host.set_hints(self.found_hints.values().copied().collect());
+                }
+            }
         }
-        found.retain(|(id, _)| !has_joined(*id));
-        found.extend(self.lookups.iter().flat_map(|(addresses, _)| addresses.try_iter()));
-        found
     }
 
     fn end_lookups(&mut self) {

@@ -12,7 +12,7 @@ use chinwag_node::{
     storage::{Background, Storage, StorageError},
     transport::{Clock, Transport},
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::{KeyId, ReplicaId};
 use std::{
     io::{self, ErrorKind},
     net::SocketAddr,
@@ -55,8 +55,6 @@ pub enum ServerError {
 }
 
 /// The host of the replica that a configuration describes.
-///
-/// Every peer's address must be set, or resolved while serving: see `net::resolve`.
 pub fn open(
     service: &'static ServiceTable,
     config: &Config,
@@ -64,14 +62,15 @@ pub fn open(
     observer: impl Observer,
     clock: &impl Clock,
 ) -> Result<Host, HostError> {
-    open_with(service, config, None, storage, observer, clock)
+    open_with(service, config, None, None, storage, observer, clock)
 }
 
-/// Does [`open`], also for a reader that wants to join.
+/// Does [`open`], also for a reader that wants to join, and for a member with a key of its own.
 pub(super) fn open_with(
     service: &'static ServiceTable,
     config: &Config,
     applicant: Option<Applicant>,
+    key: Option<KeyId>,
     storage: impl Storage + Send + 'static,
     observer: impl Observer,
     clock: &impl Clock,
@@ -86,7 +85,7 @@ pub(super) fn open_with(
     let [low, high, secret @ ..] = random;
     let config = HostConfig::of(config, service, u16::from_le_bytes([low, high]), secret);
     Host::open(
-        HostConfig { background: Background::Threads, applicant, ..config },
+        HostConfig { background: Background::Threads, applicant, key, ..config },
         storage,
         observer,
         clock.now(),
@@ -96,7 +95,7 @@ pub(super) fn open_with(
 /// Serves until `stop` is set. All acknowledged updates are durable when this function returns.
 ///
 /// All inputs that arrived during a disk write are handled together, and share the next write.
-/// `addresses` are those of the founding members. The addresses of later ones are in the group records.
+/// `addresses` gives the host those of peers that its group does not name.
 pub fn serve(
     host: &mut Host,
     transport: &mut impl Transport,
@@ -104,9 +103,21 @@ pub fn serve(
     addresses: &Receiver<(ReplicaId, SocketAddr)>,
     stop: &AtomicBool,
 ) -> Result<(), ServerError> {
+    serve_with(host, transport, clock, AddressBook::default(), Some(addresses), stop)
+}
+
+/// Does [`serve`] with the hints and aliases in a book.
+pub(super) fn serve_with(
+    host: &mut Host,
+    transport: &mut impl Transport,
+    clock: &impl Clock,
+    mut book: AddressBook,
+    addresses: Option<&Receiver<(ReplicaId, SocketAddr)>>,
+    stop: &AtomicBool,
+) -> Result<(), ServerError> {
     let mut wake_at = clock.now();
     let mut failures = 0;
-    let mut book = AddressBook::new(transport.is_ipv6());
+    let mut known_group = None;
     let mut probes = ProbeLookups::new(transport.is_ipv6());
     let mut warnings = Warnings::default();
     let mut measure_at = clock.now();
@@ -145,7 +156,18 @@ pub fn serve(
             wait = Duration::ZERO;
         }
         // Take new addresses before sending, because a lookup may have finished during the wait.
-        for (peer, address) in book.update(host.group(), addresses) {
+        let group = host.group();
+        let version = (group.timeline(), group.epoch);
+        if known_group
+            .as_ref()
+            .is_none_or(|(known, entries)| *known != version || *entries != group.entries)
+        {
+            known_group = Some((version, group.entries.clone()));
+            book.set_group(group, transport.is_ipv6());
+            transport.set_revoked(&group.settings.revoked);
+        }
+        book.update(host);
+        for (peer, address) in addresses.into_iter().flat_map(Receiver::try_iter) {
             host.set_peer(peer, address);
         }
         for (address, directory) in probes.take() {

@@ -10,7 +10,6 @@ use chinwag_node::{
     host::Subscriptions,
     protocol::ServiceTable,
 };
-use chinwag_proto::ReplicaId;
 use std::{
     io,
     sync::{Arc, atomic::AtomicBool},
@@ -39,8 +38,10 @@ impl HttpServers {
         if let Some(at) = replica.http_address() {
             let server = pages::serve_monitoring(pages.clone(), at)
                 .map_err(|error| of_setting(&format!("replica.http_listen: {at}"), &error))?;
-            let id = ReplicaId(replica.id);
-            info!("{id:?}: http://{}/metrics, /healthz and /readyz", server.address());
+            info!(
+                "the health pages are at http://{}/metrics, /healthz and /readyz",
+                server.address()
+            );
             listening.push(server);
         }
         Ok(Self { service, pages, replica: in_process, api: None, listening })

@@ -1,12 +1,8 @@
 //! Lets a new replica join a running cluster: it serves as a reader until it is a member, and its data
 //! directory then becomes that of the member. The host in `chinwag-node` asks the members.
 
-use super::{ErasedServer, ServerError, ServerOptions, invalid};
-use crate::{
-    files::{self, replace_file},
-    net::lookup,
-    settings,
-};
+use super::{EarlierStarts, ErasedServer, ServerError, ServerOptions, invalid};
+use crate::{files, net::lookup, settings};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::{
@@ -19,7 +15,6 @@ use chinwag_node::{
 use chinwag_proto::{MemberName, ReplicaId, Timeline};
 use serde::{Deserialize, Serialize};
 use std::{
-    fs,
     io::{self, ErrorKind},
     path::Path,
 };
@@ -41,28 +36,10 @@ pub struct Invitation {
 impl Invitation {
     /// Writes the invitation into a data directory, which need not exist yet.
     pub fn store(&self, directory: &Path) -> io::Result<()> {
-        let path = directory.join(JOIN_FILE);
-        let text = toml::to_string(self).map_err(io::Error::other)?;
         files::create_private_directory(directory)
-            .and_then(|()| replace_file(&path, text.as_bytes()))
-            .map_err(|error| of_file(&path, &error))
+            .map_err(|error| settings::of_file(directory, &error))?;
+        settings::store(&directory.join(JOIN_FILE), self)
     }
-
-    fn read(directory: &Path) -> io::Result<Option<Self>> {
-        let path = directory.join(JOIN_FILE);
-        // The storage reports an unusable directory.
-        if !path.exists() {
-            return Ok(None);
-        }
-        let parse = |text: String| {
-            toml::from_str(&text).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
-        };
-        fs::read_to_string(&path).and_then(parse).map(Some).map_err(|error| of_file(&path, &error))
-    }
-}
-
-fn of_file(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 /// Returns the configuration of the member that this one describes, after it has joined if necessary.
@@ -76,10 +53,12 @@ pub(super) fn join(
     let Some(mut replica) = config.replica.clone().filter(|own| own.follow.is_none()) else {
         return Ok(config);
     };
-    let invitation = Invitation::read(&replica.data_dir)?;
+    let invitation = settings::read_stored::<Invitation>(&replica.data_dir.join(JOIN_FILE))?;
     if invitation.is_none() && replica.join.is_none() {
         return Ok(config);
     }
+    let moved = EarlierStarts::read(&replica)?.new_address(&config, &replica);
+    replica.advertise = replica.advertise.or(moved);
     replica.advertise = replica.address(&config).map(String::from);
     replica.listen = replica.listen.or(replica.advertise.clone());
     if invitation.is_some() {
@@ -105,11 +84,7 @@ pub(super) fn join(
             id
         }
     };
-    let mut replica = ReplicaConfig { id: id.0, ..replica };
-    if replica.durability.ack_replicas == 1 {
-        replica.durability.ack_replicas = config.joining_ack_replicas.unwrap_or(1);
-    }
-    config.joining_retention.unwrap_or_default().fill(&mut replica);
+    let replica = ReplicaConfig { id: id.0, ..replica };
     Ok(Config { replica: Some(replica), group: None, ..config })
 }
 

@@ -3,6 +3,7 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
+mod earlier_starts;
 pub(crate) mod event_loop;
 #[cfg(feature = "http")]
 mod http;
@@ -19,15 +20,18 @@ pub use typed::{Server, Subscription, Subscriptions};
 use self::http::HttpServers;
 use crate::{
     files,
-    net::{self, ReplicaTransport, SystemClock},
+    net::{AddressBook, ReplicaTransport, SystemClock},
     settings,
     telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
 };
 use chinwag_node::{
-    config::Config,
+    config::{Config, ReplicaConfig},
     host::{self, Host, HostError},
+    transport::KeyRole,
+    wire::Names,
 };
 use chinwag_proto::ReplicaId;
+use earlier_starts::EarlierStarts;
 use std::{
     io,
     net::SocketAddr,
@@ -47,8 +51,7 @@ pub struct ErasedServer {
     subscriptions: host::Subscriptions,
     stop: Arc<AtomicBool>,
     reload: Arc<AtomicBool>,
-    /// The addresses at which this replica reaches the founding members.
-    peers: Vec<String>,
+    book: AddressBook,
     #[cfg(feature = "http")]
     http: HttpServers,
     /// The data directory of a reader without a configured one. It is deleted after the host has ended.
@@ -84,8 +87,15 @@ impl ErasedServer {
             let reason = format!("service: {:?}, and this is {:?}", config.service, service.name());
             return Err(invalid(reason));
         }
+        let mut hints = config.replicas.clone();
+        if let Some(replica) = &config.replica {
+            hints.extend(replica.join.clone());
+            hints.retain(|hint| Some(hint.as_str()) != replica.address(&config));
+        }
         let config = joining::join(service, config, &mut start)?;
-        Self::start_as_configured(service, config, start)
+        let mut server = Self::start_as_configured(service, config, start)?;
+        server.book.hints = hints;
+        Ok(server)
     }
 
     fn start_as_configured(
@@ -99,7 +109,7 @@ impl ErasedServer {
             start.init = !reader_directory::adapt(service, &config)?;
             reader_directory::learn_members(&mut config, start.init, &start.stop)?;
         }
-        let Some(replica) = &config.replica else {
+        let Some(replica) = &config.replica.clone() else {
             let reason = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and \
                           --data-dir";
             return Err(invalid(reason.into()));
@@ -112,22 +122,26 @@ impl ErasedServer {
             }
         }
         let id = ReplicaId(replica.id);
-        let ack_replicas = usize::from(replica.durability.ack_replicas);
-        if start.init && replica.follow.is_none() && ack_replicas > config.replicas.len() {
-            let most = config.replicas.len();
-            return Err(invalid(format!(
-                "replica.durability.ack_replicas: use 1 to {most}, not {ack_replicas}"
-            )));
-        }
-        let mut peers = config.replicas.clone();
-        for (configured, given) in peers.iter_mut().zip(&start.peers) {
-            *configured = given.to_string();
+        let mut book = AddressBook::default();
+        book.aliases.extend(
+            config.replicas.iter().cloned().zip(start.peers.iter().map(ToString::to_string)),
+        );
+        // The followed member can have another address here than among its peers.
+        if let (Some(group), Some(member), Some(address)) =
+            (&config.group, config.described_by, &replica.follow)
+        {
+            book.aliases.insert(group.entries[member.index()].address.clone(), address.clone());
         }
         let clock = SystemClock::default();
         let mut transport = listen(&config, replica)?;
+        let key = transport.key();
+        if key.role == KeyRole::Reader && (replica.follow.is_none() || replica.join.is_some()) {
+            let reason = "key_file: a reader's key can only --follow. Issue one with --role member";
+            return Err(invalid(reason.into()));
+        }
         if let Some(version) = migration::migrate(service, &config)? {
             info!(
-                "{id:?}: migrated its data from {} {version} to {}",
+                "this replica has migrated its data from {} {version} to {}",
                 service.name(),
                 service.version
             );
@@ -135,8 +149,14 @@ impl ErasedServer {
         let storage =
             files::open_storage(&replica.data_dir, &config.identity(service, id), start.init);
         let storage = storage.map_err(HostError::Storage)?;
+        let mut earlier = EarlierStarts::read(replica)?;
         if replica.follow.is_some() {
             settings::store_config(&replica.data_dir, &config)?;
+        } else {
+            config.group = Some(earlier.first_group(&config, replica)?);
+            let advertise =
+                replica.advertise.clone().or_else(|| earlier.new_address(&config, replica));
+            config.replica = Some(ReplicaConfig { advertise, ..replica.clone() });
         }
         let applicant = joining::applicant(replica, storage.number())?;
         let metrics = Metrics::default();
@@ -151,7 +171,16 @@ impl ErasedServer {
         let mut http = HttpServers::start(service, replica, pages, transport.in_process())?;
         #[cfg(not(feature = "http"))]
         drop(pages);
-        let host = event_loop::open_with(service, &config, applicant, storage, telemetry, &clock)?;
+        let host = event_loop::open_with(
+            service,
+            &config,
+            applicant,
+            key.own_id(),
+            storage,
+            telemetry,
+            &clock,
+        )?;
+        earlier.accept(replica, &host.group().settings)?;
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
         http.start_api(&config, &subscriptions, &start.reload)?;
@@ -163,7 +192,7 @@ impl ErasedServer {
             subscriptions,
             stop: start.stop,
             reload: start.reload,
-            peers,
+            book,
             #[cfg(feature = "http")]
             http,
             _temporary: temporary,
@@ -210,13 +239,12 @@ impl ErasedServer {
         let reload = self.http.reloaded().unwrap_or(reload);
         transport.reload_when(reload);
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
+        let id = Names::of(host.group()).get(id);
         let at = transport.address();
-        let has_ended = Arc::<AtomicBool>::default();
-        let peers = net::resolve(self.peers, at.is_ipv6(), Arc::clone(&has_ended));
         let replica_ts = host.state().replica.replica_ts();
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
-        let served = serve(&mut host, &mut transport, &clock, &peers, &stop);
-        has_ended.store(true, Ordering::Relaxed);
+        let served =
+            event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, &stop);
         if let Err(ServerError::Host(HostError::MustJoin { members, timeline })) = served {
             let service = host.service();
             drop(host);

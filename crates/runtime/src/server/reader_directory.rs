@@ -46,16 +46,8 @@ pub(super) fn learn_members(
         } else {
             settings::fetch_config(&address, keys, FOUNDER_TIMEOUT).ok()
         };
+        config.described_by = fetched.as_ref().and_then(|settings| settings.described_by);
         config.group = fetched.and_then(|settings| settings.group);
-    }
-    // The member can have another address here than among its peers.
-    let name = config
-        .group
-        .as_ref()
-        .and_then(|group| group.find(&address))
-        .filter(|name| name.generation == 0);
-    if let Some(own) = name.and_then(|name| config.replicas.get_mut(name.id.index())) {
-        *own = address;
     }
     Ok(())
 }

@@ -1,6 +1,9 @@
 //! The settings that all processes of a cluster share, and how a process gets them from a replica.
 
+mod members_file;
 mod transport;
+
+pub use members_file::MembersFile;
 
 pub(crate) use transport::lookups;
 pub use transport::{client_options, key_file, replica_options};
@@ -10,11 +13,12 @@ use crate::{
     net::{ClientOptions, ClientTransport, SystemClock, lookup},
 };
 use chinwag_node::{
-    config::{Config, ConfigError, address_problem},
+    config::{Config, ConfigError, address_problem, from_toml},
     transport::{Clock, Transport},
     wire::{Description, description},
 };
 use chinwag_proto::{ClientId, ReplicaId, Timeline};
+use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs,
     io::{self, ErrorKind},
@@ -29,7 +33,7 @@ use transport::options_with_keys;
 /// How often the request for the settings is repeated.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The file in which a reader or a joined member keeps the shared settings, so that it starts alone.
+/// The file in which a replica keeps the description of its cluster, so that it starts alone.
 const SETTINGS_FILE: &str = "cluster.toml";
 
 /// How long a process waits for the settings of its cluster before it checks whether it should stop.
@@ -46,7 +50,7 @@ const WARN_EVERY_FETCHES: u32 = 30;
 /// [`InvalidData`](ErrorKind::InvalidData) mean that the caller must correct an argument. All others may
 /// be temporary, such as [`TimedOut`](ErrorKind::TimedOut) after `wait`.
 pub fn fetch_config(address: &str, key_file: Option<&Path>, wait: Duration) -> io::Result<Config> {
-    let Description { replica, settings, mut group, .. } = describe(address, key_file, wait)?;
+    let Description { replica, settings, group, .. } = describe(address, key_file, wait)?;
     let config = Config::parse(Path::new("its settings"), &settings).map_err(unreadable)?;
     if group.name_of(replica).is_none() {
         let members: Vec<_> = group.members().map(|(_, member)| member.address.as_str()).collect();
@@ -54,8 +58,12 @@ pub fn fetch_config(address: &str, key_file: Option<&Path>, wait: Duration) -> i
         let reason = format!("it {role}. Name one of the members: {}", members.join(", "));
         return Err(io::Error::new(ErrorKind::InvalidInput, reason));
     }
-    group.entries[replica.index()].address = address.into();
-    Ok(Config { key_file: key_file.map(Path::to_path_buf), group: Some(group), ..config })
+    Ok(Config {
+        key_file: key_file.map(Path::to_path_buf),
+        group: Some(group),
+        described_by: Some(replica),
+        ..config
+    })
 }
 
 /// Repeats [`fetch_config`] with each of these addresses in turn, until a member of the timeline `earliest`
@@ -86,7 +94,10 @@ pub fn fetch_config_until(
         };
         let may_pass = matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable);
         // One of several replicas can be a reader while it joins.
-        if !may_pass && (addresses.len() == 1 || error.kind() != ErrorKind::InvalidInput) {
+        if !may_pass
+            && (addresses.len() == 1
+                || !matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::PermissionDenied))
+        {
             return Err(error);
         }
         if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
@@ -100,25 +111,42 @@ pub fn fetch_config_until(
     Ok(None)
 }
 
-/// Stores the shared settings in a data directory, unless it has them already.
+/// Stores the description of the cluster in a data directory.
 pub(crate) fn store_config(data_dir: &Path, config: &Config) -> io::Result<()> {
-    let path = data_dir.join(SETTINGS_FILE);
-    let text = config.description();
-    if fs::read_to_string(&path).is_ok_and(|stored| stored == text) {
-        return Ok(());
-    }
-    replace_file(&path, text.as_bytes())
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+    store(&data_dir.join(SETTINGS_FILE), &config.shared())
 }
 
-/// Returns the settings that a reader or a joined member has stored in its data directory, if it has.
+/// Returns the description of the cluster that a replica has stored in its data directory, if it has.
 pub fn stored_config(data_dir: &Path) -> io::Result<Option<Config>> {
     let path = data_dir.join(SETTINGS_FILE);
-    match fs::read_to_string(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
-        Ok(text) => Config::parse(&path, &text).map(Some).map_err(unreadable),
+    let Some(config) = read_stored::<Config>(&path)? else { return Ok(None) };
+    config.check(&path).map_err(unreadable)?;
+    Ok(Some(config))
+}
+
+/// Writes a value as TOML, unless the file has it already. So a replica can restart on a full disk.
+pub(crate) fn store(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let text = toml::to_string(value).map_err(io::Error::other)?;
+    if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
+        return Ok(());
     }
+    replace_file(path, text.as_bytes()).map_err(|error| of_file(path, &error))
+}
+
+/// Reads the value of [`store`], if there is one.
+pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    // The storage reports an unusable directory.
+    if !path.exists() {
+        return Ok(None);
+    }
+    let parse = |text: String| {
+        from_toml(&text).map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason))
+    };
+    fs::read_to_string(path).and_then(parse).map(Some).map_err(|error| of_file(path, &error))
+}
+
+pub(crate) fn of_file(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 /// Asks the replica at `address` how it sees its cluster. The errors are those of [`fetch_config`].
@@ -142,7 +170,14 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
     let clock = SystemClock::default();
     while clock.now() < wait {
         transport.send(socket.into(), description::request(client))?;
-        let Some((_, bytes)) = transport.receive(ASK_INTERVAL)? else { continue };
+        let Some((_, bytes)) = transport.receive(ASK_INTERVAL)? else {
+            if transport.is_refused(socket) {
+                let reason = "it refuses this key, which is missing, revoked or of another cluster. The key \
+                              of a removed member is revoked: issue one with a new name";
+                return Err(io::Error::new(ErrorKind::PermissionDenied, reason));
+            }
+            continue;
+        };
         if let Some(description) = description::read_reply(&bytes) {
             return Ok(description);
         }

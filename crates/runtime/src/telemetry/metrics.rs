@@ -7,9 +7,9 @@ use crate::{
 use chinwag_node::{
     host::lags,
     protocol::ManagerState,
-    wire::{LostPeer, PeerLink, Readiness},
+    wire::{LostPeer, Names, PeerLink, Readiness},
 };
-use chinwag_proto::{Membership, ReplicaId};
+use chinwag_proto::{MemberName, Membership, ReplicaId};
 use prometheus_client::{
     encoding::text,
     metrics::{
@@ -260,10 +260,10 @@ impl Metrics {
     }
 
     /// Sets the measurements of the links to the peers, and the number of changes of the leader.
-    pub(crate) fn links(&self, links: &[PeerLink], leader_changes: u64) {
+    pub(crate) fn links(&self, names: &Names, links: &[PeerLink], leader_changes: u64) {
         let gauges = &self.gauges;
         for link in links {
-            let label = [("peer", format!("{:?}", link.peer))];
+            let label = [("peer", names.get(link.peer).to_string())];
             gauges.round_trip.get_or_create_owned(&label).set(link.round_trip().as_secs_f64());
             gauges.in_flight.get_or_create_owned(&label).set(whole(link.in_flight_bytes));
             gauges.loss.get_or_create_owned(&label).set(f64::from(link.loss_permille) / 1_000.0);
@@ -272,7 +272,7 @@ impl Metrics {
     }
 
     /// Removes the series of a peer that is no member any more, so that they raise no alert.
-    pub(crate) fn forget(&self, peer: ReplicaId) {
+    pub(crate) fn forget(&self, peer: MemberName) {
         let Gauges { round_trip, in_flight, loss, silent, lag, differs, uncompared, .. } =
             &self.gauges;
         let label = [("peer", format!("{peer:?}"))];
@@ -285,16 +285,22 @@ impl Metrics {
     }
 
     /// Sets how long the peers of this group have been silent.
-    pub(crate) fn silent(&self, me: ReplicaId, membership: Membership, lost: &[LostPeer]) {
+    pub(crate) fn silent(
+        &self,
+        names: &Names,
+        me: ReplicaId,
+        membership: Membership,
+        lost: &[LostPeer],
+    ) {
         for peer in membership.members().filter(|peer| *peer != me) {
             let seconds = lost.iter().find(|lost| lost.peer == peer).map_or(0, |lost| lost.seconds);
-            let label = [("peer", format!("{peer:?}"))];
+            let label = [("peer", names.get(peer).to_string())];
             self.gauges.silent.get_or_create_owned(&label).set(seconds.into());
         }
     }
 
     /// Sets whether a peer has another value, and the time since that was last examined.
-    pub(crate) fn audit(&self, peer: ReplicaId, differs: bool, age: Duration) {
+    pub(crate) fn audit(&self, peer: MemberName, differs: bool, age: Duration) {
         let label = [("peer", format!("{peer:?}"))];
         self.gauges.differs.get_or_create_owned(&label).set(differs.into());
         self.gauges.uncompared.get_or_create_owned(&label).set(age.as_secs_f64());
@@ -303,6 +309,7 @@ impl Metrics {
     /// Updates the metrics that follow from the state.
     pub(crate) fn sample(
         &self,
+        names: &Names,
         me: ReplicaId,
         membership: Membership,
         state: &ManagerState,
@@ -319,13 +326,15 @@ impl Metrics {
             let gauge = gauges.readiness.get_or_create_owned(&[("state", word(each.word()))]);
             gauge.set((each == readiness).into());
         }
-        let label = |name, replica: ReplicaId| [(name, format!("{replica:?}"))];
         let peers = (0..).map(ReplicaId).zip(lags(me, membership, state));
         for (peer, lag) in peers.filter(|(peer, _)| *peer != me && membership.is_member(*peer)) {
-            gauges.lag.get_or_create_owned(&label("peer", peer)).set(whole(lag));
+            gauges
+                .lag
+                .get_or_create_owned(&[("peer", names.get(peer).to_string())])
+                .set(whole(lag));
         }
         for (origin, count) in replica.replica_ts().entries() {
-            gauges.held.get_or_create_owned(&label("origin", origin)).set(whole(count));
+            gauges.held.get_or_create_owned(&[("origin", format!("{origin:?}"))]).set(whole(count));
         }
     }
 }

@@ -9,7 +9,7 @@ use chinwag_node::{
     protocol::{Change, Event, ManagerState, Message},
     storage::Saved,
     transport::Clock,
-    wire::{Conflict, Divergence, LinkError, LostPeer, PeerLink, Readiness},
+    wire::{Conflict, Divergence, LinkError, LostPeer, Names, PeerLink, Readiness},
 };
 use chinwag_proto::{Destination, Membership, ReplicaId, RequestId, Sender};
 use std::{
@@ -77,6 +77,7 @@ impl Health {
 pub struct Telemetry<C> {
     me: ReplicaId,
     membership: Membership,
+    names: Names,
     clock: C,
     metrics: Metrics,
     health: Arc<Health>,
@@ -106,6 +107,7 @@ impl<C: Clock> Telemetry<C> {
             on_status: None,
             me,
             membership: Membership::of(0),
+            names: Names::default(),
             lost: BTreeMap::new(),
             audits: BTreeMap::new(),
             clock,
@@ -120,18 +122,16 @@ impl<C: Clock> Telemetry<C> {
     }
 
     fn changed(&mut self, state: &ManagerState, readiness: Readiness) {
-        let me = self.me;
+        let me = self.names.get(self.me);
         match readiness {
             Readiness::LogFull => {
-                let lags: Vec<_> = lags(me, self.membership, state).collect();
-                let absent: Vec<_> =
-                    lagging_replicas(&lags).iter().map(|r| format!("{r:?}")).collect();
-                let absent = absent.join(" and ");
+                let lags: Vec<_> = lags(me.id, self.membership, state).collect();
+                let absent = self.names.list(&lagging_replicas(&lags));
                 let records = state.replica.log_len();
                 warn!(
                     records,
                     "{me:?}: {readiness}: {records} are kept for {absent}. Start it, or remove it with \
-                     `chinwag remove --lost`"
+                     `chinwag remove`"
                 );
             }
             Readiness::Diverged | Readiness::Full | Readiness::Behind | Readiness::ReadOnly => {
@@ -151,9 +151,9 @@ impl<C: Clock> Telemetry<C> {
         let oldest =
             self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
         self.metrics.oldest.set(oldest.as_secs_f64());
-        self.metrics.sample(self.me, self.membership, state, readiness);
+        self.metrics.sample(&self.names, self.me, self.membership, state, readiness);
         for (peer, (differs, at)) in &self.audits {
-            self.metrics.audit(*peer, *differs, now.saturating_sub(*at));
+            self.metrics.audit(self.names.get(*peer), *differs, now.saturating_sub(*at));
         }
         let live = &self.health.live;
         live.publish(now, || {
@@ -164,37 +164,43 @@ impl<C: Clock> Telemetry<C> {
 
 impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     fn recovered(&mut self, saved: &Saved) {
-        let me = self.me;
         let torn = saved.torn_bytes;
         self.metrics.torn_bytes.inc_by(torn);
         if torn > 0 {
-            warn!("{me:?}: dropped a batch of {torn} bytes that was only partly written");
+            warn!("this replica has dropped a batch of {torn} bytes that was only partly written");
         }
     }
 
-    fn started(&mut self, membership: Membership) {
-        for gone in self.membership.members().filter(|peer| !membership.is_member(*peer)) {
-            self.metrics.forget(gone);
+    fn started(&mut self, membership: Membership, names: Names) {
+        let last = std::mem::replace(&mut self.names, names);
+        for gone in self
+            .membership
+            .members()
+            .filter(|peer| !membership.is_member(*peer) || last.get(*peer) != names.get(*peer))
+        {
+            self.metrics.forget(last.get(gone));
             self.lost.remove(&gone);
             self.gossip.remove(&gone);
             self.audits.remove(&gone);
         }
-        let me = self.me;
-        for peer in membership.members().filter(|peer| *peer != me && membership.is_member(me)) {
+        let me = self.names.get(self.me);
+        for peer in
+            membership.members().filter(|peer| *peer != me.id && membership.is_member(me.id))
+        {
             self.audits.entry(peer).or_insert((false, self.clock.now()));
         }
         self.membership = membership;
-        self.metrics.silent(self.me, membership, &[]);
+        self.metrics.silent(&self.names, self.me, membership, &[]);
     }
 
     fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
-        let me = self.me;
+        let me = self.names.get(self.me);
         match divergence {
-            Some(divergence) => error!("{me:?}: {divergence}"),
+            Some(divergence) => error!("{me:?}: {}", divergence.explain(&self.names)),
             None if self.audits.values().any(|(differs, _)| *differs) => {
                 info!("{me:?}: the values are equal again");
             }
-            None => debug!("{me:?}: has the same value as {peers:?}"),
+            None => debug!("{me:?}: has the same value as {}", self.names.list(peers)),
         }
         for peer in peers {
             let differs = divergence.is_some_and(|found| found.peers.contains(peer));
@@ -204,13 +210,13 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     }
 
     fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
-        self.metrics.links(links, leader_changes);
+        self.metrics.links(&self.names, links, leader_changes);
     }
 
     fn peers_lost(&mut self, peers: &[LostPeer]) {
-        let me = self.me;
+        let me = self.names.get(self.me);
         let now = self.clock.now();
-        self.metrics.silent(me, self.membership, peers);
+        self.metrics.silent(&self.names, me.id, self.membership, peers);
         self.health.set_lost(peers);
         for lost in peers {
             let reported = self.lost.get(&lost.peer);
@@ -225,8 +231,10 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         }
         self.lost.retain(|peer, _| {
             let is_lost = peers.iter().any(|lost| lost.peer == *peer);
-            if !is_lost {
-                info!("{me:?}: {peer:?} answers again");
+            if !is_lost && me.id == ReplicaId::READER {
+                info!("{me:?}: a member answers again");
+            } else if !is_lost {
+                info!("{me:?}: {} answers again", self.names.get(*peer));
             }
             is_lost
         });
@@ -253,7 +261,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     }
 
     fn dropped(&mut self, cause: DropReason) {
-        let me = self.me;
+        let me = self.names.get(self.me);
         let reason = cause.reason();
         self.metrics.dropped.add(reason, 1);
         // These are only counted. `conflict` warns with the peer and the remedy, and the socket loop logs
@@ -272,7 +280,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
 
     fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
         if let Some(count) = self.warnings.count(conflict.reason(), self.clock.now()) {
-            warn!(count, %at, "{:?}: {}", self.me, conflict.explain(peer));
+            warn!(count, %at, "{:?}: {}", self.names.get(self.me), conflict.explain(self.names.get(peer)));
         }
     }
 
@@ -296,7 +304,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
 
     fn checkpointed(&mut self, bytes: usize) {
         self.metrics.checkpoint_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
-        debug!(bytes, "{:?}: checkpoint", self.me);
+        debug!(bytes, "{:?}: checkpoint", self.names.get(self.me));
     }
 
     fn query_blocked(&mut self, id: RequestId) {
@@ -334,7 +342,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     }
 
     fn event(&mut self, event: &Event) {
-        let me = self.me;
+        let me = self.names.get(self.me);
         match event {
             Event::StateLost { known, remembered } => {
                 error!(

@@ -43,9 +43,8 @@ impl Pages {
             "/healthz" if self.health.is_alive(self.clock.now()) => Response::text(200, "alive"),
             "/healthz" => Response::text(503, "the replica hangs, or has not started"),
             "/readyz" => match self.health.readiness() {
-                // A replica without contact to a peer, or with a full log, stays ready: all others are in
-                // this condition at the same time, and without any ready replica nobody could read either.
-                readiness @ (Readiness::Ready | Readiness::LogFull) => {
+                // A replica without contact to a peer stays ready, because it still acknowledges updates.
+                readiness @ Readiness::Ready => {
                     let lost = self.health.lost_peers();
                     let lost = lost.iter().map(|lost| format!("\n{lost}"));
                     Response::text(200, &format!("{readiness}{}", lost.collect::<String>()))

@@ -4,6 +4,7 @@ use super::{EndToEnd, operator::EPOCH};
 use crate::{
     cluster::{machine_of, node_address},
     ledger::Second,
+    outcome::Feature,
 };
 use chinwag_node::{
     config::Config,
@@ -19,10 +20,10 @@ use std::{collections::BTreeSet, net::SocketAddr, path::Path, time::Duration};
 /// How long the operator waits for a backup.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The terminal of an operator, who accepts every loss.
+/// The terminal of an operator.
 pub(super) struct Console<'a> {
     pub world: &'a mut EndToEnd,
-    /// Is called when the operator accepts a loss.
+    /// Is called when the operator accepts a loss. With `None`, the operator accepts none.
     pub on_confirm: Option<OnConfirm>,
     config: Config,
     client: ClientId,
@@ -187,13 +188,14 @@ impl Environment for Console<'_> {
     }
 
     fn tell(&mut self, text: &str) {
+        if text.contains("has fetched the updates") {
+            self.world.cluster.counts.add(Feature::Collection);
+        }
         self.world.cluster.log(|| format!("the operator reads: {text}"));
     }
 
     fn confirm(&mut self, _: &str) -> Result<(), &'static str> {
-        if let Some(on_confirm) = self.on_confirm.take() {
-            on_confirm(self.world);
-        }
+        self.on_confirm.take().ok_or("the answer was no")?(self.world);
         Ok(())
     }
 }

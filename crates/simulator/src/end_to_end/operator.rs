@@ -19,14 +19,14 @@ use crate::{
 use chinwag_models::application::Payload;
 use chinwag_node::{
     host::{Applicant, HostError, conversion},
-    operator::{CommandError, Environment, Recover, Remedy, Remove, Repair, Survey},
+    operator::{CommandError, Configure, Environment, Recover, Remedy, Remove, Repair, Survey},
     protocol::{ErasedOp, Message, ServiceTable, Update},
-    storage::{Backup, FileStorage},
+    storage::{Backup, FileStorage, FirstMember},
     wire::{Conflict, Packet},
 };
 use chinwag_proto::{
-    ClientId, Group, LogRecord, Member, MemberName, ReplicaId, ReplicaManager, RequestId, Sender,
-    Serial, Timeline, Timestamp,
+    ClientId, Group, KeyId, LogRecord, Member, MemberName, ReplicaId, ReplicaManager, RequestId,
+    Sender, Serial, Setting, Timeline, Timestamp,
 };
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -48,6 +48,8 @@ pub(super) struct Operator {
     running: Vec<Kind>,
     /// The number of the newest data directory. Founding members have the lowest ones.
     directory: u32,
+    /// The number of the newest key. Zero while all replicas have the operator's key.
+    key: KeyId,
     backup: Option<Backup>,
     /// The machines that the operator has given up in a recovery.
     abandoned: BTreeSet<ReplicaId>,
@@ -73,6 +75,7 @@ impl Operator {
             random: Random::of(&[plan.seed, 0x09e2]),
             running: Vec::new(),
             directory: 100,
+            key: 0,
             backup: None,
             abandoned: BTreeSet::new(),
             before_recovery: None,
@@ -117,9 +120,9 @@ pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
         (Kind::Replace, _) if is_free || amount == u64::from(id.0) => {
             has_begun = replace(world, id, ReplicaId(amount as u16))
         }
-        (Kind::Leave, Some(name)) => drop(run(world, Remedy::Leave, name)),
+        (Kind::Leave, Some(name)) => drop(run(world, Remedy::Remove, name, false)),
         (Kind::RemoveLost, _) => match member_at(&world.cluster, id) {
-            Some(name) => drop(run(world, Remedy::RemoveLost, name)),
+            Some(name) => drop(run(world, Remedy::Remove, name, true)),
             None => has_begun = false,
         },
         (Kind::Recover, Some(name)) if is_on => {
@@ -129,13 +132,20 @@ pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
                 world.cluster.switch_off(other);
             }
             world.pass(duration_ms);
-            drop(run(world, Remedy::Recover, name));
+            drop(run(world, Remedy::Recover, name, true));
         }
         (Kind::UndoRecover, _) => has_begun = undo_recovery(world),
         (Kind::Backup, _) if runs => has_begun = back_up(world, id),
         (Kind::Restore, _) => has_begun = restore(world, duration_ms),
         (Kind::WrongValue, Some(_)) if runs => has_begun = change_value(world, id),
         (Kind::Repair, Some(name)) => drop(repair(world, name, None)),
+        (Kind::NewKey, Some(_)) if runs => {
+            world.cluster.stop(id, world.cluster.now + 1_000);
+            issue_key(world, id);
+        }
+        (Kind::Set, _) => {
+            set_ack_replicas(world, world.cluster.plan.settings.ack_replicas + amount)
+        }
         (Kind::Upgrade, _) => upgrade(world, id, duration_ms),
         (Kind::Poison, _) => {
             world.oracle.poisons_next = true;
@@ -171,6 +181,10 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
         | HostError::Left
             if !is_member => {}
         HostError::Removed { .. } if !is_member && !world.oracle.members.has_left(node) => {}
+        HostError::KeyRevoked
+            if !is_member
+                && node.name.is_none()
+                && world.oracle.members.was_key_of_member(node) => {}
         HostError::Superseded { .. } if !is_member => {}
         _ if is_loss(error) && has_old_copy => on_refused_copy(world, id),
         _ if is_loss(error)
@@ -226,13 +240,13 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
     help_stranded(world);
     if let Some(name) = gone(&world.cluster).first() {
         let mut tried = Vec::new();
-        let mut next = Some(Remedy::Leave);
+        let mut next = Some(Remedy::Remove);
         let mut last = String::new();
         while let Some(remedy) = next.take()
             && tried.len() < REMEDIES_MAX
         {
             tried.push(remedy);
-            if let Err(error) = run(world, remedy, *name) {
+            if let Err(error) = run(world, remedy, *name, true) {
                 next = error.remedy.inspect(|_| world.cluster.counts.add(Feature::Remedy));
                 last = error.message;
             }
@@ -252,7 +266,7 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
     }
     world.cluster.join();
     let cluster = &world.cluster;
-    if cluster.group.members().count() < cluster.config.ack_replicas.into() {
+    if cluster.group.members().count() < cluster.group.settings.ack_replicas().into() {
         let free = cluster.nodes.iter().filter(|node| node.name_in(&cluster.group).is_none());
         if !cluster.nodes.iter().any(Node::is_applying)
             && let Some(id) = free.min_by_key(|node| node.is_on).map(|node| node.id)
@@ -304,7 +318,12 @@ fn help_stranded(world: &mut EndToEnd) {
 // ---- members ----
 
 /// Runs the command that removes a member. `recover` keeps this member if it answers, or else any other.
-fn run(world: &mut EndToEnd, command: Remedy, name: MemberName) -> Result<(), CommandError> {
+fn run(
+    world: &mut EndToEnd,
+    command: Remedy,
+    name: MemberName,
+    accepts_loss: bool,
+) -> Result<(), CommandError> {
     with_survey(world, |console, survey| {
         let before = survey.group.clone();
         let after = if command == Remedy::Recover {
@@ -315,10 +334,11 @@ fn run(world: &mut EndToEnd, command: Remedy, name: MemberName) -> Result<(), Co
             console.on_confirm = Some(Box::new(move |world| abandon_all_except(world, &kept)));
             Recover { keeper, patience: PATIENCE }.run(console, survey)?
         } else {
-            let lost = command == Remedy::RemoveLost;
-            console.on_confirm =
-                Some(Box::new(move |world| world.oracle.members.on_loss_confirmed(name)));
-            Remove { name, lost, patience: PATIENCE }.run(console, survey)?
+            if accepts_loss {
+                console.on_confirm =
+                    Some(Box::new(move |world| world.oracle.members.on_loss_confirmed(name)));
+            }
+            Remove { name, patience: PATIENCE }.run(console, survey)?
         };
         let is_removed = |(name, _): (MemberName, _)| !after.members().contains(&name);
         let oracle = &mut console.world.oracle;
@@ -328,6 +348,33 @@ fn run(world: &mut EndToEnd, command: Remedy, name: MemberName) -> Result<(), Co
         }
         Ok(())
     })
+}
+
+fn issue_key(world: &mut EndToEnd, id: ReplicaId) {
+    world.operator.key += 1;
+    world.cluster.nodes[id.index()].key = Some(world.operator.key);
+}
+
+fn set_ack_replicas(world: &mut EndToEnd, count: u64) {
+    let set =
+        Configure::Set(Setting::AckReplicas, count.try_into().expect("a plan has 1 at least"));
+    let Ok(survey) = with_survey(world, |console, survey| set.run(console, survey, PATIENCE))
+    else {
+        return;
+    };
+    world.cluster.counts.add(Feature::Setting);
+    // Another operator can have made a later change.
+    let members = world
+        .cluster
+        .nodes
+        .iter()
+        .filter(|node| node.name.is_some() && node.name_in(&survey.group).is_some());
+    let all_obey = members.filter_map(|node| node.host.as_ref()).all(|host| {
+        host.group().is_after(&survey.group) || u64::from(host.status().ack_replicas) == count
+    });
+    world
+        .oracle
+        .expect(all_obey || !world.oracle.is_causal(), "`set` succeeds only when all members obey");
 }
 
 fn with_survey<T>(
@@ -400,6 +447,9 @@ fn install(world: &mut EndToEnd, id: ReplicaId) {
 
 fn join(world: &mut EndToEnd, id: ReplicaId, address: SocketAddr, replacing: Option<MemberName>) {
     install(world, id);
+    if world.operator.key > 0 && replacing.is_none() {
+        issue_key(world, id);
+    }
     let node = &mut world.cluster.nodes[id.index()];
     let replacing = replacing.map(|name| name.to_string());
     node.applicant =
@@ -467,8 +517,12 @@ fn repair(
     let before = facts(world);
     let mut wrong =
         BTreeSet::from_iter(world.oracle.members.with_wrong_value(&world.cluster.group));
-    let is_replaced =
-        with_survey(world, |console, survey| repair.run(console, &survey))?.backup.is_some();
+    let is_replaced = with_survey(world, |console, survey| {
+        console.on_confirm = Some(Box::new(|_| {}));
+        repair.run(console, &survey)
+    })?
+    .backup
+    .is_some();
     if is_replaced {
         world.cluster.counts.add(Feature::Repair);
     }
@@ -546,15 +600,17 @@ fn restore(world: &mut EndToEnd, within_ms: u64) -> bool {
     let identity = cluster.config.identity_of(service, id);
     let address = node_address(id).to_string();
     let timeline = Timeline { start: EPOCH + cluster.now, random: directory };
+    let settings = cluster.config.founding_group().settings;
     let disk = backup.restore_on(
         service,
         SimDisk::default(),
         &identity,
         directory.into(),
-        &address,
+        &FirstMember { address: &address, settings: settings.clone() },
         timeline,
     );
-    let manager = ReplicaManager::new(id, identity.membership);
+    let mut manager = ReplicaManager::new(id, identity.membership);
+    manager.settings = settings;
     let restored = service.scope(|| manager.restore(saved, timeline, &address, directory));
     cluster.group = manager.group(&restored).into_owned();
     cluster.nodes[0] = Node::new(id, service);

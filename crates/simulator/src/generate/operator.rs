@@ -64,9 +64,28 @@ impl Schedule<'_> {
             schedule.pause();
         }
         schedule.end_absence();
+        schedule.configure();
         schedule.settings.faults_end_ms =
             schedule.settings.faults_end_ms.max(schedule.now_ms + 2_000);
         schedule.faults
+    }
+
+    /// Adds new keys and settings at any time, because they do not depend on the other tasks.
+    fn configure(&mut self) {
+        let mut random = Random::of(&[self.now_ms]);
+        for (kind, most) in [(Kind::NewKey, 6), (Kind::Set, 2)] {
+            for _ in 0..random.pick(&[0, 0, most]) {
+                let target = random.below(self.settings.replicas) as u16;
+                let at_ms = random.between(1_000, self.now_ms);
+                self.faults.push(Fault {
+                    at_ms,
+                    kind,
+                    target,
+                    amount: random.below(2),
+                    duration_ms: 0,
+                });
+            }
+        }
     }
 
     fn join(&mut self) {
@@ -133,7 +152,7 @@ impl Schedule<'_> {
         let kind = self.random.pick(&[Kind::Off, Kind::Off, Kind::Isolate]);
         let duration_ms = self.random.between(4_000, 15_000);
         self.add(kind, machine, 0, duration_ms);
-        // `remove --lost` refuses a member that answers the operator.
+        // `remove` asks a member that answers the operator to leave.
         if kind == Kind::Off && self.random.chance(500) {
             return self.remove_lost(machine);
         }

@@ -104,7 +104,13 @@ fn outvoted_survivor_leads_its_recovery() {
     members.lose(|_, _, _| true);
     members.cluster.pass(10 * SECOND);
 
-    members.submit(0, GroupAction::Recover { timeline: Timeline { start: 1 << 50, random: 0 } });
+    members.submit(
+        0,
+        GroupAction::Recover {
+            kept_keys: Vec::new(),
+            timeline: Timeline { start: 1 << 50, random: 0 },
+        },
+    );
 
     members.run_until(|members| members.unready() == NOBODY);
     members.order(0);

@@ -3,9 +3,10 @@
 use super::{Outcome, Trial, restores::LATER, vote};
 use crate::node::vote_step::open;
 use chinwag_proto::{
-    GroupAction, GroupCommand, Input, MEMBERS_MAX, Member, MemberState, Message, Phase, Sequencer,
-    Sequencing, Timestamp,
+    GroupAction, GroupCommand, Input, MEMBERS_MAX, Member, MemberState, Message, Phase,
+    REVOKED_KEYS_MAX, Sequencer, Sequencing, Setting, Timestamp,
 };
+use std::num::NonZeroU64;
 
 impl Trial<'_> {
     pub(super) fn try_commands(&self) -> Outcome {
@@ -23,6 +24,9 @@ impl Trial<'_> {
         if self.has_entered() {
             self.try_group()?;
         }
+        if self.has_entered() && self.node.deputies.is_empty() {
+            self.try_settings()?;
+        }
         Ok(())
     }
 
@@ -33,7 +37,7 @@ impl Trial<'_> {
 
     /// A member needs no message for its recovery, whatever vote or change it was busy with.
     fn try_recovery(&self) -> Outcome {
-        let step = self.submit(GroupAction::Recover { timeline: LATER });
+        let step = self.submit(GroupAction::Recover { kept_keys: Vec::new(), timeline: LATER });
         let group = self.node.group(&step.after.replica);
         let is_alone =
             step.is_member() && group.members().count() == 1 && group.membership().lost == 0;
@@ -41,6 +45,42 @@ impl Trial<'_> {
             is_alone && group.timeline() == LATER,
             "ends in {group} after the command to recover"
         );
+        Ok(())
+    }
+
+    /// Tries addresses, keys and settings after a recovery, because a single member votes at once.
+    fn try_settings(&self) -> Outcome {
+        let id = self.node.id;
+        let recover = |kept_keys| GroupAction::Recover { timeline: LATER, kept_keys };
+        let moved = |key| GroupAction::Move { id, address: "moved".into(), key: Some(key) };
+        let setting = Setting::AckReplicas;
+        let actions = [
+            moved(1),
+            moved(2),
+            moved(2),
+            GroupAction::Join { address: "twin".into(), directory: u32::MAX, key: Some(2) },
+            GroupAction::Revoke { key: 2 },
+            GroupAction::Revoke { key: 3 },
+            GroupAction::Set { setting, value: NonZeroU64::MAX },
+            GroupAction::Join { address: "new".into(), directory: u32::MAX, key: Some(4) },
+        ];
+        let alone = self.submit(recover(Vec::new()));
+        let grown = actions.into_iter().fold(alone, |step, action| step.submit(action));
+        ensure!(grown.submit(moved(4)).has_no_effect(), "takes the key of another member");
+
+        for (kept_keys, revoked) in [(vec![4], vec![1, 3]), (vec![], vec![1, 3, 4])] {
+            let step = grown.submit(recover(kept_keys));
+            let group = self.node.group(&step.after.replica);
+            let settings = self.node.settings(&step.after.replica);
+            ensure!(
+                settings.revoked.iter().eq(&revoked),
+                "revokes {:?}, not {revoked:?}",
+                settings.revoked
+            );
+            let is_kept =
+                group.entries[id.index()].address == "moved" && settings.get(setting) == u64::MAX;
+            ensure!(is_kept, "forgets its new address or a setting");
+        }
         Ok(())
     }
 
@@ -68,8 +108,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Tries a new group without a leader, with another configuration, without a free entry, and with a trim
-    /// of nothing.
+    /// Tries a new group without a leader, without a free entry, and with a trim of nothing.
     fn try_group(&self) -> Outcome {
         let replica = &self.after.replica;
         let mut group = self.node.group(replica).into_owned();
@@ -80,19 +119,19 @@ impl Trial<'_> {
             || group.members().any(|(_, member)| member.period < group.period);
         ensure!(!is_due || self.node.awaits_order(&state), "would leave {group} unfinished");
 
-        let mut moved = self.node.clone();
-        moved.addresses = vec!["moved".into()];
-        let follows = moved.group(replica).entries[0].address == "moved";
-        ensure!(follows == (group.changes == 0), "takes the wrong addresses for {group}");
-
         let member = Member { state: MemberState::Lost, ..group.entries[0].clone() };
         group.entries = vec![member; MEMBERS_MAX.into()];
-        let action = GroupAction::Join { address: "new".into(), directory: u32::MAX };
+        let action = GroupAction::Join { key: None, address: "new".into(), directory: u32::MAX };
         let join = GroupCommand { changes: group.changes, action };
         ensure!(
             group.objection(self.node.rules(), &join).is_some(),
             "exceeds the number of entries"
         );
+
+        group.settings.revoked = (1..).take(REVOKED_KEYS_MAX).collect();
+        let revoke =
+            GroupCommand { changes: group.changes, action: GroupAction::Revoke { key: 0 } };
+        ensure!(group.objection(self.node.rules(), &revoke).is_some(), "revokes too many keys");
 
         let trim = self.then(Input::Trim(Timestamp::zero(1)));
         ensure!(trim.fx.journal.is_empty(), "trims more than it was asked to");

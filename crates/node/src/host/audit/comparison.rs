@@ -4,10 +4,10 @@
 //! First each replica captures its value, and reports its value timestamp. The merged timestamps are the
 //! target. Then each replica gives the digest of its value at this target.
 
-use crate::wire::{NoDigest, ValueReport};
+use crate::wire::{Names, NoDigest, ValueReport};
 use chinwag_proto::{ReplicaId, ServiceTypes, Timestamp};
 use chinwag_reflect::{DigestComparison, ValueDigest};
-use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 /// A replica can compute its digest for any time, but must answer within this one meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -23,19 +23,18 @@ pub enum Verdict {
     NotCompared(Vec<ReplicaId>, String),
 }
 
-/// The verdict in words, without a remedy.
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = |ids: &[ReplicaId]| {
-            ids.iter().map(|id| format!("{id:?}")).collect::<Vec<_>>().join(", ")
-        };
+impl Verdict {
+    /// Returns the verdict in words.
+    pub fn explain(&self, names: &Names) -> String {
         match self {
-            Self::Equal(ids) => write!(f, "equal on {}", names(ids)),
-            Self::NotCompared(ids, reason) => write!(f, "not compared on {}: {reason}", names(ids)),
+            Self::Equal(ids) => format!("equal on {}", names.list(ids)),
+            Self::NotCompared(ids, reason) => {
+                format!("not compared on {}: {reason}", names.list(ids))
+            }
             Self::Different(at, groups) => {
-                let groups: Vec<_> = groups.iter().map(|group| names(group)).collect();
+                let groups: Vec<_> = groups.iter().map(|group| names.list(group)).collect();
                 let groups = groups.join("; another on ");
-                write!(f, "different after the same updates {at:?}: one value on {groups}")
+                format!("different after the same updates {at:?}: one value on {groups}")
             }
         }
     }

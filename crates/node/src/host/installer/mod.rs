@@ -30,8 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct SnapshotInstaller {
     incoming: Option<Box<Incoming>>,
-    /// Since when the member has got no further trimmed records, and the ones that it has.
-    stalled: Option<(Duration, Timestamp)>,
+    stalled: Option<Stall>,
     /// The source of the last snapshot that has failed, and the time until which other sources come first.
     failed: Option<(ReplicaId, Duration)>,
     /// The panics of the service on own records in earlier snapshots, which the next one does not repeat.
@@ -80,6 +79,15 @@ enum Stage {
     Received(Replica),
     /// The checkpoint of the snapshot is being written.
     Installing(Replica),
+}
+
+/// The wait of a member for records that a peer has trimmed.
+#[derive(Debug)]
+struct Stall {
+    since: Duration,
+    /// The trimmed records at that time, and those of them that the member had.
+    trimmed: Timestamp,
+    reached: Timestamp,
 }
 
 impl SnapshotInstaller {
@@ -163,19 +171,26 @@ impl SnapshotInstaller {
         if !manager.needs_copy(replica, report) || self.is_active() {
             return;
         }
-        let Some(mut reached) = report.trimmed.clone() else { return };
-        reached.meet(replica.replica_ts());
-        self.stalled.take_if(|(_, before)| !before.covers(&reached));
-        let (since, _) = self.stalled.get_or_insert((now, reached));
-        let is_stalled = now >= *since + PATIENCE + round_trip * 4;
+        let Some(trimmed) = report.trimmed.clone() else { return };
+        // Other records are no progress, because under load they keep arriving.
+        let reached = |trimmed: &Timestamp| {
+            let mut reached = trimmed.clone();
+            reached.meet(replica.replica_ts());
+            reached
+        };
+        self.stalled.take_if(|stall| !stall.reached.covers(&reached(&stall.trimmed)));
+        let stall =
+            self.stalled.get_or_insert(Stall { since: now, reached: reached(&trimmed), trimmed });
+        let is_stalled = now >= stall.since + PATIENCE + round_trip * 4;
         // The records that the snapshot lacks are replayed in memory, so gossip hands most of them over
         // first.
         let has_handed_over = replica.count_beyond(peer_ts) <= GOSSIP_LOG_MAX as u64;
         let has_failed = self.failed.is_some_and(|(source, until)| source == peer && now < until);
         if is_stalled && has_handed_over && !has_failed {
             info!(
-                "{:?}: takes a copy of {peer:?}, which has trimmed updates that it lacks",
-                manager.id
+                "{}: takes a copy of {}, which has trimmed updates that it lacks",
+                machine.name(),
+                machine.name_of(peer)
             );
             self.begin(now, peer, Reason::Trimmed);
         }
@@ -200,7 +215,7 @@ impl SnapshotInstaller {
         let request = self.next_request(now);
         if self.has_failed() {
             warn!(
-                "the copy of {source:?} has failed. Check that this peer runs, and that the disk here has \
+                "the copy has failed. Check that its source runs, and that the disk here has \
                  room for twice its data"
             );
             self.give_up(now);
@@ -240,7 +255,7 @@ impl SnapshotInstaller {
                 // This program can be a corrected one, which applies records that failed at the source.
                 let failures = [cx.machine.replica().failures(), &self.failures].concat();
                 if let Err(interruption) = catch_interruption(|| replica.resume(failures))? {
-                    error!("reader: drops the copy of {from:?}: {}", interruption.panic);
+                    error!("reader: drops the copy: {}", interruption.panic);
                     self.failures.push(interruption);
                     incoming.download.fail(cx.now);
                     return Ok(SnapshotProgress::Pending);
@@ -258,8 +273,8 @@ impl SnapshotInstaller {
     /// member, the journal must have no queued changes.
     pub fn install(&mut self, cx: &mut Context) -> Result<SnapshotProgress, HostError> {
         let Some(incoming) = &mut self.incoming else { return Ok(SnapshotProgress::Pending) };
-        let me = cx.machine.manager().id;
-        let Incoming { reason, source, .. } = **incoming;
+        let me = cx.machine.name();
+        let Incoming { reason, .. } = **incoming;
         let mut end = None;
         if let Stage::Installing(replica) = &mut incoming.stage {
             end = cx.journal.finish_checkpoint(replica, false, &mut cx.observer)?;
@@ -290,10 +305,10 @@ impl SnapshotInstaller {
                         return incoming.begin_checkpoint(cx, replica);
                     }
                     Ok(Err(error)) => {
-                        warn!("{me:?}: drops the copy of {source:?}, because {error}");
+                        warn!("{me:?}: drops the copy, because {error}");
                     }
                     Err(interruption) => {
-                        error!("{me:?}: drops the copy of {source:?}: {}", interruption.panic);
+                        error!("{me:?}: drops the copy: {}", interruption.panic);
                         self.failures.push(interruption);
                     }
                 }

@@ -14,7 +14,7 @@ mod secret;
 use super::{Context, HostConfig, HostError, state_machine::StateMachine};
 use crate::protocol::{Message, Replica};
 use chinwag_proto::{
-    ClusterSecret, Handshake, Membership, ReplicaId, ReplicaManager, Rules, Sender,
+    ClusterSecret, Handshake, MemberName, Membership, ReplicaId, ReplicaManager, Rules, Sender,
 };
 
 use handshake::TimedHandshake;
@@ -179,10 +179,10 @@ impl Lifecycle {
     pub fn on_directory_refused(
         &mut self,
         now: Duration,
-        peer: ReplicaId,
+        peer: MemberName,
         from: SocketAddr,
     ) -> Result<(), HostError> {
-        if !self.is_serving() && self.handshake.on_refusal(peer, now) {
+        if !self.is_serving() && self.handshake.on_refusal(peer.id, now) {
             return Err(HostError::OtherDirectory {
                 peer,
                 from,

@@ -11,7 +11,7 @@ use crate::{
     wire::{Conflict, InstanceId, Packet, PeerReport},
 };
 use chinwag_proto::{
-    Finding, Loss, PeerEvidence, Promises, RecordKey, ReplicaId, Timestamp, claims,
+    Finding, Loss, PeerEvidence, Promises, RecordKey, ReplicaId, Setting, Timestamp, claims,
 };
 
 /// The evidence about the history of one peer, since the start of this replica.
@@ -85,6 +85,9 @@ impl History {
             digests: machine.digests().shared_with(peer_ts),
             promises: self.promises,
             secret: machine.secret(),
+            moved: Vec::new(),
+            first_settings: (peer_ts.weight() == 0 && machine.replica().epoch() == 0)
+                .then(|| Setting::ALL.map(|setting| machine.settings().get(setting))),
         }
     }
 }
@@ -94,6 +97,7 @@ fn is_foreign(replica: &Replica, report: &PeerReport) -> bool {
 }
 
 fn error_of(loss: Loss, peer: ReplicaId, replica: &Replica) -> HostError {
+    let peer = replica.group().and_then(|group| group.name_of(peer)).unwrap_or(peer.into());
     match loss {
         Loss::Record(RecordKey { origin, seq: known }) => {
             HostError::StateLost { origin, known, remembered: replica.replica_ts().get(origin) }

@@ -38,7 +38,12 @@ use liveness::Liveness;
 use pulls::{Need, Pulls};
 use replication::Replication;
 use sources::Sources;
-use std::{collections::BTreeMap, fmt::Display, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    net::SocketAddr,
+    time::Duration,
+};
 use tracing::error;
 
 /// How long the status shows a conflict or unreadable data at least, after it was noticed last.
@@ -67,6 +72,8 @@ pub(super) struct Peers {
     is_reader: bool,
     gossip_interval: Duration,
     sources: Sources,
+    /// The addresses in the configuration, at which peers can be after a move.
+    hints: Vec<SocketAddr>,
     /// False if this replica has no data directory. It then accepts every process as its peer.
     verifies_identities: bool,
     sweep_conflicts_at: Duration,
@@ -85,10 +92,12 @@ struct Peer {
     is_active: bool,
     /// Whether the peer is a member only by its own word, in a group that this replica has not entered yet.
     is_newer: bool,
-    /// The configured address, once its name is resolved.
+    /// The address in the group, once its name is resolved.
     address: Option<SocketAddr>,
     /// When a verified message of the peer arrived last, and from which address.
     heard: Option<(Duration, SocketAddr)>,
+    /// The addresses at which the peer hears members that have moved.
+    hints: Vec<SocketAddr>,
     link: Link,
     identity: PeerIdentity,
     history: History,
@@ -174,6 +183,7 @@ impl Peers {
             sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
             report_lost_at: None,
             unreadable: None,
+            hints: Vec::new(),
         }
     }
 
@@ -234,6 +244,10 @@ impl Peers {
 
     pub fn set_address(&mut self, peer: ReplicaId, address: SocketAddr) {
         self.all[peer.index()].address = Some(address);
+    }
+
+    pub fn set_hints(&mut self, hints: Vec<SocketAddr>) {
+        self.hints = hints;
     }
 
     /// Forgets all peers, because a new timeline can give their names to others.
@@ -306,7 +320,7 @@ impl Peers {
             {
                 if replica.replica_ts().weight() == 0 {
                     return Err(HostError::OtherDirectory {
-                        peer,
+                        peer: MemberName { id: peer, generation: member_epoch.generation },
                         from: from.socket,
                         accepted: false,
                     });
@@ -394,7 +408,7 @@ impl Peers {
         match arrival.packet {
             Packet::Message(Message::Gossip(Gossip { ts: peer_ts, .. }))
             | Packet::Heartbeat { replica_ts: peer_ts } => {
-                peer.send_report(peer_ts, &cx.machine, &mut cx.outbox);
+                peer.send_report(peer_ts, Vec::new(), &cx.machine, &mut cx.outbox);
             }
             Packet::HeartbeatReply(_) => peer.liveness.on_reply(now),
             _ => {}
@@ -445,12 +459,15 @@ impl Peers {
                 // A replica that serves stops only if its further updates would reach no peer.
                 let all_refuse = self.active().all(|peer| peer.conflicts.contains_key(&conflict));
                 if all_refuse || !lifecycle.is_serving() {
-                    return Err(HostError::SecondProcess { peer: arrival.peer, other });
+                    return Err(HostError::SecondProcess {
+                        peer: self.all[arrival.peer.index()].name(),
+                        other,
+                    });
                 }
                 Ok(dropped)
             }
             Rejection::OtherDirectory => {
-                lifecycle.on_directory_refused(now, peer.id, from)?;
+                lifecycle.on_directory_refused(now, peer.name(), from)?;
                 Ok(peer.record_conflict(now, from, Conflict::RefusedDirectory, observer))
             }
         }
@@ -458,7 +475,8 @@ impl Peers {
 
     // ---- heartbeats ----
 
-    /// Queues a heartbeat for each peer whose turn it is, and for the peers in `also`.
+    /// Queues a heartbeat for each peer whose turn it is, and for the peers in `also`. A silent peer can have
+    /// moved, so all other known addresses then get one too.
     pub fn send_heartbeats(
         &mut self,
         now: Duration,
@@ -466,27 +484,42 @@ impl Peers {
         replica_ts: &Timestamp,
         outbox: &mut Outbox,
     ) {
+        let heartbeat = || Packet::Heartbeat { replica_ts: replica_ts.clone() };
+        let mut must_search = false;
         for peer in self.active_mut() {
             if peer.liveness.probe(now) || also.contains(&peer.id) {
-                outbox.queue_packet(peer.id, Packet::Heartbeat { replica_ts: replica_ts.clone() });
+                outbox.queue_packet(peer.id, heartbeat());
+                must_search |= peer.heard_from(now).is_none();
+            }
+        }
+        if must_search {
+            let mut unused: BTreeSet<_> =
+                self.active().flat_map(|peer| &peer.hints).chain(&self.hints).collect();
+            unused.retain(|at| self.active().all(|peer| peer.route(now) != Some(**at)));
+            for at in unused {
+                outbox.queue_addressed((*at).into(), &heartbeat());
             }
         }
     }
 
     /// Answers the heartbeat of a peer that has the records in `peer_ts`.
     pub fn on_heartbeat(&mut self, cx: &mut Context, peer: ReplicaId, peer_ts: &Timestamp) {
-        self.all[peer.index()].send_report(peer_ts, &cx.machine, &mut cx.outbox);
+        let others = self.active().filter(|other| other.id != peer);
+        let moved = others
+            .filter_map(|other| other.heard_from(cx.now).filter(|at| Some(*at) != other.address));
+        self.all[peer.index()].send_report(peer_ts, moved.collect(), &cx.machine, &mut cx.outbox);
         self.all[peer.index()].liveness.on_heartbeat(cx.now);
     }
 
-    pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId) {
+    pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId, moved: &[SocketAddr]) {
+        self.all[peer.index()].hints = moved.iter().copied().take(MEMBERS_MAX.into()).collect();
         self.all[peer.index()].liveness.on_reply(now);
     }
 
     /// Sends each peer the reply to a heartbeat, without being asked.
     pub fn report_to_all(&self, machine: &StateMachine, outbox: &mut Outbox) {
         for peer in self.active() {
-            peer.send_report(&machine.manager().membership.zero(), machine, outbox);
+            peer.send_report(&machine.manager().membership.zero(), Vec::new(), machine, outbox);
         }
     }
 
@@ -749,6 +782,7 @@ impl Peers {
 
     /// Reports that this program cannot decode the data of a peer.
     pub fn on_unreadable(&mut self, now: Duration, peer: ReplicaId, error: &dyn Display) {
+        let peer = self.all.get(peer.index()).map_or(peer.into(), Peer::name);
         let text =
             format!("it cannot read data from {peer:?}, so both need the same program: {error}");
         if self.unreadable.is_none() {
@@ -783,6 +817,7 @@ impl Peer {
             is_newer: false,
             address: None,
             heard: None,
+            hints: Vec::new(),
             link: Link::default(),
             identity: PeerIdentity::new(0),
             history: History::default(),
@@ -801,8 +836,15 @@ impl Peer {
     /// Returns where to send: to the address from which the peer was heard lately, because a NAT admits only
     /// replies, and otherwise to the configured one.
     fn route(&self, now: Duration) -> Option<SocketAddr> {
-        let heard = self.heard.filter(|(at, _)| now < *at + LOST_AFTER);
-        heard.map(|(_, address)| address).or(self.address)
+        self.heard_from(now).or(self.address)
+    }
+
+    fn heard_from(&self, now: Duration) -> Option<SocketAddr> {
+        self.heard.filter(|(at, _)| now < *at + LOST_AFTER).map(|(_, address)| address)
+    }
+
+    fn name(&self) -> MemberName {
+        MemberName { id: self.id, generation: self.generation }
     }
 
     /// Returns whether the peer has left gossip or several pulls unanswered.
@@ -812,22 +854,20 @@ impl Peer {
 
     /// Describes the peer if it does not answer, or if gossip does not reach it.
     fn lost(&self, now: Duration) -> Option<LostPeer> {
-        self.liveness
-            .lost(now, MemberName { id: self.id, generation: self.generation }, self.address)
-            .or_else(|| {
-                // A conflict is reported by itself, and explains why gossip has no effect.
-                if !self.conflicts.is_empty() {
-                    return None;
-                }
-                let waited = self.replication.stalled_for(now)?;
-                let seconds = u32::try_from(waited.as_secs()).unwrap_or(u32::MAX);
-                Some(LostPeer {
-                    peer: self.id,
-                    generation: self.generation,
-                    seconds,
-                    link_error: LinkError::Stalled,
-                })
+        self.liveness.lost(now, self.name(), self.address).or_else(|| {
+            // A conflict is reported by itself, and explains why gossip has no effect.
+            if !self.conflicts.is_empty() {
+                return None;
+            }
+            let waited = self.replication.stalled_for(now)?;
+            let seconds = u32::try_from(waited.as_secs()).unwrap_or(u32::MAX);
+            Some(LostPeer {
+                peer: self.id,
+                generation: self.generation,
+                seconds,
+                link_error: LinkError::Stalled,
             })
+        })
     }
 
     fn verify_identity(
@@ -900,8 +940,15 @@ impl Peer {
     }
 
     /// Tells the peer, which has the records in `peer_ts`, which state it must have.
-    fn send_report(&self, peer_ts: &Timestamp, machine: &StateMachine, outbox: &mut Outbox) {
+    fn send_report(
+        &self,
+        peer_ts: &Timestamp,
+        moved: Vec<SocketAddr>,
+        machine: &StateMachine,
+        outbox: &mut Outbox,
+    ) {
         let mut report = self.history.report(self.id, peer_ts, machine);
+        report.moved = moved;
         if self.is_newer {
             // The row in the timestamp table belongs to an earlier member.
             report.replica_ts = Timestamp::zero(1);

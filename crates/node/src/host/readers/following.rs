@@ -201,6 +201,10 @@ impl Following {
         }
         if self.answer_due_at().is_some_and(|at| now >= at) {
             self.turn_to_next(cx, installer, now);
+            // The source can be lost with updates that only this reader has, so the others must know it.
+            self.probe_at = now;
+            // The earlier answers could lead back to the silent member.
+            self.members.iter_mut().for_each(|member| member.probed = None);
         }
         let own = ReaderProgress::of(cx.machine.replica());
         if now >= self.probe_at {
@@ -411,9 +415,9 @@ impl Following {
         progress: ReaderProgress,
         reason: &str,
     ) {
-        let source = self.members[self.source].id;
+        let source = self.members[self.source].name();
         info!("reader: takes a copy of {source:?}, because {reason}");
-        installer.begin(now, source, Reason::Reader);
+        installer.begin(now, source.id, Reason::Reader);
         self.spool = Some(Spool::new(progress));
     }
 

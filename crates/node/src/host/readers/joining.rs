@@ -10,7 +10,9 @@ use crate::{
     protocol::Gossip,
     wire::{GroupReply, GroupRequest, NameProbe, Packet},
 };
-use chinwag_proto::{ChangeRefusal, Group, GroupAction, GroupCommand, MemberName, ReplicaId};
+use chinwag_proto::{
+    ChangeRefusal, Group, GroupAction, GroupCommand, KeyId, MemberName, ReplicaId,
+};
 use std::{collections::BTreeSet, time::Duration};
 use tracing::{info, warn};
 
@@ -48,6 +50,7 @@ pub struct Applicant {
 #[derive(Debug)]
 pub(in crate::host) struct Joining {
     applicant: Applicant,
+    key: Option<KeyId>,
     ask_at: Duration,
     /// The members that have reached the address, and the time of the first probe.
     reached_by: BTreeSet<ReplicaId>,
@@ -63,9 +66,10 @@ pub(in crate::host) struct Joining {
 }
 
 impl Joining {
-    pub fn new(applicant: Applicant, now: Duration) -> Self {
+    pub fn new(applicant: Applicant, key: Option<KeyId>, now: Duration) -> Self {
         Self {
             applicant,
+            key,
             ask_at: now,
             reached_by: BTreeSet::new(),
             probed_at: None,
@@ -113,6 +117,9 @@ impl Joining {
         if group.owner_of(directory).is_some() {
             return Ok(());
         }
+        if let Some(holder) = self.key.and_then(|key| group.holder_of(key)) {
+            return Err(HostError::KeyInUse(holder));
+        }
         let mut submit = |action| {
             let request = GroupRequest::Submit(
                 group.timeline(),
@@ -135,7 +142,7 @@ impl Joining {
         {
             // Otherwise each timestamp would get a further entry.
         } else if self.is_reached(&group) {
-            submit(GroupAction::Join { address, directory });
+            submit(GroupAction::Join { address, directory, key: self.key });
         } else {
             let probe = self.next_probe(now, &group)?;
             following.send_to_all(&Packet::GroupRequest(probe), &mut cx.outbox);
@@ -144,17 +151,17 @@ impl Joining {
     }
 
     /// Handles the reply of a member to a request.
-    pub fn on_group_reply(&mut self, now: Duration, from: ReplicaId, reply: GroupReply) {
+    pub fn on_group_reply(&mut self, now: Duration, from: MemberName, reply: GroupReply) {
         let objection = match reply {
             GroupReply::Reached { directory } => {
-                if directory == self.applicant.directory && self.reached_by.insert(from) {
+                if directory == self.applicant.directory && self.reached_by.insert(from.id) {
                     info!("new replica: {from:?} reaches {}", self.applicant.address);
                 }
                 return;
             }
             // The next group record shows what to do.
             GroupReply::Submitted | GroupReply::Refused(ChangeRefusal::Changed) => return,
-            GroupReply::Repair(_) => return,
+            GroupReply::Repair(_) | GroupReply::Holds(_) => return,
             GroupReply::Refused(objection) => objection,
         };
         if objection == ChangeRefusal::NotLost {
@@ -162,7 +169,14 @@ impl Joining {
         }
         if self.warned.is_none_or(|(last, at)| last != objection || now >= at + WARN_INTERVAL) {
             self.warned = Some((objection, now));
-            warn!("new replica: waits, because {objection}");
+            let remedy = match (objection, &self.applicant.replacing) {
+                (ChangeRefusal::NotPermitted, Some(lost)) => {
+                    format!(". Run `chinwag remove {lost}`")
+                }
+                (ChangeRefusal::NoMajority, _) => ". Start them, or run `chinwag recover`".into(),
+                _ => String::new(),
+            };
+            warn!("new replica: waits, because {objection}{remedy}");
         }
     }
 
@@ -223,7 +237,7 @@ mod tests {
 
         let seconds = ["10.0.0.1:7400", "new:7400"].map(|address| {
             let applicant = Applicant { address: address.into(), directory: 1, replacing: None };
-            let mut joining = Joining::new(applicant, Duration::ZERO);
+            let mut joining = Joining::new(applicant, None, Duration::ZERO);
             (0..100).find(|now| joining.next_probe(Duration::from_secs(*now), &group).is_err())
         });
 

@@ -338,7 +338,7 @@ impl Attempts {
             |replica| self.sent.get(&replica).is_some_and(|copies| copies.refused > 0);
         let all_refuse = || directory.members().all(has_refused);
         let is_refused = match self.last_refusal {
-            Some(Refusal::Encoding | Refusal::KeyReused) => true,
+            Some(Refusal::Encoding | Refusal::NotPermitted | Refusal::KeyReused) => true,
             Some(Refusal::DependencyFailed) => all_refuse(),
             // An outstanding copy can still be refused, which makes a new period safe. An absent member must
             // not keep the session waiting for that.

@@ -50,6 +50,7 @@ impl Cluster {
                 start: 0,
                 period: 0,
                 previous_period: 0,
+                key: None,
             },
         );
         self.group.epoch += 1;
@@ -115,6 +116,8 @@ impl Cluster {
                 heard: Vec::new(),
                 can_vote: true,
                 is_outvoted: false,
+                readers: Vec::new(),
+                is_new_to_readers: false,
             };
             return ("group", Some(description::reply(&description)));
         }

@@ -1,6 +1,7 @@
 //! The current key ring of a process, which all its connections share. `key_ring.rs` has the file's format.
 
-use super::{KeyRing, KeyUse, Role};
+use super::{KeyRing, Role};
+use chinwag_node::transport::KeyRole;
 use std::{
     io::{self, ErrorKind},
     path::{Path, PathBuf},
@@ -45,6 +46,11 @@ impl KeyFile {
     /// Reads the file again, for all clients that use it. After an error, they keep their keys.
     pub fn reload(&self) -> io::Result<()> {
         let ring = read(&self.0.path, self.0.role)?;
+        // A member tells its cluster only at its start which key ends with its removal.
+        if self.0.role == Role::Replica && ring.sender_key() != self.ring().sender_key() {
+            let reason = "the ring belongs to another holder now. Restart the replica to use it";
+            return Err(io::Error::new(ErrorKind::InvalidData, reason));
+        }
         *self.0.ring.lock().unwrap_or_else(PoisonError::into_inner) = ring;
         self.0.version.fetch_add(1, Ordering::Release);
         Ok(())
@@ -55,9 +61,10 @@ impl KeyFile {
         self.0.ring.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns the name of the primary key, if it belongs to a single client.
-    pub(crate) fn name(&self, used_by: KeyUse) -> Option<String> {
-        self.0.ring.lock().unwrap_or_else(PoisonError::into_inner).primary(used_by)?.name.clone()
+    /// Returns the name to which the sessions with this key belong, if any.
+    pub(crate) fn session_name(&self) -> Option<String> {
+        let ring = self.0.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        ring.primary().credential.holder().session_name().map(String::from)
     }
 
     /// Returns whether both values have the same keys, now and later.
@@ -73,20 +80,11 @@ impl KeyFile {
 
 fn read(path: &Path, role: Role) -> io::Result<KeyRing> {
     let ring = KeyRing::read(path).map_err(|error| io::Error::new(error.kind, error))?;
-    if role == Role::Replica && ring.is_for_clients() {
+    if role == Role::Replica && ring.sender_key().role == KeyRole::Client {
         let reason = format!(
-            "{}: no peer key, because this is the ring of a client. A replica needs the ring of \
-             `chinwag keygen`",
+            "{}: this is the key of a client. A replica needs one from `chinwag keys issue --role`",
             path.display()
         );
-        return Err(io::Error::new(ErrorKind::InvalidData, reason));
-    }
-    let needed: &[KeyUse] = match role {
-        Role::Replica => &[KeyUse::Peer, KeyUse::Client],
-        Role::Client => &[KeyUse::Client],
-    };
-    if let Some(used_by) = needed.iter().find(|used_by| ring.primary(**used_by).is_none()) {
-        let reason = format!("{}: no {used_by} key; `chinwag keys add` makes one", path.display());
         return Err(io::Error::new(ErrorKind::InvalidData, reason));
     }
     Ok(ring)

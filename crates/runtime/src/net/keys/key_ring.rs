@@ -1,23 +1,25 @@
-//! The file of keys. `derived.rs` computes the key pairs for TLS from its secrets.
+//! The file of keys. `certificate.rs` computes the credentials for TLS from its secrets.
 //!
 //! ```toml
 //! [[keys]]
 //! id = 1
-//! use = "peer"        # between replicas; "client": between clients and replicas
 //! primary = true      # the one for new connections; replicas accept all
-//! secret = "64 hexadecimal digits"
-//! replica_key = ".."  # only in the ring of a client: the public key of the replicas
+//! secret = ".."       # in the operator's ring: a root key, as 64 hexadecimal digits
+//! credential = ".."   # in any other ring: a certificate from this root key, with its secret
 //! ```
 //!
 //! Keys are changed without downtime in three rounds over all files: add the new one, make it primary, remove
 //! the old one. At every moment, every replica then accepts the connections of all others.
 
-use super::{PublicKey, Secret};
+use super::{Credential, Holder, Secret, certificate::encode};
 use crate::files::directory::replace_within;
-use chinwag_node::config::{from_secret_toml, secret_file_name};
+use chinwag_node::{
+    config::{from_secret_toml, secret_file_name},
+    transport::{KeyRole, SenderKey},
+};
+use chinwag_proto::{KeyId, REVOKED_KEYS_MAX};
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeSet,
     fmt,
     fs::File,
     io::{self, ErrorKind, Read},
@@ -25,82 +27,69 @@ use std::{
 };
 
 /// Maximum number of named keys in a key ring, including the revoked ones.
-pub const NAMED_KEYS_MAX: usize = 4_096;
+pub const NAMED_KEYS_MAX: usize = REVOKED_KEYS_MAX;
 
-/// Maximum number of shared keys in a key ring.
+/// Maximum number of root keys in a key ring.
 pub const KEYS_MAX: usize = 16;
 
 /// Maximum number of bytes to read from the file of a key ring.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The entry for the key of one client in the key ring of the replicas, which derive the secret.
+/// The entry for an issued key in the operator's ring.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NamedKey {
-    /// The number of the key, which each new connection names.
-    pub id: u16,
-    /// The name of the client.
+    /// The random number by which the cluster knows the key.
+    pub id: KeyId,
+    /// The name of the holder.
     pub name: String,
-    /// The number of the shared client key from which the secret is derived.
-    pub from: u16,
-    /// Whether replicas refuse the key. The entry stays, because a new key with the same number and name
-    /// would have the same secret.
+    /// What the holder may do.
+    pub role: KeyRole,
+    /// Whether the operator has revoked the key. The entry stays, so that a restore keeps the revocation.
     pub revoked: bool,
 }
 
 impl fmt::Debug for NamedKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let revoked = if self.revoked { ", revoked" } else { "" };
-        write!(f, "key {} (client {}, from key {}{revoked})", self.id, self.name, self.from)
+        write!(f, "{} {}{}", self.role, self.name, if self.revoked { ", revoked" } else { "" })
     }
 }
 
-/// The processes that may use a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum KeyUse {
-    /// For connections between replicas.
-    Peer,
-    /// For connections between clients and replicas.
-    Client,
-}
-
-impl fmt::Display for KeyUse {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Peer => "peer",
-            Self::Client => "client",
-        })
-    }
-}
-
-/// One key.
+/// One root key, as far as the holder of a ring has it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
-    /// The number of the key, which each new connection names.
+    /// The number of the root key, which each new connection names.
     pub id: u16,
-    /// The processes that may use it.
-    pub used_by: KeyUse,
-    /// Whether new connections of its kind use this key.
+    /// Whether new connections use this key.
     pub primary: bool,
-    /// The name of the only client that has this key. `None` for a shared key.
-    pub name: Option<String>,
-    pub(super) secret: Secret,
-    /// `Some` in the ring of a client, whose `secret` can only open connections.
-    pub(super) replica_key: Option<PublicKey>,
+    /// Only the operator's ring has the secret of the root key.
+    pub(super) secret: Option<Secret>,
+    pub(crate) credential: Credential,
 }
 
-/// Omits the secret.
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let primary = if self.primary { ", primary" } else { "" };
-        let name = self.name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
-        write!(f, "key {} ({}{name}{primary})", self.id, self.used_by)
+impl Key {
+    fn of_operator(id: u16, primary: bool, secret: Secret) -> Self {
+        Self {
+            id,
+            primary,
+            secret: Some(secret),
+            credential: Credential::issue(&secret, SenderKey::OPERATOR, ""),
+        }
     }
 }
 
-/// The keys of a replica or client.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Omits the secrets.
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Holder { key, name, .. } = self.credential.holder();
+        let holder = format!("{} {name}", key.role);
+        let primary = if self.primary { ", primary" } else { "" };
+        write!(f, "key {} ({}{primary})", self.id, holder.trim_end())
+    }
+}
+
+/// The keys of an operator, a replica or a client. Exactly one is primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRing {
     pub(super) keys: Vec<Key>,
     pub(super) named: Vec<NamedKey>,
@@ -131,88 +120,96 @@ struct Written {
 #[serde(deny_unknown_fields)]
 struct WrittenKey {
     id: u16,
-    #[serde(rename = "use")]
-    used_by: KeyUse,
     #[serde(default)]
     primary: bool,
-    name: Option<String>,
-    secret: String,
-    replica_key: Option<String>,
+    secret: Option<String>,
+    credential: Option<String>,
 }
 
 impl KeyRing {
+    /// Creates the operator's ring for a new cluster. Errors: the system has no random numbers.
+    pub fn generate() -> Result<Self, String> {
+        let mut ring = Self { keys: Vec::new(), named: Vec::new() };
+        ring.add()?;
+        Ok(ring)
+    }
+
+    /// Returns the ring of a cluster without keys. Everybody knows it, so it protects nothing.
+    pub(crate) fn public() -> Self {
+        Self { keys: vec![Key::of_operator(1, true, Secret([0; 32]))], named: Vec::new() }
+    }
+
     /// The keys, ascending by number.
     pub fn keys(&self) -> &[Key] {
         &self.keys
     }
 
     /// Returns the key for new connections.
-    pub fn primary(&self, used_by: KeyUse) -> Option<&Key> {
-        self.keys.iter().find(|key| key.used_by == used_by && key.primary)
+    pub fn primary(&self) -> &Key {
+        self.keys.iter().find(|key| key.primary).expect("one key is primary")
     }
 
-    /// Adds a random key, and returns its number. The first key of each kind becomes primary.
-    pub fn add(&mut self, used_by: KeyUse) -> Result<u16, String> {
-        if self.is_for_clients() {
-            return Err(
-                "this is the ring of a client. Add the key to the ring of the replicas, and write this \
-                 file again with `chinwag keys for-clients`"
-                    .into(),
-            );
-        }
+    /// Returns the role and the number that the holder of this ring proves.
+    pub fn sender_key(&self) -> SenderKey {
+        self.primary().credential.holder().key
+    }
+
+    /// Adds a random root key to the operator's ring, and returns its number.
+    pub fn add(&mut self) -> Result<u16, String> {
+        self.check_operator()?;
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no randomness: {error}"))?;
-        let id = self.next_id()?;
-        let primary = self.primary(used_by).is_none();
-        let secret = Secret(secret);
-        self.keys.push(Key { id, used_by, primary, name: None, secret, replica_key: None });
+        let last = self.keys.last().map_or(0, |key| key.id);
+        let id = last.checked_add(1).ok_or("the numbers of keys are used up")?;
+        self.keys.push(Key::of_operator(id, self.keys.is_empty(), Secret(secret)));
         self.problem().map_or(Ok(id), Err)
     }
 
     /// Makes this the key for new connections.
     pub fn make_primary(&mut self, id: u16) -> Result<(), String> {
-        let used_by = self.get(id)?.used_by;
-        for key in self.keys.iter_mut().filter(|key| key.used_by == used_by) {
+        self.get(id)?;
+        for key in &mut self.keys {
             key.primary = key.id == id;
         }
         Ok(())
     }
 
-    /// Removes a key that is not primary, and the named keys that are derived from it.
+    /// Removes a key that is not primary.
     pub fn remove(&mut self, id: u16) -> Result<(), String> {
         if self.get(id)?.primary {
             return Err(format!("key {id} is primary; make another one primary first"));
         }
         self.keys.retain(|key| key.id != id);
-        self.named.retain(|key| key.from != id);
         Ok(())
     }
 
-    /// Returns the key ring for clients, with which they cannot act as a replica.
-    pub fn for_clients(&self) -> Self {
-        let keys = self.keys.iter().filter(|key| key.used_by == KeyUse::Client);
-        Self { keys: keys.map(Key::for_dialing).collect(), named: Vec::new() }
+    /// Returns the key ring that clients can share. Errors: this is not the operator's ring.
+    pub fn for_clients(&self) -> Result<Self, String> {
+        self.for_holder(SenderKey { id: 0, role: KeyRole::Client }, "")
     }
 
-    /// Returns whether a key lacks the secret that a replica needs.
-    pub(super) fn is_for_clients(&self) -> bool {
-        self.keys.iter().any(|key| key.replica_key.is_some())
+    pub(super) fn for_holder(&self, holder: SenderKey, name: &str) -> Result<Self, String> {
+        self.check_operator()?;
+        let issue = |key: &Key| {
+            Some(Key {
+                secret: None,
+                credential: Credential::issue(&key.secret?, holder, name),
+                ..*key
+            })
+        };
+        Ok(Self { keys: self.keys.iter().filter_map(issue).collect(), named: Vec::new() })
     }
 
-    fn ids(&self) -> BTreeSet<u16> {
-        self.keys.iter().map(|key| key.id).chain(self.named.iter().map(|key| key.id)).collect()
-    }
-
-    pub(super) fn next_id(&self) -> Result<u16, &'static str> {
-        self.ids().last().unwrap_or(&0).checked_add(1).ok_or("the numbers of keys are used up")
+    /// Fails with the reason unless this is the operator's ring.
+    pub fn check_operator(&self) -> Result<(), String> {
+        let Some(issued) = self.keys.iter().find(|key| key.secret.is_none()) else { return Ok(()) };
+        let role = issued.credential.holder().key.role;
+        Err(format!(
+            "this is the key of a {role}. Name the operator's ring, which `chinwag keygen` has made"
+        ))
     }
 
     fn get(&self, id: u16) -> Result<&Key, String> {
-        if let Some(NamedKey { name, .. }) = self.named.iter().find(|key| key.id == id) {
-            return Err(format!(
-                "key {id} belongs to the client {name:?}; `chinwag keys revoke` withdraws it"
-            ));
-        }
         let key = self.keys.iter().find(|key| key.id == id);
         key.ok_or_else(|| format!("there is no key {id}; there are {:?}", self.keys))
     }
@@ -242,45 +239,33 @@ impl KeyRing {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
+        if text.contains("\nuse = ") {
+            return Err(
+                "the ring is from an earlier version. Make a new one with `chinwag keygen`".into(),
+            );
+        }
         let written: Written = from_secret_toml(text)
             .map_err(|reason| format!("not valid in a key ring: {reason}"))?;
         let mut keys = written.keys.into_iter().map(read_key).collect::<Result<Vec<_>, _>>()?;
         keys.sort_by_key(|key| key.id);
         let ring = Self { keys, named: written.named };
-        let is_incomplete = |key: &&Key| key.replica_key.is_none();
-        if let Some(key) = ring.keys.iter().find(is_incomplete)
-            && ring.primary(KeyUse::Peer).is_none()
-        {
-            return Err(format!(
-                "key {} has no `replica_key`, so an earlier version has written this ring of a client. \
-                 Its holder could pose as a replica: rotate the key of the clients, and write their rings \
-                 again with `chinwag keys for-clients` or `chinwag keys issue`",
-                key.id
-            ));
-        }
         ring.problem().map_or(Ok(ring), Err)
     }
 
     pub(super) fn problem(&self) -> Option<String> {
         if self.named.len() > NAMED_KEYS_MAX {
             return Some(format!(
-                "a ring has at most {NAMED_KEYS_MAX} named keys; rotate the client key to drop revoked ones"
+                "a ring has at most {NAMED_KEYS_MAX} named keys, including the revoked ones"
             ));
         }
-        if self.ids().len() != self.keys.len() + self.named.len() {
+        if self.keys.windows(2).any(|two| two[0].id == two[1].id) {
             return Some("two keys have the same number".into());
         }
         if self.keys.is_empty() || self.keys.len() > KEYS_MAX {
             return Some(format!("a ring has 1 to {KEYS_MAX} keys, not {}", self.keys.len()));
         }
-        for used_by in [KeyUse::Peer, KeyUse::Client] {
-            let of_use = || self.keys.iter().filter(|key| key.used_by == used_by);
-            let primary = of_use().filter(|key| key.primary).count();
-            if of_use().next().is_some() && primary != 1 {
-                return Some(format!("{primary} {used_by} keys are primary; exactly one must be"));
-            }
-        }
-        None
+        let primary = self.keys.iter().filter(|key| key.primary).count();
+        (primary != 1).then(|| format!("{primary} keys are primary; exactly one must be"))
     }
 
     /// Writes the file completely or not at all. Only its owner can read a new file; an existing file keeps
@@ -297,28 +282,33 @@ impl KeyRing {
     }
 }
 
-fn read_key(written: WrittenKey) -> Result<Key, String> {
-    let WrittenKey { id, used_by, primary, name, secret, replica_key } = written;
-    let read = |field, text: &str| {
-        from_hex(text)
-            .ok_or_else(|| format!("the {field} of key {id} is not 64 hexadecimal digits"))
-    };
-    let secret = Secret(read("secret", &secret)?);
-    let replica_key = replica_key.map(|text| read("replica_key", &text)).transpose()?;
-    Ok(Key { id, used_by, primary, name, secret, replica_key })
+fn read_key(WrittenKey { id, primary, secret, credential }: WrittenKey) -> Result<Key, String> {
+    if let Some(text) = secret {
+        let secret = from_hex(&text).and_then(|bytes| bytes.try_into().ok());
+        let secret =
+            secret.ok_or(format!("the secret of key {id} is not 64 hexadecimal digits"))?;
+        return Ok(Key::of_operator(id, primary, Secret(secret)));
+    }
+    let credential = credential.and_then(|text| postcard::from_bytes(&from_hex(&text)?).ok());
+    let credential = credential
+        .filter(Credential::is_sound)
+        .ok_or(format!("the credential of key {id} is damaged. Issue the key again"))?;
+    Ok(Key { id, primary, secret: None, credential })
 }
 
 fn written_key(key: &Key) -> WrittenKey {
-    let Key { id, used_by, primary, name, secret, replica_key } = key.clone();
-    let hex = |bytes: [u8; 32]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let replica_key = replica_key.map(hex);
-    WrittenKey { id, used_by, primary, name, secret: hex(secret.0), replica_key }
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    WrittenKey {
+        id: key.id,
+        primary: key.primary,
+        secret: key.secret.map(|secret| hex(&secret.0)),
+        credential: key.secret.is_none().then(|| hex(&encode(&key.credential))),
+    }
 }
 
-fn from_hex(text: &str) -> Option<[u8; 32]> {
-    let digit = |c: char| u8::try_from(c.to_digit(16)?).ok();
-    let digits: [u8; 64] = text.chars().map(digit).collect::<Option<Vec<_>>>()?.try_into().ok()?;
-    Some(std::array::from_fn(|index| digits[2 * index] << 4 | digits[2 * index + 1]))
+fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let digit = |c: &u8| u8::try_from(char::from(*c).to_digit(16)?).ok();
+    text.as_bytes().chunks(2).map(|two| Some(digit(&two[0])? << 4 | digit(two.get(1)?)?)).collect()
 }
 
 /// The mode of a key ring that other users can read; none if it is private.

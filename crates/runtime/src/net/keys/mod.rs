@@ -1,15 +1,15 @@
 //! The keys of replicas and clients, and their files. `quic/tls.rs` authenticates connections with them.
 
-mod derived;
+mod certificate;
 mod key_file;
 mod key_ring;
 mod named;
 #[cfg(test)]
 mod tests;
 
-pub(super) use derived::{AcceptKey, DialKey, PublicKey, Secret, key_pair, public_key};
+pub(super) use certificate::{Credential, Holder, PublicKey, Secret};
 pub use key_file::KeyFile;
-pub use key_ring::{Key, KeyRing, KeyUse, NamedKey};
+pub use key_ring::{Key, KeyRing, NamedKey};
 pub(super) use named::{session, write_seed, write_session};
 
 /// The kind of process that reads a key ring.

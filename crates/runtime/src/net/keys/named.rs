@@ -1,77 +1,104 @@
-//! Keys of single clients, and the sessions that belong to such a key. `key_ring.rs` stores them.
+//! Keys of single holders, and the sessions that belong to such a key. `key_ring.rs` stores them.
 //!
 //! A key alone would not stop a client from using the session of another one, because notifications and
 //! answers show the identifiers of sessions. So a request with a named key contains a *seed* in the place of
 //! its session, and the replica computes the session as a hash of the name and the seed.
 
-use super::{Key, KeyRing, KeyUse, NamedKey, public_key};
-use chinwag_node::wire::HEADER_BYTES;
-use chinwag_proto::ClientId;
-use sha2::{Digest, Sha256};
+use super::{Holder, KeyRing, NamedKey};
+use chinwag_node::{
+    transport::{KeyRole, SenderKey},
+    wire::HEADER_BYTES,
+};
+use chinwag_proto::{ClientId, KeyId};
+use ring::digest::{SHA256, digest};
+use std::collections::BTreeSet;
 
-/// Maximum number of characters in the name of a client.
+/// Maximum number of characters in the name of a key.
 pub const KEY_NAME_LENGTH_MAX: usize = 64;
 
 /// The size of an encoded session whose highest bit is set.
 const SESSION_BYTES: usize = 10;
 
 impl KeyRing {
-    /// Returns the entries for the keys of single clients.
+    /// Returns the entries for the keys that this ring has issued.
     pub fn named_keys(&self) -> &[NamedKey] {
         &self.named
     }
 
-    /// Returns the key ring for the client with this name. Adds a named key to this ring, unless the client
-    /// has a valid one from the primary client key.
-    pub fn issue(&mut self, name: &str) -> Result<Self, String> {
+    /// Returns the key ring for the holder with this name. Adds a named key to this ring, unless the holder
+    /// has one that is not revoked.
+    pub fn issue(&mut self, name: &str, role: KeyRole) -> Result<Self, String> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
         if !(1..=KEY_NAME_LENGTH_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
             return Err(format!(
                 "{name:?} is not a name: use 1 to {KEY_NAME_LENGTH_MAX} letters, digits or any of -_.@"
             ));
         }
-        let shared = self.primary(KeyUse::Peer).and(self.primary(KeyUse::Client));
-        let from = shared.ok_or("only the key ring of the replicas can issue a key")?.id;
-        let is_current = |key: &&NamedKey| key.name == name && key.from == from && !key.revoked;
-        if !self.named.iter().any(|key| is_current(&key)) {
-            let id = self.next_id()?;
-            self.named.push(NamedKey { id, name: name.into(), from, revoked: false });
-        }
-        let key = self.named.iter().find(is_current).and_then(|key| self.derive(key));
-        self.problem().map_or(Ok(Self { keys: key.into_iter().collect(), named: Vec::new() }), Err)
+        let id = match self.named.iter().find(|key| key.name == name && !key.revoked) {
+            Some(key) if key.role == role => key.id,
+            Some(key) => {
+                return Err(format!(
+                    "{name:?} is a {0}. Add --role {0}, or choose another name",
+                    key.role
+                ));
+            }
+            None => {
+                let id = self.unused_id()?;
+                self.named.push(NamedKey { id, name: name.into(), role, revoked: false });
+                id
+            }
+        };
+        self.problem().map_or_else(|| self.for_holder(SenderKey { id, role }, name), Err)
     }
 
-    /// Revokes all keys of the client with this name.
-    pub fn revoke(&mut self, name: &str) -> Result<(), String> {
-        if !self.named.iter().any(|key| key.name == name) {
+    /// Notes that the keys with this name are revoked, and returns their numbers for the cluster.
+    pub fn revoke(&mut self, name: &str) -> Result<Vec<KeyId>, String> {
+        self.check_operator()?;
+        let mut ids = Vec::new();
+        for key in self.named.iter_mut().filter(|key| key.name == name) {
+            key.revoked = true;
+            ids.push(key.id);
+        }
+        if ids.is_empty() {
             return Err(format!(
                 "no key has the name {name:?}; `chinwag keys list` shows the names"
             ));
         }
-        for key in &mut self.named {
-            key.revoked |= key.name == name;
-        }
-        Ok(())
+        Ok(ids)
     }
 
-    /// Returns a named key with its secret, unless it is revoked.
-    fn derive(&self, named: &NamedKey) -> Option<Key> {
-        let key = self.accept_key(named.id)?;
-        Some(Key {
-            id: key.id,
-            used_by: KeyUse::Client,
-            primary: true,
-            name: key.name,
-            secret: key.dial_secret,
-            replica_key: Some(public_key(&key.secret)),
-        })
+    /// Notes the keys that a cluster has revoked. Returns whether the ring has changed.
+    pub fn note_revoked(&mut self, revoked: &BTreeSet<KeyId>) -> bool {
+        let before = self.named.clone();
+        for key in &mut self.named {
+            key.revoked |= revoked.contains(&key.id);
+        }
+        self.named != before
+    }
+
+    /// The number is random, because another copy of this ring can have issued further keys.
+    fn unused_id(&self) -> Result<KeyId, String> {
+        loop {
+            let id = getrandom::u32().map_err(|error| format!("no randomness: {error}"))?;
+            if id != 0 && self.named.iter().all(|key| key.id != id) {
+                return Ok(id);
+            }
+        }
+    }
+}
+
+impl Holder {
+    /// Returns the name to which the sessions of this holder belong. Members share theirs, so that a client
+    /// of the HTTP API can repeat an update at another one.
+    pub fn session_name(&self) -> Option<&str> {
+        (!self.name.is_empty() && self.key.role != KeyRole::Member).then_some(&self.name)
     }
 }
 
 /// Returns the session for a seed. It does not depend on the secret, so sessions survive a key rotation.
 pub(crate) fn session(name: &str, seed: u64) -> ClientId {
-    let digest = Sha256::new().chain_update(seed.to_le_bytes()).chain_update(name).finalize();
-    let hash = u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"));
+    let digest = digest(&SHA256, &[&seed.to_le_bytes(), name.as_bytes()].concat());
+    let hash = u64::from_le_bytes(*digest.as_ref().first_chunk().expect("a digest has 32 bytes"));
     ClientId(hash | 1 << 63)
 }
 

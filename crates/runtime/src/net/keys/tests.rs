@@ -1,46 +1,34 @@
-//! Tests of the rings that clients get, and of revocation.
+//! Tests of the rings that the operator issues. `quic/tests.rs` has the handshakes.
 
 use super::*;
+use chinwag_node::transport::KeyRole;
 
-fn ring() -> KeyRing {
-    let mut ring = KeyRing::default();
-    ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).unwrap();
-    ring
+#[test]
+fn only_the_operator_issues_keys() {
+    let mut member = KeyRing::generate().unwrap().issue("paris", KeyRole::Member).unwrap();
+
+    assert!(member.issue("ohio", KeyRole::Member).is_err());
+    assert!(member.for_clients().is_err() && member.add().is_err());
 }
 
 #[test]
-fn ring_of_a_client_accepts_no_connection() {
-    let mut ring = ring();
+fn name_keeps_its_key_until_it_is_revoked() {
+    let mut ring = KeyRing::generate().unwrap();
+    let issue = |ring: &mut KeyRing| ring.issue("alice", KeyRole::Client).unwrap();
+    let old = issue(&mut ring);
 
-    for of_client in [ring.for_clients(), ring.issue("alice").unwrap()] {
-        let dial = of_client.dial_key(KeyUse::Client).unwrap();
-        let accept = ring.accept_key(dial.id).unwrap();
+    ring.add().unwrap();
+    assert_eq!(issue(&mut ring).primary(), old.primary());
+    assert_eq!(ring.revoke("alice").unwrap(), [old.sender_key().id]);
 
-        assert!(
-            of_client.accept_key(dial.id).is_none() && of_client.dial_key(KeyUse::Peer).is_none()
-        );
-        assert!(dial.secret == accept.dial_secret && dial.secret != accept.secret);
-        assert_eq!(dial.replica_key, public_key(&accept.secret));
-    }
+    let new = issue(&mut ring);
+    assert_ne!(new.sender_key(), old.sender_key());
+    assert!(new.primary().credential.secret != old.primary().credential.secret);
 }
 
 #[test]
-fn revoked_key_stays_invalid_after_a_new_one() {
-    let mut ring = ring();
-    let old = ring.issue("alice").unwrap().dial_key(KeyUse::Client).unwrap();
+fn earlier_ring_is_refused() {
+    let text = format!("[[keys]]\nid = 1\nuse = 'peer'\nprimary = true\nsecret = '{:064}'", 0);
 
-    ring.revoke("alice").unwrap();
-    let new = ring.issue("alice").unwrap().dial_key(KeyUse::Client).unwrap();
-
-    assert!(ring.accept_key(old.id).is_none() && ring.accept_key(new.id).is_some());
-    assert!(old.secret != new.secret);
-}
-
-#[test]
-fn earlier_ring_of_a_client_is_refused() {
-    let text = format!("[[keys]]\nid = 2\nuse = 'client'\nprimary = true\nsecret = '{:064}'", 0);
-
-    let reason = KeyRing::parse(&text).unwrap_err();
-
-    assert!(reason.contains("earlier version") && reason.contains("keys for-clients"), "{reason}");
+    assert!(KeyRing::parse(&text).unwrap_err().contains("earlier version"));
 }

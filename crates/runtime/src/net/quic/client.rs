@@ -9,7 +9,7 @@ use super::{
     lock,
 };
 use crate::net::{
-    KeyFile, KeyUse, Process,
+    KeyFile, Process,
     keys::{session, write_seed},
     socket::UdpSocket,
 };
@@ -106,7 +106,7 @@ impl ClientTransport {
     /// With the shared key, this is `seed`. With a named key, it is a hash of the name and `seed`, and
     /// requests of all other sessions are refused from now on.
     pub fn begin_session(&mut self, seed: ClientId) -> ClientId {
-        let name = self.options.keys.as_ref().and_then(|keys| keys.name(KeyUse::Client));
+        let name = self.options.keys.as_ref().and_then(KeyFile::session_name);
         self.named = name.map(|name| (name, seed.0));
         self.named.as_ref().map_or(seed, |(name, seed)| session(name, *seed))
     }
@@ -142,7 +142,7 @@ impl Transport for ClientTransport {
         if let Some(in_process) = self.options.in_process.as_ref()
             && to.socket == IN_PROCESS
         {
-            let from = Address { socket: IN_PROCESS, channel: join_channel(0, self.number) };
+            let from = Address { channel: join_channel(0, self.number), ..IN_PROCESS.into() };
             let is_taken = in_process.replica.push(from, bytes);
             return if is_taken { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
         }
@@ -169,6 +169,10 @@ impl Transport for ClientTransport {
 
     fn link(&self, to: SocketAddr) -> Option<Link> {
         self.driver.with(|endpoint| endpoint.link(self.number, to))
+    }
+
+    fn is_refused(&self, by: SocketAddr) -> bool {
+        self.driver.with(|endpoint| endpoint.is_refused(by))
     }
 
     fn take_back(&mut self, from: &[SocketAddr]) -> bool {

@@ -5,11 +5,12 @@ use super::{
     TransportDrop,
     congestion::Factory,
     streams::{Arrival, STREAMS_MAX, Streams},
+    tls,
 };
-use crate::net::keys::AcceptKey;
+use crate::net::keys::{Holder, PublicKey};
 use bytes::Bytes;
 use chinwag_node::transport::{CongestionControl, Link, SILENCE_MAX};
-use quinn_proto::{Event, TransportConfig, VarInt};
+use quinn_proto::{ConnectionError, Event, TransportConfig, TransportErrorCode, VarInt};
 use std::{
     net::SocketAddr,
     sync::Arc,
@@ -72,8 +73,12 @@ pub(super) struct Connection {
     pub address: SocketAddr,
     /// Tells this connection from earlier ones with the same address. Never zero.
     pub number: u32,
-    /// The key as a replica accepts it. `None` at a client.
-    pub key: Option<AcceptKey>,
+    /// The root key that both ends use.
+    pub root: PublicKey,
+    /// The other end, after the handshake.
+    pub holder: Option<Holder>,
+    /// Whether the other end has refused the first packet.
+    pub is_refused: bool,
     pub began_at: Instant,
     pub established_at: Option<Instant>,
     pub used_at: Instant,
@@ -118,7 +123,7 @@ impl Connection {
         remote: Remote,
         address: SocketAddr,
         number: u32,
-        key: Option<AcceptKey>,
+        root: PublicKey,
     ) -> Self {
         let mut connection = Self {
             quic,
@@ -126,7 +131,9 @@ impl Connection {
             remote,
             address,
             number,
-            key,
+            root,
+            holder: None,
+            is_refused: false,
             began_at: now,
             established_at: None,
             used_at: now,
@@ -162,6 +169,7 @@ impl Connection {
             match event {
                 Event::Connected => {
                     self.established_at = Some(now);
+                    self.holder = tls::holder_of(&self.quic);
                     self.streams.open(&mut self.quic);
                     return Some(Change::Established);
                 }
@@ -171,6 +179,9 @@ impl Connection {
                         self.close(now);
                     }
                     self.on_arrivals(now, arrivals.len() - before);
+                }
+                Event::ConnectionLost { reason: ConnectionError::ConnectionClosed(close) } => {
+                    self.is_refused = close.error_code == TransportErrorCode::CONNECTION_REFUSED;
                 }
                 Event::ConnectionLost { .. }
                 | Event::HandshakeDataReady

@@ -12,15 +12,18 @@ use super::{
     tls,
 };
 use crate::net::{
-    KeyFile, KeyRing, KeyUse,
-    keys::{AcceptKey, DialKey, Secret, write_session},
+    KeyFile, KeyRing,
+    keys::{PublicKey, Secret, write_session},
     socket::{ReadBuffer, UdpSocket},
 };
 use chinwag_node::{
     transport::{Address, CongestionControl, Link, Shares, canonical, machine},
-    wire::{Direction, KIND_AT, LinkError, MESSAGE_BYTES_MAX, payload::direction},
+    wire::{
+        Direction, KIND_AT, LinkError, MESSAGE_BYTES_MAX,
+        payload::{direction, is_notice},
+    },
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::{KeyId, ReplicaId};
 use quinn_proto::{
     ClientConfig, ConnectionHandle, DatagramEvent, EcnCodepoint, EndpointConfig,
     HashedConnectionIdGenerator, Incoming, ServerConfig, Transmit,
@@ -80,6 +83,8 @@ pub(super) struct Endpoint {
     serving: Option<Serving>,
     congestion: CongestionControl,
     keys: Keys,
+    /// The keys that the cluster of a replica has revoked.
+    revoked: BTreeSet<KeyId>,
     connections: BTreeMap<ConnectionHandle, Entry>,
     /// The open connections that were accepted: those in their handshake, and the others of clients by their
     /// number.
@@ -109,7 +114,6 @@ pub(super) struct Keys {
     /// The source of the ring, and the version of it that was read. `None` for the public ring.
     file: Option<(KeyFile, u64)>,
     ring: KeyRing,
-    dial: DialKey,
 }
 
 /// The way to one replica.
@@ -120,6 +124,8 @@ struct Route {
     dialing: Option<ConnectionHandle>,
     /// Messages are lost until this time, because the last handshake has failed.
     paused_until: Option<Instant>,
+    /// Whether the replica has refused the key, and no further handshake has begun.
+    is_refused: bool,
     /// The messages that wait for a handshake, each with its session, and their total size.
     waiting: Vec<(u32, Vec<u8>)>,
     waiting_bytes: usize,
@@ -153,20 +159,18 @@ impl Problems {
 }
 
 impl Keys {
-    pub fn read(file: Option<KeyFile>, serving: Option<Serving>) -> Self {
+    pub fn read(file: Option<KeyFile>) -> Self {
         // The version is read first, so that a change in between is noticed later.
         let file = file.map(|file| (file.version(), file)).map(|(version, file)| (file, version));
         let ring = file.as_ref().map_or_else(KeyRing::public, |(file, _)| file.ring());
-        let used_by = if serving.is_some() { KeyUse::Peer } else { KeyUse::Client };
-        let dial = ring.dial_key(used_by).expect("a key file has the keys of its role");
-        Self { file, ring, dial }
+        Self { file, ring }
     }
 
     /// Returns the secret with which a replica resets its connections from before a restart. No other replica
     /// may have it, or that one could be made to reset a live connection.
     pub fn reset_secret(&self, id: ReplicaId) -> Secret {
         let own = if self.file.is_some() { id.0 } else { 0 };
-        self.dial.secret.derive(b"reset").derive(&own.to_le_bytes())
+        self.ring.primary().credential.secret.derive(b"reset").derive(&own.to_le_bytes())
     }
 }
 
@@ -177,7 +181,7 @@ impl Endpoint {
         congestion: CongestionControl,
         serving: Option<Serving>,
     ) -> Self {
-        let keys = Keys::read(keys, serving);
+        let keys = Keys::read(keys);
         let mut config = EndpointConfig::default();
         let mut server = None;
         if let Some(Serving { id, .. }) = serving {
@@ -191,8 +195,8 @@ impl Endpoint {
                 .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(seed)))
                 .min_reset_interval(RESET_INTERVAL);
             // These settings only read first packets. Each connection is accepted with those of its key.
-            let key = keys.ring.accept_key(keys.dial.id).expect("a replica accepts its own key");
-            server = Some(Arc::new(ServerConfig::with_crypto(tls::accepting(&key))));
+            let tls = tls::accepting(&keys.ring.primary().credential, false);
+            server = Some(Arc::new(ServerConfig::with_crypto(tls)));
         }
         Self {
             quic: quinn_proto::Endpoint::new(
@@ -205,6 +209,7 @@ impl Endpoint {
             serving,
             congestion,
             keys,
+            revoked: BTreeSet::new(),
             connections: BTreeMap::new(),
             handshakes: BTreeSet::new(),
             clients: BTreeMap::new(),
@@ -291,6 +296,9 @@ impl Endpoint {
     }
 
     fn send_on(&mut self, now: Instant, handle: ConnectionHandle, session: u32, bytes: &[u8]) {
+        if self.is_revoked(&self.connections[&handle].connection) && !is_notice(bytes) {
+            return self.problems.count(TransportDrop::NoConnection);
+        }
         self.changed.insert(handle);
         if let Err(reason) = self.connection(handle).send(now, session, bytes) {
             self.problems.count(reason);
@@ -426,10 +434,12 @@ impl Endpoint {
         }
     }
 
-    /// Passes a message to its receiver, if the key of its connection may send it.
+    /// Passes a message to its receiver, if it has the direction of its connection. The host checks the role.
     fn deliver(&self, handle: ConnectionHandle, arrival: Arrival) -> Result<(), TransportDrop> {
         let (session, mut bytes) = arrival?;
-        let Connection { remote, address, number, key, .. } = &self.connections[&handle].connection;
+        let Connection { remote, address, number, holder, .. } =
+            &self.connections[&handle].connection;
+        let holder = holder.as_ref().ok_or(TransportDrop::NotAllowed)?;
         let (allowed, receiver, channel) = match remote {
             Remote::Peer => (Direction::BetweenReplicas, 0, 0),
             Remote::Client => (Direction::ToReplica, 0, join_channel(*number, session)),
@@ -439,11 +449,14 @@ impl Endpoint {
         if bytes.get(KIND_AT).copied().and_then(direction).is_some_and(|found| found != allowed) {
             return Err(TransportDrop::NotAllowed);
         }
-        if let Some(name) = key.as_ref().and_then(|key| key.name.as_ref()) {
+        if *remote == Remote::Client
+            && let Some(name) = holder.session_name()
+        {
             write_session(&mut bytes, name).ok_or(TransportDrop::NotAllowed)?;
         }
         let receiver = self.sessions.get(&receiver).ok_or(TransportDrop::NoConnection)?;
-        let is_taken = receiver.inbox.push(Address { socket: *address, channel }, bytes);
+        let is_taken =
+            receiver.inbox.push(Address { socket: *address, channel, key: holder.key }, bytes);
         if is_taken { Ok(()) } else { Err(TransportDrop::QueueFull) }
     }
 
@@ -451,8 +464,10 @@ impl Endpoint {
 
     fn dial(&mut self, now: Instant, to: SocketAddr) {
         let remote = if self.serving.is_some() { Remote::Peer } else { Remote::Replica };
-        let identifier = tls::first_identifier(&self.keys.dial, self.keys.file.is_some());
-        let mut config = ClientConfig::new(tls::dialing(&self.keys.dial));
+        let key = self.keys.ring.primary();
+        let identifier =
+            tls::first_identifier(key, self.keys.file.is_some(), self.serving.is_some());
+        let mut config = ClientConfig::new(tls::dialing(&key.credential));
         config
             .transport_config(settings(remote, self.congestion))
             .initial_dst_cid_provider(Arc::new(move || identifier));
@@ -461,8 +476,8 @@ impl Endpoint {
             self.route(to).discard_waiting();
             return self.report(to, TransportDrop::NotSent);
         };
-        let key = self.serving.and_then(|_| self.keys.ring.accept_key(self.keys.dial.id));
-        self.add(now, handle, quic, remote, key);
+        self.add(now, handle, quic, remote, key.credential.root);
+        self.route(to).is_refused = false;
         self.route(to).dialing = Some(handle);
     }
 
@@ -474,25 +489,30 @@ impl Endpoint {
         response: &mut Vec<u8>,
     ) -> Option<Transmit> {
         let has_keys = self.keys.file.is_some();
-        let key = match tls::admit(incoming.orig_dst_cid(), &self.keys.ring, has_keys) {
-            Ok(key) => key,
-            Err(reason) => {
-                self.report(canonical(incoming.remote_address()), reason);
-                return Some(self.quic.refuse(incoming, response));
-            }
-        };
+        let (credential, is_replica) =
+            match tls::admit(incoming.orig_dst_cid(), &self.keys.ring, has_keys) {
+                Ok(hello) if !hello.is_replica && self.revoked.contains(&hello.key) => {
+                    self.problems.count(TransportDrop::UnknownKey);
+                    return Some(self.quic.refuse(incoming, response));
+                }
+                Ok(hello) => (hello.credential.clone(), hello.is_replica),
+                Err(reason) => {
+                    self.report(canonical(incoming.remote_address()), reason);
+                    return Some(self.quic.refuse(incoming, response));
+                }
+            };
         if self.handshakes.len() >= HANDSHAKES_WITHOUT_RETRY_MAX && incoming.may_retry() {
             return Some(self.quic.retry(incoming, response).expect("`may_retry` allows it"));
         }
         if self.handshakes.len() >= HANDSHAKES_MAX {
             self.evict(now, self.handshakes.iter().copied().collect());
         }
-        let remote = if key.used_by == KeyUse::Peer { Remote::Peer } else { Remote::Client };
-        let mut config = ServerConfig::with_crypto(tls::accepting(&key));
+        let remote = if is_replica { Remote::Peer } else { Remote::Client };
+        let mut config = ServerConfig::with_crypto(tls::accepting(&credential, is_replica));
         config.transport_config(settings(remote, self.congestion));
         match self.quic.accept(incoming, now, response, Some(Arc::new(config))) {
             Ok((handle, quic)) => {
-                self.add(now, handle, quic, remote, Some(key));
+                self.add(now, handle, quic, remote, credential.root);
                 self.handshakes.insert(handle);
                 self.advance(now, handle);
                 None
@@ -510,7 +530,7 @@ impl Endpoint {
         handle: ConnectionHandle,
         quic: quinn_proto::Connection,
         remote: Remote,
-        key: Option<AcceptKey>,
+        root: PublicKey,
     ) {
         let mut number = self.last_number.wrapping_add(1);
         while number == 0 || self.clients.contains_key(&number) {
@@ -524,13 +544,16 @@ impl Endpoint {
             of_client.map(|_| (Arc::clone(&self.client_memory), (machine(address.ip()), number)));
         let limits = Limits { message_bytes_max, has_gossip: remote == Remote::Peer };
         let streams = Streams::new(limits, share);
-        let connection = Connection::new(now, quic, streams, remote, address, number, key);
+        let connection = Connection::new(now, quic, streams, remote, address, number, root);
         self.connections.insert(handle, Entry { connection, wake_at: None });
         self.changed.insert(handle);
     }
 
     fn on_established(&mut self, now: Instant, handle: ConnectionHandle) {
         let was_accepted = self.handshakes.remove(&handle);
+        if self.must_end(&self.connections[&handle].connection) {
+            return self.connection(handle).close(now);
+        }
         let Connection { remote, address, number, .. } = *self.connection(handle);
         if remote == Remote::Client {
             if self.clients.len() >= CLIENT_CONNECTIONS_MAX {
@@ -568,7 +591,7 @@ impl Endpoint {
         if self.handshakes.remove(&handle) {
             self.problems.count(TransportDrop::HandshakeFailed);
         }
-        let Connection { address, number, quic, began_at, .. } =
+        let Connection { address, number, quic, began_at, is_refused, .. } =
             &self.connections[&handle].connection;
         self.clients.remove(number);
         let Some(route) = self.routes.get_mut(address) else { return };
@@ -576,6 +599,7 @@ impl Endpoint {
             route.round_trip = Some(quic.rtt());
         }
         if route.dialing.take_if(|dialing| *dialing == handle).is_some() {
+            route.is_refused = *is_refused;
             route.paused_until = Some(*began_at + REDIAL_INTERVAL);
             route.discard_waiting();
         }
@@ -600,26 +624,52 @@ impl Endpoint {
         self.advance(now, handle);
     }
 
-    /// Takes over a key ring that was read again. Connections with a removed or revoked key end, and new
+    /// Takes over a key ring that was read again. Connections with a removed root key end, and new
     /// messages go to connections with the primary key.
     fn follow_keys(&mut self, now: Instant) {
         let has_changed = |(file, version): &&(KeyFile, u64)| file.version() != *version;
         let Some((file, _)) = self.keys.file.as_ref().filter(has_changed) else { return };
-        let keys = Keys::read(Some(file.clone()), self.serving);
+        let keys = Keys::read(Some(file.clone()));
         let earlier = mem::replace(&mut self.keys, keys);
-        if earlier.dial != self.keys.dial {
+        if earlier.ring.primary() != self.keys.ring.primary() {
             for route in self.routes.values_mut() {
                 route.current = None;
                 route.dialing = None;
                 route.paused_until = None;
+                route.is_refused = false;
             }
         }
-        let is_revoked = |key: &AcceptKey| self.keys.ring.accept_key(key.id).as_ref() != Some(key);
-        let revoked = self.connections.iter();
-        let revoked = revoked.filter(|(_, entry)| entry.connection.key.iter().any(is_revoked));
-        for handle in revoked.map(|(handle, _)| *handle).collect::<Vec<_>>() {
+        self.end_without_key(now);
+    }
+
+    /// See [`Transport::set_revoked`](chinwag_node::transport::Transport::set_revoked).
+    pub fn set_revoked(&mut self, now: Instant, keys: &BTreeSet<KeyId>) {
+        self.revoked.clone_from(keys);
+        self.end_without_key(now);
+    }
+
+    pub fn is_refused(&self, by: SocketAddr) -> bool {
+        self.routes.get(&canonical(by)).is_some_and(|route| route.is_refused)
+    }
+
+    fn end_without_key(&mut self, now: Instant) {
+        let ending = self.connections.iter().filter(|(_, entry)| self.must_end(&entry.connection));
+        for handle in ending.map(|(handle, _)| *handle).collect::<Vec<_>>() {
             self.end(now, handle);
         }
+    }
+
+    /// Returns whether a replica no longer accepts the key of a connection. A revoked replica stays
+    /// connected, because it would keep serving without a notice.
+    fn must_end(&self, connection: &Connection) -> bool {
+        let has_root =
+            self.keys.ring.keys().iter().any(|key| key.credential.root == connection.root);
+        self.serving.is_some()
+            && (!has_root || self.is_revoked(connection) && connection.remote != Remote::Peer)
+    }
+
+    fn is_revoked(&self, connection: &Connection) -> bool {
+        connection.holder.iter().any(|holder| self.revoked.contains(&holder.key.id))
     }
 
     /// Counts a failure with this address, and keeps its reason if the address belongs to a replica.

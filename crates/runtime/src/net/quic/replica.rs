@@ -9,12 +9,12 @@ use super::{
 };
 use crate::net::{KeyFile, socket::UdpSocket};
 use chinwag_node::{
-    transport::{Address, CongestionControl, Link, Transport},
+    transport::{Address, CongestionControl, Link, SenderKey, Transport},
     wire::LinkError,
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::{KeyId, ReplicaId};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt, io,
     net::SocketAddr,
     sync::{
@@ -69,6 +69,11 @@ impl ReplicaTransport {
     /// Returns the address of the socket.
     pub fn address(&self) -> SocketAddr {
         self.driver.socket().address()
+    }
+
+    /// Returns the key that this end proves.
+    pub fn key(&self) -> SenderKey {
+        self.keys.as_ref().map_or(SenderKey::OPERATOR, |keys| keys.ring().sender_key())
     }
 
     /// Returns a handle with which sessions in this process reach the replica without the network.
@@ -154,6 +159,10 @@ impl Transport for ReplicaTransport {
 
     fn link_error(&mut self) -> Option<(SocketAddr, LinkError)> {
         self.driver.with(|endpoint| endpoint.problems.link_errors.pop_first())
+    }
+
+    fn set_revoked(&mut self, keys: &BTreeSet<KeyId>) {
+        self.driver.with(|endpoint| endpoint.set_revoked(Instant::now(), keys));
     }
 
     fn dropped(&self) -> u64 {

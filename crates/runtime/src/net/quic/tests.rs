@@ -5,13 +5,10 @@ use super::{
     streams::{Limits, SHORT_BYTES_MAX, Streams},
     *,
 };
-use crate::net::{
-    KeyFile, KeyRing, KeyUse, Role, STOP_POLL,
-    keys::{AcceptKey, DialKey},
-};
+use crate::net::{KeyFile, KeyRing, Role, STOP_POLL, keys::Credential};
 use chinwag_node::{
     protocol::{Message, ServiceTable},
-    transport::{Address, CongestionControl, SILENCE_MAX, Shares, Transport},
+    transport::{Address, CongestionControl, KeyRole, SILENCE_MAX, Shares, Transport},
     wire::{ClusterId, Codec, LinkError, Packet},
 };
 use chinwag_proto::{ClientId, Membership, ReplicaId, Sender};
@@ -35,9 +32,7 @@ struct Keys(KeyRing, TempDir);
 
 impl Keys {
     fn new() -> Self {
-        let mut ring = KeyRing::default();
-        ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).unwrap();
-        Self(ring, tempfile::tempdir().unwrap())
+        Self(KeyRing::generate().unwrap(), tempfile::tempdir().unwrap())
     }
 
     fn write(&self, ring: &KeyRing, name: &str) -> PathBuf {
@@ -51,11 +46,18 @@ impl Keys {
     }
 
     fn of_clients(&self) -> Option<KeyFile> {
-        Some(KeyFile::open(&self.write(&self.0.for_clients(), "clients"), Role::Client).unwrap())
+        Some(
+            KeyFile::open(&self.write(&self.0.for_clients().unwrap(), "clients"), Role::Client)
+                .unwrap(),
+        )
     }
 
     fn issue(&mut self, name: &str) -> Option<KeyFile> {
-        let ring = self.0.issue(name).unwrap();
+        self.issue_as(name, KeyRole::Client)
+    }
+
+    fn issue_as(&mut self, name: &str, role: KeyRole) -> Option<KeyFile> {
+        let ring = self.0.issue(name, role).unwrap();
         Some(KeyFile::open(&self.write(&ring, name), Role::Client).unwrap())
     }
 }
@@ -182,11 +184,13 @@ fn peer_is_answered_on_the_connection_that_it_opened() {
 
 #[test]
 fn stranger_is_refused_before_a_handshake() {
-    let mut other = Keys::new();
+    let other = Keys::new();
+    let mut rotated = Keys::new();
+    rotated.0.add().and_then(|id| rotated.0.make_primary(id)).unwrap();
     let strangers = [
         (None, TransportDrop::MissingKey),
         (other.of_clients(), TransportDrop::WrongKey),
-        (other.issue("mallory"), TransportDrop::UnknownKey),
+        (rotated.issue("mallory"), TransportDrop::UnknownKey),
     ];
     let mut replica = replica(Keys::new().of_replicas());
 
@@ -258,12 +262,12 @@ fn peers_name_the_difference_of_their_keys() {
 }
 
 /// Runs only the handshake of TLS, without the proof in the first packet. Returns whether it succeeds.
-fn shakes_hands(dial: &DialKey, accept: &AcceptKey) -> bool {
+fn shakes_hands(dial: &Credential, accept: &Credential, is_replica: bool) -> bool {
     use quinn_proto::{Side, transport_parameters::TransportParameters};
     let parameters = TransportParameters::read(Side::Server, &mut &[1, 1, 1][..]).unwrap();
     let mut ends = [
         tls::dialing(dial).start_session(1, "chinwag", &parameters).unwrap(),
-        tls::accepting(accept).start_session(1, &parameters),
+        tls::accepting(accept, is_replica).start_session(1, &parameters),
     ];
     for turn in 0..4 {
         // The messages of each key must arrive separately.
@@ -279,19 +283,17 @@ fn shakes_hands(dial: &DialKey, accept: &AcceptKey) -> bool {
 }
 
 #[test]
-fn handshake_needs_the_secret_of_each_end() {
-    let Keys(mut ring, _) = Keys::new();
-    let dial = ring.dial_key(KeyUse::Client).unwrap();
-    let accept = ring.accept_key(dial.id).unwrap();
-    let named = ring.issue("alice").unwrap().dial_key(KeyUse::Client).unwrap();
-    let client_as_replica = AcceptKey { secret: dial.secret, ..accept.clone() };
-    let peer = ring.dial_key(KeyUse::Peer).unwrap();
-    let client_as_peer = DialKey { secret: dial.secret, ..peer.clone() };
+fn handshake_needs_the_certificate_and_the_secret_of_each_end() {
+    let mut ring = KeyRing::generate().unwrap();
+    let [client, member] = [KeyRole::Client, KeyRole::Member]
+        .map(|role| ring.issue(&role.to_string(), role).unwrap().primary().credential.clone());
+    let stolen = Credential { secret: client.secret, ..member.clone() };
+    let forged = Credential { root: member.root, ..KeyRing::public().primary().credential.clone() };
 
-    assert!(shakes_hands(&dial, &accept));
-    assert!(!shakes_hands(&named, &accept));
-    assert!(!shakes_hands(&dial, &client_as_replica));
-    assert!(!shakes_hands(&client_as_peer, &ring.accept_key(peer.id).unwrap()));
+    assert!(shakes_hands(&client, &member, false) && shakes_hands(&member, &member, true));
+    for impostor in [&client, &stolen, &forged] {
+        assert!(!shakes_hands(impostor, &member, true) && !shakes_hands(&client, impostor, false));
+    }
 }
 
 #[test]
@@ -325,15 +327,12 @@ fn named_key_cannot_use_the_session_of_another_client() {
 fn revocation_closes_an_open_connection() {
     let mut keys = Keys::new();
     let mut alice = client(keys.issue("alice"));
-    let file = keys.of_replicas();
-    let mut replica = replica(file.clone());
+    let mut replica = replica(keys.of_replicas());
     let session = alice.begin_session(ClientId(1));
     send(&mut alice, replica.address(), request_of(session, 0));
     receive(&mut replica);
 
-    keys.0.revoke("alice").unwrap();
-    keys.write(&keys.0, "ring");
-    file.unwrap().reload().unwrap();
+    replica.set_revoked(&keys.0.revoke("alice").unwrap().into_iter().collect());
 
     wait_until(|| {
         send(&mut alice, replica.address(), request_of(session, 0));
@@ -341,6 +340,23 @@ fn revocation_closes_an_open_connection() {
         replica.drops().contains_key(&TransportDrop::UnknownKey)
     });
     assert_eq!(replica.client_connections(), 0);
+}
+
+#[test]
+fn removed_member_gets_only_the_notice() {
+    let mut keys = Keys::new();
+    let mut removed = replica(keys.issue_as("paris", KeyRole::Member));
+    let mut member = replica(keys.of_replicas());
+    let notice = Packet::Removed { to: Default::default(), members: 1, kept: 0, changes: 1 };
+    let notice = message(Sender::Replica(ReplicaId(0)), &notice, 0);
+    member.set_revoked(&[removed.key().id].into());
+
+    send(&mut removed, member.address(), pull());
+    let (from, _) = receive(&mut member);
+    send(&mut member, from, pull());
+    send(&mut member, from, notice.clone());
+
+    assert_eq!((from.key, receive(&mut removed).1), (removed.key(), notice));
 }
 
 /// An operator replaces a leaked ring by a new one from `keygen`, whose keys have the same numbers.
@@ -367,7 +383,7 @@ fn new_secret_under_the_same_number_closes_connections() {
 #[test]
 fn new_primary_key_takes_over_without_a_loss() {
     let mut keys = Keys::new();
-    let new = keys.0.add(KeyUse::Client).unwrap();
+    let new = keys.0.add().unwrap();
     let mut replica = replica(keys.of_replicas());
     let file = keys.of_clients();
     let mut client = client(file.clone());
@@ -476,9 +492,10 @@ fn ended_connection_frees_its_share_of_the_memory() {
 #[test]
 fn full_inbox_keeps_room_for_other_senders() {
     let inbox = inbox::Inbox::default();
-    let socket = ([10, 0, 0, 1], 9).into();
-    let is_taken =
-        |connection: u64| inbox.push(Address { socket, channel: connection << 32 }, Vec::new());
+    let socket: SocketAddr = ([10, 0, 0, 1], 9).into();
+    let is_taken = |connection: u64| {
+        inbox.push(Address { channel: connection << 32, ..socket.into() }, Vec::new())
+    };
 
     let taken = (0..20_000).filter(|_| is_taken(1)).count();
 
@@ -549,7 +566,7 @@ fn restarted_replica_resets_an_old_connection() {
 /// connection.
 #[test]
 fn each_replica_has_its_own_reset_secret() {
-    let keys = endpoint::Keys::read(Keys::new().of_replicas(), None);
+    let keys = endpoint::Keys::read(Keys::new().of_replicas());
 
     let [first, second] = [0, 1].map(|id| keys.reset_secret(ReplicaId(id)));
 

@@ -245,6 +245,13 @@ impl Members {
         for (name, member) in
             before.members().filter(|(name, _)| group.name_of(name.id) != Some(*name))
         {
+            match member.key {
+                Some(key) if group.settings.revoked.contains(&key) => {
+                    cluster.counts.add(Feature::EndedKey)
+                }
+                Some(_) => return Err(format!("a key ends with its member: {name}")),
+                None => {}
+            }
             if group.entries.get(name.id.index()).is_some_and(|now| now.state == MemberState::Free)
             {
                 cluster.counts.add(Feature::Leave);
@@ -350,6 +357,12 @@ impl Members {
         self.removals + self.disasters > 0
     }
 
+    /// Returns whether any group record has had the key of a machine.
+    pub fn was_key_of_member(&self, node: &Node) -> bool {
+        let mut groups = self.histories.values().flat_map(|history| history.groups.values());
+        node.key.is_some_and(|key| groups.any(|group| group.holder_of(key).is_some()))
+    }
+
     pub fn has_left(&self, node: &Node) -> bool {
         self.left.contains(&(node.id, node.directory))
     }
@@ -435,6 +448,10 @@ pub fn unfinished_change(cluster: &Replicas) -> Option<String> {
                 "all replicas enter the newest group",
             ),
             (replica.leave().is_none(), "every leave ends"),
+            (
+                node.key.is_none() || group.members().any(|(_, member)| member.key == node.key),
+                "the group has the key of each member",
+            ),
             (group.membership().lost == 0, "the entries of lost members are closed"),
         ]
     })

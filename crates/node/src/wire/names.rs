@@ -1,0 +1,39 @@
+//! Turns the entries in timestamps and messages into the names that operators see.
+
+use chinwag_proto::{Group, MEMBERS_MAX, MemberName, ReplicaId};
+
+/// The name of the present or last member of each entry. The default has the first members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Names {
+    generations: [u32; MEMBERS_MAX as usize],
+}
+
+impl Names {
+    /// Returns the names in a group record.
+    pub fn of(group: &Group) -> Self {
+        group
+            .places()
+            .map(|(id, member)| MemberName { id, generation: member.generation })
+            .collect()
+    }
+
+    /// Returns the name for an entry.
+    pub fn get(&self, id: ReplicaId) -> MemberName {
+        MemberName { id, generation: self.generations.get(id.index()).copied().unwrap_or(0) }
+    }
+
+    /// Returns a text such as `rm0, rm1.2`.
+    pub fn list(&self, ids: &[ReplicaId]) -> String {
+        ids.iter().map(|id| self.get(*id).to_string()).collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl FromIterator<MemberName> for Names {
+    fn from_iter<I: IntoIterator<Item = MemberName>>(all: I) -> Self {
+        let mut names = Self::default();
+        for name in all.into_iter().filter(|name| name.id.0 < MEMBERS_MAX) {
+            names.generations[name.id.index()] = name.generation;
+        }
+        names
+    }
+}

@@ -1,0 +1,103 @@
+//! Compares the configuration of a replica with those of its earlier starts, to tell a change that the
+//! operator wants from a line that is only out of date.
+
+use super::{ServerError, invalid};
+use crate::{net::lookup, settings};
+use chinwag_node::config::{Config, ReplicaConfig, advertise_problem};
+use chinwag_proto::{Group, Settings};
+use serde::{Deserialize, Serialize};
+use std::io;
+use tracing::warn;
+
+const FILE: &str = "starts.toml";
+
+/// The facts that a data directory remembers of its configurations.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct EarlierStarts {
+    /// The address in `replicas` at which the member has listened itself, and not behind a NAT.
+    direct_address: Option<String>,
+    /// The shared settings that the configuration has named. `None` before the first start.
+    accepted: Option<Settings>,
+}
+
+impl EarlierStarts {
+    pub fn read(replica: &ReplicaConfig) -> io::Result<Self> {
+        Ok(settings::read_stored(&replica.data_dir.join(FILE))?.unwrap_or_default())
+    }
+
+    /// Returns the group with which the directory of a member was created, which counts until the first group
+    /// record. The first start stores it, so that a later configuration changes it only by a vote.
+    pub fn first_group(&self, config: &Config, replica: &ReplicaConfig) -> io::Result<Group> {
+        let stored = settings::stored_config(&replica.data_dir)?;
+        let first = Config {
+            replicas: stored.as_ref().unwrap_or(config).replicas.clone(),
+            ..config.clone()
+        };
+        settings::store_config(&replica.data_dir, &first)?;
+        let settings = self.accepted.clone().unwrap_or_else(|| replica.shared_settings());
+        Ok(Group { settings, ..Group::founding(config.membership(), &first.replicas) })
+    }
+
+    /// Returns `listen` if the member has moved there from the address that `replicas` still has for it.
+    pub fn new_address(&mut self, config: &Config, replica: &ReplicaConfig) -> Option<String> {
+        let listed = config.replicas.get(usize::from(replica.id))?;
+        let listen = replica.listen.as_ref().unwrap_or(listed);
+        if listen == listed {
+            self.direct_address = Some(listed.clone());
+            return None;
+        }
+        let has_moved = self.direct_address.as_ref() == Some(listed)
+            && advertise_problem(listen).is_none()
+            && lookup(listen) != lookup(listed);
+        has_moved.then(|| listen.clone())
+    }
+
+    /// Stores this start. Errors: the configuration has a new value for a shared setting, which the replica
+    /// would not obey. An old one only gets a warning, because `chinwag set` must not stop a later restart.
+    pub fn accept(
+        mut self,
+        replica: &ReplicaConfig,
+        of_cluster: &Settings,
+    ) -> Result<(), ServerError> {
+        let accepted = self.accepted.get_or_insert_default();
+        for (setting, value) in replica.shared_settings().values {
+            let is_new = accepted.values.insert(setting, value) != Some(value);
+            let current = of_cluster.get(setting);
+            if value.get() == current {
+                continue;
+            }
+            let difference = format!(
+                "{setting}: the configuration has {value}, but the cluster has {current}. Remove the line"
+            );
+            if is_new {
+                return Err(invalid(format!(
+                    "{difference}. `chinwag set {setting} {value}` changes it for all members"
+                )));
+            }
+            warn!("{difference}");
+        }
+        Ok(settings::store(&replica.data_dir.join(FILE), &self)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn private_address_behind_a_nat_is_no_move() {
+        let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['192.0.2.1:1']";
+        let config = Config::parse("file".as_ref(), text).unwrap();
+        let mut earlier = EarlierStarts::default();
+
+        let has_moved = ["10.0.0.1:1", "192.0.2.1:1", "0.0.0.0:1", "10.0.0.1:1"].map(|listen| {
+            let replica = ReplicaConfig {
+                listen: Some(listen.into()),
+                ..ReplicaConfig::new(0, "data".into())
+            };
+            earlier.new_address(&config, &replica).is_some()
+        });
+
+        assert_eq!(has_moved, [false, false, false, true]);
+    }
+}

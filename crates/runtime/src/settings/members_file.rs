@@ -1,0 +1,97 @@
+//! The file in which commands and gateways remember the members, so that they still find the cluster when all
+//! addresses in its configuration have gone. It is only a hint, so every error is ignored.
+
+use crate::files::{create_private_directory, replace_file};
+use chinwag_node::{
+    config::{Config, address_problem},
+    wire::{ClusterId, ENTRIES_MAX},
+};
+use chinwag_proto::Group;
+use serde::{Deserialize, Serialize};
+use std::{env, fs, path::PathBuf};
+
+/// The remembered members for one configuration.
+#[derive(Clone, Debug)]
+pub struct MembersFile {
+    /// The file beside the configuration, and one in the user's cache in case that the first is read-only.
+    paths: Vec<PathBuf>,
+    content: Content,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Content {
+    /// The configuration to which the file belongs. After an edit, it can mean another cluster.
+    cluster: String,
+    replicas: Vec<String>,
+    /// The addresses of the members that `replicas` lacks.
+    members: Vec<String>,
+}
+
+impl MembersFile {
+    /// Reads the file that a configuration names, if any, and adds its members to `replicas`.
+    pub fn open(config: &mut Config) -> Option<Self> {
+        let beside = std::path::absolute(config.members_file.take()?).ok()?;
+        let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".cache"));
+        let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
+        let hash = ClusterId::of(&config.cluster, &beside.to_string_lossy());
+        let cached = cache.map(|cache| cache.join(format!("chinwag/{hash}.members")));
+        let paths: Vec<_> = [beside].into_iter().chain(cached).collect();
+
+        let mut stored = paths
+            .iter()
+            .rev()
+            .filter_map(|path| toml::from_str::<Content>(&fs::read_to_string(path).ok()?).ok());
+        let own = stored
+            .find(|found| found.cluster == config.cluster && found.replicas == config.replicas);
+        let mut members = own.map_or(Vec::new(), |own| own.members);
+        members.retain(|address| address_problem(address).is_none());
+        members.truncate(ENTRIES_MAX / 2);
+
+        let content =
+            Content { cluster: config.cluster.clone(), replicas: config.replicas.clone(), members };
+        config.replicas.truncate(ENTRIES_MAX - content.members.len());
+        config.replicas.extend_from_slice(&content.members);
+        Some(Self { paths, content })
+    }
+
+    /// Stores the members of a group, unless the file has them already.
+    pub fn remember(&mut self, group: &Group) {
+        let addresses = group.members().map(|(_, member)| member.address.clone());
+        let further = addresses.filter(|address| !self.content.replicas.contains(address));
+        let members: Vec<_> = further.take(ENTRIES_MAX / 2).collect();
+        if members == self.content.members {
+            return;
+        }
+        self.content.members = members;
+        let text = toml::to_string(&self.content).expect("it has only text");
+        if replace_file(&self.paths[0], text.as_bytes()).is_err()
+            && let Some(cached) = self.paths.get(1)
+            && cached.parent().is_some_and(|cache| create_private_directory(cache).is_ok())
+        {
+            let _ = replace_file(cached, text.as_bytes());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_count_only_until_the_configuration_is_edited() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("members");
+        let config_with = |address: &str| {
+            let text = format!("cluster = 'c'\nservice = 'kv'\nreplicas = ['{address}']");
+            Config { members_file: Some(path.clone()), ..Config::parse(&path, &text).unwrap() }
+        };
+        let [mut first, mut same, mut edited] = ["a:1", "a:1", "c:1"].map(config_with);
+        let group = Group::founding(first.membership(), &["b:1".into()]);
+
+        MembersFile::open(&mut first).unwrap().remember(&group);
+        MembersFile::open(&mut same);
+        MembersFile::open(&mut edited);
+
+        assert_eq!([same.replicas.join(" "), edited.replicas.join(" ")], ["a:1 b:1", "c:1"]);
+    }
+}
