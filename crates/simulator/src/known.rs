@@ -9,7 +9,7 @@ use crate::{End, Feature, Plan, RunResult, outcome::Counts};
 pub struct KnownFault {
     /// The fault in a few words.
     pub name: &'static str,
-    /// A seed of `simulate --end-to-end` that shows it.
+    /// A seed of `simulate --end-to-end` that shows it, without the faults `new-key` and `set` of its plan.
     pub seed: u64,
     /// The beginnings of the violations that it causes.
     symptoms: &'static [&'static str],

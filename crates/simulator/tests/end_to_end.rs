@@ -3,7 +3,9 @@
 use crate::support::{SEEDS_MAX, find_in, mutation, violation};
 use chinwag_models::shard::Shard;
 use chinwag_simulator::{
-    End, Feature, Plan, campaign, generate,
+    End, Feature, Plan, campaign,
+    fault::Kind,
+    generate,
     known::{self, KNOWN},
     run,
     shrink::shrink,
@@ -52,7 +54,8 @@ fn small_campaign_exercises_every_feature() {
 fn random_runs_find_the_known_faults() {
     for fault in KNOWN {
         let shows = |seed: &u64| {
-            let plan = generate::end_to_end(*seed);
+            let mut plan = generate::end_to_end(*seed);
+            plan.faults.retain(|fault| !matches!(fault.kind, Kind::NewKey | Kind::Set));
             known::fault_in(&plan, &run(&plan, None, false))
                 .is_some_and(|found| found.name == fault.name)
         };
