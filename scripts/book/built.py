@@ -89,7 +89,7 @@ def replaced(directory, path, old, new):
 DAMAGES = [
     (lambda d: os.remove(os.path.join(d, "glossary.html")), "the chapter is not there"),
     (lambda d: os.remove(os.path.join(d, "pictures/live.png")), "no such file"),
-    (lambda d: replaced(d, "backup.html", 'href="members.html#lost-member', 'href="members.html#absent'), "no such heading"),
+    (lambda d: replaced(d, "backup.html", 'href="lost.html#timelines', 'href="lost.html#absent'), "no such heading"),
     (lambda d: replaced(d, "faults.html", "</main>", '<img src="https://example.org/a.png"></main>'), "from elsewhere"),
 ]
 

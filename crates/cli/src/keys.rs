@@ -135,7 +135,7 @@ pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
     for name in members {
         let own = ring.issue(name, KeyRole::Member).map_err(CliError::usage)?;
         let file = path.with_added_extension(name);
-        protect_operator_ring(&file)?;
+        check_replaceable(&file)?;
         own.write(&file).map_err(CliError::usage)?;
     }
     ring.write(path).map_err(CliError::usage)?;
@@ -172,12 +172,12 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
             return Ok(());
         }
         KeysCommand::ForClients { file, .. } => {
-            protect_operator_ring(file)?;
+            check_replaceable(file)?;
             let clients = ring.for_clients().map_err(problem)?;
             return save_ring(&clients, file, args.json, None);
         }
         KeysCommand::Issue { name, file, role, .. } => {
-            protect_operator_ring(file)?;
+            check_replaceable(file)?;
             let role = match role {
                 Role::Client => KeyRole::Client,
                 Role::Reader => KeyRole::Reader,
@@ -219,13 +219,16 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
     save_ring(&ring, path, args.json, added)
 }
 
-/// Fails if an issued key would overwrite an operator's ring.
-fn protect_operator_ring(file: &Path) -> Result<(), CliError> {
-    if KeyRing::read(file).is_ok_and(|old| old.check_operator().is_ok()) {
-        let reason = format!("{}: is an operator's ring; name another file", file.display());
-        return Err(CliError::usage(reason));
-    }
-    Ok(())
+/// Fails if an issued key would overwrite anything but another issued key.
+fn check_replaceable(file: &Path) -> Result<(), CliError> {
+    let problem = match KeyRing::read(file) {
+        Ok(old) if old.check_operator().is_ok() => "is an operator's ring; name another file",
+        Err(_) if file.metadata().is_ok_and(|old| old.len() > 0) => {
+            "exists, and is no readable key; delete it, or name another file"
+        }
+        _ => return Ok(()),
+    };
+    Err(CliError::usage(format!("{}: {problem}", file.display())))
 }
 
 /// Writes the key ring, and prints the new key.

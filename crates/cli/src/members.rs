@@ -16,7 +16,7 @@ use std::time::Duration;
 pub const ABOUT: &str =
     "A member that answers stops taking updates, hands over its records, and exits. Nothing is lost.
 The others remove a member that does not answer. Updates that only this member had are lost,
-so the command fetches those that readers have, and asks first. The key of the member ends.
+so the command fetches those that readers have, and asks first. The member's own key ends.
 The command needs the operator's key ring. It can be interrupted and repeated.";
 
 /// Options of `chinwag remove`.

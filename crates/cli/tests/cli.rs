@@ -318,6 +318,8 @@ fn keys_are_printed_as_json_without_secrets() {
     let given = objects(&one, &["keys", "for-clients", &ring, &clients, "--json"]);
     assert_eq!(given, [key(2, true)]);
     assert_eq!(one.says(&["keys", "for-clients", &ring, &ring]).0, 2, "the ring would be lost");
+    fs::write(&clients, "no key").unwrap();
+    assert_eq!(one.says(&["keys", "for-clients", &ring, &clients]).0, 2, "the file would be lost");
 }
 
 /// Runs `chinwag cluster` in this directory, calls `meanwhile`, and stops the cluster.

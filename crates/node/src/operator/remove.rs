@@ -62,7 +62,7 @@ impl Remove {
                      lost. Otherwise, updates that only {name} has are lost for good, even if it has \
                      acknowledged them, and sessions that have seen them get an error. Ordered updates are \
                      safe, and so are those that several replicas have acknowledged (`ack_replicas`)."
-));
+                ));
                 let rank = |other: &MemberName| {
                     survey
                         .answer_of(*other)
@@ -219,13 +219,20 @@ impl Removal {
     fn refusal(&self, objection: ChangeRefusal, survey: &Survey) -> CommandError {
         let name = self.name;
         let members = survey.listed();
+        let is_another_silent = survey
+            .members()
+            .into_iter()
+            .any(|other| other != name && survey.answer_of(other).is_none());
         let remedy = match objection {
             ChangeRefusal::TooFew(_) => ". Add a member, or lower the number with `chinwag set`",
             ChangeRefusal::NotLost => {
                 ". Run the command where it reaches this member, or correct its --advertise"
             }
-            ChangeRefusal::NoMajority if survey.answering() != survey.members() => {
+            ChangeRefusal::NoMajority if is_another_silent => {
                 ". Start or remove the silent ones first"
+            }
+            ChangeRefusal::NoMajority if self.is_lost => {
+                ". Connect the others to each other, and repeat the command"
             }
             ChangeRefusal::NoMajority => {
                 ". If this member stays cut off, stop it and repeat the command"

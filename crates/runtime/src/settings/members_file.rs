@@ -10,6 +10,9 @@ use chinwag_proto::Group;
 use serde::{Deserialize, Serialize};
 use std::{env, fs, path::PathBuf};
 
+/// The most remembered addresses. The other half of a client's list stays for the configured ones.
+const REMEMBERED_MAX: usize = ENTRIES_MAX / 2;
+
 /// The remembered members for one configuration.
 #[derive(Clone, Debug)]
 pub struct MembersFile {
@@ -45,7 +48,7 @@ impl MembersFile {
             .find(|found| found.cluster == config.cluster && found.replicas == config.replicas);
         let mut members = own.map_or(Vec::new(), |own| own.members);
         members.retain(|address| address_problem(address).is_none());
-        members.truncate(ENTRIES_MAX / 2);
+        members.truncate(REMEMBERED_MAX);
 
         let content =
             Content { cluster: config.cluster.clone(), replicas: config.replicas.clone(), members };
@@ -58,16 +61,18 @@ impl MembersFile {
     pub fn remember(&mut self, group: &Group) {
         let addresses = group.members().map(|(_, member)| member.address.clone());
         let further = addresses.filter(|address| !self.content.replicas.contains(address));
-        let members: Vec<_> = further.take(ENTRIES_MAX / 2).collect();
+        let members: Vec<_> = further.take(REMEMBERED_MAX).collect();
         if members == self.content.members {
             return;
         }
         self.content.members = members;
         let text = toml::to_string(&self.content).expect("it has only text");
-        if replace_file(&self.paths[0], text.as_bytes()).is_err()
-            && let Some(cached) = self.paths.get(1)
-            && cached.parent().is_some_and(|cache| create_private_directory(cache).is_ok())
-        {
+        let is_stored = replace_file(&self.paths[0], text.as_bytes()).is_ok();
+        let Some(cached) = self.paths.get(1) else { return };
+        if is_stored {
+            // The cached file is read first, so an old one would hide the new members.
+            let _ = fs::remove_file(cached);
+        } else if cached.parent().is_some_and(|cache| create_private_directory(cache).is_ok()) {
             let _ = replace_file(cached, text.as_bytes());
         }
     }

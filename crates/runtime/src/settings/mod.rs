@@ -183,7 +183,7 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
         }
     }
     let reason =
-        "it does not answer. Check that the replica runs, and that it has the same key ring";
+        "it does not answer. Check that the replica runs, and that both keys are from one ring";
     Err(io::Error::new(ErrorKind::TimedOut, reason))
 }
 
