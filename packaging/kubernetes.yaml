@@ -2,7 +2,7 @@
 #   chinwag keygen ring && kubectl create secret generic chinwag-ring --from-file=ring
 # Apply this file, and then create the cluster, once:
 #   kubectl exec chinwag-0 -- /usr/libexec/chinwag/start.sh init && kubectl delete pod chinwag-0
-# The other pods join by themselves, and so does a pod whose volume was deleted. For that, all pods have the operator's ring.
+# The other pods join by themselves. All have the operator's ring. After the loss of a volume, see docs/lost.md.
 # Before you scale down, let the last pod leave: chinwag remove chinwag-4.chinwag:4001
 # The network policy admits only the replicas themselves, and pods of this namespace with
 # the label chinwag/client.

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Starts the replica of this container. It writes nothing, so a container can restart on a full volume.
-# A replica with an empty volume joins the cluster, in the place of its predecessor at this address. It never creates one:
-#   start.sh init             does that, once and in one container
+# A replica with an empty volume joins the cluster, as soon as no member has its address. It never creates one:
+#   start.sh init             does that, once and in the first container
 #   start.sh restore BACKUP   does so from a backup
 #   CHINWAG_CLUSTER  the configuration of the cluster (default /etc/chinwag/cluster.toml)
 #   CHINWAG_RING     the key ring (default /etc/chinwag-ring/ring). Other users must not be able to read it
@@ -22,6 +22,6 @@ case $id in
 esac
 
 [ $# -gt 0 ] || set -- serve --advertise "${CHINWAG_ADDRESS:?give the address of this replica}" \
-  --join "${CHINWAG_JOIN:-$CHINWAG_ADDRESS}" --replacing "$CHINWAG_ADDRESS" \
+  --join "${CHINWAG_JOIN:-$CHINWAG_ADDRESS}" \
   --listen "${CHINWAG_LISTEN:-[::]:4001}" --http "${CHINWAG_HTTP:-[::]:9464}"
 exec chinwag "$@" --config "$cluster" --keys "${CHINWAG_RING:-/etc/chinwag-ring/ring}" --id "$id" --data-dir "$data"

@@ -7,7 +7,8 @@
 //! A *renewal* is a group record that keeps the members. It brings a newer cut, up to which replicas may trim
 //! their logs, and moves the members to the newest period. `components/executed.rs` explains periods.
 //!
-//! A cluster has no group record until its first change or renewal. Its epoch is 0 until then.
+//! A cluster is created with the group record of epoch 0. A replica without any record, as in most models,
+//! derives that one from the constants of its [`ReplicaManager`](crate::ReplicaManager).
 
 use super::{
     EARLIER_TIMELINES_MAX, KeyId, MEMBERS_MAX, Membership, REVOKED_KEYS_MAX, ReplicaId, Rules,
@@ -28,7 +29,7 @@ pub type Period = u32;
 /// The members of a cluster in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Group {
-    /// The number of group records so far, including this one.
+    /// The number of earlier group records.
     pub epoch: u64,
     /// The number of commands so far. Renewals and records that only close entries do not count.
     pub changes: u64,
@@ -56,7 +57,7 @@ pub struct Member {
     pub state: MemberState,
     /// The address at which the replica is reached: `host:port`.
     pub address: String,
-    /// The random number of its data directory. Zero for a founding member.
+    /// The random number of its data directory. Zero if it has none.
     pub directory: u32,
     /// The key that ends with the removal of the member. `None` if it has none of its own.
     pub key: Option<KeyId>,
@@ -587,7 +588,7 @@ impl GroupAction {
 }
 
 impl GroupReport {
-    /// Returns whether the sender has no group record.
+    /// Returns whether the sender is in epoch 0, and knows of no leave.
     pub fn is_founding(&self) -> bool {
         *self == Self::default()
     }

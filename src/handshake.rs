@@ -2,11 +2,11 @@
 //! repeats the questions, and computes the digests of the records.
 //!
 //! A peer's timestamp table contains only updates that this replica has confirmed. If the replica has
-//! fewer, its directory was deleted or replaced by an old copy. It would then use numbers twice, and wait
+//! fewer, its directory was replaced by an old copy. It would then use numbers twice, and wait
 //! forever for records that its peers have discarded.
 //!
 //! So a replica asks each peer after a start which updates and votes the peer expects here. Until then it
-//! refuses updates: for a short time if it has data, and until all peers have answered if it has none.
+//! refuses updates, but only for a short time, because it must stay available without its peers.
 //! The wait only saves updates that would be lost, because digests reveal an old copy at any later time too.
 
 use super::{
@@ -19,8 +19,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Handshake {
     unanswered: Vec<ReplicaId>,
-    /// Whether the replica had no updates at its start.
-    was_empty: bool,
 }
 
 /// The highest promises of a replica in the vote on ordered updates.
@@ -69,18 +67,13 @@ pub struct PeerEvidence<'a> {
 
 impl Handshake {
     /// Starts to wait for the answers of these peers.
-    pub fn new(peers: Vec<ReplicaId>, was_empty: bool) -> Self {
-        Self { unanswered: peers, was_empty }
+    pub fn new(peers: Vec<ReplicaId>) -> Self {
+        Self { unanswered: peers }
     }
 
     /// Returns the peers that have not answered.
     pub fn unanswered(&self) -> &[ReplicaId] {
         &self.unanswered
-    }
-
-    /// Returns whether the replica had no updates at its start.
-    pub fn was_empty(&self) -> bool {
-        self.was_empty
     }
 
     /// Handles an answer that shows no loss of state, or the removal of a peer.
@@ -90,7 +83,7 @@ impl Handshake {
 
     /// Returns whether the replica need not wait for further answers before it accepts updates.
     pub fn has_waited_enough(&self, rules: &Rules, is_grace_over: bool) -> bool {
-        self.unanswered.is_empty() || is_grace_over && rules.may_start_alone(self.was_empty)
+        self.unanswered.is_empty() || rules.may_start_alone(is_grace_over)
     }
 
     /// Returns whether a handler may get this message.
@@ -100,13 +93,9 @@ impl Handshake {
         sender: Sender,
         message: &Message<S>,
     ) -> bool {
-        // An empty directory may have replaced the real one. With records of a peer, it would look valid
-        // after the next start.
-        let must_stay_empty = self.was_empty && !self.unanswered.is_empty();
-        match (sender, message) {
-            (Sender::Replica(_), _) if must_stay_empty => false,
-            (_, Message::Update(_)) => accepts_updates,
-            (_, Message::Sequencing(_)) => accepts_updates && self.may_vote(sender),
+        match message {
+            Message::Update(_) => accepts_updates,
+            Message::Sequencing(_) => accepts_updates && self.may_vote(sender),
             _ => true,
         }
     }

@@ -172,8 +172,8 @@ rules! {
 
     // ---- the start ----
 
-    /// A replica with data serves after the grace period even if peers are silent. An empty one does not.
-    fn may_start_alone(was_empty: bool) -> bool { !was_empty }
+    /// A replica serves after the grace period even if peers are silent.
+    fn may_start_alone(is_grace_over: bool) -> bool { is_grace_over }
 
     /// A replica has lost state if it lacks any record that a peer expects here, also one of another origin.
     fn first_lost(expected: &Timestamp, replica_ts: &Timestamp) -> Option<RecordKey> {

@@ -50,7 +50,8 @@ id = 0
 data_dir = "$1"
 durability.level = "$2"
 TOML
-  "$chinwag" serve --init --config "$work/$1.toml" 2>"$work/$1.log" &
+  "$chinwag" init --config "$work/$1.toml" >/dev/null
+  "$chinwag" serve --config "$work/$1.toml" 2>"$work/$1.log" &
   started+=($!)
 }
 

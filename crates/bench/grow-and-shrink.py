@@ -106,7 +106,8 @@ class Load:
 def measure(cluster, options):
     first, *others = cluster.addresses
     port = free_port()
-    cluster.start("ready", "serve", "--init", "--config", "cluster.toml", "--id", "0", "--data-dir", "0")
+    cluster.run("init", "--data-dir", "0")
+    cluster.start("ready", "serve", "--config", "cluster.toml", "--id", "0", "--data-dir", "0")
     cluster.start(str(port), "gateway", "--config", "cluster.toml", "--listen", f"127.0.0.1:{port}")
     load = Load(port)
     time.sleep(1)

@@ -61,12 +61,14 @@ def write_configurations(work):
     for i in range(3):
         settings = os.environ.get("SOAK_SETTINGS", "")
         open(f"{work}/rm{i}.toml", "w").write(f'{common}[replica]\nid = {i}\ndata_dir = "rm{i}"\n{settings}\n')
+        open(f"{PICTURE}/rm{i}.log", "w").close()
+    files = [f"{work}/rm{i}.toml" for i in range(3)]
+    subprocess.run([CHINWAG, "init", "--config", *files], check=True, stdout=subprocess.DEVNULL)
 
 
 def start(work, i):
-    new = [] if os.path.exists(f"{work}/rm{i}") else ["--init"]
-    return subprocess.Popen([CHINWAG, "serve", *new, "--config", f"{work}/rm{i}.toml"],
-                            stderr=open(f"{PICTURE}/rm{i}.log", "w" if new else "a"))
+    return subprocess.Popen([CHINWAG, "serve", "--config", f"{work}/rm{i}.toml"],
+                            stderr=open(f"{PICTURE}/rm{i}.log", "a"))
 
 
 def wait_until_ready(work):

@@ -43,7 +43,7 @@ impl fmt::Debug for ClusterSecret {
 /// lineages compare as equal, because they are no part of the protocol's state.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterHistory {
-    /// `None` until the replicas of a new cluster have met.
+    /// `None` in a reader before its first copy.
     pub secret: Option<ClusterSecret>,
     /// The digest of all received records of each origin, with ordered updates first. Zero if it is missing.
     pub digests: Vec<u64>,

@@ -32,7 +32,7 @@ impl MembershipState {
 }
 
 impl<S: Service> Replica<S> {
-    /// Returns the newest group record, or `None` before the first change or renewal.
+    /// Returns the newest group record. In epoch 0, a replica need not have one.
     pub fn group(&self) -> Option<&Arc<Group>> {
         self.membership_state.group.as_ref()
     }

@@ -9,7 +9,7 @@ import signal
 import subprocess
 import time
 
-from .servers import Chinwag, Failure, start_all
+from .servers import Chinwag, Failure, create, start_all
 
 CHURN = {"keys": 4096, "bytes": 64 << 10, "clients": 32}
 CHECKPOINT_WAIT_S = 2
@@ -31,7 +31,7 @@ def kills(bench, _, options):
         if disk:
             replica.data = disk.mount_point / "data"
             replica.words += ["--data-dir", replica.data]
-        start_all([replica], "--init")
+        start_all(create([replica], "--data-dir", replica.data))
         # The digests that each key may have: the acknowledged one, and that of an update without a reply.
         allowed = {}
         figures = {"done": 0, "in_checkpoint": 0, "acknowledged": 0}

@@ -9,7 +9,7 @@ import subprocess
 import time
 import tomllib
 
-from .servers import MIB, Chinwag, free_port, peak_memory, start_all
+from .servers import MIB, Chinwag, free_port, peak_memory, create, start_all
 
 LARGE_BYTES = 64 << 10
 LARGE = {"bytes": LARGE_BYTES, "clients": 16}
@@ -78,7 +78,7 @@ def limit(bench, _, options):
 def backlog(bench, _, options):
     """one of three replicas misses updates of 1,024 keys, and returns"""
     size = options.backlog
-    replicas = first, second, absent = start_all(Chinwag.configure(bench, 3), "--init")
+    replicas = first, second, absent = start_all(create(Chinwag.configure(bench, 3)))
     absent.kill()
     with peak_memory(second.process) as peer, first.observed() as figures:
         first.load("fill", count=size, keys=1024, **Chinwag.FILL)

@@ -195,7 +195,7 @@ class Chinwag(Server):
 
     @classmethod
     def started(cls, bench, **options):
-        return start_all(cls.configure(bench, 1, **options), "--init")[0]
+        return start_all(create(cls.configure(bench, 1, **options)))[0]
 
     def is_ready(self):
         return fetch(self.health, "/readyz")
@@ -269,9 +269,16 @@ def kill(process):
     process.wait()
 
 
-def start_all(servers, *more):
+def create(replicas, *more):
+    """Makes the data directories of a new cluster."""
+    files = [replica.address for replica in replicas]
+    subprocess.run([replicas[0].words[0], "init", *more, "--config", *files], check=True, stdout=subprocess.DEVNULL)
+    return replicas
+
+
+def start_all(servers):
     for server in servers:
-        server.start(*more)
+        server.start()
     for server in servers:
         server.wait_until_ready()
     return servers

@@ -63,12 +63,15 @@ class Chinwag:
         directory = pathlib.Path(net.dir)
         (directory / "cluster.toml").write_text(common)
         subprocess.run([self.program, "keygen", directory / "ring"], check=True, capture_output=True)
-        for i, site in enumerate(places):
-            (directory / f"rm{i}.toml").write_text(
+        files = [directory / f"rm{i}.toml" for i in range(len(places))]
+        for i, file in enumerate(files):
+            file.write_text(
                 f'{common}[replica]\nid = {i}\ndata_dir = "rm{i}"\n'
                 f'api = "{API_PORT + i}"\nhttp_listen = "{METRICS_PORT + i}"\n')
+        net.start(places[0], self.program, "init", "--config", *files, stdout=subprocess.DEVNULL).wait()
+        for i, site in enumerate(places):
             with open(directory / f"rm{i}.log", "w") as log:
-                net.start(site, self.program, "serve", "--init", "--config", f"rm{i}.toml", stderr=log)
+                net.start(site, self.program, "serve", "--config", f"rm{i}.toml", stderr=log)
         for i in range(len(places)):
             assert until(60, lambda: self._is_ready(i)), (directory / f"rm{i}.log").read_text()
 

@@ -32,7 +32,7 @@ fn identity() -> Identity {
     let service = "counter".into();
     let cluster_id = ClusterId(7);
     let replica = ReplicaId(0);
-    Identity { cluster, service, cluster_id, membership: GROUP, replica, types: Default::default() }
+    Identity { cluster, service, cluster_id, replica, types: Default::default() }
 }
 
 fn on_disk(durability: Durability) -> Host {

@@ -370,7 +370,7 @@ fn unreadable_checkpoint_keeps_the_journal() {
     pair.pass(10 * CHECKPOINT_RETRY_INTERVAL);
     assert_eq!(problem(&pair, 0), "");
     assert!(pair.host(0).storage_mut::<SimStorage>().load().unwrap().snapshot.is_some());
-    pair.restart_on(0, Some(failed));
+    pair.restart_on(0, failed);
     assert_eq!(pair.value(0).0[0], Item::Untagged(Untagged::Large(1)));
 }
 

@@ -179,7 +179,7 @@ fn damage_names_its_file_or_changes_nothing() {
                 Ok(is_unchanged) => assert!(is_unchanged, "{path:?}"),
                 Err(reason) => {
                     assert!(
-                        reason.contains(path.to_str().unwrap()) && reason.contains("--replacing"),
+                        reason.contains(path.to_str().unwrap()) && reason.contains("--join"),
                         "{reason}"
                     );
                     reported += 1;

@@ -27,12 +27,10 @@ const FIRST: usize = HEADER;
 pub fn identity() -> Identity {
     let cluster = "test".into();
     let service = "counter".into();
-    let membership = Membership::of(2);
     Identity {
         cluster,
         service,
         cluster_id: ClusterId(7),
-        membership,
         replica: ReplicaId(1),
         types: Default::default(),
     }

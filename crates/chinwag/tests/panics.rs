@@ -360,7 +360,6 @@ fn reload_keeps_other_updates_of_the_batch() {
         cluster: "test".into(),
         service: "stock".into(),
         cluster_id: hosts::codec_of::<Faulty>(membership).cluster,
-        membership,
         replica: ReplicaId(0),
         types: Default::default(),
     };

@@ -1,7 +1,7 @@
 //! `chinwag backup`, `chinwag init` and `chinwag restore`.
 
 use crate::{
-    CliError, config_with, contents, keys, progress::Bar, read_config, services, status, terminal,
+    CliError, config_with, contents, keys, progress::Bar, serve, services, status, terminal,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
@@ -13,8 +13,8 @@ use chinwag_node::{
 use chinwag_proto::ReplicaId;
 use chinwag_runtime::{
     client::QuicConnection,
-    files::{self, BackupFile, is_empty},
-    server::joining::Invitation,
+    files::{self, BackupFile},
+    server::{creation, joining::Invitation},
 };
 use clap::Args;
 use serde_json::json;
@@ -29,12 +29,17 @@ pub const ABOUT: &str =
     "The backup has everything that any client had seen at that replica. The replica keeps serving.
 `chinwag verify FILE` checks a backup, and `chinwag restore FILE` starts a new cluster from it.";
 
+/// The end of the help of `init`.
+pub const ABOUT_INIT: &str =
+    "Run it once on each machine, and then `chinwag serve` with the same options.
+The first replica in `replicas` gets the new cluster, and the others join it when they start.";
+
 /// The end of the help of `restore`.
 pub const STEPS: &str = "To restore a cluster that is lost:
   1  stop its remaining replicas, and move its data directories away
-  2  restore one replica, and start it without --init
+  2  restore one replica, and start it
   3  start the others with --join and its address
-To replace one replica of a cluster that still works, use `chinwag serve --join ADDRESS --replacing NAME`.";
+To replace one replica of a cluster that still works, use `chinwag remove` and `chinwag serve --join`.";
 
 /// Options of `chinwag backup`.
 #[derive(Args)]
@@ -70,16 +75,16 @@ pub struct RestoreArgs {
 /// Options of `chinwag init` and `chinwag restore`.
 #[derive(Args)]
 pub struct FirstMemberArgs {
-    /// The configuration of the first member. The replicas of further files join it when they
-    /// start. Each data directory must be empty or missing.
+    /// The configuration of a replica, or those of several on this machine. Each data directory must be empty
+    /// or missing.
     #[arg(long, env = "CHINWAG_CONFIG", value_name = "FILE", num_args = 1.., required = true)]
     config: Vec<PathBuf>,
-    /// The data directory, for a configuration without the section `[replica]`.
+    /// The data directory, instead of `data_dir` in the file.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// With --data-dir: the place of the replica's address in `replicas`.
-    #[arg(long, value_name = "NUMBER", default_value_t = 0, requires = "data_dir")]
-    id: u16,
+    /// The place of the replica's address in `replicas`, instead of `id` in the file.
+    #[arg(long, value_name = "NUMBER")]
+    id: Option<u16>,
     /// The key ring, instead of the configuration's, to check that the cluster has stopped. A restore also
     /// takes the revocations from the operator's ring.
     #[arg(long, env = "CHINWAG_KEYS")]
@@ -176,67 +181,69 @@ fn to_cli_error(error: &BackupError) -> CliError {
     CliError::new(code, error)
 }
 
-/// Creates an empty cluster.
+/// Makes the data directories of a new cluster.
 pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
-    create(args, None)
-}
-
-/// Creates a cluster from a backup.
-pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
-    create(&args.member, Some(&args.backup))
-}
-
-/// Makes the data directory of the only member of a cluster, and of replicas that join it. If anything is
-/// wrong with one of them, none is made.
-fn create(args: &FirstMemberArgs, backup: Option<&Path>) -> Result<(), CliError> {
-    let (path, others) = args.config.split_first().expect("one file is required");
-    let mut config = config_with(path, args.keys.as_ref())?;
-    if let Some(data_dir) = &args.data_dir {
-        config
-            .replica
-            .get_or_insert(ReplicaConfig::new(args.id, PathBuf::new()))
-            .data_dir
-            .clone_from(data_dir);
-        config.check(path).map_err(CliError::usage)?;
+    let configs = args.configs()?;
+    let service = services::select_for(&configs[0], &args.config[0])?.table;
+    let replicas = creation::empty_replicas(&configs)
+        .map_err(|error| serve::to_cli_error(&args.config[0], error))?;
+    if replicas.iter().any(|replica| replica.id == 0) {
+        check_stopped(&configs[0])?;
     }
-    let replica = empty_member(path, &config)?;
-    let others = others.iter().map(|path| empty_member(path, &read_config(path)?));
-    let others: Vec<_> = others.collect::<Result<_, _>>()?;
-    let service = services::select_for(&config, path)?.table;
+    let members = creation::create(service, &configs)
+        .map_err(|error| serve::to_cli_error(&args.config[0], error))?;
+    for replica in replicas {
+        let directory = replica.data_dir.display().to_string();
+        let is_member = replica.id < members;
+        if args.json {
+            println!("{}", json!({ "data_dir": directory, "member": is_member }));
+        } else if is_member {
+            println!("{directory}: rm{} of the new cluster {:?}", replica.id, configs[0].cluster);
+        } else {
+            println!("{directory}: joins when it starts");
+        }
+    }
+    Ok(())
+}
+
+/// Makes the data directory of the only member of a new timeline, and those of replicas that join it. If
+/// anything is wrong with one of them, none is made.
+pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(), CliError> {
+    let configs = args.configs()?;
+    let config = &configs[0];
+    let replicas = creation::empty_replicas(&configs)
+        .map_err(|error| serve::to_cli_error(&args.config[0], error))?;
+    let (replica, others) = replicas.split_first().expect("one file is required");
+    let service = services::select_for(config, &args.config[0])?.table;
     let bar = Bar::new();
-    let backup = backup.map(|path| read(service, path, &bar)).transpose()?;
-    if let Some(backup) = &backup {
-        backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
-        backup.replica(service).map_err(|error| to_cli_error(&error))?;
-    }
-    check_stopped(&config)?;
+    let backup = read(service, backup, &bar)?;
+    backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
+    backup.replica(service).map_err(|error| to_cli_error(&error))?;
+    check_stopped(config)?;
 
     // The file of a member that has joined has no number.
     let id =
         ReplicaId(if usize::from(replica.id) < config.replicas.len() { replica.id } else { 0 });
-    let address = replica.address(&config).expect("a checked configuration has it");
-    let mut first = FirstMember { address, settings: replica.shared_settings() };
-    first.settings.revoked.extend(keys::revoked_in(&config).iter().map(|key| key.id));
-    let identity = config.identity(service, id);
-    if let Some(backup) = &backup {
-        bar.begin("restoring", backup.bytes());
-        files::restore(service, backup, &identity, &replica.data_dir, &first)
-            .map_err(|error| to_cli_error(&error))?;
-        bar.clear();
-    } else {
-        files::create(service, &identity, &replica.data_dir, &first).map_err(CliError::usage)?;
-    }
-    for other in &others {
+    let address = replica.address(config).expect("a checked configuration has it");
+    let secret = files::new_secret().map_err(|error| CliError::new(1, error))?;
+    let mut first = FirstMember { address, settings: replica.shared_settings(), secret };
+    first.settings.revoked.extend(keys::revoked_in(config).iter().map(|key| key.id));
+    bar.begin("restoring", backup.bytes());
+    files::restore(service, &backup, &config.identity(service, id), &replica.data_dir, &first)
+        .map_err(|error| to_cli_error(&error))?;
+    bar.clear();
+    for other in others {
         let invitation = Invitation { members: vec![address.into()], ..Invitation::default() };
         invitation.store(&other.data_dir).map_err(CliError::usage)?;
     }
-    if backup.is_some() && terminal::check_keys(&config).is_err() {
+
+    if terminal::check_keys(config).is_err() {
         eprintln!(
             "Keys that ended after the backup work again. `chinwag doctor` with the operator's ring \
              lists them"
         );
     }
-    let header = backup.map(|backup| backup.header);
+    let header = backup.header;
     let directory = replica.data_dir.display().to_string();
     if args.json {
         println!(
@@ -245,26 +252,35 @@ fn create(args: &FirstMemberArgs, backup: Option<&Path>) -> Result<(), CliError>
         );
         return Ok(());
     }
-    let data = header.map_or("no data".into(), |header| format!("{:?}", header.holds));
-    println!("{directory}: the only member of cluster {:?}, with {data}", config.cluster);
-    for other in &others {
+    println!(
+        "{directory}: the only member of cluster {:?}, with {:?}",
+        config.cluster, header.holds
+    );
+    for other in others {
         println!("{}: joins when it starts", other.data_dir.display());
     }
-    println!(
-        "Start without --init. Do not repeat this for further replicas: start them with --join {address}"
-    );
+    println!("Do not repeat this for further replicas: start them with --join {address}");
     Ok(())
 }
 
-/// Returns the settings of the member in a configuration, if its data directory is empty.
-fn empty_member(path: &Path, config: &Config) -> Result<ReplicaConfig, CliError> {
-    let Some(replica) = config.replica.clone().filter(|replica| replica.follow.is_none()) else {
-        let problem =
-            "replica: missing, or a reader; name the configuration of a member, or add --data-dir";
-        return Err(CliError::usage(format!("{}: {problem}", path.display())));
-    };
-    is_empty(&replica.data_dir).map_err(CliError::usage)?;
-    Ok(replica)
+impl FirstMemberArgs {
+    /// Reads the files, and applies the options to each.
+    fn configs(&self) -> Result<Vec<Config>, CliError> {
+        let mut configs = Vec::new();
+        for path in &self.config {
+            let mut config = config_with(path, self.keys.as_ref())?;
+            if self.id.is_some() || self.data_dir.is_some() {
+                // With a default among several places, each machine would create a cluster.
+                let id = if config.replicas.len() == 1 { 0 } else { ReplicaId::READER.0 };
+                let replica = config.replica.get_or_insert(ReplicaConfig::new(id, PathBuf::new()));
+                replica.id = self.id.unwrap_or(replica.id);
+                replica.data_dir = self.data_dir.as_ref().unwrap_or(&replica.data_dir).clone();
+                config.check(path).map_err(CliError::usage)?;
+            }
+            configs.push(config);
+        }
+        Ok(configs)
+    }
 }
 
 /// Refuses while a member answers, because a restore would end it, and an empty cluster would hide it.
@@ -274,8 +290,8 @@ fn check_stopped(config: &Config) -> Result<(), CliError> {
     let address = survey.address_of(name);
     Err(CliError::usage(format!(
         "nothing is created, because {name} still runs at {address}. To keep its data, start this replica \
-         with --join {address}, and with --replacing NAME if it was a member. Without a majority, run \
-         `chinwag recover` first. To give these data up, stop all members"
+         with --join {address}. Without a majority, also run `chinwag recover`. \
+         To give these data up, stop all members"
     )))
 }
 

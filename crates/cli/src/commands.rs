@@ -82,7 +82,8 @@ commands! {
     /// Back up a running replica.
     #[command(after_help = backup::ABOUT)]
     Backup(backup::BackupArgs) => backup::backup;
-    /// Create an empty cluster of one member, which others then join.
+    /// Make the data directories of a new cluster.
+    #[command(after_help = backup::ABOUT_INIT)]
     Init(backup::FirstMemberArgs) => backup::init;
     /// Create a cluster of one member from a backup.
     #[command(after_help = backup::STEPS)]

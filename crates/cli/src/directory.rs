@@ -112,7 +112,6 @@ fn summary_json(found: &Inspection) -> Value {
         "cluster_id": identity.cluster_id.to_string(),
         "service": identity.service,
         "replica": identity.replica.0,
-        "replicas": identity.membership.replicas,
         "checkpoint": found.snapshot.as_ref().map(|(number, root)| {
             json!({ "number": number, "bytes": found.table_bytes(), "root_bytes": root.len() })
         }),

@@ -43,17 +43,10 @@ pub struct ReplicaArgs {
     /// --listen, --data-dir, and the key of a member. Later starts can use the same command line.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "follow")]
     join: Option<String>,
-    /// With --join: first remove this lost member, given by its name or its address. Updates that only that
-    /// member had are lost. The replica gives up if the member still answers after 30 s.
-    #[arg(long, value_name = "MEMBER")]
-    replacing: Option<String>,
     /// The address at which others reach this member, if it differs from --listen. They follow a new one.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Create the data directory. Only for the first start of a founding member.
-    #[arg(long, conflicts_with = "join")]
-    init: bool,
-    /// The number of this replica, instead of `id` in the file.
+    /// The place of this replica's address in `replicas`, instead of `id` in the file.
     #[arg(long, value_name = "NUMBER")]
     id: Option<u16>,
     /// The data directory, instead of `data_dir` in the file. A reader can do without one.
@@ -74,7 +67,7 @@ pub struct ReplicaArgs {
     /// Stop when standard input ends, for example because the parent process has ended.
     #[arg(long)]
     stop_on_eof: bool,
-    /// Reach the founding members at these addresses. `chinwag cluster --watch` puts its links there.
+    /// Reach the members in `replicas` at these addresses. `chinwag cluster --watch` puts its links there.
     #[arg(long, hide = true, value_delimiter = ',')]
     peers: Vec<SocketAddr>,
     #[command(flatten)]
@@ -95,8 +88,7 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     }
     let on_status =
         Some((|state: &str| logs::notify_supervisor(&NotifyState::Status(state))) as fn(&str));
-    let start =
-        ServerOptions { init: args.init, stop, reload, on_status, peers: args.peers.clone() };
+    let start = ServerOptions { stop, reload, on_status, peers: args.peers.clone() };
     let (place, config) = match &args.config {
         Some(path) => {
             // A file that is not there yet can come later, for example with a mount: not exit code 2.
@@ -181,7 +173,6 @@ impl ReplicaArgs {
                 |new: &Option<String>, old: &mut Option<String>| *old = new.clone().or(old.take());
             text(&self.follow, &mut replica.follow);
             text(&self.join, &mut replica.join);
-            text(&self.replacing, &mut replica.replacing);
             text(&self.advertise, &mut replica.advertise);
             // The file can be that of another member, whose `id` names another address.
             if self.join.is_some() && replica.advertise.is_none() {
@@ -215,7 +206,8 @@ fn run_server(
     served
 }
 
-fn to_cli_error(path: &Path, error: ServerError) -> CliError {
+/// Gives the error of a server its exit code. `path` is the place of its configuration.
+pub fn to_cli_error(path: &Path, error: ServerError) -> CliError {
     match error {
         ServerError::Host(error) => CliError::new(exit_code(&error), error),
         ServerError::Io(error) => {
@@ -259,20 +251,13 @@ fn exit_code(error: &HostError) -> u8 {
             | StateError::Panicked { .. }
             | StateError::ServiceFailed(_) => 4,
         },
-        HostError::OpaqueType(_)
-        | HostError::KeyRevoked
-        | HostError::KeyInUse(_)
-        | HostError::OtherSetting { .. }
-        | HostError::AddressInUse { .. }
-        | HostError::NoSuchMember(_)
-        | HostError::NotLost(_) => 2,
+        HostError::OpaqueType(_) | HostError::KeyRevoked | HostError::KeyInUse(_) => 2,
         // A name or a route can appear later.
         HostError::Unreached { .. } | HostError::Joined(_) | HostError::MustJoin { .. } => 1,
         HostError::Left => 0,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => 1,
-        HostError::OtherDirectory { accepted: true, .. } => 2,
-        HostError::OtherDirectory { accepted: false, .. }
+        HostError::OtherCluster { .. }
         | HostError::Removed { .. }
         | HostError::NumbersReused { .. }
         | HostError::Superseded { .. }

@@ -40,8 +40,8 @@ fn member_returns_by_a_copy_and_keeps_its_updates() {
     cluster.kill(1);
     client_at(&cluster, 2).update(StoreOp::Add { key: "unsent".into(), amount: 5 }).unwrap();
     cluster.kill(2);
-    cluster.run(0, false);
-    cluster.run(1, false);
+    cluster.run(0);
+    cluster.run(1);
     cluster.wait_until_ready::<Store>(0);
 
     writer.update(StoreOp::Delete("old".into())).unwrap();
@@ -54,7 +54,7 @@ fn member_returns_by_a_copy_and_keeps_its_updates() {
         let is_short = |id| cluster.status::<Store>(id).is_some_and(|s| s.log < 5 * BACKLOG);
         written > 10 * BACKLOG && is_short(0) && is_short(1)
     });
-    cluster.run(2, false);
+    cluster.run(2);
     wait_until("the member has returned and all logs are empty", || {
         cluster
             .statuses::<Store>()
@@ -62,7 +62,7 @@ fn member_returns_by_a_copy_and_keeps_its_updates() {
     });
     client_at(&cluster, 2).update(StoreOp::Add { key: "unsent".into(), amount: 1 }).unwrap();
     cluster.kill(2);
-    cluster.run(2, false);
+    cluster.run(2);
     cluster.wait_until_all_agree::<Store>();
 
     for key in ["old", "unsent", "key 0"] {

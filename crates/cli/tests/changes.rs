@@ -6,7 +6,7 @@ use crate::common::processes::{
 };
 use chinwag_node::storage::DurabilityConfig;
 use chinwag_proto::Group;
-use chinwag_runtime::{net, settings};
+use chinwag_runtime::{net, server::Server, settings};
 use chinwag_services::{OrSet, Store};
 use std::{
     collections::BTreeSet,
@@ -88,7 +88,8 @@ fn wait_for_members(cluster: &Cluster, address: &str, names: &[&str]) {
 /// Starts a new replica in the place and at the address of rm0, and waits until it is the member.
 fn replace_first(cluster: &Cluster) -> Process {
     let address = &cluster.config.replicas[0];
-    let process = spawn(joining(cluster, 1, address).args(["--replacing", "rm0"]));
+    let process = spawn(&mut joining(cluster, 1, address));
+    text(&run(cluster, &["remove", "rm0", "--yes"]));
     wait_for_members(cluster, address, &["rm0.1", "rm1", "rm2"]);
     process
 }
@@ -130,26 +131,38 @@ fn all_members_obey_a_shared_setting_or_refuse_their_file() {
     cluster.kill(0);
     let held = run(&cluster, &["update", "--timeout-ms", "1000", "add", "x"]);
     assert!(!held.status.success(), "two members are not enough");
-    cluster.run(0, false);
+    cluster.run(0);
     obeys(&cluster, 0, 3);
 
     cluster.kill(0);
     cluster.configure(|replica| replica.durability.ack_replicas = Some(1));
-    cluster.run(0, false);
+    cluster.run(0);
     assert_eq!(cluster.exit(0).code(), Some(2));
 }
 
+/// The third replica joins before the second one, so their numbers differ from their places in the list.
 #[test]
-fn new_cluster_needs_equal_shared_settings() {
-    let cluster = Cluster::of::<OrSet>(2);
-    cluster.configure(|replica| replica.durability.ack_replicas = Some(replica.id + 1));
+fn init_on_each_machine_creates_one_cluster() {
+    let mut cluster = Cluster::of::<OrSet>(3);
+    cluster.configure(|_| {});
+    assert_eq!(run(&cluster, &["init", "--config", "rm0.toml", "rm0.toml"]).status.code(), Some(2));
 
-    let mut members = ["rm0.toml", "rm1.toml"]
-        .map(|file| spawn(&mut command(&cluster, &["serve", "--init", "--config", file])));
+    for file in ["rm2.toml", "rm0.toml", "rm1.toml"] {
+        text(&run(&cluster, &["init", "--config", file]));
+    }
 
-    wait_until("one refuses", || {
-        members.iter_mut().any(|one| one.status().is_some_and(|ended| ended.code() == Some(2)))
-    });
+    for (count, place) in (1..).zip([0, 2, 1]) {
+        cluster.run(place);
+        wait_for_members(
+            &cluster,
+            &cluster.config.replicas[usize::from(place)],
+            &["rm0", "rm1", "rm2"][..count],
+        );
+    }
+    cluster.kill(2);
+    cluster.run(2);
+    add(&cluster, "ann", "1", "early");
+    assert_eq!(elements(&cluster, "ann", "2"), set(["early"]));
 }
 
 /// rqlite/rqlite#1066: each member knows only its own new address, and that of the first one.
@@ -198,40 +211,20 @@ fn running_client_follows_a_member_that_moves() {
     }
 }
 
-/// Returns a cluster of one founder, and the address of a member that has joined and is stopped.
-fn grown_from_one() -> (Cluster, String) {
-    let cluster = Cluster::start::<OrSet>(1, 0);
-    add(&cluster, "ann", "0", "early");
-    let address = free_address();
-    let _new = spawn(&mut joining(&cluster, 0, &address));
-    wait_for_members(&cluster, &address, &["rm0", "rm1"]);
-    (cluster, address)
-}
-
-#[test]
-fn sole_founder_with_an_empty_directory_stops() {
-    let (mut cluster, address) = grown_from_one();
-    cluster.kill(0);
-    fs::remove_dir_all(cluster.file("rm0")).unwrap();
-    let _member = spawn(&mut joining(&cluster, 0, &address));
-
-    cluster.run(0, true);
-
-    assert_eq!(cluster.exit(0).code(), Some(5));
-}
-
 #[test]
 fn member_from_before_a_restore_stops() {
-    let (mut cluster, address) = grown_from_one();
+    let mut cluster = Cluster::start::<OrSet>(2, 0);
+    cluster.kill(1);
+    add(&cluster, "ann", "0", "early");
     text(&run(&cluster, &["backup", "monday", "--replica", "0"]));
     cluster.kill(0);
     fs::remove_dir_all(cluster.file("rm0")).unwrap();
     text(&run(&cluster, &["restore", "monday"]));
-    cluster.run(0, false);
+    cluster.run(0);
 
-    let old = spawn(&mut joining(&cluster, 0, &address));
+    cluster.run(1);
 
-    assert_eq!(old.wait().code(), Some(5));
+    assert_eq!(cluster.exit(1).code(), Some(5));
 }
 
 /// etcd-io/etcd#6420: a wrong address must not take the majority from a cluster of one.
@@ -297,25 +290,6 @@ fn replica_joins_under_a_host_name() {
 }
 
 #[test]
-fn wrong_arguments_of_a_new_replica_are_explained() {
-    let mut cluster = Cluster::start::<OrSet>(3, 0);
-    cluster.kill(2);
-    let taken = &cluster.config.replicas[2];
-    let free = &free_address();
-
-    for (address, options, expected) in [
-        (taken, &[][..], "If its data directory is lost, add --replacing rm2"),
-        (free, &["--replacing", "rm7"], "never had a member rm7"),
-        (free, &["--replacing", "127.0.0.1:9"], "never had a member 127.0.0.1:9"),
-        (free, &["--replacing", "two"], "use a name such as rm1"),
-        (&"0.0.0.0:7400".into(), &[], "--advertise"),
-    ] {
-        let (code, reason) = said(&joining(&cluster, 0, address).args(options).output().unwrap());
-        assert!(code == Some(2) && reason.contains(expected), "{options:?}: {reason}");
-    }
-}
-
-#[test]
 fn lost_member_is_replaced_with_one_command() {
     let mut cluster = Cluster::start_with_keys::<OrSet>(3);
     add(&cluster, "ann", "0", "early");
@@ -323,8 +297,9 @@ fn lost_member_is_replaced_with_one_command() {
     cluster.kill(0);
     copy_directory(&cluster.file("rm0"), &cluster.file("old"));
     fs::remove_dir_all(cluster.file("rm0")).unwrap();
-    let (code, reason) = said(&run(&cluster, &["serve", "--init"]));
-    assert!(code == Some(5) && reason.contains("--replacing"), "{reason}");
+    let (code, reason) = said(&run(&cluster, &["init"]));
+    assert!(code == Some(2) && reason.contains("--join"), "{reason}");
+    assert!(Server::<OrSet>::create(cluster.path(0)).is_err());
 
     let _successor = replace_first(&cluster);
 
@@ -349,7 +324,7 @@ fn session_with_a_lost_update_is_refused_and_its_later_one_is_applied() {
     add(&cluster, "ann", "0", "lost");
     cluster.kill(0);
     for id in [1, 2] {
-        cluster.run(id, false);
+        cluster.run(id);
     }
     add(&cluster, "ann", "1", "orphan");
 
@@ -394,7 +369,7 @@ fn survivors_recover_from_the_loss_of_a_majority() {
         |key| text(&run(&cluster, &["query", "--session", "bob", "--replica", "0", "get", key]));
     assert_eq!([get("door"), get("window")], ["bob", "open"]);
     text(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
-    cluster.run(1, false);
+    cluster.run(1);
     assert_eq!(cluster.exit(1).code(), Some(5));
     assert!(cluster.client::<Store>(TIMEOUT).synchronize().is_ok());
 }

@@ -114,7 +114,10 @@ impl Site {
                  [replica]\nid = {id}\ndata_dir = 'rm{id}'\ngossip_interval_ms = 20"
             );
             fs::write(site.config(id), text).unwrap();
-            site.run(id, Server::<Stock<1>>::create(site.config(id)).unwrap());
+        }
+        crate::common::processes::create::<Stock<1>>((0..3).map(|id| site.config(id)));
+        for id in 0..3 {
+            site.run(id, Server::<Stock<1>>::open(site.config(id)).unwrap());
         }
         for id in 0..3 {
             site.update(id, Op::Add(0));

@@ -66,7 +66,7 @@ fn query_reports_updates_lost_with_a_replica() {
     dependent.set_timeout(Duration::from_millis(500));
     assert!(matches!(dependent.query(()), Err(ClientError::TimedOut)), "no replica answered");
 
-    cluster.run(0, false);
+    cluster.run(0);
     dependent.set_timeout(TIMEOUT);
     assert_eq!(dependent.query(()).unwrap(), 4, "it was not lost after all");
 }

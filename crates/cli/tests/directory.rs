@@ -37,7 +37,6 @@ fn open(directory: &Path, init: bool) -> DiskHost {
         cluster,
         service,
         cluster_id: codec().cluster,
-        membership: GROUP,
         replica,
         types: Default::default(),
     };

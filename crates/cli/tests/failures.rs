@@ -21,7 +21,7 @@ use chinwag_node::{
 use chinwag_proto::{ClientId, Refusal, ReplicaId, RequestId, Sender, Serial};
 use chinwag_runtime::net::{ClientOptions, ClientTransport};
 use chinwag_services::{OrSet, OrSetOp};
-use cluster::{CLIENTS, Cluster, REPLICAS, in_own_namespaces, may};
+use cluster::{CLIENTS, Cluster, REPLICAS, in_own_namespaces, may, move_to_small_disk};
 use load::{Event, Progress, Sessions, under_load, verdict};
 use proxy::{End, LinkFaults};
 use rand::RngExt;
@@ -72,12 +72,12 @@ fn acknowledged_updates_survive_kill_9() {
             }
             thread::sleep(rng.random_range(0..=100) * MS);
             for id in victims {
-                cluster.run(id, false);
+                cluster.run(id);
                 // Sometimes the replica is killed again while it recovers.
                 while rng.random_bool(0.4) {
                     thread::sleep(rng.random_range(0..=20) * MS);
                     cluster.kill(id);
-                    cluster.run(id, false);
+                    cluster.run(id);
                 }
             }
             progress.wait(&ALL, 5);
@@ -268,18 +268,16 @@ fn request_for_the_nearest_state_does_not_wait_for_a_distant_update() {
 fn full_disk_stops_updates_at_one_replica_only() {
     let seed = seed();
     let mut cluster = Cluster::new(seed, false);
-    let disk = cluster.path("disk");
-    fs::create_dir(&disk).unwrap();
-    cluster.configure(0, &disk.join("rm0"));
-    let mount = format!("mount -t tmpfs -o size=3m tmpfs '{}' && exec \"$@\"", disk.display());
+    let disk = cluster.path("rm0");
+    let mount = move_to_small_disk(&disk, 3);
     let through = in_own_namespaces("-rm", &mount);
     if !may(&through, "a full disk") {
         return;
     }
-    let command = cluster.command(0, true, &through);
+    let command = cluster.command(0, &through);
     cluster.spawn(0, command);
     for id in 1..REPLICAS {
-        cluster.run(id, true);
+        cluster.run(id);
     }
     cluster.wait_until_ready();
     let filler = format!("/proc/{}/root{}/filler", cluster.pid(0), disk.display());

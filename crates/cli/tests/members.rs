@@ -248,7 +248,7 @@ fn removal_succeeds_only_when_a_majority_confirms_it() {
     cluster.exit(2);
     cluster.kill(1);
     cluster.kill(0);
-    cluster.run(0, false);
+    cluster.run(0);
     cluster.wait_for::<Counter>(0);
 
     let words = ["remove", "rm2", "--wait-s", "0", "--timeout-ms", "5000"];

@@ -160,14 +160,7 @@ fn on_disk() -> Bench {
     let service = "counter".into();
     let cluster_id = ClusterId(7);
     let replica = ReplicaId(0);
-    let identity = Identity {
-        cluster,
-        service,
-        cluster_id,
-        membership: GROUP,
-        replica,
-        types: Default::default(),
-    };
+    let identity = Identity { cluster, service, cluster_id, replica, types: Default::default() };
     let storage = FileStorage::on(FaultyDisk::default(), &identity, Some(1)).unwrap();
     Bench::new(0, storage.with_extent(4_096), Duration::ZERO)
 }
@@ -311,12 +304,10 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
         let packet = Packet::HeartbeatReply(PeerReport {
-            first_settings: None,
             moved: Vec::new(),
             replica_ts: GROUP.zero(),
             digests: Vec::new(),
             promises: Default::default(),
-            secret: None,
         });
         bench.take(&codec().encode(Sender::Replica(ReplicaId(peer)), &packet).unwrap());
     }

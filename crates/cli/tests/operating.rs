@@ -40,6 +40,7 @@ impl Site {
             replica.http_listen = Some(http[usize::from(replica.id)].to_string());
             adjust(replica);
         });
+        cluster.create::<Store>();
         Self { cluster, http }
     }
 
@@ -64,7 +65,7 @@ impl Site {
 
     fn start(&mut self, id: u16, adjust: impl FnOnce(&mut Command)) {
         let log = fs::File::create(self.path(&format!("rm{id}.log"))).unwrap();
-        self.cluster.run_with(id, |command| adjust(command.arg("--init").stderr(log)));
+        self.cluster.run_with(id, |command| adjust(command.stderr(log)));
     }
 
     fn page(&self, id: usize, path: &str) -> Option<(String, String)> {
@@ -317,16 +318,16 @@ fn only_permanent_errors_prevent_a_systemd_restart() {
     let file = path("file");
 
     let cases: [(&[&str], i32, &str); 10] = [
-        (&["--init", "--keys", &ring, "--listen", "192.0.2.1:9"], 1, "192.0.2.1:9"),
-        (&["--init", "--listen", &udp_port], 1, "replica.listen"),
-        (&["--init", "--http", &tcp_port], 1, "replica.http_listen"),
-        (&["--init", "--keys", &none], 1, "none: the key ring cannot be read"),
+        (&["--keys", &ring, "--listen", "192.0.2.1:9"], 1, "192.0.2.1:9"),
+        (&["--listen", &udp_port], 1, "replica.listen"),
+        (&["--http", &tcp_port], 1, "replica.http_listen"),
+        (&["--keys", &none], 1, "none: the key ring cannot be read"),
         (&["--data-dir", &none], 1, "no replica is here"),
         (&["--config", &none], 1, "No such file"),
-        (&["--init", "--data-dir", &file], 4, "Not a directory"),
-        (&["--init", "--keys", &bad], 2, "not valid in a key ring"),
-        (&["--init", "--id", "9"], 2, "replica.id: use 0 to 2"),
-        (&["--init", "--listen", "192.0.2.1:9"], 2, "without keys"),
+        (&["--data-dir", &file], 4, "Not a directory"),
+        (&["--keys", &bad], 2, "not valid in a key ring"),
+        (&["--id", "9"], 2, "replica.id: use 0 to 2"),
+        (&["--listen", "192.0.2.1:9"], 2, "without keys"),
     ];
     for (words, expected, reason) in cases {
         let mut command = chinwag();

@@ -115,7 +115,7 @@ fn kill_leader(cluster: &mut Cluster, round: usize) {
     });
     cluster.kill(leader.unwrap());
     thread::sleep(Duration::from_millis(if round % 4 == 1 { 700 } else { 0 }));
-    cluster.run(leader.unwrap(), false);
+    cluster.run(leader.unwrap());
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn reader_reads_fresh_and_blocks_no_immediate_update() {
 
     cluster.kill(1);
     client.update(BankOp::Interest(10)).unwrap();
-    cluster.run(1, false);
+    cluster.run(1);
 
     assert_eq!(text(&cluster.call(&["query", "--fresh", "--replica", "1", "balance"])), "110");
 }

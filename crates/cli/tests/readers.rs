@@ -163,7 +163,7 @@ fn reader_follows_a_restore_and_its_reversal() {
     }
     text(&site.run(&["restore", "monday", "--config", "rm0.toml", "rm1.toml", "rm2.toml"]));
     for id in site.cluster.ids() {
-        site.cluster.run(id, false);
+        site.cluster.run(id);
     }
 
     site.assert_reader_shows_update_of(0, "later");
@@ -177,7 +177,7 @@ fn reader_follows_a_restore_and_its_reversal() {
         let directory = site.cluster.file(&format!("rm{id}"));
         fs::remove_dir_all(&directory).unwrap();
         fs::rename(site.cluster.file(&format!("old{id}")), directory).unwrap();
-        site.cluster.run(id, false);
+        site.cluster.run(id);
     }
     wait_until("the reader has the old data", || {
         site.read("lost").is_ok_and(|values| values == ["new"])

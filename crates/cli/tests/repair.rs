@@ -39,7 +39,7 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
             files::open_storage(&cluster.file(&format!("rm{id}")), &identity, false).unwrap();
         let alone = HostConfig {
             grace: Duration::ZERO,
-            ..HostConfig::of(&config, ServiceTable::of::<Counter>(), 1, [0; 24])
+            ..HostConfig::of(&config, ServiceTable::of::<Counter>(), 1)
         };
         let mut host = Host::open(alone, storage, (), Duration::ZERO).unwrap();
         let id = RequestId { client: ClientId(1), serial: Serial::default() };

@@ -106,15 +106,16 @@ fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
     text(&keys(&cluster, &["keygen"], &["--members", "0,1,2"]));
     text(&keys(&cluster, &["keys", "issue"], &["3", &own[3], "--role", "reader"]));
     cluster.configure(|_| {});
-    let start = |cluster: &mut Cluster, id: u16, is_first: bool| {
+    cluster.create::<Counter>();
+    let start = |cluster: &mut Cluster, id: u16| {
         cluster.run_with(id, |serve| {
-            serve.args(["--keys", &own[usize::from(id)]]).args(is_first.then_some("--init"));
+            serve.args(["--keys", &own[usize::from(id)]]);
         })
     };
     let works = |cluster: &Cluster, id: usize, command: &str, words: &[&str]| {
         cluster.call(&[&[command, "--keys", &own[id]], words].concat()).status.success()
     };
-    (0..4).for_each(|id| start(&mut cluster, id, true));
+    (0..4).for_each(|id| start(&mut cluster, id));
     wait_until("each member has announced its key", || {
         cluster.call(&["members"]).stdout.starts_with(b"epoch 3")
     });
@@ -128,7 +129,7 @@ fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
     text(&cluster.call(&["remove", "rm2", "--yes"]));
 
     assert!(!works(&cluster, 2, "backup", &["-"]) && works(&cluster, 1, "backup", &["-"]));
-    start(&mut cluster, 2, false);
+    start(&mut cluster, 2);
     assert_eq!(cluster.exit(2).code(), Some(5), "it still learns of its removal");
     assert!(text(&keys(&cluster, &["keys", "list"], &[])).contains("member 2, revoked"));
 
@@ -177,8 +178,7 @@ fn unsafe_key_rings_and_addresses_are_rejected() {
         "[replica]\nid = 0\ndata_dir = 'd'\nlisten = '0.0.0.0:0'\n".replace(":0'", ":40999'");
     let refused = |config: String| {
         fs::write(path("c.toml"), config).unwrap();
-        let output =
-            chinwag().args(["serve", "--init", "--config"]).arg(path("c.toml")).output().unwrap();
+        let output = chinwag().args(["serve", "--config"]).arg(path("c.toml")).output().unwrap();
         assert_eq!(output.status.code(), Some(2));
         String::from_utf8(output.stderr).unwrap()
     };
@@ -288,7 +288,7 @@ fn large_value_reaches_encrypted_peers_and_survives_crashes() {
         cluster.kill(id);
     }
     for id in 0..2 {
-        cluster.run(id, false);
+        cluster.run(id);
     }
     cluster.wait_until_all_agree::<Store>();
 

@@ -35,9 +35,10 @@ impl Site {
     fn of<S: Service>(replicas: u16) -> (Self, Vec<Subscriptions<S>>) {
         let files = Cluster::of::<S>(replicas);
         files.configure(|_| {});
+        files.create::<S>();
         let mut site = Self { files, running: Vec::new() };
         let handles =
-            (0..replicas).map(|id| site.run(Server::create(site.path(id)).unwrap())).collect();
+            (0..replicas).map(|id| site.run(Server::open(site.path(id)).unwrap())).collect();
         (site, handles)
     }
 

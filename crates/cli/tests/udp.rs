@@ -34,7 +34,7 @@ fn kill_each_in_turn<S: Service>(cluster: &mut Cluster, acknowledged: &AtomicUsi
         cluster.kill(id);
         let before = count();
         wait_until("the others take updates", || count() >= before + STRIDE);
-        cluster.run(id, false);
+        cluster.run(id);
         cluster.wait_for::<S>(id);
     }
 }
@@ -159,7 +159,7 @@ fn cluster_recovers_after_all_replicas_are_killed() {
             cluster.kill(id);
         }
         for id in 0..3 {
-            cluster.run(id, false);
+            cluster.run(id);
         }
         assert_eq!(client.query(()).unwrap(), 20 * round);
     }
@@ -231,9 +231,9 @@ fn token_carries_dependencies_to_another_client() {
 #[test]
 fn replica_stops_cleanly_and_explains_failed_starts() {
     let mut cluster = Cluster::start::<Counter>(1, 0);
-    let replica = |config: &Path, init: bool| {
+    let replica = |config: &Path| {
         let mut command = chinwag();
-        command.arg("serve").arg("--config").arg(config).args(init.then_some("--init"));
+        command.arg("serve").arg("--config").arg(config);
         let output = command.output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
@@ -244,7 +244,7 @@ fn replica_stops_cleanly_and_explains_failed_starts() {
     let busy = cluster.directory.path().join("busy.toml");
     let free = net::free_addresses(1).unwrap()[0].to_string();
     fs::write(&busy, text.replace(&cluster.config.replicas[0], &free)).unwrap();
-    let (code, reason) = replica(&busy, false);
+    let (code, reason) = replica(&busy);
     assert!(code == Some(1) && reason.contains("another process"), "{reason}");
 
     // Further signals must not kill a replica that is already shutting down.
@@ -253,14 +253,13 @@ fn replica_stops_cleanly_and_explains_failed_starts() {
     assert!(Command::new("sh").args(["-c", signals, &pid]).status().unwrap().success());
     assert_eq!(cluster.exit(0).code(), Some(0));
 
-    let (code, reason) = replica(&path, true);
-    assert!(code == Some(2) && reason.contains("Leave out --init"), "{reason}");
+    assert_eq!(cluster.call(&["init"]).status.code(), Some(2));
     fs::rename(cluster.directory.path().join("rm0"), cluster.directory.path().join("moved"))
         .unwrap();
-    let (code, reason) = replica(&path, false);
-    assert!(code == Some(1) && reason.contains("--init"), "{reason}");
+    let (code, reason) = replica(&path);
+    assert!(code == Some(1) && reason.contains("--join"), "{reason}");
     fs::write(&busy, text.replace("id = 0", "id = 5")).unwrap();
-    let (code, reason) = replica(&busy, false);
+    let (code, reason) = replica(&busy);
     assert!(code == Some(2) && reason.contains("busy.toml: replica.id: use 0 to 0"), "{reason}");
 }
 
@@ -276,13 +275,13 @@ fn outdated_directory_does_not_serve() {
     let copy = cluster.directory.path().join("copy");
     copy_directory(&data, &copy);
 
-    cluster.run(0, false);
+    cluster.run(0);
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     cluster.kill(0);
     fs::remove_dir_all(&data).unwrap();
     copy_directory(&copy, &data);
-    cluster.run(0, false);
+    cluster.run(0);
 
     assert_eq!(cluster.exit(0).code(), Some(5));
 }
@@ -333,43 +332,22 @@ fn address_of_another_cluster_harms_neither() {
     let wrong = wrong.replace(&staging.config.replicas[0], &production.config.replicas[0]);
     fs::write(staging.path(1), wrong).unwrap();
 
-    staging.run(1, false);
+    staging.run(1);
 
     for (cluster, id, peer) in [(&production, 0, 1), (&staging, 1, 0)] {
         wait_until("both sides report it", || {
-            let conflict = (ReplicaId(peer), Conflict::OtherDirectory);
+            let conflict = (ReplicaId(peer), Conflict::OtherCluster);
             cluster.status::<Counter>(id).is_some_and(|status| status.conflicts == [conflict])
         });
     }
     let doctor = production.call(&["doctor"]);
     let said = String::from_utf8(doctor.stdout).unwrap();
-    assert!(said.contains("claims to be rm1 but has another data directory"), "{said}");
+    assert!(said.contains("rm1, which belongs to another cluster"), "{said}");
     client.set_route(Route::Only(ReplicaId(1)));
     client.update(100).unwrap();
     production.client::<Counter>(TIMEOUT).update(1).unwrap();
     production.wait_until_all_agree::<Counter>();
     assert_eq!(production.answers::<Counter>(&()), [2, 2]);
-}
-
-#[test]
-fn wiped_directory_is_refused_and_intact_one_reports_durability() {
-    let mut cluster = Cluster::start::<Counter>(3, 0);
-    let mut client = cluster.client::<Counter>(TIMEOUT);
-    client.update(1).unwrap();
-    // Until all replicas have acknowledged the records, a replica without data is not noticed, and receives
-    // its data again.
-    wait_until("the others know that each has it", || {
-        let status = |id| cluster.status::<Counter>(id);
-        (0..3).all(|id| status(id).is_some_and(|status| status.discarded.weight() > 0))
-    });
-    for id in [2, 1] {
-        let status = cluster.status::<Counter>(id).unwrap();
-        assert_eq!((status.durability, status.full), (DurabilityLevel::Fsync, false));
-        cluster.kill(id);
-        fs::remove_dir_all(cluster.directory.path().join(format!("rm{id}"))).unwrap();
-        cluster.run(id, true);
-        assert_eq!(cluster.exit(id).code(), Some(5), "rm{id}");
-    }
 }
 
 #[test]
@@ -386,9 +364,12 @@ fn at_the_weaker_levels_killing_every_process_loses_nothing() {
             cluster.kill(id);
         }
         for id in 0..2 {
-            cluster.run(id, false);
+            cluster.run(id);
         }
         assert_eq!(client.query(()).unwrap(), 20, "{level}");
+        wait_until("it reports its level", || {
+            cluster.status::<Counter>(0).is_some_and(|status| status.durability == level)
+        });
     }
 }
 
@@ -401,7 +382,7 @@ fn update_waits_for_its_second_replica() {
     cluster.kill(1);
     client.set_timeout(Duration::from_millis(500));
     assert!(matches!(client.update(1), Err(ClientError::OutcomeUnknown { .. })));
-    cluster.run(1, false);
+    cluster.run(1);
     client.set_timeout(TIMEOUT);
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();

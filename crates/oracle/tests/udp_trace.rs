@@ -74,28 +74,10 @@ fn config() -> Config {
 
 fn replica_config(id: u16, directory: &Path) -> ReplicaConfig {
     ReplicaConfig {
-        advertise: None,
-        join: None,
-        replacing: None,
-        follow: None,
-        id,
-        data_dir: directory.join(format!("rm{id}")),
-        listen: None,
         gossip_interval_ms: 60,
         gossip_batch: 4,
         audit_interval_s: 0,
-        log_records_max: None,
-        backlog_records_max: None,
-        retry_window_s: None,
-        period_updates_min: None,
-        http_listen: None,
-        api: None,
-        api_tokens: None,
-        api_certificate: None,
-        api_private_key: None,
-        api_origins: Vec::new(),
-        missing_dependencies: Default::default(),
-        durability: Default::default(),
+        ..ReplicaConfig::new(id, directory.join(format!("rm{id}")))
     }
 }
 

@@ -98,7 +98,7 @@ fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
         ("steps that took several messages", counts.batched),
         ("timers of clients", counts.wakes),
         ("faults without a target", counts.skipped),
-        ("older or empty disks put in place", counts.swapped),
+        ("older disks put in place", counts.swapped),
         ("replicas refused for lost state", counts.refused),
         ("recoveries in which power was lost", counts.recoveries_cut),
         ("events", counts.events),

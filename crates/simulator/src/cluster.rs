@@ -6,7 +6,7 @@ use crate::{
     disk::SimDisk,
     driver::Driver,
     fault::{Fault, Kind},
-    mutations::{self, DiskMutation, HostMutation, Mutation},
+    mutations::{self, HostMutation, Mutation},
     network::{Endpoint, Network, Parcel},
     node::{ClusterConfig, INBOX_MAX, Maintenance, Node, Suspect, update_addresses},
     outcome::{Counts, End, Feature},
@@ -190,6 +190,12 @@ impl<C: Checker> Cluster<C> {
         cluster
     }
 
+    /// Returns the machine that has the data directory of a member, or else the one at its address.
+    pub fn node_of(&self, member: &Member) -> &Node {
+        let found = self.nodes.iter().find(|node| node.directory == member.directory);
+        found.unwrap_or(&self.nodes[machine_of(member).index()])
+    }
+
     /// Counts the features of the network.
     pub fn finish(&mut self) {
         let stats = self.network.stats;
@@ -203,14 +209,8 @@ impl<C: Checker> Cluster<C> {
     }
 
     fn begin(&mut self) {
-        let mutation = if let Some(Mutation::Disk(mutation)) = self.config.mutation {
-            Some(mutation)
-        } else {
-            None
-        };
         for id in self.config.membership.members() {
-            let disk = SimDisk { mutation, ..SimDisk::default() };
-            self.start(id, disk, Some(u64::from(id.0) + 1));
+            self.start(id, self.config.first_disk(id, 1));
         }
         let times = self.plan.faults.iter().map(|fault| fault.at_ms).collect::<Vec<_>>();
         for (i, ms) in times.iter().enumerate() {

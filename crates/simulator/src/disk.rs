@@ -206,14 +206,6 @@ impl SimStorage {
 }
 
 impl Storage for SimStorage {
-    fn directories(&self) -> Vec<u32> {
-        self.file.directories()
-    }
-
-    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
-        self.file.pin(peer, directory)
-    }
-
     fn load(&mut self) -> Result<Saved, StorageError> {
         if self.mutation == Some(StorageMutation::RecoversByRewriting) {
             self.write_anew().map_err(|error| StorageError::Io {

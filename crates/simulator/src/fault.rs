@@ -37,12 +37,9 @@ pub enum Kind {
     Checkpoint,
     /// A copy of `target`'s disk is saved.
     CopyDisk,
-    /// `target` loses power, and restarts with the saved copy of its disk. It gets its own disk back after it
-    /// has detected the loss.
+    /// `target` loses power, and restarts with the saved copy of its disk, or else with a copy from its
+    /// creation. It gets its own disk back after it has detected the loss.
     SwapDisk,
-    /// `target` loses power, and restarts with an empty disk. It gets its own disk back after it has detected
-    /// the loss.
-    Wipe,
     /// `target` and node `amount` cannot reach each other until all other faults have ended and the replicas
     /// have converged.
     Sever,
@@ -95,7 +92,7 @@ pub enum Kind {
     Follow,
     /// A new replica on `target` joins. If `amount` is 1, it names an address at which nobody listens.
     Join,
-    /// A new replica on `target` has the member on machine `amount` removed as lost, and joins. If both
+    /// A new replica on `target` joins, and the operator removes the member on machine `amount`. If both
     /// machines are the same, the old data directory is deleted.
     Replace,
     /// The operator runs `chinwag remove` for the member on `target`, and accepts no loss.
@@ -117,6 +114,9 @@ pub enum Kind {
     NewKey,
     /// The operator runs `chinwag set ack_replicas` with `amount` more than the plan has.
     Set,
+    /// The member on `target` stops, and starts after `duration_ms` on the machine `amount`. A member there
+    /// moves the other way.
+    Move,
 }
 
 /// All kinds, by name.
@@ -137,7 +137,6 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Checkpoint, "checkpoint"),
     (Kind::CopyDisk, "copy-disk"),
     (Kind::SwapDisk, "swap-disk"),
-    (Kind::Wipe, "wipe"),
     (Kind::Sever, "sever"),
     (Kind::Roam, "roam"),
     (Kind::Vanish, "vanish"),
@@ -170,6 +169,7 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Poison, "poison"),
     (Kind::NewKey, "new-key"),
     (Kind::Set, "set"),
+    (Kind::Move, "move"),
 ];
 
 impl Kind {
@@ -196,7 +196,7 @@ impl Kind {
     /// Returns whether the fault needs a checker that follows the state of every replica and client.
     pub fn needs_checker(self) -> bool {
         use Kind::*;
-        self.targets_client() || matches!(self, Lie | SwapDisk | Wipe | Sever | FalseDependencies)
+        self.targets_client() || matches!(self, Lie | SwapDisk | Sever | FalseDependencies)
     }
 }
 

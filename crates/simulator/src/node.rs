@@ -12,15 +12,17 @@ use chinwag_node::{
     config::{Config, MissingDependencies, ReplicaConfig},
     host::{Applicant, DropReason, Host, HostConfig, HostError, Observer, conversion},
     protocol::{Event, Message, Replica, ServiceTable},
-    storage::{Durability, DurabilityConfig, FileStorage, Identity},
+    storage::{Durability, DurabilityConfig, FileStorage, Identity, create_on},
     transport::Address,
     wire::{ClusterId, Codec, Divergence, LostPeer, Schema},
 };
 use chinwag_proto::{
-    Destination, Group, KeyId, Member, MemberName, Membership, ReplicaId, ReplicaManager, Sender,
+    ClusterSecret, Destination, Group, KeyId, Member, MemberName, Membership, ReplicaId,
+    ReplicaManager, Sender,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
     num::NonZeroU64,
     path::PathBuf,
     time::Duration,
@@ -156,7 +158,23 @@ impl ClusterConfig {
     pub fn founding_group(&self) -> Group {
         let Config { replicas, replica, .. } = self.config(ReplicaId(0));
         let settings = replica.expect("it is the file of a replica").shared_settings();
-        Group { settings, ..Group::founding(self.membership, &replicas) }
+        let mut group = Group { settings, ..Group::founding(self.membership, &replicas) };
+        for (member, directory) in group.entries.iter_mut().zip(1..) {
+            member.directory = directory;
+        }
+        group
+    }
+
+    /// Returns the disk of a member as `chinwag init` leaves it. Each `secret` makes another cluster.
+    pub fn first_disk(&self, id: ReplicaId, secret: u8) -> SimDisk {
+        let identity = self.identity_of(self.service, id);
+        let group = self.founding_group();
+        let number = group.entries[id.index()].directory.into();
+        let secret = ClusterSecret::new([secret; 24]);
+        let disk = create_on(self.service, SimDisk::default(), &identity, number, &group, secret);
+        let mutation =
+            if let Some(Mutation::Disk(mutation)) = self.mutation { Some(mutation) } else { None };
+        SimDisk { mutation, ..disk.expect("the disk has no faults yet") }
     }
 
     /// Returns the identity in the data directory of a replica.
@@ -164,8 +182,7 @@ impl ClusterConfig {
         let cluster = "simulated".to_owned();
         let service = "any".to_owned();
         let cluster_id = self.codec().cluster;
-        let membership = self.membership;
-        Identity { cluster, service, cluster_id, membership, replica, types: Schema::default() }
+        Identity { cluster, service, cluster_id, replica, types: Schema::default() }
     }
 
     /// Returns the identity with the types of a service.
@@ -212,12 +229,9 @@ impl ClusterConfig {
     }
 
     /// Derives the settings of a host as the program does, and then adds the seeded bug. The time of a start
-    /// is unique, so it serves as the random numbers of the process.
+    /// is unique, so it serves as the random number of the process.
     fn host_config(&self, service: &'static ServiceTable, id: ReplicaId, now: u64) -> HostConfig {
-        let mut secret = [1; 24];
-        secret[..8].copy_from_slice(&(!now).to_le_bytes());
-        let mut config =
-            HostConfig::of(&self.config(id), service, (now ^ (now >> 16)) as u16, secret);
+        let mut config = HostConfig::of(&self.config(id), service, (now ^ (now >> 16)) as u16);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
         config.has_retention = self.maintenance.is_some();
         if self.fragment > 0 {
@@ -249,12 +263,14 @@ pub struct Node {
     pub id: ReplicaId,
     /// The member that its data directory belongs to. `None` for a reader.
     pub name: Option<MemberName>,
-    /// The number of its data directory in group records: zero for a founding member.
+    /// The number of its data directory in group records.
     pub directory: u32,
     /// The key that ends with the removal of its member. With `None`, it has the operator's key.
     pub key: Option<KeyId>,
     /// The request of a reader that wants to become a member.
     pub applicant: Option<Applicant>,
+    /// The addresses at which a member that has moved looks for its peers.
+    pub hints: Vec<SocketAddr>,
     /// Whether the process runs, or restarts by itself.
     pub is_on: bool,
     /// The error with which the process has ended, until the operator starts it again.
@@ -317,6 +333,7 @@ impl Node {
             directory: 0,
             key: None,
             applicant: None,
+            hints: Vec::new(),
             is_on: false,
             error: None,
             promoted: None,
@@ -344,7 +361,11 @@ impl Node {
 
     /// Creates the machine of a founding member.
     pub fn founder(id: ReplicaId, service: &'static ServiceTable) -> Self {
-        Self { name: Some(MemberName { id, generation: 0 }), ..Self::new(id, service) }
+        Self {
+            name: Some(MemberName { id, generation: 0 }),
+            directory: u32::from(id.0) + 1,
+            ..Self::new(id, service)
+        }
     }
 
     /// Returns the replica, while the host runs.
@@ -354,9 +375,7 @@ impl Node {
 
     /// Returns the name that its data directory has in a group, if it is a member there.
     pub fn name_in(&self, group: &Group) -> Option<MemberName> {
-        let is_own =
-            |member: &Member| member.directory == self.directory && machine_of(member) == self.id;
-        let (name, _) = group.members().find(|(_, member)| is_own(member))?;
+        let name = group.owner_of(self.directory)?;
         (self.host.is_some() || self.disk.is_some()).then_some(name)
     }
 
@@ -370,7 +389,7 @@ impl Node {
         cluster.host_config(self.service, self.entry(), 0).manager
     }
 
-    /// Opens the host on this disk, as the program does. `first` is given only for the first start. A reader
+    /// Opens the host on this disk, as the program does. `first` is given only for a new reader. A reader
     /// begins with the members in `group`.
     pub fn open(
         &mut self,
@@ -425,6 +444,7 @@ impl Node {
         config.key = self.key;
         (cluster.adjust)(&mut config);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
+        host.set_hints(self.hints.clone());
         self.known_members.clear();
         update_addresses(&mut host, &mut self.known_members);
         self.host = Some(host);
@@ -453,7 +473,7 @@ impl Node {
             );
         }
         let address = node_address(self.id).to_string();
-        self.applicant = Some(Applicant { address, directory: storage.number(), replacing: None });
+        self.applicant = Some(Applicant { address, directory: storage.number() });
         conversion::demote_in(self.service, storage, &manager, &identity(ReplicaId::READER))
     }
 

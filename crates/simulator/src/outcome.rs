@@ -68,6 +68,7 @@ features! {
     UndoneRecovery: "of these, undone",
     Collection: "readers whose updates a member has fetched",
     EndedKey: "keys that have ended with their members",
+    Move: "members that have moved to another address",
     Setting: "changes of a shared setting",
     Remedy: "commands that an error has recommended",
     Stranded: "processes that knew too few present members, and needed the operator",

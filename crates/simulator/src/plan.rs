@@ -210,8 +210,10 @@ impl Plan {
                 kind if kind.targets_client() => clients,
                 _ => self.settings.machines(),
             };
-            let other = matches!(f.kind, Kind::OneWay | Kind::Clog | Kind::Sever | Kind::Replace)
-                && f.amount >= self.settings.machines();
+            let other = matches!(
+                f.kind,
+                Kind::OneWay | Kind::Clog | Kind::Sever | Kind::Replace | Kind::Move
+            ) && f.amount >= self.settings.machines();
             u64::from(f.target) >= bound || other || f.kind == Kind::Drift && f.amount == 0
         };
         if let Some(fault) = self.faults.iter().find(|f| away(f)) {

@@ -65,19 +65,6 @@ fn replica_that_a_minority_reaches_does_not_join() {
     assert_eq!(world.group().epoch, 0);
 }
 
-/// Otherwise the next restart of this member would remove it.
-#[test]
-fn successor_of_a_healthy_member_gives_up() {
-    let mut world = cluster(3);
-
-    world.fault(Kind::Replace, 3, 2, 0);
-    world.pass(LIMIT_MS / 2);
-    world.wait(|world| world.node(3).error.is_some());
-
-    assert!(matches!(world.node(3).error, Some(HostError::NotLost(_))));
-    assert_eq!(world.group().epoch, 0);
-}
-
 /// etcd-io/etcd#3505.
 #[test]
 fn loss_during_the_copy_leaves_the_group_unchanged() {

@@ -8,7 +8,7 @@ use chinwag_node::{
     transport::Clock,
     wire::Packet,
 };
-use chinwag_proto::{ClusterSecret, ReplicaId, Service};
+use chinwag_proto::{ReplicaId, Service};
 use chinwag_services::Counter;
 use chinwag_simulator::node::Node;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
@@ -37,7 +37,6 @@ struct Site {
 fn keeping<const BYTES: usize>(config: &mut HostConfig) {
     config.recent_bytes_max = BYTES;
     config.first_source = ReplicaId(0);
-    config.proposed_secret = Some(ClusterSecret::new([1; 24]));
 }
 
 impl Site {
@@ -56,7 +55,7 @@ impl Site {
         let id = ReplicaId(cluster.nodes.len() as u16);
         let node = Node::new(id, cluster.config.service);
         cluster.nodes.push(node);
-        cluster.restart_on(id, None);
+        cluster.restart_on(id, Default::default());
     }
 
     fn start(&self, node: u16) {
@@ -211,7 +210,7 @@ fn reader_leaves_a_member_that_is_cut_off_from_the_others() {
 fn slow_copy_is_not_repeated() {
     let mut site = Site::new(keeping::<{ 20 * FEW_RECORDS_BYTES }>);
     site.traffic.borrow_mut().holds = |_, _, packet| is_chunk(packet);
-    site.cluster.restart_on(READER, None);
+    site.cluster.restart_on(READER, Default::default());
     site.cluster.pass(SECOND / 10);
     site.count(0, 200);
 
@@ -237,7 +236,7 @@ fn reader_takes_a_copy_of_a_cluster_that_was_created_again() {
         }
         site.cluster.pass(SECOND);
         for member in MEMBERS {
-            site.cluster.restart_on(member, None);
+            site.cluster.create_again(member);
         }
         site.cluster.pass(2 * SECOND);
         site.add(&[0], 7);
@@ -298,7 +297,7 @@ fn readers_stay_causal_and_converge_under_random_faults() {
                     dependencies.push(shown);
                 }
                 15 if node < READER || random.random() => site.cluster.restart(node),
-                15 => site.cluster.restart_on(node, None),
+                15 => site.cluster.restart_on(node, Default::default()),
                 16..19 => {
                     site.cluster.isolate(&[]);
                     site.cluster.sever(member, node);

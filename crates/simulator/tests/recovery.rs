@@ -1,4 +1,4 @@
-//! Replicas that restart with their own disk, with an old copy of it, or with an empty one.
+//! Replicas that restart with their own disk, with an old copy of it, or with that of a second cluster.
 
 use crate::support::blocking::Shared;
 use chinwag_node::wire::Conflict;
@@ -45,36 +45,17 @@ fn restarted_replica_waits_before_it_gossips() {
     assert_eq!(replica_ts(&cluster, 1).weight(), 1);
 }
 
+/// The operator has lost a directory, and has run `init` again while the peers were unreachable.
 #[test]
-fn first_start_waits_for_every_peer() {
-    let cluster = Cluster::starting(3);
-    cluster.isolate(&[2]);
-    cluster.pass(20 * ROUND);
-    assert!(!takes_update(&cluster, 0), "rm2 may know more of rm0 than rm0 does");
-
-    cluster.isolate(&[]);
-    cluster.pass(2 * ROUND);
-
+fn empty_second_cluster_stops_before_it_serves() {
+    let cluster = cluster();
     assert!(takes_update(&cluster, 0));
-}
+    cluster.pass(6 * ROUND);
 
-/// rm2 has no updates of its own, but its peers no longer keep the records that it needs.
-#[test]
-fn wiped_replica_stops_when_its_peers_return() {
-    for wiped in [0, 2] {
-        let cluster = cluster();
-        assert!(takes_update(&cluster, 0));
-        cluster.pass(6 * ROUND);
+    cluster.create_again(0);
+    cluster.pass(ROUND / 2);
 
-        cluster.isolate(&[wiped]);
-        cluster.restart_on(wiped, None);
-        cluster.pass(50 * ROUND);
-
-        assert!(!takes_update(&cluster, wiped) && !cluster.has_stopped(wiped));
-        cluster.isolate(&[]);
-        cluster.pass(2 * ROUND);
-        assert!(cluster.has_stopped(wiped), "rm{wiped}");
-    }
+    assert_eq!(stopped(&cluster), [true, false, false]);
 }
 
 #[test]
@@ -99,7 +80,7 @@ fn restarted_peer_still_detects_an_old_copy() {
     cluster.pass(4 * ROUND);
 
     cluster.restart(1);
-    cluster.restart_on(0, Some(old));
+    cluster.restart_on(0, old);
     cluster.pass(2 * ROUND);
 
     assert!(cluster.has_stopped(0));
@@ -116,12 +97,12 @@ fn original_does_not_serve_after_its_copy_has() {
     assert!(takes_update(&cluster, 0));
     let original = cluster.disk(0);
     cluster.isolate(&[2]);
-    cluster.restart_on(0, Some(copy));
+    cluster.restart_on(0, copy);
     cluster.pass(6 * ROUND);
     assert!(takes_update(&cluster, 0));
     cluster.pass(4 * ROUND);
 
-    cluster.restart_on(0, Some(original));
+    cluster.restart_on(0, original);
     cluster.pass(2 * ROUND);
 
     assert!(cluster.has_stopped(0));
@@ -150,7 +131,7 @@ fn old_copy_stops_however_late_it_meets_peers() {
         cluster.pass(10 * ROUND);
         assert_eq!(cluster.host(1).state().replica.log_len(), 0);
         cluster.isolate(&[0]);
-        cluster.restart_on(0, Some(old));
+        cluster.restart_on(0, old);
         write(&cluster, 0, updates);
         cluster.host(1).checkpoint().unwrap();
         for id in [0, 1, 2, 0] {
@@ -177,7 +158,7 @@ fn peers_refuse_an_old_copy_that_hears_nobody() {
 
     cluster.cut(1, 0);
     cluster.cut(2, 0);
-    cluster.restart_on(0, Some(old));
+    cluster.restart_on(0, old);
     write(&cluster, 0, 5);
     cluster.pass(50 * ROUND);
 
@@ -194,13 +175,13 @@ fn newest_directory_is_accepted_after_an_old_copy() {
     cluster.pass(10 * ROUND);
     let newest = cluster.disk(0);
     cluster.isolate(&[0]);
-    cluster.restart_on(0, Some(old));
+    cluster.restart_on(0, old);
     write(&cluster, 0, 5);
     cluster.set_network(|set| set.delay_ms = 400);
     cluster.isolate(&[]);
     cluster.pass(50 * ROUND);
 
-    cluster.restart_on(0, Some(newest));
+    cluster.restart_on(0, newest);
     write(&cluster, 0, 1);
     cluster.pass(50 * ROUND);
 
@@ -218,7 +199,7 @@ fn peers_with_different_histories_report_and_keep_running() {
     write(&cluster, 0, 1);
     cluster.pass(10 * ROUND);
     cluster.isolate(&[1]);
-    cluster.restart_on(0, Some(old));
+    cluster.restart_on(0, old);
     write(&cluster, 0, 3);
     cluster.pass(30 * ROUND);
 
@@ -241,7 +222,7 @@ fn old_copy_without_the_records_of_others_stops() {
     write(&cluster, 1, 2);
     cluster.pass(10 * ROUND);
     cluster.isolate(&[0]);
-    cluster.restart_on(0, Some(old));
+    cluster.restart_on(0, old);
     cluster.restart(1);
     cluster.pass(50 * ROUND);
 
@@ -264,7 +245,7 @@ fn busy_old_copy_hears_an_objection_through_a_hub() {
     write(&cluster, 2, 1);
     cluster.pass(10 * ROUND);
     cluster.isolate(&[2]);
-    cluster.restart_on(0, Some(old));
+    cluster.restart_on(0, old);
     cluster.pass(10 * ROUND);
     assert_eq!(stopped(&cluster), [false; 3]);
 
@@ -290,7 +271,7 @@ fn old_copy_without_its_vote_stops() {
     cluster.isolate(&[2]);
     client.update(BankOp::Withdraw(1)).unwrap();
 
-    cluster.restart_on(0, Some(old));
+    cluster.restart_on(0, old);
     assert_eq!(cluster.host(1).state().causal.timestamp_table[0].ordered(), 1);
     cluster.pass(10 * ROUND);
 
@@ -369,7 +350,7 @@ fn put_back(cluster: &Cluster, id: u16, copy: SimDisk, seed: u64) {
         .map(|peer| cluster.host(peer).state().causal.timestamp_table[me.index()].clone())
         .collect();
     cluster.isolate(&[]);
-    cluster.restart_on(id, Some(copy));
+    cluster.restart_on(id, copy);
     let own = cluster.host(id).state().replica.count_of(me);
     cluster.pass(2 * ROUND);
     for known in known.iter() {

@@ -124,7 +124,7 @@ fn a_plan_that_makes_no_sense_is_refused() {
     let cases = [
         ("replicas 10", "line 1: `10` is not a number up to 9"),
         ("do 5 0 keyed-update", "set gateways to 1"),
-        ("gateways 1\nfault 5 wipe 0 0 0", "an end-to-end run has no fault `wipe`"),
+        ("gateways 1\nfault 5 swap-disk 0 0 0", "an end-to-end run has no fault `swap-disk`"),
         ("replicas 0", "line 1: `replicas` must be at least 1"),
         ("", "there is no plan in it"),
         ("# nothing\n\n", "there is no plan in it"),
@@ -198,7 +198,8 @@ fn restore_without_a_backup_changes_nothing() {
 /// its own disk.
 #[test]
 fn replica_with_lost_state_refuses_to_serve() {
-    for swap in ["copy-disk 0 0 0\nfault 4000 swap-disk 0 0 0", "roam 0 0 0\nfault 4000 wipe 0 0 0"]
+    for swap in
+        ["copy-disk 0 0 0\nfault 4000 swap-disk 0 0 0", "roam 0 0 0\nfault 4000 swap-disk 0 0 0"]
     {
         let plan = counter_of_three(&format!(
             "do 2000 0 update\ndo 2100 0 query\ndo 3000 0 update\ndo 3500 0 query\n\

@@ -82,7 +82,7 @@ fn new_cluster_with_the_same_name_refuses_old_sessions() {
     cluster.pass(TIMEOUT);
 
     for id in 0..3 {
-        cluster.restart_on(id, None);
+        cluster.create_again(id);
     }
     cluster.isolate(&[]);
     let mut new = writer(&cluster, 0);
@@ -121,7 +121,7 @@ fn isolated_replica_verifies_merged_tokens_after_a_restart() {
 fn first_replica_without_data_keeps_the_cluster_secret() {
     let cluster = Shared::new(3);
 
-    cluster.restart_on(0, None);
+    cluster.create_again(0);
     let mut reader = cluster.client_of(1, TIMEOUT);
     reader.merge_token(&writer(&cluster, 0).token()).unwrap();
 

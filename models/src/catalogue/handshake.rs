@@ -16,7 +16,7 @@ pub const CRASH: Model = Model {
 /// With the third update, the old copy has the right count again, and only the digests differ.
 pub const OLD_COPY: Model = Model {
     name: "old-copy",
-    purpose: "a replica that starts from an empty disk or an old copy, and can use a number twice",
+    purpose: "a replica that starts from an old copy of its disk, and can use a number twice",
     scripts: &["u", "u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 0, 0]),
     links: Links::Only(&[(0, 1)]),
@@ -37,7 +37,7 @@ pub const OLD_VOTES: Model = Model {
     ..DEFAULTS
 };
 
-/// One answer is not enough for an empty disk, or for a vote of the other peer.
+/// One answer is not enough for a vote of the other peer.
 pub const TWO_PEERS: Model = Model {
     name: "handshake-two-peers",
     purpose: "a voter that crashes and asks two peers",

@@ -38,8 +38,6 @@ struct Questions {
     are_sent: bool,
     /// Ghost: the peers that have not answered.
     silent: BTreeSet<ReplicaId>,
-    /// Ghost: whether the disk had no updates at the start.
-    was_empty: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -65,11 +63,9 @@ impl ReplicaNode {
     /// Begins the handshake after a start, if the model has one.
     pub(super) fn begin_handshake(&self, next: &mut ReplicaNodeState) {
         let Some(state) = &mut next.handshake else { return };
-        let was_empty = next.disk.replica_ts().weight() == 0;
-        let handshake = Handshake::new(self.peers().collect(), was_empty);
+        let handshake = Handshake::new(self.peers().collect());
         let silent = self.peers().collect();
-        let questions =
-            Questions { handshake, is_grace_over: false, are_sent: false, silent, was_empty };
+        let questions = Questions { handshake, is_grace_over: false, are_sent: false, silent };
         **state = HandshakeState { promises: BTreeMap::new(), questions: Some(questions) };
     }
 
@@ -153,14 +149,14 @@ impl ReplicaNode {
         });
     }
 
-    /// In a scenario, an old copy gets no answers, and counts as not empty so that it handles more messages.
+    /// In a scenario, an old copy gets no answers.
     fn handshake<'a>(&self, local: &'a ReplicaNodeState) -> Cow<'a, Handshake> {
         if let Some(questions) = questions(local) {
             return Cow::Borrowed(&questions.handshake);
         }
         let is_restored = local.member_state == MemberState::Restored;
         let silent = if is_restored { self.peers().collect() } else { Vec::new() };
-        Cow::Owned(Handshake::new(silent, false))
+        Cow::Owned(Handshake::new(silent))
     }
 
     fn note_vote(
@@ -245,8 +241,8 @@ impl ReplicaNode {
 
     fn check_wait(&self, next: &mut ReplicaNodeState) {
         let is_right = self.accepts_updates(next) != must_wait(next)
-            && questions(next).is_none_or(|Questions { handshake, silent, was_empty, .. }| {
-                handshake.unanswered().iter().eq(silent) && handshake.was_empty() == *was_empty
+            && questions(next).is_none_or(|Questions { handshake, silent, .. }| {
+                handshake.unanswered().iter().eq(silent)
             });
         if self.step_properties && !is_right {
             next.violations |= violation::STARTING;
@@ -300,7 +296,7 @@ fn questions_mut(local: &mut ReplicaNodeState) -> &mut Questions {
 
 fn must_wait(local: &ReplicaNodeState) -> bool {
     match questions(local) {
-        Some(open) => !open.silent.is_empty() && (open.was_empty || !open.is_grace_over),
+        Some(open) => !open.silent.is_empty() && !open.is_grace_over,
         None => local.member_state == MemberState::Restored,
     }
 }
@@ -312,7 +308,7 @@ fn is_due(local: &ReplicaNodeState, sender: Sender, message: &Message<Applicatio
         return !must_wait(local) || !matches!(message, Message::Update(_));
     };
     if !matches!(message, Message::Sequencing(_)) {
-        return !must_wait(local) || !questions.is_some_and(|open| open.was_empty);
+        return true;
     }
     !must_wait(local) && questions.is_none_or(|open| !open.silent.contains(&peer))
 }

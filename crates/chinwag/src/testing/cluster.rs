@@ -6,11 +6,11 @@ use chinwag_node::{
     host::{Host, HostConfig, Input},
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, Replica, ServiceTable},
     session::{Acknowledged, ClientError, ClientSetup, REQUEST_TIMEOUT, Route},
-    storage::MemoryStorage,
+    storage::{MemoryStorage, write_first_state},
     transport::{Address, Clock, Transport},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
-use chinwag_proto::{ClientId, ReplicaId, Service};
+use chinwag_proto::{ClientId, ClusterSecret, Group, Membership, ReplicaId, Service};
 use chinwag_reflect::DigestComparison;
 use chinwag_runtime::client::Connection;
 use std::{
@@ -95,6 +95,7 @@ impl<S: Service> Cluster<S> {
     /// Starts a cluster with 1 to 16 replicas, and waits until it is ready.
     pub fn new(replicas: u16) -> Self {
         let addresses: Vec<_> = (0..replicas).map(|id| address_of(id).to_string()).collect();
+        let group = Group::founding(Membership::of(replicas), &addresses);
         let node = |id| {
             let text = format!(
                 "cluster = \"test\"\nservice = {:?}\nreplicas = {addresses:?}\n\
@@ -103,13 +104,15 @@ impl<S: Service> Cluster<S> {
             );
             let config = Config::parse("Cluster::new".as_ref(), &text)
                 .unwrap_or_else(|reason| panic!("{reason}"));
-            Node {
-                config,
-                host: None,
-                storage: MemoryStorage::default(),
-                wake_at: Duration::ZERO,
-                side: 0,
-            }
+            let mut storage = MemoryStorage::default();
+            write_first_state(
+                ServiceTable::of::<S>(),
+                &mut storage,
+                &group,
+                ClusterSecret::new([1; 24]),
+            )
+            .unwrap_or_else(|reason| panic!("rm{id} cannot start: {reason}"));
+            Node { config, host: None, storage, wake_at: Duration::ZERO, side: 0 }
         };
         assert!(replicas > 0, "a cluster needs one replica at least");
         let world = World {
@@ -340,7 +343,7 @@ impl World {
         let Self { service, now, count, .. } = *self;
         let replicas = self.nodes.len();
         let node = self.node(replica);
-        let config = HostConfig::of(&node.config, service, count as u16, [replica as u8 + 1; 24]);
+        let config = HostConfig::of(&node.config, service, count as u16);
         let host = Host::open(config, std::mem::take(&mut node.storage), (), now);
         let mut host = host.unwrap_or_else(|reason| panic!("rm{replica} cannot start: {reason}"));
         for peer in (0..).take(replicas) {

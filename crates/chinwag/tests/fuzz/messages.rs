@@ -16,8 +16,8 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    ClientId, ClusterSecret, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch,
-    Membership, Promises, RecordKey, Refusal, Sender, Serial, Timeline, Timelines,
+    ClientId, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch, Membership, Promises,
+    RecordKey, Refusal, Sender, Serial, Timeline, Timelines,
 };
 use chinwag_reflect::ValueDigest;
 use std::sync::Arc;
@@ -234,13 +234,5 @@ fn status(ts: &Timestamp) -> Status {
 fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
     let key = RecordKey { origin: ReplicaId(1), seq: number };
     let promises = Promises { barrier: number, ..Default::default() };
-    let secret = Some(ClusterSecret::new([7; 24]));
-    PeerReport {
-        first_settings: None,
-        moved: Vec::new(),
-        replica_ts,
-        digests: vec![(key, number)],
-        promises,
-        secret,
-    }
+    PeerReport { moved: Vec::new(), replica_ts, digests: vec![(key, number)], promises }
 }

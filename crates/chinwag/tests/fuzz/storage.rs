@@ -23,7 +23,6 @@ static IDENTITY: LazyLock<Identity> = LazyLock::new(|| Identity {
     cluster: "test".into(),
     service: "kv".into(),
     cluster_id: codec().cluster,
-    membership: GROUP,
     replica: ReplicaId(0),
     types: Schema::of::<Store>(),
 });

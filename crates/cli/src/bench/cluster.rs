@@ -117,7 +117,6 @@ impl Cluster {
             cluster: name,
             service,
             cluster_id: cluster,
-            membership,
             replica,
             types: Schema::of::<Store>(),
         };

@@ -1,4 +1,4 @@
-//! The links between the founding members of `chinwag cluster --watch`, which can be cut and delayed.
+//! The links between the members of `chinwag cluster --watch`, which can be cut and delayed.
 //!
 //! A link is two sockets of this process, and each stands for one replica towards the other. So the replicas
 //! need no switch, and clients still reach all of them. `live.rs` receives the changes.
@@ -75,7 +75,7 @@ type Delays = BTreeMap<(ReplicaId, ReplicaId), Option<Duration>>;
 /// The links of a running cluster.
 #[derive(Clone, Default)]
 pub struct Links {
-    /// For each replica, the addresses at which it reaches the founding members.
+    /// For each replica, the addresses at which it reaches the members.
     peers: Vec<Vec<SocketAddr>>,
     delays: Arc<Mutex<Delays>>,
 }

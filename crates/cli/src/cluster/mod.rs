@@ -13,6 +13,7 @@ use chinwag_proto::{MemberName, ReplicaId};
 use chinwag_runtime::{
     files::{create_private_directory, replace_file},
     net::{self, STOP_POLL, SystemClock},
+    server::creation,
 };
 use clap::Args;
 use links::{Change, Links};
@@ -37,9 +38,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// reach it.
 const KEYS: &str = "keys.toml";
 
-/// An empty file which shows that all replicas have had their first start.
-const CREATED: &str = "created";
-
 /// The extension of an empty file beside the configuration of a member that has left.
 const LEFT_EXTENSION: &str = "left";
 
@@ -54,7 +52,7 @@ const REPLICAS: u16 = 3;
 pub struct ClusterArgs {
     #[command(subcommand)]
     change: Option<Change>,
-    /// Number of founding members. The default is 3, or the number in an existing cluster.
+    /// Number of members. The default is 3, or the number in an existing cluster.
     #[arg(long)]
     replicas: Option<u16>,
     /// Number of readers, which answer only queries.
@@ -90,17 +88,15 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     }
     let stop = stop_flag()?;
     let reload = reload_flag()?;
-    // Later, an empty directory means lost data.
-    let is_new = !args.dir.join(CREATED).exists();
     let configs = cluster_configs(args)?;
     let io = |error: io::Error| CliError::new(1, error);
     let program = std::env::current_exe().map_err(io)?;
     let main = args.dir.join("cluster.toml").canonicalize().map_err(io)?;
-    let founders = read_config(&main)?.replicas;
-    let founders: Option<Vec<_>> = founders.iter().map(|name| net::lookup(name)).collect();
+    let listed = read_config(&main)?.replicas;
+    let listed: Option<Vec<_>> = listed.iter().map(|name| net::lookup(name)).collect();
     // Without --watch the replicas reach each other directly, because the links would slow them down.
-    let links = match founders {
-        Some(founders) if args.watch => Links::start(&founders).map_err(io)?,
+    let links = match listed {
+        Some(listed) if args.watch => Links::start(&listed).map_err(io)?,
         _ => Links::default(),
     };
     let mut children: Vec<(ReplicaId, Child)> = Vec::new();
@@ -112,19 +108,9 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         if std::env::var_os("RUST_LOG").is_none() {
             command.arg("--log=warn");
         }
-        let member = read_config(path)?.replica.filter(|replica| replica.follow.is_none());
-        if is_new && member.is_some_and(|member| !member.data_dir.join("identity").exists()) {
-            command.arg("--init");
-        }
         children.push((*id, command.spawn().map_err(io)?));
     }
     wait_until_ready(&configs, &mut children, &stop)?;
-    if children.iter_mut().all(|(_, child)| matches!(child.try_wait(), Ok(None)))
-        && is_new
-        && !stop.load(Ordering::Relaxed)
-    {
-        replace_file(&args.dir.join(CREATED), &[]).map_err(io)?;
-    }
     let watch = args.watch.then(|| live::serve(&main, links.clone())).transpose().map_err(io)?;
     if args.json {
         let mut started = describe_processes(&main, &configs, &children)?;
@@ -181,7 +167,7 @@ fn change_links(args: &ClusterArgs, change: &Change) -> Result<(), CliError> {
 }
 
 /// Waits until each replica accepts connections and updates, or has ended, so that scripts can use the
-/// printed addresses. A new replica takes updates only after all peers have answered, so no cut may precede.
+/// printed addresses.
 fn wait_until_ready(
     configs: &[(ReplicaId, PathBuf)],
     children: &mut [(ReplicaId, Child)],
@@ -251,7 +237,7 @@ fn has_left(config: &Path) -> bool {
     config.with_extension(LEFT_EXTENSION).exists()
 }
 
-/// Returns whether the others say that a founding member was removed. Later starts then leave it out.
+/// Returns whether the others say that a member was removed. Later starts then leave it out.
 fn note_departure(id: ReplicaId, dir: &Path) -> bool {
     let main = dir.join("cluster.toml");
     let survey = read_config(&main).and_then(|config| terminal::survey(&config, SURVEY_TIMEOUT));
@@ -419,6 +405,11 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         config.replica = Some(ReplicaConfig { http_listen: http, api, api_origins, ..replica });
         write(path, &config)?;
     }
+    let members = paths[..config.replicas.len()].iter().map(|(_, path)| read_config(path));
+    let members: Vec<_> = members.collect::<Result<_, _>>()?;
+    creation::create(crate::services::select_for(&config, &main)?.table, &members)
+        .map_err(CliError::usage)?;
+    // This file comes last. Once it exists, an empty directory means lost data.
     config.replica = None;
     write(&main, &config)?;
     Ok(paths)

@@ -49,7 +49,7 @@ fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
     let mut pods = Vec::new();
     for (number, at) in (0..).zip(listed) {
         pods.push(pod(&cluster, number, at));
-        wait_for_members(&cluster, at, &["rm0", "rm1.1", "rm2.1"][..pods.len()]);
+        wait_for_members(&cluster, at, &["rm0", "rm1", "rm2"][..pods.len()]);
     }
     text(&run(&cluster, &["update", "--session", "ann", "put", "door", "open"]));
     let get =
@@ -57,13 +57,14 @@ fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
 
     let fourth = free_address();
     pods.push(pod(&cluster, 3, &fourth));
-    wait_for_members(&cluster, &fourth, &["rm0", "rm1.1", "rm2.1", "rm3"]);
+    wait_for_members(&cluster, &fourth, &["rm0", "rm1", "rm2", "rm3"]);
     assert_eq!(get("3"), "open");
 
     drop(pods.remove(0));
     fs::remove_dir_all(cluster.file("volume0")).unwrap();
     pods.insert(0, pod(&cluster, 0, &listed[0]));
-    wait_for_members(&cluster, &listed[0], &["rm0.1", "rm1.1", "rm2.1", "rm3"]);
+    text(&run(&cluster, &["remove", "rm0", "--yes"]));
+    wait_for_members(&cluster, &listed[0], &["rm0.1", "rm1", "rm2", "rm3"]);
     assert_eq!(get("0"), "open");
 
     text(&run(&cluster, &["remove", &fourth]));
@@ -81,7 +82,7 @@ fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
     };
     lose_volumes(&mut pods, 2);
     text(&run(&cluster, &["recover", "--yes"]));
-    wait_for_members(&cluster, &listed[2], &["rm0.2", "rm1.2", "rm2.1"]);
+    wait_for_members(&cluster, &listed[2], &["rm0.2", "rm1.1", "rm2"]);
     assert_eq!(get("0"), "open");
 
     text(&run(&cluster, &["backup", "night"]));
@@ -95,6 +96,6 @@ fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
     );
     drop(pods.pop());
     pods.push(pod(&cluster, 2, &listed[2]));
-    wait_for_members(&cluster, &listed[2], &["rm0.3", "rm1.3", "rm2.1"]);
+    wait_for_members(&cluster, &listed[2], &["rm0.3", "rm1.2", "rm2"]);
     assert_eq!(get("0"), "open");
 }

@@ -65,7 +65,7 @@ fn data_dir(cluster: &Cluster, id: u16) -> PathBuf {
 fn start_again(cluster: &mut Cluster) {
     for id in cluster.ids() {
         // One after the other, so that each gets the entry of its number.
-        cluster.run(id, false);
+        cluster.run(id);
         let address = &cluster.config.replicas[usize::from(id)];
         super::wait_for_members(cluster, address, &["rm0", "rm1.1", "rm2.1"][..=usize::from(id)]);
     }
@@ -244,7 +244,7 @@ fn second_restore_refuses_sessions_of_the_first() {
     cluster.kill(1);
     fs::remove_dir_all(data_dir(&cluster, 1)).unwrap();
     let (code, reason) = said(&run(&cluster, &["restore", "monday", "--config", "rm1.toml"]));
-    assert!(code == Some(2) && reason.contains("--replacing"), "{code:?}: {reason}");
+    assert!(code == Some(2) && reason.contains("--join"), "{code:?}: {reason}");
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn old_member_ends_and_second_restore_is_reported() {
         text(&run(&cluster, &["restore", "monday", "--config", &format!("rm{id}.toml")]));
     }
     for id in cluster.ids() {
-        cluster.run(id, false);
+        cluster.run(id);
     }
 
     assert_eq!(cluster.exit(2).code(), Some(5));

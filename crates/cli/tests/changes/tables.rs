@@ -4,7 +4,7 @@
 use super::{replace_first, run, said};
 use crate::{
     common::processes::{Cluster, Process, TIMEOUT, program, text, wait_until},
-    failures::cluster::{in_own_namespaces, may},
+    failures::cluster::{in_own_namespaces, may, move_to_small_disk},
 };
 use chinwag_node::session::{ClientError, Route};
 use chinwag_proto::{Refusal, ReplicaId};
@@ -72,7 +72,7 @@ fn backup_has_the_rows_on_disk_and_the_recent_changes() {
     text(&run(&cluster, &["restore", "monday", "--config", "rm0.toml"]));
 
     fs::remove_file(cluster.file("monday")).unwrap();
-    cluster.run(0, false);
+    cluster.run(0);
     assert_complete(&cluster, 0);
 }
 
@@ -125,15 +125,14 @@ fn damaged_row_stops_the_replica_and_names_its_file() {
 fn serve_on_small_disk(cluster: &Cluster) -> Option<Process> {
     cluster.configure(|_| {});
     let directory = cluster.file("rm0");
-    fs::create_dir(&directory).unwrap();
-    let mount =
-        format!("mount -t tmpfs -o size=32m tmpfs '{}' && exec \"$@\"", directory.display());
+    cluster.create::<Store>();
+    let mount = move_to_small_disk(&directory, 32);
     let through = in_own_namespaces("-rm", &mount);
     if !may(&through, "a full disk") {
         return None;
     }
     let mut serve = Command::new(through[0]);
-    serve.args(&through[1..]).args([program(), "serve", "--init", "--config"]).arg(cluster.path(0));
+    serve.args(&through[1..]).args([program(), "serve", "--config"]).arg(cluster.path(0));
     let replica = Process::spawn(serve.stderr(Stdio::null()));
     cluster.wait_until_ready::<Store>(0);
     Some(replica)

@@ -2,6 +2,7 @@
 
 use chinwag_node::{
     config::{Config, ReplicaConfig},
+    protocol::ServiceTable,
     session::Route,
     storage::DurabilityConfig,
     wire::Status,
@@ -10,7 +11,7 @@ use chinwag_proto::{ReplicaId, Service};
 use chinwag_runtime::{
     client::Client,
     net,
-    server::{Server, ServerError},
+    server::{Server, ServerError, creation},
 };
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
@@ -174,14 +175,20 @@ impl Cluster {
         }
     }
 
+    /// Makes the data directories of the configured members.
+    pub fn create<S: Service>(&self) {
+        create::<S>(self.config.membership().members().map(|id| self.path(id.0)));
+    }
+
     /// Configures and starts all replicas, and waits until they accept updates.
     pub fn launch<S: Service>(mut self, adjust: impl Fn(&mut ReplicaConfig)) -> Self {
         self.configure(|replica| {
             replica.gossip_interval_ms = GOSSIP_INTERVAL_MS;
             adjust(replica);
         });
+        self.create::<S>();
         for id in self.ids() {
-            self.run(id, true);
+            self.run(id);
         }
         for id in self.ids() {
             self.wait_until_ready::<S>(id);
@@ -189,7 +196,7 @@ impl Cluster {
         self
     }
 
-    /// Returns the numbers of the founding members and the readers.
+    /// Returns the numbers of the members and the readers.
     pub fn ids(&self) -> Vec<u16> {
         (0..self.config.replica_count()).collect()
     }
@@ -204,10 +211,8 @@ impl Cluster {
         self.file(&format!("rm{id}.toml"))
     }
 
-    pub fn run(&mut self, id: u16, init: bool) {
-        self.run_with(id, |command| {
-            command.args(init.then_some("--init"));
-        });
+    pub fn run(&mut self, id: u16) {
+        self.run_with(id, |_| {});
     }
 
     /// Starts a replica. `adjust` changes its command `serve`.
@@ -250,7 +255,6 @@ impl Cluster {
         wait_until("a replica answers", || self.status::<S>(id).is_some());
     }
 
-    /// After its first start, a replica takes updates only when all peers have answered it.
     pub fn wait_until_ready<S: Service>(&self, id: u16) {
         wait_until("a replica is ready", || self.status::<S>(id).is_some_and(|s| !s.recovering));
     }
@@ -318,6 +322,12 @@ pub fn config<S: Service>(addresses: &[SocketAddr]) -> Config {
         "cluster = 'test'\nservice = '{service}'\nreplicas = {replicas:?}\nclient.retry_after_ms = 100"
     );
     toml::from_str(&text).unwrap()
+}
+
+/// Does `chinwag init` with these files, without its search for a running cluster.
+pub fn create<S: Service>(files: impl Iterator<Item = PathBuf>) {
+    let configs: Vec<_> = files.map(|file| Config::read(file).unwrap()).collect();
+    creation::create(ServiceTable::of::<S>(), &configs).unwrap();
 }
 
 /// Starts a new session.

@@ -9,7 +9,6 @@ use crate::{
     common::processes::{Process, wait_until},
     failures::{cluster::REPLICAS, seeds::TestRng},
 };
-use chinwag_proto::MemberName;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +19,7 @@ pub enum Change {
     Leave,
     /// A member gets SIGKILL and loses its data, and then `remove --yes`.
     RemoveLost,
-    /// A member gets SIGKILL and loses its data, and then `serve --join --replacing` on a free machine.
+    /// A member gets SIGKILL and loses its data, and then both `serve --join` and `remove --yes`.
     Replace,
 }
 
@@ -53,7 +52,7 @@ impl Operator {
         members.shuffle(&mut self.rng);
         let change = self.choose(members.len(), report);
         let (machine, removal) = match change {
-            Change::Join => (self.begin_join(deployment, members[1], None), None),
+            Change::Join => (self.begin_join(deployment, members[1]), None),
             Change::Leave => {
                 (members[0], Some(vec![deployment.begin_leave(members[0]).to_string()]))
             }
@@ -63,7 +62,10 @@ impl Operator {
             }
             Change::Replace => {
                 let lost = round.without_requests(|| deployment.destroy(members[0]));
-                (self.begin_join(deployment, members[1], Some(lost)), None)
+                (
+                    self.begin_join(deployment, members[1]),
+                    Some(vec![lost.to_string(), "--yes".into()]),
+                )
             }
         };
         let removal = removal.map(|arguments| (arguments.clone(), deployment.remove(&arguments)));
@@ -90,16 +92,11 @@ impl Operator {
     }
 
     /// Starts a new replica on any free machine, and returns this machine.
-    fn begin_join(
-        &mut self,
-        deployment: &mut Deployment,
-        through: u16,
-        lost: Option<MemberName>,
-    ) -> u16 {
+    fn begin_join(&mut self, deployment: &mut Deployment, through: u16) -> u16 {
         let taken = deployment.replicas();
         let free: Vec<_> = (0..MACHINES).filter(|machine| !taken.contains(machine)).collect();
         let machine = *free.choose(&mut self.rng).expect("a machine is free");
-        deployment.begin_join(machine, through, lost);
+        deployment.begin_join(machine, through);
         machine
     }
 
@@ -120,12 +117,11 @@ impl Operator {
                 Some(code) => panic!("`remove` with {arguments:?} has ended with {code:?}"),
             }
         }
-        let has_ended = match change {
-            Change::Join | Change::Replace => deployment.has_joined(*machine),
-            Change::Leave | Change::RemoveLost => {
-                removal.is_none() && !deployment.replicas().contains(machine)
-            }
-        };
+        let has_ended = removal.is_none()
+            && match change {
+                Change::Join | Change::Replace => deployment.has_joined(*machine),
+                Change::Leave | Change::RemoveLost => !deployment.replicas().contains(machine),
+            };
         if has_ended {
             report.count_change(*change);
             self.pending = None;

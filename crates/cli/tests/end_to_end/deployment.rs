@@ -6,7 +6,9 @@
 
 use super::sockets::Senders;
 use crate::{
-    common::processes::{Process, TIMEOUT, chinwag, config, connect, text, toml_of, wait_until},
+    common::processes::{
+        Process, TIMEOUT, chinwag, config, connect, create, text, toml_of, wait_until,
+    },
     failures::{
         cluster::{CLIENTS, REPLICAS, addresses, keep_after_panic, open_log},
         proxy::{End, LinkFaults, Network},
@@ -127,8 +129,10 @@ impl Deployment {
         deployment.write_shared_files();
         for id in 0..REPLICAS {
             deployment.configure(id, ReplicaConfig::new(id, PathBuf::new()));
-            let mut command = deployment.command(id);
-            command.arg("--init");
+        }
+        create::<Store>((0..REPLICAS).map(|id| deployment.path(&format!("{}.toml", name_of(id)))));
+        for id in 0..REPLICAS {
+            let command = deployment.command(id);
             deployment.spawn(
                 id,
                 Role::Member(MemberName { id: ReplicaId(id), generation: 0 }),
@@ -215,10 +219,9 @@ impl Deployment {
     // ---- changes of the members ----
 
     /// Starts a new replica on a free machine. It joins through the member on the machine `through`.
-    pub fn begin_join(&mut self, machine: u16, through: u16, replacing: Option<MemberName>) {
+    pub fn begin_join(&mut self, machine: u16, through: u16) {
         let replica = ReplicaConfig {
             advertise: Some(self.public[usize::from(machine)].to_string()),
-            replacing: replacing.map(|name| name.to_string()),
             ..ReplicaConfig::joining(self.public[usize::from(through)].to_string(), PathBuf::new())
         };
         self.configure(machine, replica);
@@ -304,7 +307,7 @@ impl Deployment {
             run(&["recover", "--yes", "--timeout-ms", "2000"]);
         }
         for new in &machines[1..3] {
-            self.begin_join(*new, keeper, None);
+            self.begin_join(*new, keeper);
             wait_until("a new member joins", || self.has_joined(*new));
         }
     }

@@ -2,7 +2,7 @@
 
 use super::proxy::{End, Network};
 use crate::common::processes::{
-    Process, TIMEOUT, chinwag, config, connect, program, text, toml_of, wait_until,
+    Process, TIMEOUT, chinwag, config, connect, create, program, text, toml_of, wait_until,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
@@ -73,17 +73,19 @@ impl Cluster {
             text(&chinwag().arg("keygen").arg(cluster.path("ring")).output().unwrap());
         }
         for id in 0..REPLICAS {
-            cluster.configure(id, Path::new(&format!("rm{id}")));
+            cluster.configure(id);
         }
+        create::<OrSet>((0..REPLICAS).map(|id| cluster.path(&format!("rm{id}.toml"))));
         cluster
     }
 
     /// Writes the configuration file of a replica.
-    pub fn configure(&self, id: u16, data_dir: &Path) {
-        let text = format!("id = {id}\ndata_dir = 'x'\ngossip_interval_ms = 20");
-        let replica: ReplicaConfig = toml::from_str(&text).unwrap();
-        let replica = ReplicaConfig { data_dir: data_dir.into(), ..replica };
-        let config = Config { replica: Some(replica), ..self.as_seen_by(End::Replica(id)) };
+    fn configure(&self, id: u16) {
+        let replica = ReplicaConfig {
+            gossip_interval_ms: 20,
+            ..ReplicaConfig::new(id, format!("rm{id}").into())
+        };
+        let config = Config { replica: Some(replica), ..self.direct.clone() };
         fs::write(self.path(&format!("rm{id}.toml")), toml_of(&config)).unwrap();
     }
 
@@ -102,11 +104,18 @@ impl Cluster {
 
     /// Returns the command that starts a replica. `through` is a program that runs the rest of its arguments
     /// as a command.
-    pub fn command(&self, id: u16, init: bool, through: &[&str]) -> Command {
-        let words = [through, &[program(), "serve", "--config"]].concat();
+    pub fn command(&self, id: u16, through: &[&str]) -> Command {
+        let mut command = self.subcommand("serve", id, through);
+        command.args(["--peers", &self.as_seen_by(End::Replica(id)).replicas.join(",")]);
+        command
+    }
+
+    /// Returns any command with the configuration and the log of a replica.
+    pub fn subcommand(&self, name: &str, id: u16, through: &[&str]) -> Command {
+        let words = [through, &[program(), name, "--config"]].concat();
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).arg(self.path(&format!("rm{id}.toml")));
-        command.args(init.then_some("--init")).stdin(Stdio::null()).stderr(self.log(id));
+        command.stdin(Stdio::null()).stderr(self.log(id));
         command
     }
 
@@ -115,8 +124,8 @@ impl Cluster {
         open_log(self.directory.path(), &format!("rm{id}"))
     }
 
-    pub fn run(&mut self, id: u16, init: bool) {
-        let command = self.command(id, init, &[]);
+    pub fn run(&mut self, id: u16) {
+        let command = self.command(id, &[]);
         self.spawn(id, command);
     }
 
@@ -124,7 +133,7 @@ impl Cluster {
         self.children[usize::from(id)] = Some(Process::spawn(&mut command));
     }
 
-    /// Waits until every replica is ready. They accept updates only after all have been reachable.
+    /// Waits until every replica is ready.
     pub fn wait_until_ready(&self) {
         for id in 0..REPLICAS {
             wait_until("a replica takes updates", || {
@@ -219,7 +228,7 @@ impl Cluster {
     pub fn start(seed: u64, has_keys: bool) -> Self {
         let mut cluster = Self::new(seed, has_keys);
         for id in 0..REPLICAS {
-            cluster.run(id, true);
+            cluster.run(id);
         }
         cluster.wait_until_ready();
         cluster
@@ -303,4 +312,12 @@ impl Drop for Cluster {
         self.children.clear();
         keep_after_panic(&mut self.directory, (0..REPLICAS).map(|id| format!("rm{id}")));
     }
+}
+
+/// Returns the script for [`in_own_namespaces`] that puts a directory on a disk of this size, in MiB.
+pub fn move_to_small_disk(directory: &std::path::Path, size: u32) -> String {
+    // The working directory stays the one below the mount.
+    format!(
+        "cd {directory:?} && mount -t tmpfs -o size={size}m tmpfs \"$PWD\" && cp -a . \"$PWD\" && exec \"$@\""
+    )
 }

@@ -33,7 +33,10 @@ replicas = ["$(net 0):7400", "$(net 1):7400", "$(net 2):7400"]
 END
 for id in 0 1 2; do
   { cat cluster.toml; printf '[replica]\nid = %d\ndata_dir = "rm%d"\ngossip_interval_ms = 20\n' $id $id; } >"rm$id.toml"
-  ip netns exec "rm$id" "$chinwag" serve --config "rm$id.toml" --init 2>"rm$id.log" &
+done
+"$chinwag" init --config rm?.toml >/dev/null
+for id in 0 1 2; do
+  ip netns exec "rm$id" "$chinwag" serve --config "rm$id.toml" 2>"rm$id.log" &
   pids[id]=$!
 done
 trap 'kill -9 "${pids[@]}" 2>/dev/null || true' EXIT

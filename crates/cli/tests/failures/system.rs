@@ -44,7 +44,7 @@ fn ends_and_comes_back(limits: impl FnOnce(&Cluster) -> String, code: Option<i32
         let (found, said) = wear_out(cluster);
         assert!(found == code && words.iter().all(|word| said.contains(word)), "{found:?}: {said}");
         progress.wait(&ALL, 5);
-        cluster.run(0, false);
+        cluster.run(0);
         progress.wait(&ALL, 5);
     });
     cluster.stop();
@@ -68,11 +68,12 @@ fn replica_out_of_descriptors_exits_without_data_loss() {
 fn unusable_directory_is_reported_at_the_start() {
     let mut cluster = Cluster::new(seed(), false);
     let directory = cluster.path("rm0");
+    fs::remove_dir_all(&directory).unwrap();
     let elsewhere = cluster.path("elsewhere");
     let mut refused = |through: &[&str], reason: &str| {
         let log = cluster.path("rm0.log");
         let _ = fs::remove_file(&log);
-        let command = cluster.command(0, true, through);
+        let command = cluster.subcommand("init", 0, through);
         cluster.spawn(0, command);
         let code = cluster.wait_for_end(0).code();
         let said = fs::read_to_string(log).unwrap();

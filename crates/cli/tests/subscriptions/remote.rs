@@ -60,7 +60,7 @@ fn killed_replicas_lose_and_repeat_no_event() {
                 cluster.kill(id);
                 // The writer may be blocked now, if only the dead replica has its last update.
                 thread::sleep(Duration::from_millis(300));
-                cluster.run(id, false);
+                cluster.run(id);
                 cluster.wait_for::<Counter>(id);
             }
         });

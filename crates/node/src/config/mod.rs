@@ -23,9 +23,7 @@ use crate::{
     transport::CongestionControl,
     wire::{ClusterId, Codec, ENTRIES_MAX, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE},
 };
-use chinwag_proto::{
-    ADDRESS_BYTES_MAX, Group, MemberName, Membership, ReplicaId, Setting, Settings,
-};
+use chinwag_proto::{ADDRESS_BYTES_MAX, Group, Membership, ReplicaId, Setting, Settings};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -50,15 +48,13 @@ pub struct Config {
     pub cluster: String,
     /// The service's name.
     pub service: String,
-    /// The addresses at which to look for members: `host:port`. A cluster that is created with several
-    /// members has them in this order.
+    /// The addresses at which to look for members: `host:port`. The first one creates the cluster.
     pub replicas: Vec<String>,
     /// The addresses of the readers that clients with this configuration use for queries: `host:port`. Their
     /// numbers follow those of the replicas. No replica needs this list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub readers: Vec<String>,
-    /// The group as a member has just described it, or as a data directory was created with. No file has this
-    /// setting.
+    /// The group as a member has just described it. No file has this setting.
     #[serde(skip)]
     #[doc(hidden)]
     pub group: Option<Group>,
@@ -95,8 +91,8 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// The index of this replica in `replicas`. A reader has none, and gets [`ReplicaId::READER`]. A replica
-    /// that joins gets its number from the cluster.
+    /// The place of this replica's address in `replicas`, or else [`ReplicaId::READER`]. A server replaces it
+    /// by the number in the member's data directory.
     #[serde(default = "no_id", skip_serializing_if = "is_no_id")]
     pub id: u16,
     /// Makes this process a reader: the address of the member that it polls first.
@@ -106,10 +102,6 @@ pub struct ReplicaConfig {
     /// addresses in `replicas` are tried too. After the join, the setting has no effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
-    /// The name or the address of a lost member, which is removed before the join. Updates that only that
-    /// member had are lost.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replacing: Option<String>,
     /// The address at which others reach this member, if it differs from `listen`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<String>,
@@ -307,7 +299,7 @@ impl Config {
             .and_then(|replica| replica.role_problem(self).or_else(|| replica.problem()))
     }
 
-    /// Returns the founding members of the cluster.
+    /// Returns the members that `replicas` suggests, until a group record tells the real ones.
     #[doc(hidden)]
     pub fn membership(&self) -> Membership {
         Membership::of(u16::try_from(self.replicas.len()).unwrap_or(u16::MAX))
@@ -321,7 +313,7 @@ impl Config {
             .or_else(|| Some(Group::founding(self.membership(), &self.replicas).find(address)?.id))
     }
 
-    /// Returns the number of the founding members and of the readers that the clients use.
+    /// Returns the number of addresses in `replicas` and `readers`.
     #[doc(hidden)]
     pub fn replica_count(&self) -> u16 {
         u16::try_from(self.replicas.len() + self.readers.len()).unwrap_or(u16::MAX)
@@ -354,7 +346,6 @@ impl Config {
             cluster: self.cluster.clone(),
             service: self.service.clone(),
             cluster_id: self.codec(service).cluster,
-            membership: self.membership(),
             replica,
             types: Schema::of_table(service),
         }
@@ -369,7 +360,6 @@ impl Config {
                 self.cluster, self.service, shared.cluster, shared.service
             ));
         }
-        self.replicas = shared.replicas;
         self.value_bytes_max = self.value_bytes_max.or(shared.value_bytes_max);
         self.described_by = shared.described_by;
         self.group = shared.group;
@@ -403,7 +393,6 @@ impl ReplicaConfig {
             id,
             follow: None,
             join: None,
-            replacing: None,
             advertise: None,
             data_dir,
             listen: None,
@@ -442,10 +431,16 @@ impl ReplicaConfig {
         self.advertise.as_deref().or(self.listen.as_deref())
     }
 
-    /// Returns the address at which others reach this replica. That of a founding member is in `replicas`.
+    /// Returns the address at which others reach this replica.
     pub fn address<'a>(&'a self, config: &'a Config) -> Option<&'a str> {
         let listed = config.replicas.get(usize::from(self.id));
         self.advertise.as_ref().or(listed).or(self.listen.as_ref()).map(String::as_str)
+    }
+
+    /// Returns whether this is a member whose address is not at the place of its number in `replicas`.
+    pub fn is_unlisted(&self, config: &Config) -> bool {
+        self.follow.is_none()
+            && self.address(config) != config.replicas.get(usize::from(self.id)).map(String::as_str)
     }
 
     /// Returns the shared settings that this section names.
@@ -480,16 +475,13 @@ impl ReplicaConfig {
                 .join_problem(address, config)
                 .and_then(|(key, problem)| found(key, &problem));
         }
-        if self.replacing.is_some() {
-            return found("replacing", "only for a replica that joins; add `join`, or --join");
-        }
         if let Some(problem) = self.advertise.as_deref().and_then(advertise_problem) {
             return found("advertise", &problem);
         }
         let Some(address) = &self.follow else {
             let most = config.replicas.len() - 1;
             return if usize::from(self.id) > most {
-                found("id", &format!("use 0 to {most}, its place in `replicas`"))
+                found("id", &format!("use 0 to {most}, its place in `replicas`, here or as --id"))
             } else if is_no_path(&self.data_dir) {
                 found("data_dir", "missing; name a directory")
             } else {
@@ -510,8 +502,6 @@ impl ReplicaConfig {
     }
 
     fn join_problem(&self, member: &str, config: &Config) -> Option<(&'static str, String)> {
-        let is_member =
-            |text: &str| text.parse::<MemberName>().is_ok() || address_problem(text).is_none();
         let (key, problem) = match self.address(config) {
             _ if let Some(problem) = address_problem(member) => return Some(("join", problem)),
             _ if self.follow.is_some() => {
@@ -526,10 +516,6 @@ impl ReplicaConfig {
             Some(own) if let Some(problem) = advertise_problem(own) => {
                 return Some(("advertise", problem));
             }
-            _ if !self.replacing.as_deref().is_none_or(is_member) => (
-                "replacing",
-                "use a name such as rm1, or `host:port`, as `chinwag members` shows them",
-            ),
             _ => return None,
         };
         Some((key, problem.into()))
@@ -610,11 +596,7 @@ mod tests {
             ("127.0.0.1:1", "127.0.0.1:0", "f.toml: replicas[0]: port 0"),
             ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is listed twice"),
             ("[replica]", "no_such_setting = 1\n[replica]", "unknown"),
-            (
-                "id = 1",
-                "id = 1\nreplacing = 'rm0'",
-                "replica.replacing: only for a replica that joins",
-            ),
+            ("id = 1", "join = 'a:1'\nlisten = '0.0.0.0:1'", "--advertise"),
             ("id = 1", "join = 'a:1'", "replica.listen: missing"),
             ("[replica]", "client.update_copies = 9\n[replica]", "copies: use 1 to 8, not 9"),
             ("[replica]", "value_bytes_max = 9\n[replica]", "use 16384 to 8388608, not 9"),

@@ -4,11 +4,10 @@
 use super::{HostConfig, HostError, state_machine::StateMachine};
 use crate::{
     protocol::{Gossip, Message, Replica},
-    wire::{Packet, PeerReport},
+    wire::Packet,
 };
 use chinwag_proto::{
     ChangeRefusal, Group, GroupAction, GroupCommand, KeyId, Phase, ReplicaId, ReplicaManager,
-    Setting,
 };
 use std::{collections::BTreeSet, time::Duration};
 
@@ -136,27 +135,14 @@ pub(super) fn check_key(
     }
 }
 
-/// Fails if a peer creates the cluster with other settings, of which the first group record would keep one.
-pub(super) fn check_first_settings(
-    peer: ReplicaId,
-    report: &PeerReport,
-    machine: &StateMachine,
-) -> Result<(), HostError> {
-    let mut theirs = Setting::ALL.into_iter().zip(report.first_settings.into_iter().flatten());
-    match theirs.find(|(setting, value)| machine.settings().get(*setting) != *value) {
-        Some((setting, _)) => Err(HostError::OtherSetting { peer: machine.name_of(peer), setting }),
-        None => Ok(()),
-    }
-}
-
 /// Returns how a member ends when it hears of a group in a later timeline. It joins that group only if it has
-/// handed over all of its records, or `is_empty`. Any other one keeps its directory for the operator.
-pub(super) fn end_of_superseded(replica: &Replica, later: &Group, is_empty: bool) -> HostError {
+/// handed over all of its records. Any other one keeps its directory for the operator.
+pub(super) fn end_of_superseded(replica: &Replica, later: &Group) -> HostError {
     let mut members: Vec<_> = later.members().map(|(_, member)| member.address.clone()).collect();
     let has_handed_over =
         replica.leave().is_some_and(|leave| leave.action == GroupAction::HandOver)
             && later.timelines.keeps(replica.timeline(), replica.replica_ts());
-    if has_handed_over || is_empty {
+    if has_handed_over {
         HostError::MustJoin { members, timeline: later.timeline() }
     } else {
         HostError::Superseded { address: members.swap_remove(0) }

@@ -7,7 +7,7 @@ use crate::{
     storage::{Background, Durability},
     wire::Codec,
 };
-use chinwag_proto::{ClusterSecret, Group, KeyId, ReplicaId, ReplicaManager};
+use chinwag_proto::{Group, KeyId, ReplicaId, ReplicaManager};
 use std::{num::NonZeroU64, time::Duration};
 
 /// How long a replica takes no updates after its start: some round trips on any network.
@@ -16,7 +16,7 @@ pub const START_GRACE: Duration = Duration::from_millis(300);
 /// Everything that [`Host::open`](super::Host::open) needs besides the storage. No setting changes later.
 #[derive(Clone, Debug)]
 pub struct HostConfig {
-    /// The replica, its founding members and its gossip partners.
+    /// The constants of the protocol. Its members count only while the storage has no group record.
     pub manager: ReplicaManager,
     /// The encoding of messages. Peers count as supporting its version until they say otherwise.
     pub codec: Codec,
@@ -24,8 +24,8 @@ pub struct HostConfig {
     pub gossip_interval: Duration,
     /// The time between two comparisons of values that a member begins. With `None`, it begins none.
     pub audit_interval: Option<Duration>,
-    /// How long the replica refuses updates after a start, so that peers can report lost data. A replica
-    /// without data waits for all peers. Zero disables these questions, and the digests in gossip.
+    /// How long the replica refuses updates after a start, so that peers can report lost data.
+    /// Zero disables these questions, and the digests in gossip.
     pub grace: Duration,
     /// The meaning of an acknowledgement.
     pub durability: Durability,
@@ -45,9 +45,6 @@ pub struct HostConfig {
     pub has_retention: bool,
     /// A random number, with which peers tell this process from another one with a copy of its directory.
     pub process_id: u16,
-    /// A random secret, which may become that of a new cluster. With `None`, a replica without a stored
-    /// secret does not wait for one, and cannot verify session tokens.
-    pub proposed_secret: Option<ClusterSecret>,
     /// The size of the batches after which a checkpoint begins, in bytes.
     pub checkpoint_bytes_min: usize,
     /// Where backups, copies and digests read the tables.
@@ -56,7 +53,7 @@ pub struct HostConfig {
     pub recent_bytes_max: usize,
     /// The member that a reader polls first.
     pub first_source: ReplicaId,
-    /// The members that a reader polls until its own data name later ones. `None`: the founding members.
+    /// The members that a reader polls until its own data name later ones. `None`: those of `manager`.
     pub first_group: Option<Group>,
     /// `Some` if a reader wants to become a member.
     pub applicant: Option<Applicant>,
@@ -65,7 +62,7 @@ pub struct HostConfig {
 }
 
 impl HostConfig {
-    /// Returns the defaults, on which [`HostConfig::of`] builds. They have no secret, audits or retention.
+    /// Returns the defaults, on which [`HostConfig::of`] builds. They have no audits or retention.
     pub fn new(manager: ReplicaManager, codec: Codec) -> Self {
         Self {
             manager,
@@ -80,7 +77,6 @@ impl HostConfig {
             log_records_max: None,
             has_retention: false,
             process_id: 0,
-            proposed_secret: None,
             checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
             background: Background::Inline,
             recent_bytes_max: RECENT_BYTES_MAX,
@@ -91,18 +87,13 @@ impl HostConfig {
         }
     }
 
-    /// Returns the settings of the replica that a configuration file describes. Each process needs other
-    /// random numbers.
+    /// Returns the settings of the replica that a configuration file describes. Each process needs another
+    /// random `process_id`.
     ///
     /// # Panics
     ///
     /// If the configuration has no section `[replica]`.
-    pub fn of(
-        config: &Config,
-        service: &'static ServiceTable,
-        process_id: u16,
-        random_secret: [u8; 24],
-    ) -> Self {
+    pub fn of(config: &Config, service: &'static ServiceTable, process_id: u16) -> Self {
         let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
         Self {
             gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
@@ -117,7 +108,6 @@ impl HostConfig {
             log_records_max: replica.log_records_max.map(NonZeroU64::get),
             has_retention: true,
             process_id,
-            proposed_secret: Some(ClusterSecret::new(random_secret)),
             first_source: config.followed_member().unwrap_or(ReplicaId(0)),
             first_group: config.group.clone(),
             description: toml::to_string(&config.shared()).expect("it has only text and numbers"),

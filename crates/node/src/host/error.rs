@@ -1,7 +1,7 @@
 //! Why a host stops.
 
 use crate::{storage::StorageError, wire::StateError};
-use chinwag_proto::{MemberName, ReplicaId, Setting, Timeline};
+use chinwag_proto::{MemberName, ReplicaId, Timeline};
 use std::{fmt, net::SocketAddr};
 
 /// Why a host stops. Nothing was sent that is not durable.
@@ -52,39 +52,6 @@ pub enum HostError {
         "this key belongs to {0}, and ends with it. Make one with a new name by `chinwag keys issue`"
     )]
     KeyInUse(MemberName),
-    /// The members of a new cluster disagree about a shared setting.
-    #[error(
-        "{setting}: the configuration of {peer} has another value. Give all files the same one, delete the \
-         data directories of those that you change, and start them with --init again"
-    )]
-    OtherSetting {
-        /// The peer.
-        peer: MemberName,
-        /// The setting.
-        setting: Setting,
-    },
-    /// The address of a new replica belongs to a member.
-    #[error(
-        "{address} is the address of the member {member}. If its data directory is lost, add \
-         --replacing {member}. Otherwise choose another address. The members have not changed"
-    )]
-    AddressInUse {
-        /// The address.
-        address: String,
-        /// The member.
-        member: MemberName,
-    },
-    /// A new replica should replace a member that the cluster never had.
-    #[error(
-        "--replacing: the cluster never had a member {0}. `chinwag members` shows names and addresses"
-    )]
-    NoSuchMember(String),
-    /// A new replica should replace a member that keeps answering.
-    #[error(
-        "--replacing: {0} answers, so it is not lost. Join without this option, and then let it leave with \
-         `chinwag remove {0}`. The members have not changed"
-    )]
-    NotLost(MemberName),
     /// No majority of the members has reached the address of a new replica.
     #[error(
         "the members {by:?} do not reach this replica at {address}, so it has not joined. Check that they \
@@ -100,9 +67,9 @@ pub enum HostError {
     /// must not continue under its old identity.
     #[error(
         "state was lost: a peer knows that this replica had {known} updates of {origin:?}, but it has \
-         {remembered}. The data directory was wiped or is an old copy. Put back the newest copy; if \
-         there is none, use \
-         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
+         {remembered}. The data directory is an old copy. Put back the newest copy; if \
+         there is none, run \
+         `chinwag remove` for this member, and let it --join with an empty directory"
     )]
     StateLost {
         /// The replica that accepted the updates.
@@ -117,8 +84,8 @@ pub enum HostError {
     #[error(
         "state was lost: {peer:?} has other updates of this replica under the same numbers, because \
          an old copy of the data directory has served. Keep this directory: `chinwag dump` shows its \
-         updates. Put back the newest copy; if there is none, use \
-         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
+         updates. Put back the newest copy; if there is none, run \
+         `chinwag remove` for this member, and let it --join with an empty directory"
     )]
     NumbersReused {
         /// The peer.
@@ -137,8 +104,8 @@ pub enum HostError {
     /// A peer has received votes on ordered updates that this replica has forgotten.
     #[error(
         "state was lost: {peer:?} has votes of this replica that its data directory lacks, so the \
-         directory is an old copy. Put back the newest copy; if there is none, use \
-         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
+         directory is an old copy. Put back the newest copy; if there is none, run \
+         `chinwag remove` for this member, and let it --join with an empty directory"
     )]
     VotesLost {
         /// The peer.
@@ -152,15 +119,14 @@ pub enum HostError {
         /// The address of the other process, as the peer sees it.
         other: Option<SocketAddr>,
     },
-    /// A peer has recorded another data directory for this replica.
-    #[error(fmt = other_directory)]
-    OtherDirectory {
-        /// The peer.
-        peer: MemberName,
-        /// The address of the peer.
+    /// This replica has no data, and a member of another cluster with the same name has some.
+    #[error(
+        "a cluster with this name has data, and its member at {from} expects a peer here. This data \
+         directory belongs to a second, empty one. Delete it, and start with --join {from}"
+    )]
+    OtherCluster {
+        /// The address of that member.
         from: SocketAddr,
-        /// Other peers accept this data directory.
-        accepted: bool,
     },
 }
 
@@ -183,28 +149,7 @@ fn second_process(
         write!(f, ": {peer:?} reaches it at {address}")?;
     }
     f.write_str(
-        ". Give each replica its own `replica.id`. If this data directory is a copy, delete it; \
+        ". Give each replica its own directory. If this data directory is a copy, delete it; \
          if the other one is, stop that process first",
-    )
-}
-
-fn other_directory(
-    peer: &MemberName,
-    from: &SocketAddr,
-    accepted: &bool,
-    f: &mut fmt::Formatter<'_>,
-) -> fmt::Result {
-    write!(f, "{peer:?} at {from} knows another data directory under this number, ")?;
-    if *accepted {
-        return f.write_str(
-            "but other peers accept this one. This address probably belongs to another cluster: correct \
-             `replicas`",
-        );
-    }
-    write!(
-        f,
-        "and this one is new. If the old directory was lost, put back its newest copy, or give its place to \
-         a new replica with `chinwag serve --join ADDRESS --replacing NAME`. If {from} belongs to another \
-         cluster, correct `replicas` instead"
     )
 }

@@ -114,7 +114,7 @@ impl Parts {
             Journal::open(Box::new(TestStorage::default()), config, Duration::ZERO).unwrap();
         let (machine, ..) =
             StateMachine::recover(COUNTER, config.manager.clone(), saved, &mut observer).unwrap();
-        Self { now: Duration::ZERO, machine, journal, outbox: Outbox::new(config, &[]), observer }
+        Self { now: Duration::ZERO, machine, journal, outbox: Outbox::new(config, 0), observer }
     }
 
     pub fn storage(&mut self) -> &mut TestStorage {

@@ -15,7 +15,7 @@ use crate::{
     },
     wire::{StateError, group_bytes_max},
 };
-use chinwag_proto::{Order, Phase, ReplicaId, Rows, Service, ServicePanic, encoding::DataError};
+use chinwag_proto::{Order, Phase, Rows, Service, ServicePanic, encoding::DataError};
 use std::{any::Any, mem, sync::Arc, time::Duration};
 use tracing::error;
 
@@ -251,15 +251,6 @@ impl Journal {
         match self.sync {
             SyncState::Clean => None,
             SyncState::Dirty { deadline } => deadline,
-        }
-    }
-
-    /// Records durably which data directory a peer has.
-    pub fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), HostError> {
-        match self.storage.pin(peer, directory) {
-            // Without space, the directory is recorded at the first contact after the next start.
-            Ok(()) | Err(StorageError::NoSpace { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
         }
     }
 

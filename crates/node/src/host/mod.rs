@@ -228,14 +228,14 @@ impl Host {
             &mut observer,
         )?;
         let lifecycle = Lifecycle::start(&config, now, &machine);
-        let directories = journal.storage().directories();
         let group = match &config.first_group {
             Some(group) if config.manager.is_reader() => group.clone(),
             _ => machine.manager().group(machine.replica()).into_owned(),
         };
-        let outbox = Outbox::new(&config, &directories);
+        let directory = group.entries.get(config.manager.id.index()).map_or(0, |own| own.directory);
+        let outbox = Outbox::new(&config, directory);
         let mut host = Self {
-            peers: Peers::new(&config, &directories, now),
+            peers: Peers::new(&config, directory, now),
             role: Role::new(&config, &group, now, !lifecycle.awaits_data()),
             installer: SnapshotInstaller::new(config.process_id),
             retention: LogRetention::new(config.has_retention, machine.replica().period(), now),
@@ -329,7 +329,6 @@ impl Host {
             self.subscribers.wait_for_sync(),
             &mut self.cx.observer,
         )?;
-        self.store_secret()?;
         if !self.installer.is_installing() {
             self.audits.store_verdict(&mut self.cx)?;
         }
@@ -574,7 +573,7 @@ impl Host {
                 == Relation::Removed
         {
             let arrival = peers::Arrival::new(envelope, peer, packet);
-            self.peers.verify_membership(&mut self.cx, &arrival, &self.lifecycle, &self.group)?;
+            self.peers.verify_membership(&mut self.cx, &arrival, &self.group)?;
         } else if self.role.is_member() && !payload::is_notice(envelope.bytes) {
             self.cx
                 .outbox
@@ -670,26 +669,18 @@ impl Host {
             }
             if let Packet::Superseded { to, group } = &packet {
                 let codec = self.cx.outbox.codec();
-                let is_empty = self.lifecycle.is_empty_and_waiting();
                 let is_for_this = self.role.is_member()
                     && *to == codec.instance
-                    && (is_empty || !codec.names_other_cluster(bytes));
+                    && !codec.names_other_cluster(bytes);
                 if is_for_this && group.timeline() > codec.timeline {
-                    return Err(changes::end_of_superseded(
-                        self.cx.machine.replica(),
-                        group,
-                        is_empty,
-                    ));
+                    return Err(changes::end_of_superseded(self.cx.machine.replica(), group));
                 }
                 return Ok(Some(DropReason::Unexpected));
             }
             let arrival = peers::Arrival::new(envelope, peer, &packet);
-            if let Some(reason) = self.peers.verify_membership(
-                &mut self.cx,
-                &arrival,
-                &self.lifecycle,
-                &self.group,
-            )? {
+            if let Some(reason) =
+                self.peers.verify_membership(&mut self.cx, &arrival, &self.group)?
+            {
                 return Ok(Some(reason));
             }
             if peer == self.cx.machine.manager().id {
@@ -738,11 +729,8 @@ impl Host {
                 self.peers.on_heartbeat(&mut self.cx, peer, &replica_ts);
             }
             (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
-                if self.lifecycle.is_empty_and_waiting() {
-                    changes::check_first_settings(peer, &report, &self.cx.machine)?;
-                }
                 self.peers.on_heartbeat_reply(now, peer, &report.moved);
-                self.lifecycle.on_report(peer, report.secret);
+                self.lifecycle.on_report(peer);
             }
             (_, Packet::LossesRequest) => {
                 let replica = self.cx.machine.replica();
@@ -870,15 +858,6 @@ impl Host {
             Packet::GroupRequest(request @ GroupRequest::Repair(_))
                 if self.lifecycle.is_serving() =>
             {
-                return self.on_group_request(envelope, request);
-            }
-            // A new cluster can lose a machine before its first update.
-            Packet::GroupRequest(
-                request @ GroupRequest::Submit(
-                    _,
-                    GroupCommand { action: GroupAction::Recover { .. }, .. },
-                ),
-            ) if self.lifecycle.is_empty_and_waiting() => {
                 return self.on_group_request(envelope, request);
             }
             // The data may be old or incomplete.
@@ -1132,7 +1111,6 @@ impl Host {
             leave: replica.leave().map(|leave| leave.action.clone()),
             replica_ts: replica.replica_ts().clone(),
             heard: manager.membership.members().filter(is_heard).collect(),
-            can_vote: !self.lifecycle.is_empty_and_waiting(),
             is_outvoted: self.audits.is_outvoted(),
             is_new_to_readers: self.cx.now < self.started_at + PROBE_MEMBERS_INTERVAL,
             readers: match &self.role {
@@ -1150,10 +1128,10 @@ impl Host {
             return Ok(Some(DropReason::Unexpected));
         }
         let arrival = peers::Arrival::new(envelope, peer, packet);
-        match self.peers.verify_identity(&mut self.cx, &arrival, &mut self.lifecycle)? {
-            peers::Verdict::Accepted => {}
-            peers::Verdict::FirstContact { directory } => self.cx.journal.pin(peer, directory)?,
-            peers::Verdict::Dropped(reason) => return Ok(Some(reason)),
+        if let Some(reason) =
+            self.peers.verify_identity(&mut self.cx, &arrival, &mut self.lifecycle)?
+        {
+            return Ok(Some(reason));
         }
         if let Some(reason) = self.peers.verify_history(&mut self.cx, &arrival)? {
             return Ok(Some(reason));
@@ -1174,15 +1152,10 @@ impl Host {
         if self.installer.is_repairing() && matches!(sender, Sender::Replica(_)) {
             return Ok(Some(DropReason::Repairing));
         }
-        if let Message::Gossip(gossip) = &message {
-            if changes::may_be_for_successor(gossip, &self.cx.machine) {
-                return Ok(Some(DropReason::NoMember));
-            }
-            // An empty replica takes no gossip until all peers have answered, and a removed one never will.
-            if let Some(group) = gossip.group.record.as_ref().filter(|g| g.epoch > self.group.epoch)
-            {
-                self.lifecycle.on_group(group.membership());
-            }
+        if let Message::Gossip(gossip) = &message
+            && changes::may_be_for_successor(gossip, &self.cx.machine)
+        {
+            return Ok(Some(DropReason::NoMember));
         }
         self.clients.on_message(envelope, self.service().version);
         let is_foreign = matches!(sender, Sender::FrontEnd(_))
@@ -1445,21 +1418,9 @@ impl Host {
         }
     }
 
-    /// Stores the secret of the cluster as soon as it is known, and only then uses it.
-    fn store_secret(&mut self) -> Result<(), HostError> {
-        if self.lifecycle.store_secret(&mut self.cx)? {
-            self.update_issuer();
-            // Otherwise the peers would wait until their next question.
-            self.peers.report_to_all(&self.cx.machine, &mut self.cx.outbox);
-        }
-        Ok(())
-    }
-
     /// Lets further replies and positions name the secret and the timeline that are stored now.
     fn update_issuer(&mut self) {
-        // Without its data, a replica does not know the timeline yet.
-        let secret = if self.lifecycle.awaits_data() { None } else { self.cx.machine.secret() };
-        self.cx.outbox.set_issuer(secret, self.cx.machine.replica().timeline());
+        self.cx.outbox.set_issuer(self.cx.machine.secret(), self.cx.machine.replica().timeline());
         self.subscribers.set_issuer(self.cx.machine.replica());
     }
 
@@ -1516,7 +1477,8 @@ impl Host {
             self.release(to, reply);
         }
         self.subscribers.set_isolated(self.is_isolated());
-        if self.may_publish() {
+        // Subscribers get only durable updates.
+        if self.cx.journal.is_synced() {
             let rules = self.cx.machine.manager().rules();
             self.subscribers.publish(
                 now,
@@ -1589,11 +1551,6 @@ impl Host {
         }
     }
 
-    /// Subscribers get only durable updates, at positions that the replica can sign.
-    fn may_publish(&self) -> bool {
-        self.cx.journal.is_synced() && !self.lifecycle.cannot_sign(self.cx.machine.replica())
-    }
-
     /// Returns whether a member has lost contact with a majority, or a reader with all members.
     fn is_isolated(&self) -> bool {
         if let Role::Reader(reader) = &self.role {
@@ -1647,7 +1604,7 @@ impl Host {
             self.peers.deadline(),
             self.role.deadline(&self.cx, &self.installer),
             self.lifecycle.deadline(),
-            if self.may_publish() { self.subscribers.deadline(now) } else { None },
+            if self.cx.journal.is_synced() { self.subscribers.deadline(now) } else { None },
             self.audits.deadline(),
         ];
         deadlines.into_iter().flatten().min().unwrap_or(now + self.timers.gossip_interval())
@@ -1782,7 +1739,7 @@ mod tests {
     #[test]
     fn rejection_counts_only_for_the_process_that_it_names() {
         let mut host = open(config(), TestStorage::default());
-        host.peers = Peers::new(&config(), &[1, 0], Duration::ZERO);
+        host.peers = Peers::new(&config(), 1, Duration::ZERO);
         let earlier = InstanceId { directory: 7, process: 1 };
         let reason = Rejection::SecondProcess;
 

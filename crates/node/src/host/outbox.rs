@@ -30,13 +30,13 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Creates an empty outbox. Its messages name this process and its data directory, if `directories` has
-    /// a number for this replica.
-    pub fn new(config: &HostConfig, directories: &[u32]) -> Self {
+    /// Creates an empty outbox. Its messages name this process and its data directory, unless that is zero.
+    pub fn new(config: &HostConfig, directory: u32) -> Self {
         let me = config.manager.id;
-        let instance = match directories.get(me.index()) {
-            None | Some(0) => InstanceId::default(),
-            Some(&directory) => InstanceId { directory, process: config.process_id },
+        let instance = if directory == 0 {
+            InstanceId::default()
+        } else {
+            InstanceId { directory, process: config.process_id }
         };
         Self {
             me,
@@ -64,7 +64,7 @@ impl Outbox {
         self.codec.membership = membership;
         self.codec.member_epoch = replica.member_epoch();
         self.codec.period = replica.period_of(self.me);
-        self.codec.has_founders = replica.group().is_none_or(|group| group.changes == 0);
+        self.codec.is_group_unchanged = replica.group().is_none_or(|group| group.changes == 0);
     }
 
     // ---- queueing ----

@@ -17,8 +17,8 @@ use crate::{
     wire::Names,
 };
 use chinwag_proto::{
-    ClusterSecret, Digests, GossipWindow, Interruption, MemberName, Membership, ReplicaId,
-    ReplicaManager, RequestId, Sender, Settings, Timer,
+    ClusterSecret, Digests, GossipWindow, Interruption, MemberName, ReplicaId, ReplicaManager,
+    RequestId, Sender, Settings, Timer,
 };
 use std::mem;
 
@@ -27,7 +27,6 @@ use std::mem;
 pub(super) struct StateMachine {
     /// Its `membership` follows the newest group record, for the other parts of the host.
     manager: ReplicaManager,
-    founders: Membership,
     /// The configured number of records that one step discards.
     discard_records: u64,
     state: ManagerState,
@@ -58,7 +57,6 @@ impl StateMachine {
         observer: &mut dyn Observer,
     ) -> Result<(Self, Feed, Vec<Timer>), HostError> {
         let (replica, feed) = replay(service, &manager, &saved, &[], Vec::new())?;
-        let founders = manager.membership;
         manager.membership = manager.members(&replica);
         observer.started(manager.membership, Names::of(&manager.group(&replica)));
         for failure in replica.failures() {
@@ -70,7 +68,6 @@ impl StateMachine {
             Self {
                 discard_records: manager.limits.discard_records,
                 manager,
-                founders,
                 state,
                 replacements: 0,
             },
@@ -243,21 +240,20 @@ impl StateMachine {
         Ok(Rollback { failed_update, restart_timers: Some(self.restart(replica)) })
     }
 
-    /// Durably changes a field that the journal does not cover. Returns false if the disk is full and nothing
-    /// has changed.
-    pub fn store_in_history<T>(
+    /// Stores the verdict of an audit, which the journal does not cover. Returns false if the disk is full
+    /// and nothing has changed.
+    pub fn store_verdict(
         &mut self,
-        field: fn(&mut Replica) -> &mut T,
-        value: T,
+        outvoted_by: Vec<ReplicaId>,
         journal: &mut Journal,
         observer: &mut dyn Observer,
     ) -> Result<bool, HostError> {
         let replica = &mut self.state.replica;
         journal.finish_checkpoint(replica, true, observer)?;
-        let before = mem::replace(field(replica), value);
+        let before = mem::replace(&mut replica.history.outvoted_by, outvoted_by);
         let is_stored = journal.try_checkpoint(replica, observer)?;
         if !is_stored {
-            *field(replica) = before;
+            replica.history.outvoted_by = before;
         }
         Ok(is_stored)
     }
@@ -265,7 +261,7 @@ impl StateMachine {
     /// Continues with a replica that is durable. Returns the timers to start.
     pub fn restart(&mut self, replica: Replica) -> Vec<Timer> {
         let mut fx = Effects::default();
-        self.manager.membership = replica.group().map_or(self.founders, |group| group.membership());
+        self.manager.membership = self.manager.members(&replica);
         self.state = self.manager.start(replica, &mut fx);
         self.replacements += 1;
         fx.start_timers
@@ -291,15 +287,9 @@ mod tests {
         parts.storage().is_full = true;
         let Parts { mut machine, mut journal, mut observer, .. } = parts;
 
-        let is_stored = machine
-            .store_in_history(
-                |replica| &mut replica.history.secret,
-                Some(ClusterSecret::new([7; 24])),
-                &mut journal,
-                &mut observer,
-            )
-            .unwrap();
+        let is_stored =
+            machine.store_verdict(vec![ReplicaId(1)], &mut journal, &mut observer).unwrap();
 
-        assert_eq!((is_stored, machine.secret()), (false, None));
+        assert!(!is_stored && machine.replica().history.outvoted_by.is_empty());
     }
 }

@@ -76,17 +76,13 @@ impl Recover {
     fn choose_keeper(&self, survey: &Survey) -> Result<MemberName, CommandError> {
         let rank = |name: &MemberName| {
             let own = survey.answer_of(*name)?;
-            Some((own.can_vote, !own.is_outvoted, own.group.epoch, own.replica_ts.weight()))
+            Some((!own.is_outvoted, own.group.epoch, own.replica_ts.weight()))
         };
         let best =
             survey.members().into_iter().rev().max_by_key(rank).expect("a group has a member");
         let keeper = self.keeper.unwrap_or(best);
-        let can_vote = |name| survey.answer_of(name).is_some_and(|own| own.can_vote);
         if !survey.answering().contains(&keeper) {
             return Err(refusal(&format!("{keeper} does not answer as a member"), survey));
-        }
-        if can_vote(best) && !can_vote(keeper) {
-            return Err(refusal(&format!("{keeper} has no data. Leave out --keep"), survey));
         }
         Ok(keeper)
     }
@@ -109,9 +105,6 @@ fn confirm(
     ));
     collect::from_readers(env, survey, keeper)?;
     let own = survey.answer_of(keeper).expect("the keeper has answered");
-    if !own.can_vote {
-        env.tell("No survivor has any data, so the cluster will be empty. `chinwag restore` uses a backup.");
-    }
     if own.is_outvoted {
         env.tell(&format!(
             "An audit has outvoted the value of {keeper}, and all members will get it."
@@ -166,7 +159,6 @@ impl Recovery {
         };
         for name in self.survivors.iter().copied().filter(|name| *name != keeper) {
             match survey.answer_of(name) {
-                Some(own) if !own.can_vote => continue,
                 Some(own) if own.leave.is_none() => drop(submit(name, own, GroupAction::HandOver)?),
                 // A survivor records updates again if it still enters a later group.
                 Some(own)

@@ -46,9 +46,6 @@ impl Remove {
             return Err(survey.lack_of_majority(&format!("{name} is not removed")));
         }
         match survey.answer_of(name) {
-            Some(own) if !own.can_vote => Err(refused(
-                "it has no data, and waits for all of its peers. Stop it, and repeat the command",
-            )),
             Some(_) if !others.is_empty() && others.iter().all(is_outvoted) => {
                 Err(refused(&format!(
                     "only outvoted members would remain. Run `chinwag repair {} --from {name}` first",
@@ -64,9 +61,7 @@ impl Remove {
                      safe, and so are those that several replicas have acknowledged (`ack_replicas`)."
                 ));
                 let rank = |other: &MemberName| {
-                    survey
-                        .answer_of(*other)
-                        .map(|own| (own.can_vote, own.group.epoch, own.heard.len()))
+                    survey.answer_of(*other).map(|own| (own.group.epoch, own.heard.len()))
                 };
                 let best = others.into_iter().max_by_key(rank).expect("a majority has answered");
                 collect::from_readers(env, survey, best)?;

@@ -87,10 +87,9 @@ impl Survey {
         self.members().into_iter().filter(|name| self.answer_of(*name).is_some()).collect()
     }
 
-    /// Returns whether the members that have answered and can vote are a majority.
+    /// Returns whether the members that have answered are a majority. A replica without data is no member.
     pub(super) fn has_majority(&self) -> bool {
-        2 * self.of_members().filter(|answer| answer.can_vote).count()
-            > self.group.members().count()
+        2 * self.of_members().count() > self.group.members().count()
     }
 
     /// Returns the error of a command that needs a vote, after its `outcome`.

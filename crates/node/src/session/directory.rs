@@ -1,6 +1,6 @@
 //! The addresses that a session knows, and the replica behind each. `replicas.rs` measures and selects them.
 //!
-//! A session first assumes that its configuration lists the founding members in order. Each reply names its
+//! A session first assumes that its configuration lists the members in order. Each reply names its
 //! sender and, after a change of the members, its epoch. Only if a reply contradicts the session, it asks the
 //! sender for the group. So a cluster without changes costs no additional message.
 
@@ -54,7 +54,7 @@ pub(super) struct ReplicaDirectory {
     listed: Membership,
     /// The number of configured readers. Their contacts follow those of `listed`.
     readers: u16,
-    founders: u16,
+    listed_members: u16,
     known: Option<KnownGroup>,
     question: Option<Question>,
     /// Whether a reply has agreed with the numbers that this session gives to replicas.
@@ -122,7 +122,7 @@ impl KnownGroup {
 
 impl ReplicaDirectory {
     /// `addresses` has those of the `listed` members, and then those of the readers.
-    pub fn new(listed: Membership, founders: u16, addresses: &[Option<SocketAddr>]) -> Self {
+    pub fn new(listed: Membership, listed_members: u16, addresses: &[Option<SocketAddr>]) -> Self {
         let count = u16::try_from(addresses.len()).unwrap_or(u16::MAX).max(listed.replicas);
         let entry = |id: ReplicaId| {
             let role = if listed.is_member(id) {
@@ -139,7 +139,7 @@ impl ReplicaDirectory {
             entries: (0..count).map(ReplicaId).map(entry).collect(),
             listed,
             readers: count - listed.replicas,
-            founders,
+            listed_members,
             known: None,
             question: None,
             is_confirmed: false,
@@ -411,7 +411,7 @@ impl ReplicaDirectory {
         let Some(known) = &self.known else {
             let is_expected =
                 if is_reader { self.is_reader(from) } else { self.name_of(from) == Some(name) };
-            let listed = usize::from(self.founders.min(LAGS_MAX));
+            let listed = usize::from(self.listed_members.min(LAGS_MAX));
             return epoch > 0 || !is_expected || entries.is_some_and(|count| count != listed);
         };
         if !differ(known.issuer, issuer) {

@@ -91,8 +91,11 @@ struct Replica {
 
 impl Replicas {
     pub fn new(setup: &ClientSetup) -> Self {
-        let directory =
-            ReplicaDirectory::new(setup.codec.membership, setup.codec.founders, &setup.replicas);
+        let directory = ReplicaDirectory::new(
+            setup.codec.membership,
+            setup.codec.listed_members,
+            &setup.replicas,
+        );
         Self {
             replicas: (0..directory.len()).map(|_| Replica::default()).collect(),
             directory,
@@ -452,7 +455,7 @@ impl Replicas {
         addressed.collect()
     }
 
-    /// Asks all addresses after a silence, unless the replies so far have come from the founding members.
+    /// Asks all addresses after a silence, unless the replies so far have come from the listed members.
     fn search_group(&mut self, now: Duration) {
         let may_have_left =
             self.directory.known_group().is_some() || !self.directory.is_confirmed();

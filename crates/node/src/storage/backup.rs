@@ -18,8 +18,8 @@ use crate::{
     wire::{Schema, StateError},
 };
 use chinwag_proto::{
-    Group, MemberState, ReplicaId, ReplicaManager, Rows, Settings, Timeline, Timestamp,
-    rules::STANDARD,
+    ClusterSecret, Group, Membership, ReplicaId, ReplicaManager, Rows, Settings, Timeline,
+    Timestamp, rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -32,7 +32,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 9;
+pub const BACKUP_VERSION: u16 = 10;
 
 const TITLE: &str = "chinwag backup\n";
 
@@ -55,9 +55,6 @@ pub struct BackupHeader {
     pub cluster: String,
     /// The cluster's identity.
     pub cluster_id: String,
-    /// The number of founding members, which is the least length of a timestamp.
-    #[serde(rename = "writable")]
-    pub founders: u16,
     /// The replica that provided the backup.
     pub replica: u16,
     /// The number of updates in the backup, for each origin.
@@ -73,13 +70,15 @@ pub struct Backup {
     progress: Progress,
 }
 
-/// The choices of the operator for the only member of a new or restored cluster.
+/// The choices of the operator for the only member of a restored cluster.
 #[derive(Debug)]
 pub struct FirstMember<'a> {
     /// The address at which others reach the member: `host:port`.
     pub address: &'a str,
     /// The shared settings, which take precedence over those in a backup.
     pub settings: Settings,
+    /// A random secret, in case the backup is that of a cluster with another name.
+    pub secret: ClusterSecret,
 }
 
 /// The content of a data directory that serves as a backup.
@@ -230,7 +229,6 @@ impl BackupHeader {
             service_version: identity.types.types().version,
             cluster: identity.cluster.clone(),
             cluster_id: identity.cluster_id.to_string(),
-            founders: identity.membership.replicas,
             replica: identity.replica.0,
             holds: holds.clone(),
         }
@@ -296,11 +294,11 @@ impl Backup {
                 recover_rows(service, schema, counted(Arc::clone(rows), &self.progress))?
             }
             Source::Directory(found) => {
-                let Identity { replica, membership, ref types, .. } = found.identity;
+                let Identity { replica, ref types, .. } = found.identity;
                 recover_from(
                     service,
                     types,
-                    &ReplicaManager::new(replica, membership),
+                    &ReplicaManager::new(replica, Membership::of(1)),
                     &found.saved,
                 )?
             }
@@ -324,9 +322,10 @@ impl Backup {
         let mut saved = self.replica(service)?;
         if identity.cluster_id.to_string() != self.header.cluster_id {
             // Users of the new cluster must not be able to sign tokens of the old one.
-            saved.history.secret = None;
+            saved.history.secret = Some(first.secret);
         }
-        let mut manager = ReplicaManager::new(identity.replica, identity.membership);
+        let mut manager =
+            ReplicaManager::new(identity.replica, Membership::of(identity.replica.0 + 1));
         manager.settings = first.settings.clone();
         let fill = |storage: &mut FileStorage<D>| {
             // Blocked updates read single rows, which the engine finds faster than the file.
@@ -349,30 +348,35 @@ impl Backup {
     }
 }
 
-/// Makes the storage of the only member of a new, empty cluster. The arguments are those of
-/// [`Backup::restore_on`].
+/// Makes the storage of a member of a new cluster on an empty disk, and returns the disk. `number` is the
+/// random number of the directory. [`write_first_state`] has the other arguments.
 pub fn create_on<D: Disk>(
     service: &'static ServiceTable,
     disk: D,
     identity: &Identity,
     number: u64,
-    first: &FirstMember<'_>,
+    group: &Group,
+    secret: ClusterSecret,
 ) -> Result<D, StorageError> {
     FileStorage::restore_on(disk, identity, number, |storage| {
-        let mut group = Group { epoch: 1, changes: 1, ..Group::founding(identity.membership, &[]) };
-        group.settings = first.settings.clone();
-        for member in &mut group.entries {
-            member.state = MemberState::Free;
-        }
-        let me = &mut group.entries[identity.replica.index()];
-        me.state = MemberState::Active;
-        me.address = first.address.into();
-        me.directory = storage.number();
-        service.scope(|| {
-            let mut replica = empty_replica(service, group.entries.len());
-            replica.commit(&STANDARD, &Change::Enter { group: Arc::new(group), is_member: true });
-            write_rows(storage, &mut replica)
-        })
+        write_first_state(service, storage, group, secret)
+    })
+}
+
+/// Gives an empty storage the first group record of a cluster, and its random secret. All members of this
+/// group must get the same ones, and each only once.
+pub fn write_first_state(
+    service: &'static ServiceTable,
+    storage: &mut impl Storage,
+    group: &Group,
+    secret: ClusterSecret,
+) -> Result<(), StorageError> {
+    service.scope(|| {
+        let mut replica = empty_replica(service, group.entries.len());
+        replica.history.secret = Some(secret);
+        replica
+            .commit(&STANDARD, &Change::Enter { group: Arc::new(group.clone()), is_member: true });
+        write_rows(storage, &mut replica)
     })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | file | holds | written |
 //! |---|---|---|
-//! | `identity` | whose directory this is, as text | last of all at the first start, and when a peer is met |
+//! | `identity` | whose directory this is, as text | last of all at its creation |
 //! | `lock` | nothing; locked while a process serves | once |
 //! | `tables` | the last checkpoint and its journal position | by the [`Engine`], in the background |
 //! | `journal.N` | batches, and zeros | appended to; a checkpoint begins the next one |
@@ -16,8 +16,8 @@
 
 use crate::{
     storage::{
-        Chain, Checkpoint, DirectoryIds, Disk, Engine, FRAME_OVERHEAD, HEADER_BYTES, Header,
-        Identity, Saved, Storage, StorageError, TABLES,
+        Chain, Checkpoint, Disk, Engine, FRAME_OVERHEAD, HEADER_BYTES, Header, Identity, Saved,
+        Storage, StorageError, TABLES,
         checkpoint::POSITION,
         disk::{io_error, replace_on},
         frames::frame_length,
@@ -44,6 +44,11 @@ pub(crate) const SPOOL: &str = "spool.new";
 /// The number of bytes by which the journal grows at a time.
 pub const JOURNAL_EXTENT: usize = 1 << 20;
 
+/// Returns the part of a data directory's random number that group records have. It is never zero.
+pub fn directory_number(random: u64) -> u32 {
+    ((random & 0xffff_ffff) as u32).max(1)
+}
+
 /// A replica in a directory.
 #[derive(Debug)]
 pub struct FileStorage<D> {
@@ -51,7 +56,7 @@ pub struct FileStorage<D> {
     engine: Box<dyn Engine>,
     disk: D,
     identity: Identity,
-    numbers: DirectoryIds,
+    number: u64,
     /// The number of the first file of the journal that a start would read.
     first_file: u64,
     /// The number and the name of the file that gets the next batch.
@@ -94,7 +99,7 @@ impl<D: Disk> FileStorage<D> {
         if first.is_some() {
             return Err(StorageError::Initialised { path: directory() });
         }
-        let (found, numbers) = Identity::read(&path, &bytes)?;
+        let (found, number) = Identity::read(&path, &bytes)?;
         if (Identity { types: identity.types.clone(), ..found.clone() }) != *identity {
             let found = found.describe();
             let expected = identity.describe();
@@ -110,7 +115,7 @@ impl<D: Disk> FileStorage<D> {
             });
         }
         let engine = disk.engine(false)?;
-        Ok(Self::new(engine, disk, identity, numbers))
+        Ok(Self::new(engine, disk, identity, number))
     }
 
     /// Writes a directory with this number to a disk that is empty, or has the leftovers of a failed attempt.
@@ -121,24 +126,23 @@ impl<D: Disk> FileStorage<D> {
         number: u64,
         fill: impl FnOnce(&mut Self) -> Result<(), StorageError>,
     ) -> Result<D, StorageError> {
-        let numbers = DirectoryIds { own: number, peers: Vec::new() };
-        replace_on(&mut disk, NEXT_IDENTITY, &[identity.text(&numbers).as_bytes()])?;
+        replace_on(&mut disk, NEXT_IDENTITY, &[identity.text(number).as_bytes()])?;
         for name in names_on(&disk)?.iter().filter(|name| is_data(name)) {
             disk.remove(name).map_err(io_error("remove it", &disk.path(name)))?;
         }
-        let mut storage = Self::new(disk.engine(true)?, disk, identity, numbers);
+        let mut storage = Self::new(disk.engine(true)?, disk, identity, number);
         storage.begin_file(1)?;
         fill(&mut storage)?;
         take_next_identity(&mut storage.disk)?;
         Ok(storage.into_disk())
     }
 
-    fn new(engine: Box<dyn Engine>, disk: D, identity: &Identity, numbers: DirectoryIds) -> Self {
+    fn new(engine: Box<dyn Engine>, disk: D, identity: &Identity, number: u64) -> Self {
         Self {
             engine,
             disk,
             identity: identity.clone(),
-            numbers,
+            number,
             first_file: 1,
             file: 1,
             name: journal_name(1),
@@ -189,9 +193,8 @@ impl<D: Disk> FileStorage<D> {
         if engine.rows().bytes() > 0 {
             return Err(StorageError::Initialised { path: disk.path(TABLES) });
         }
-        let numbers = DirectoryIds { own: number, peers: Vec::new() };
-        let text = identity.text(&numbers);
-        let mut storage = Self::new(engine, disk, identity, numbers);
+        let text = identity.text(number);
+        let mut storage = Self::new(engine, disk, identity, number);
         storage.begin_file(1)?;
         storage.replace(IDENTITY, &[text.as_bytes()])?;
         Ok(storage)
@@ -205,7 +208,7 @@ impl<D: Disk> FileStorage<D> {
         checkpoint: Checkpoint,
     ) -> Result<D, StorageError> {
         self.identity = identity.clone();
-        self.replace(NEXT_IDENTITY, &[identity.text(&self.numbers).as_bytes()])?;
+        self.replace(NEXT_IDENTITY, &[identity.text(self.number).as_bytes()])?;
         // The earlier file gets no seal, because it stays the last one if the change fails.
         self.begin_file(self.file + 1)?;
         self.checkpoint(checkpoint)?;
@@ -213,10 +216,9 @@ impl<D: Disk> FileStorage<D> {
         Ok(self.into_disk())
     }
 
-    /// Returns the random number by which peers know this data directory. It is never zero, which means
-    /// unknown.
+    /// Returns the [`directory_number`].
     pub fn number(&self) -> u32 {
-        ((self.numbers.own & 0xffff_ffff) as u32).max(1)
+        directory_number(self.number)
     }
 
     /// Writes an empty file of the journal with room for a seal, and continues there.
@@ -228,7 +230,7 @@ impl<D: Disk> FileStorage<D> {
     }
 
     fn create_file(&mut self, number: u64, base: u64, room: usize) -> Result<Header, StorageError> {
-        let header = Header { base, ..self.identity.header(self.numbers.own) };
+        let header = Header { base, ..self.identity.header(self.number) };
         self.replace(&journal_name(number), &[&header.bytes(), &vec![0; room]]).map(|()| header)
     }
 
@@ -322,31 +324,6 @@ impl<D: Disk> FileStorage<D> {
 }
 
 impl<D: Disk> Storage for FileStorage<D> {
-    fn directories(&self) -> Vec<u32> {
-        // No member asks which directory a reader has.
-        if self.identity.replica == ReplicaId::READER {
-            return Vec::new();
-        }
-        let mut all = self.numbers.peers.clone();
-        let me = self.identity.replica.index();
-        all.resize(all.len().max(me + 1), 0);
-        all[me] = self.number();
-        all
-    }
-
-    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
-        let before = self.numbers.clone();
-        let peers = &mut self.numbers.peers;
-        peers.resize(peers.len().max(peer.index() + 1), 0);
-        peers[peer.index()] = directory;
-        let text = self.identity.text(&self.numbers);
-        let written = self.replace(IDENTITY, &[text.as_bytes()]);
-        if written.is_err() {
-            self.numbers = before;
-        }
-        written
-    }
-
     fn load(&mut self) -> Result<Saved, StorageError> {
         match self.finish_checkpoint(true) {
             Ok(_) | Err(StorageError::NoSpace { .. } | StorageError::State(_)) => {}
@@ -355,9 +332,9 @@ impl<D: Disk> Storage for FileStorage<D> {
         let rows = self.engine.rows();
         let tables = self.disk.path(TABLES);
         let position = Position::of(&*rows, &tables)?;
-        check_owner(position, &self.identity, self.numbers.own, &tables)?;
+        check_owner(position, &self.identity, self.number, &tables)?;
         let mut journal = Journal::default();
-        journal.read(&self.identity.header(self.numbers.own), position, &mut |name| {
+        journal.read(&self.identity.header(self.number), position, &mut |name| {
             let path = self.disk.path(name);
             self.disk.read(name).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
         })?;
@@ -416,7 +393,7 @@ impl<D: Disk> Storage for FileStorage<D> {
         if self.file == self.first_file && self.end > HEADER_BYTES {
             self.rotate()?;
         }
-        let owner = Some(owner_of(&self.identity, self.numbers.own));
+        let owner = Some(owner_of(&self.identity, self.number));
         let position = Position { file: self.file, sequence: self.chain.sequence, owner };
         self.running = Some(position);
         self.engine.begin(Box::new(move |base, out| {
@@ -469,8 +446,8 @@ pub fn finish_identity_change(disk: &mut impl Disk) -> Result<(), StorageError> 
 
 /// Returns the identity in the text of [`NEXT_IDENTITY`], if the checkpoint at this position names it.
 pub fn completed_change(path: &Path, text: &[u8], position: Position) -> Option<Identity> {
-    let (next, numbers) = Identity::read(path, text).ok()?;
-    (position.owner == Some(owner_of(&next, numbers.own))).then_some(next)
+    let (next, number) = Identity::read(path, text).ok()?;
+    (position.owner == Some(owner_of(&next, number))).then_some(next)
 }
 
 fn take_next_identity(disk: &mut impl Disk) -> Result<(), StorageError> {

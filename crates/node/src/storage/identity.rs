@@ -4,7 +4,7 @@ use crate::{
     storage::{FORMAT_VERSION, StorageError},
     wire::{COUNT_MAX, ClusterId, Schema},
 };
-use chinwag_proto::{Membership, ReplicaId};
+use chinwag_proto::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
@@ -22,8 +22,6 @@ pub struct Identity {
     pub service: String,
     /// The cluster's identity.
     pub cluster_id: ClusterId,
-    /// The founding members.
-    pub membership: Membership,
     /// The number of the replica.
     pub replica: ReplicaId,
     /// The types of the data.
@@ -38,42 +36,27 @@ struct IdentityFile {
     cluster: String,
     service: String,
     cluster_id: String,
-    replicas: u16,
     replica: u16,
     service_version: u32,
     /// The lines of the schema, at the end of the file.
     #[serde(skip_serializing)]
     schema: Vec<String>,
     directory: String,
-    /// The low halves of the peers' directory numbers, by replica number; zero before the first contact.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    peers: Vec<u32>,
-}
-
-/// A data directory's random number, and those of the peers that it has met.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DirectoryIds {
-    /// The random number of this directory.
-    pub own: u64,
-    /// The short numbers of the peers' directories, by replica.
-    pub peers: Vec<u32>,
 }
 
 impl Identity {
     /// The text of the file, for a directory of this number.
-    pub(crate) fn text(&self, numbers: &DirectoryIds) -> String {
-        let Self { cluster, service, cluster_id, membership, replica, types } = self.clone();
+    pub(crate) fn text(&self, number: u64) -> String {
+        let Self { cluster, service, cluster_id, replica, types } = self.clone();
         let written = IdentityFile {
             format: FORMAT_VERSION,
             cluster,
             service,
             cluster_id: cluster_id.to_string(),
-            replicas: membership.replicas,
             replica: replica.0,
             service_version: types.types().version,
             schema: types.to_string().lines().map(String::from).collect(),
-            directory: format!("{:016x}", numbers.own),
-            peers: numbers.peers.clone(),
+            directory: format!("{number:016x}"),
         };
         let mut text = toml::to_string(&written).expect("it has only text and numbers");
         let schema = std::collections::BTreeMap::from([("schema", &written.schema)]);
@@ -81,8 +64,8 @@ impl Identity {
         text
     }
 
-    /// Parses the file into the identity and the directory numbers.
-    pub fn read(path: &Path, bytes: &[u8]) -> Result<(Self, DirectoryIds), StorageError> {
+    /// Parses the file into the identity and the random number of the directory.
+    pub fn read(path: &Path, bytes: &[u8]) -> Result<(Self, u64), StorageError> {
         let corrupt = |problem| StorageError::Corrupt { path: path.into(), offset: 0, problem };
         let text = String::from_utf8_lossy(bytes);
         if let Some(found) = other_version(&text) {
@@ -101,11 +84,10 @@ impl Identity {
             cluster: written.cluster,
             service: written.service,
             cluster_id: ClusterId(cluster_id),
-            membership: Membership::of(written.replicas),
             replica: ReplicaId(written.replica),
             types: Schema::new(written.service_version, &schema),
         };
-        Ok((identity, DirectoryIds { own: directory, peers: written.peers }))
+        Ok((identity, directory))
     }
 
     /// Returns the header of a journal without earlier batches, in the directory with this number.
@@ -115,11 +97,9 @@ impl Identity {
 
     /// Returns a short description for messages.
     pub fn describe(&self) -> String {
-        let Self { cluster, service, cluster_id, membership, replica, types } = self;
-        let founders = membership.replicas;
+        let Self { cluster, service, cluster_id, replica, types } = self;
         format!(
-            "{replica:?} of cluster {cluster:?} ({cluster_id}), founded by {founders} replicas, \
-             service {service} {}",
+            "{replica:?} of cluster {cluster:?} ({cluster_id}), service {service} {}",
             types.types().version
         )
     }

@@ -5,15 +5,15 @@ use crate::{
     storage::{Checkpoint, Disk, checkpoint::root_of, engine::MemoryRows},
     wire::StateError,
 };
-use chinwag_proto::{ReadFailure, ReplicaId, Rows, ServiceTypes};
+use chinwag_proto::{ReadFailure, Rows, ServiceTypes};
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 12;
+pub const FORMAT_VERSION: u16 = 13;
 
 /// The advice for a damaged data directory.
 pub const REMEDY: &str = "This replica cannot run with damaged data. Give its place to a new \
-    replica with `chinwag serve --join ADDRESS --replacing NAME`, \
+    replica with `chinwag remove` and `chinwag serve --join`, \
     or, if it has no peers, use `chinwag restore` with a backup. \
     `chinwag dump` shows the readable part of the journal";
 
@@ -62,18 +62,6 @@ pub trait Storage {
     /// Returns a place for temporary files that need not fit into memory.
     fn scratch(&mut self) -> Option<&mut dyn Disk> {
         None
-    }
-
-    /// The random numbers of the replicas' data directories, by replica number, this one included; zero if it
-    /// is not known. Empty: this storage is no data directory.
-    fn directories(&self) -> Vec<u32> {
-        Vec::new()
-    }
-
-    /// Records durably which data directory a peer has.
-    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
-        let _ = (peer, directory);
-        Ok(())
     }
 }
 
@@ -129,8 +117,8 @@ pub enum StorageError {
     },
     /// The directory contains no replica, and initialisation was not requested.
     #[error(
-        "{path}: no replica is here. Only for the very first start, add --init. Otherwise mount the \
-         directory, or add --join ADDRESS, because a replica that lost its data must become a new member"
+        "{path}: no replica is here. Mount the directory. A new replica, or one that has lost its data, \
+         needs --join ADDRESS. Only a new cluster needs `chinwag init`"
     )]
     Uninitialised {
         /// The directory.
@@ -143,14 +131,14 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// Initialisation was requested, but the directory already contains a replica.
-    #[error("{path}: a replica is here already. Leave out --init")]
+    #[error("{path}: a replica is here already")]
     Initialised {
         /// The directory.
         path: PathBuf,
     },
-    /// A replica is to be restored, and the directory is not empty.
+    /// A replica is to be created or restored, and the directory is not empty.
     #[error(
-        "{path}: already exists, but a restore needs an empty data directory. Nothing was changed. \
+        "{path}: already exists, but this needs an empty data directory. Nothing was changed. \
          Move the directory away first"
     )]
     NotEmpty {

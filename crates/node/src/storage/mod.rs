@@ -25,13 +25,14 @@ mod stream;
 pub use background::{Background, catch_read_failure};
 pub use backup::{
     Backup, BackupError, BackupHeader, BackupWriter, FirstMember, StoredReplica, create_on,
+    write_first_state,
 };
 pub use checkpoint::{Checkpoint, RowSink, verify_tables};
 pub use disk::Disk;
 pub use durability::{Durability, DurabilityConfig};
 pub use engine::{Engine, Ingestion, TABLES};
 pub use faulty_disk::FaultyDisk;
-pub use file_storage::{FileStorage, RESERVE};
+pub use file_storage::{FileStorage, RESERVE, directory_number};
 pub use frames::FRAME_BYTES_MAX;
 pub use identity::Identity;
 pub use interface::{FORMAT_VERSION, MemoryStorage, REMEDY, Saved, Storage, StorageError};
@@ -41,4 +42,4 @@ pub use progress::{Progress, no_progress};
 pub use stream::{ReadAt, StreamReader, StreamWriter};
 
 pub(crate) use frames::{Chain, FRAME_OVERHEAD, Frames};
-pub use identity::{DirectoryIds, HEADER_BYTES, Header};
+pub use identity::{HEADER_BYTES, Header};

@@ -19,15 +19,14 @@ pub struct Codec {
     pub service: &'static ServiceTable,
     /// The members as far as they are known. Decoded timestamps have at least their entries.
     pub membership: Membership,
-    /// The number of founding members. Replicas that disagree about it ignore each other, because they would
-    /// count different majorities.
-    pub(crate) founders: u16,
+    /// The number of members that the configuration lists.
+    pub(crate) listed_members: u16,
     /// The epoch and the generation that a replica adds to its messages.
     pub(crate) member_epoch: MemberEpoch,
     /// The period that a replica adds to its messages.
     pub(crate) period: Period,
     /// Whether the members of a replica have never changed, although it can have group records.
-    pub(crate) has_founders: bool,
+    pub(crate) is_group_unchanged: bool,
     /// The version of the service that answers are written for. `None`: that of the service itself.
     pub(crate) service_version: Option<u32>,
     /// The fingerprint of the sender's types. Zero: it is not known, or the sender does not use the types.
@@ -47,7 +46,7 @@ pub struct Codec {
 }
 
 /// The version of the wire format. Messages of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 11;
+pub const WIRE_VERSION: u8 = 12;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;
@@ -69,10 +68,10 @@ impl Codec {
             cluster,
             service,
             membership,
-            founders: membership.replicas,
+            listed_members: membership.replicas,
             member_epoch: MemberEpoch { timeline: Timeline::FIRST, epoch: 0, generation: 0 },
             period: 0,
-            has_founders: false,
+            is_group_unchanged: false,
             value_bytes_max,
             service_version: None,
             types: 0,

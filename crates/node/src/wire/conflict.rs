@@ -7,12 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Conflict {
-    /// The peer uses a different data directory than at the first contact.
-    OtherDirectory,
     /// A process with a copy of the peer's data directory runs beside the peer.
     SecondProcess,
-    /// The peer has recorded another data directory under the number of this replica.
-    RefusedDirectory,
     /// The peer hears another process that has a copy of this replica's data directory.
     RefusedProcess,
     /// The peer has given the numbers of some of its updates to other updates.
@@ -27,9 +23,7 @@ impl Conflict {
     /// A word for the labels of metrics.
     pub fn reason(self) -> &'static str {
         match self {
-            Self::OtherDirectory => "other_data_directory",
             Self::SecondProcess => "second_process",
-            Self::RefusedDirectory => "refused_data_directory",
             Self::RefusedProcess => "refused_process",
             Self::OldCopy => "old_copy",
             Self::OtherHistory => "other_history",
@@ -40,16 +34,8 @@ impl Conflict {
     /// The problem and its remedy, for the log and `chinwag doctor`.
     pub fn explain(self, peer: MemberName) -> String {
         match self {
-            Self::OtherDirectory => format!(
-                "refuses a replica that claims to be {peer:?} but has another data directory. Check that \
-                 {peer:?} has its own directory, and that no `replicas` names an address of another cluster"
-            ),
             Self::SecondProcess => format!(
                 "refuses a second process that claims to be {peer:?}: its data directory is a copy. Stop it"
-            ),
-            Self::RefusedDirectory => format!(
-                "is refused by {peer:?}, which knows another data directory under this number. Check the \
-                 address of {peer:?} in `replicas`: it may belong to another cluster"
             ),
             Self::RefusedProcess => format!(
                 "is refused by {peer:?}, because another process serves with a copy of this data directory. \
@@ -57,7 +43,7 @@ impl Conflict {
             ),
             Self::OldCopy => format!(
                 "refuses {peer:?}, which has accepted updates with an old copy of its data directory. Put \
-                 back its newest directory, or use `chinwag serve --join ADDRESS --replacing NAME`"
+                 back its newest directory, or run `chinwag remove {peer:?}`"
             ),
             Self::OtherHistory => format!(
                 "exchanges no updates with {peer:?}, which has different data, because a replica has served \
@@ -79,6 +65,6 @@ pub enum Rejection {
     Checking,
     /// The process that was heard earlier still runs, so this one has a copy of its data directory.
     SecondProcess,
-    /// Another data directory is recorded for this replica.
-    OtherDirectory,
+    /// The sender belongs to another cluster with the same name.
+    OtherCluster,
 }

@@ -19,7 +19,7 @@ pub struct Description {
     /// The replica that answers, or [`ReplicaId::READER`].
     pub replica: ReplicaId,
     /// The text of a configuration file with the settings that all processes share. Its `replicas` are the
-    /// founding members.
+    /// listed members.
     pub settings: String,
     /// The present members.
     pub group: Group,
@@ -31,8 +31,6 @@ pub struct Description {
     pub replica_ts: Timestamp,
     /// The peers that have answered the replica in the last seconds.
     pub heard: Vec<ReplicaId>,
-    /// False while the replica has no data and waits for all of its peers.
-    pub can_vote: bool,
     /// Whether an audit has found that a majority has another value.
     pub is_outvoted: bool,
     /// The readers that have polled the replica in the last minute.

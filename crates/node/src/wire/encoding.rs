@@ -102,9 +102,8 @@ impl Codec {
 
     fn extensions(&self, kind: u8) -> HeaderExtensions {
         let secret = if payload::has_secret(kind) { self.secret } else { None };
-        // A peer that does not know this member yet must see that both have the same history.
-        let is_for_peer =
-            self.member_epoch.epoch > 0 && direction(kind) == Some(Direction::BetweenReplicas);
+        // A peer must see that both have the same history.
+        let is_for_peer = direction(kind) == Some(Direction::BetweenReplicas);
         let own = if is_for_peer { self.secret.map(|secret| secret.identity) } else { None };
         let timeline = if secret.is_some() || is_for_peer || self.identity.is_some() {
             self.timeline
@@ -112,7 +111,7 @@ impl Codec {
             Timeline::FIRST
         };
         // A client would ask for the group, although its configuration has all members.
-        let is_hidden = self.has_founders && direction(kind) == Some(Direction::ToClient);
+        let is_hidden = self.is_group_unchanged && direction(kind) == Some(Direction::ToClient);
         let member_epoch = if is_hidden { MemberEpoch::default() } else { self.member_epoch };
         HeaderExtensions {
             identity: own.or(self.identity),
@@ -122,12 +121,6 @@ impl Codec {
             period: self.period,
             ..HeaderExtensions::default()
         }
-    }
-
-    /// Returns the identifier of the cluster in messages of this kind.
-    fn cluster_in(&self, kind: u8) -> u64 {
-        let is_between_replicas = direction(kind) == Some(Direction::BetweenReplicas);
-        self.cluster.0 ^ if is_between_replicas { self.founders.into() } else { 0 }
     }
 
     fn encode_with(
@@ -163,7 +156,7 @@ impl Codec {
         extensions: &HeaderExtensions,
     ) {
         let version = version_byte(service_version);
-        out.raw(&MAGIC).raw(&[version, kind]).raw(&self.cluster_in(kind).to_le_bytes());
+        out.raw(&MAGIC).raw(&[version, kind]).raw(&self.cluster.0.to_le_bytes());
         let flags = extensions.flags() | if out.has_order() { HAS_ORDER } else { 0 };
         match sender {
             Sender::Replica(ReplicaId(id)) => out.put(&flags).put(&id),
@@ -256,19 +249,8 @@ impl Codec {
         let [version, kind] = reader.array()?;
         let version = service_version(version, self.service.version).ok_or(DecodeError::Version)?;
         let cluster = u64::from_le_bytes(reader.array()?);
-        let sender = self.sender(&mut reader);
-        if cluster != self.cluster_in(kind) {
-            // A later timeline has no founders. Its members must hear those from before a restore into
-            // another size, to end them.
-            let theirs =
-                sender.as_ref().map_or(Timeline::FIRST, |(_, extensions)| extensions.timeline);
-            let is_later = self.timeline.max(theirs) != Timeline::FIRST;
-            ensure(
-                is_later && cluster ^ self.cluster.0 <= MEMBERS_MAX.into(),
-                DecodeError::Cluster,
-            )?;
-        }
-        let (sender, _) = sender?;
+        ensure(cluster == self.cluster.0, DecodeError::Cluster)?;
+        let (sender, _) = self.sender(&mut reader)?;
         let direction = direction(kind);
         if direction == Some(Direction::BetweenReplicas) {
             let _: [u8; INSTANCE_ID_BYTES] = reader.last()?;

@@ -18,8 +18,8 @@ const HAS_DIGESTS: u8 = 0x80;
 /// The optional fields in the header of one message.
 #[derive(Debug, Default)]
 pub(crate) struct HeaderExtensions {
-    /// In a request: the random identity of the cluster whose updates the session has seen. Between replicas
-    /// after a change of the members: that of the sender, together with its timeline.
+    /// In a request: the random identity of the cluster whose updates the session has seen. Between
+    /// replicas: that of the sender, together with its timeline.
     pub identity: Option<[u8; 8]>,
     /// In a reply: the secret of the replica's cluster.
     pub secret: Option<ClusterSecret>,

@@ -8,8 +8,7 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ClusterSecret, Gap, Group, KeyId, Promises, RecordKey, RequestId, ServiceTypes, Setting,
-    Timelines, Timestamp,
+    Gap, Group, KeyId, Promises, RecordKey, RequestId, ServiceTypes, Timelines, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -174,12 +173,8 @@ pub struct PeerReport {
     pub digests: Vec<(RecordKey, u64)>,
     /// The votes that the receiver has sent to the peer.
     pub promises: Promises,
-    /// The secret of the peer's cluster, unless the cluster is just being created.
-    pub secret: Option<ClusterSecret>,
     /// The addresses at which the peer hears members that its group record has elsewhere.
     pub moved: Vec<SocketAddr>,
-    /// While a cluster is created: the values of [`Setting::ALL`] at the peer.
-    pub first_settings: Option<[u64; Setting::ALL.len()]>,
 }
 
 /// The updates that a cluster has given up, as far as one replica knows.

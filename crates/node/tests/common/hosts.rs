@@ -3,12 +3,14 @@
 use chinwag_node::{
     host::{Counters, Host, HostConfig},
     protocol::{ErasedOp, Message, Replica, ServiceTable, Update},
-    storage::{BackupWriter, Identity, MemoryStorage, Saved, Storage, StreamWriter},
+    storage::{
+        BackupWriter, Identity, MemoryStorage, Saved, Storage, StreamWriter, write_first_state,
+    },
     wire::{ClusterId, Codec, Packet},
 };
 use chinwag_proto::{
-    ClientId, ClusterSecret, Membership, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
-    Service, Timestamp,
+    ClientId, ClusterSecret, Group, Membership, ReplicaId, ReplicaManager, RequestId, Sender,
+    Serial, Service, Timestamp,
 };
 use chinwag_services::Counter;
 use std::{net::SocketAddr, time::Duration};
@@ -55,11 +57,11 @@ pub fn open(config: HostConfig, storage: impl Storage + Send + 'static, now: Dur
 
 /// Returns the storage of an empty replica that has the secret of its cluster, which verifies tokens.
 pub fn founded<S: Service>(membership: Membership) -> MemoryStorage {
-    let proposed_secret = Some(ClusterSecret::new([7; 24]));
-    let config = HostConfig { proposed_secret, ..config_of::<S>(0, membership) };
-    let mut first = open(config, MemoryStorage::default(), Duration::ZERO);
-    first.commit(Duration::ZERO).unwrap();
-    first.into_storage()
+    let mut storage = MemoryStorage::default();
+    let group = Group::founding(membership, &[]);
+    write_first_state(ServiceTable::of::<S>(), &mut storage, &group, ClusterSecret::new([7; 24]))
+        .unwrap();
+    storage
 }
 
 /// The first request of the client with this number.

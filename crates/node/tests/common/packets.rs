@@ -12,9 +12,9 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    Ballot, ClientId, ClusterSecret, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch,
-    Membership, Promises, RecordKey, Refusal, ReplicaId, RequestId, Sender, Serial, ServicePanic,
-    ServiceTypes, Timeline, Timelines, Timestamp, View,
+    Ballot, ClientId, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch, Membership,
+    Promises, RecordKey, Refusal, ReplicaId, RequestId, Sender, Serial, ServicePanic, ServiceTypes,
+    Timeline, Timelines, Timestamp, View,
 };
 use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use proptest::{collection::vec, prelude::*};
@@ -265,7 +265,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                         .then(|| Divergence { peers: vec![ReplicaId(2)], is_outvoted: true }),
                     lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
                     conflicts: vec![
-                        (ReplicaId(log as u16), Conflict::OtherDirectory);
+                        (ReplicaId(log as u16), Conflict::OtherCluster);
                         (dropped % 64) as usize
                     ],
                 },
@@ -277,12 +277,10 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         (timestamp(), proptest::option::of(request_id())).prop_map(|(replica_ts, id)| {
             let number = id.map_or(0, |id| id.serial.number);
             Packet::HeartbeatReply(PeerReport {
-                first_settings: None,
                 moved: vec![([10, 0, 0, 1], 7).into()],
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
                 promises: Promises { barrier: number, ..Default::default() },
-                secret: id.map(|_| ClusterSecret::new([7; 24])),
             })
         }),
     ];

@@ -131,9 +131,10 @@ impl<C> ClientBuilder<C> {
     pub(crate) fn in_process(mut self, in_process: Option<InProcess>) -> Self {
         if let (Some(replica), Some(_)) = (&self.config.replica, &in_process) {
             let own = crate::net::IN_PROCESS.to_string();
+            let is_unlisted = replica.is_unlisted(&self.config);
             match self.config.replicas.get_mut(usize::from(replica.id)) {
-                // The founding members can have left, and this one always knows the others.
-                _ if replica.join.is_some() => {
+                // The listed members can have left, and this one always knows the others.
+                _ if is_unlisted => {
                     self.config.replicas = vec![own];
                     self.config.readers.clear();
                 }

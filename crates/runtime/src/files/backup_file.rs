@@ -4,11 +4,11 @@ use crate::files::{DirectoryDisk, directory::random_number, inspect, is_empty};
 use chinwag_node::{
     protocol::ServiceTable,
     storage::{
-        Backup, BackupError, BackupHeader, FirstMember, Identity, Progress, StorageError, TABLES,
-        create_on, journal_name, no_progress,
+        Backup, BackupError, BackupHeader, FirstMember, Identity, Progress, TABLES, journal_name,
+        no_progress,
     },
 };
-use chinwag_proto::Timeline;
+use chinwag_proto::{ClusterSecret, Timeline};
 use std::{
     fs,
     io::{self, Write},
@@ -65,16 +65,11 @@ pub fn restore(
     backup.restore_on(service, disk, identity, random_number(directory)?, first, timeline).map(drop)
 }
 
-/// Makes the data directory of the only member of a new, empty cluster, as [`restore`] does from a backup.
-pub fn create(
-    service: &'static ServiceTable,
-    identity: &Identity,
-    directory: &Path,
-    first: &FirstMember<'_>,
-) -> Result<(), StorageError> {
-    is_empty(directory)?;
-    let disk = DirectoryDisk::open(directory, true)?;
-    create_on(service, disk, identity, random_number(directory)?, first).map(drop)
+/// Returns the secret for a new cluster. Errors: the system has no random numbers.
+pub fn new_secret() -> io::Result<ClusterSecret> {
+    let mut random = [0; 24];
+    getrandom::fill(&mut random).map_err(io::Error::other)?;
+    Ok(ClusterSecret::new(random))
 }
 
 /// Returns the identity for a timeline that begins now. Errors: the system has no random numbers.

@@ -57,7 +57,7 @@ pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
 }
 
 /// Returns a number for a new directory, which no other one has.
-pub(super) fn random_number(directory: &Path) -> Result<u64, StorageError> {
+pub(crate) fn random_number(directory: &Path) -> Result<u64, StorageError> {
     getrandom::u64().map_err(io::Error::other).map_err(io_error("choose its number", directory))
 }
 

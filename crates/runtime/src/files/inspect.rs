@@ -17,7 +17,7 @@ use chinwag_node::{
     },
     wire::StateError,
 };
-use chinwag_proto::{ReplicaManager, Rows};
+use chinwag_proto::{Membership, ReplicaManager, Rows};
 use std::{
     fmt,
     fs::{File, TryLockError},
@@ -49,7 +49,7 @@ pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
     let Some(identity) = read_if_there(&path).map_err(io_error("read it", &path))? else {
         return Err(StorageError::NoReplica { path: directory.into() });
     };
-    let (identity, numbers) = Identity::read(&path, &identity)?;
+    let (identity, number) = Identity::read(&path, &identity)?;
     let mut found = Inspection {
         identity,
         snapshot: None,
@@ -59,7 +59,7 @@ pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
         tree: None,
         _lock,
     };
-    found.damage = found.read(directory, numbers.own).err();
+    found.damage = found.read(directory, number).err();
     Ok(found)
 }
 
@@ -105,11 +105,11 @@ impl Inspection {
         service: &'static ServiceTable,
         progress: &Progress,
     ) -> Result<Replica, StorageError> {
-        let Identity { replica, membership, ref types, .. } = self.identity;
+        let Identity { replica, ref types, .. } = self.identity;
         recover_from(
             service,
             types,
-            &ReplicaManager::new(replica, membership),
+            &ReplicaManager::new(replica, Membership::of(1)),
             &self.saved(progress),
         )
     }
@@ -140,9 +140,9 @@ impl Inspection {
         service: &'static ServiceTable,
         batch: &FoundBatch,
     ) -> Result<Vec<Change>, StateError> {
-        let Identity { membership, types, .. } = &self.identity;
+        let types = &self.identity.types;
         conversion(service, types)?;
-        read_batch(service, *membership, types.types().version, &batch.bytes)
+        read_batch(service, Membership::of(1), types.types().version, &batch.bytes)
     }
 }
 

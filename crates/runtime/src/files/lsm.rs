@@ -629,7 +629,7 @@ fn unreadable(path: &Path, error: &io::Error) -> ReadFailure {
         io::ErrorKind::UnexpectedEof => damaged(path, "the file is too short"),
         _ => ReadFailure(format!(
             "{}: read it: {error}. Remove the cause and start the replica again. If the disk is broken, \
-             give its place to a new replica with `chinwag serve --join ADDRESS --replacing NAME`",
+             give its place to a new replica with `chinwag remove` and `chinwag serve --join`",
             path.display()
         )),
     }

@@ -296,8 +296,8 @@ impl Sessions {
         let client = self.connect().await?;
         if let Some(replica) = &self.config.replica {
             // Otherwise, the subscribers here and the client's next request would wait for gossip.
-            // A reader is the first one after the members, and a member that has joined the only one.
-            let is_alone = replica.join.is_some() && self.in_process.is_some();
+            // A reader is the first one after the members, and an unlisted member the only one.
+            let is_alone = replica.is_unlisted(&self.config) && self.in_process.is_some();
             let own = if is_alone { 0 } else { replica.id.min(self.config.membership().replicas) };
             client.with_session(|session| session.prefer(ReplicaId(own)));
         }

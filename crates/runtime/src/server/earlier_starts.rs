@@ -4,9 +4,9 @@
 use super::{ServerError, invalid};
 use crate::{net::lookup, settings};
 use chinwag_node::config::{Config, ReplicaConfig, advertise_problem};
-use chinwag_proto::{Group, Settings};
+use chinwag_proto::Settings;
 use serde::{Deserialize, Serialize};
-use std::io;
+use std::{collections::BTreeSet, io};
 use tracing::warn;
 
 const FILE: &str = "starts.toml";
@@ -14,10 +14,10 @@ const FILE: &str = "starts.toml";
 /// The facts that a data directory remembers of its configurations.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct EarlierStarts {
-    /// The address in `replicas` at which the member has listened itself, and not behind a NAT.
-    direct_address: Option<String>,
-    /// The shared settings that the configuration has named. `None` before the first start.
-    accepted: Option<Settings>,
+    /// The addresses in `replicas` at which the member has listened itself, and not behind a NAT.
+    direct_addresses: BTreeSet<String>,
+    /// The shared settings that the configuration has named.
+    accepted: Settings,
 }
 
 impl EarlierStarts {
@@ -25,43 +25,34 @@ impl EarlierStarts {
         Ok(settings::read_stored(&replica.data_dir.join(FILE))?.unwrap_or_default())
     }
 
-    /// Returns the group with which the directory of a member was created, which counts until the first group
-    /// record. The first start stores it, so that a later configuration changes it only by a vote.
-    pub fn first_group(&self, config: &Config, replica: &ReplicaConfig) -> io::Result<Group> {
-        let stored = settings::stored_config(&replica.data_dir)?;
-        let first = Config {
-            replicas: stored.as_ref().unwrap_or(config).replicas.clone(),
-            ..config.clone()
-        };
-        settings::store_config(&replica.data_dir, &first)?;
-        let settings = self.accepted.clone().unwrap_or_else(|| replica.shared_settings());
-        Ok(Group { settings, ..Group::founding(config.membership(), &first.replicas) })
-    }
-
     /// Returns `listen` if the member has moved there from the address that `replicas` still has for it.
-    pub fn new_address(&mut self, config: &Config, replica: &ReplicaConfig) -> Option<String> {
+    pub fn new_address(&self, config: &Config, replica: &ReplicaConfig) -> Option<String> {
         let listed = config.replicas.get(usize::from(replica.id))?;
-        let listen = replica.listen.as_ref().unwrap_or(listed);
-        if listen == listed {
-            self.direct_address = Some(listed.clone());
-            return None;
-        }
-        let has_moved = self.direct_address.as_ref() == Some(listed)
+        let listen = replica.listen.as_ref()?;
+        let has_moved = self.direct_addresses.contains(listed)
+            && listen != listed
             && advertise_problem(listen).is_none()
             && lookup(listen) != lookup(listed);
         has_moved.then(|| listen.clone())
+    }
+
+    fn note_address(&mut self, config: &Config, replica: &ReplicaConfig) {
+        self.direct_addresses.retain(|address| config.replicas.contains(address));
+        self.direct_addresses
+            .extend(replica.listen.clone().filter(|own| config.replicas.contains(own)));
     }
 
     /// Stores this start. Errors: the configuration has a new value for a shared setting, which the replica
     /// would not obey. An old one only gets a warning, because `chinwag set` must not stop a later restart.
     pub fn accept(
         mut self,
+        config: &Config,
         replica: &ReplicaConfig,
         of_cluster: &Settings,
     ) -> Result<(), ServerError> {
-        let accepted = self.accepted.get_or_insert_default();
+        self.note_address(config, replica);
         for (setting, value) in replica.shared_settings().values {
-            let is_new = accepted.values.insert(setting, value) != Some(value);
+            let is_new = self.accepted.values.insert(setting, value) != Some(value);
             let current = of_cluster.get(setting);
             if value.get() == current {
                 continue;
@@ -95,6 +86,7 @@ mod tests {
                 listen: Some(listen.into()),
                 ..ReplicaConfig::new(0, "data".into())
             };
+            earlier.note_address(&config, &replica);
             earlier.new_address(&config, &replica).is_some()
         });
 

@@ -76,14 +76,13 @@ pub(super) fn open_with(
     clock: &impl Clock,
 ) -> Result<Host, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
-    let mut random = [0; 26];
+    let mut random = [0; 2];
     getrandom::fill(&mut random).map_err(|error| StorageError::Io {
         doing: "generate a random number for this process",
         path: replica.data_dir.clone(),
         error: io::Error::other(error),
     })?;
-    let [low, high, secret @ ..] = random;
-    let config = HostConfig::of(config, service, u16::from_le_bytes([low, high]), secret);
+    let config = HostConfig::of(config, service, u16::from_le_bytes(random));
     Host::open(
         HostConfig { background: Background::Threads, applicant, key, ..config },
         storage,

@@ -23,7 +23,7 @@ use tracing::info;
 /// The file in a data directory with its [`Invitation`].
 const JOIN_FILE: &str = "join";
 
-/// Lets the replica of a data directory join at its next start, even if its settings are those of a founder.
+/// Lets the replica of a data directory join at its next start, even without the setting `join`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Invitation {
     /// The addresses to ask first.
@@ -48,41 +48,30 @@ impl Invitation {
 pub(super) fn join(
     service: &'static ServiceTable,
     mut config: Config,
-    start: &mut ServerOptions,
+    start: &ServerOptions,
 ) -> Result<Config, ServerError> {
     let Some(mut replica) = config.replica.clone().filter(|own| own.follow.is_none()) else {
         return Ok(config);
     };
     let invitation = settings::read_stored::<Invitation>(&replica.data_dir.join(JOIN_FILE))?;
-    if invitation.is_none() && replica.join.is_none() {
-        return Ok(config);
-    }
+    let may_join = invitation.is_some() || replica.join.is_some();
     let moved = EarlierStarts::read(&replica)?.new_address(&config, &replica);
     replica.advertise = replica.advertise.or(moved);
     replica.advertise = replica.address(&config).map(String::from);
     replica.listen = replica.listen.or(replica.advertise.clone());
-    if invitation.is_some() {
-        // A lost member of the earlier timeline is gone anyway.
-        replica.replacing.take_if(|lost| Some(&*lost) != replica.advertise.as_ref());
-    }
-    let mut invitation = invitation.unwrap_or_default();
-    invitation.members.extend(replica.join.iter().chain(&config.replicas).cloned());
-    replica.join = invitation.members.first().cloned();
-    config.replica = Some(replica.clone());
     let found = files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
-    // A replica that joins never creates a cluster.
-    start.init = false;
     let id = match found.map(|found| found.replica) {
+        // The storage refuses this directory.
+        None | Some(ReplicaId::READER) if !may_join => return Ok(config),
         None | Some(ReplicaId::READER) => {
+            let mut invitation = invitation.unwrap_or_default();
+            invitation.members.extend(replica.join.iter().chain(&config.replicas).cloned());
+            replica.join = invitation.members.first().cloned();
+            config.replica = Some(replica.clone());
             let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
             serve_as_reader(service, &mut config, invitation, start)?.ok_or_else(stopped)?.id
         }
-        Some(id) => {
-            if let Some(settings) = settings::stored_config(&replica.data_dir)? {
-                config.take_settings(settings).map_err(invalid)?;
-            }
-            id
-        }
+        Some(id) => id,
     };
     let replica = ReplicaConfig { id: id.0, ..replica };
     Ok(Config { replica: Some(replica), group: None, ..config })
@@ -157,5 +146,5 @@ pub(super) fn applicant(replica: &ReplicaConfig, directory: u32) -> io::Result<O
         let reason = format!("replica.advertise: {address:?} has no address at present");
         return Err(io::Error::new(ErrorKind::NotFound, reason));
     }
-    Ok(Some(Applicant { address: address.into(), directory, replacing: replica.replacing.clone() }))
+    Ok(Some(Applicant { address: address.into(), directory }))
 }

@@ -3,6 +3,7 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
+pub mod creation;
 mod earlier_starts;
 pub(crate) mod event_loop;
 #[cfg(feature = "http")]
@@ -25,7 +26,7 @@ use crate::{
     telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
 };
 use chinwag_node::{
-    config::{Config, ReplicaConfig},
+    config::Config,
     host::{self, Host, HostError},
     transport::KeyRole,
     wire::Names,
@@ -61,16 +62,13 @@ pub struct ErasedServer {
 /// How a [`Server`] starts and stops.
 #[derive(Clone, Debug, Default)]
 pub struct ServerOptions {
-    /// Create the data directory. Only for the first start of a replica: one that has lost its data must
-    /// not serve. A reader creates its directory without this.
-    pub init: bool,
     /// Set this to stop the replica. It keeps everything that it has acknowledged.
     pub stop: Arc<AtomicBool>,
     /// Set this to read the key ring, the tokens and the certificate again.
     pub reload: Arc<AtomicBool>,
     /// Gets the state of the replica in words whenever it changes.
     pub on_status: Option<fn(&str)>,
-    /// The addresses at which the replica reaches the founding members, instead of the configured ones.
+    /// The addresses at which the replica reaches its peers, instead of those in `replicas`.
     /// Clients do not learn them.
     #[doc(hidden)]
     pub peers: Vec<SocketAddr>,
@@ -81,18 +79,15 @@ impl ErasedServer {
     pub fn start(
         service: &'static ServiceTable,
         config: Config,
-        mut start: ServerOptions,
+        start: ServerOptions,
     ) -> Result<Self, ServerError> {
-        if config.service != service.name() {
-            let reason = format!("service: {:?}, and this is {:?}", config.service, service.name());
-            return Err(invalid(reason));
-        }
+        check_service(service, &config)?;
         let mut hints = config.replicas.clone();
         if let Some(replica) = &config.replica {
             hints.extend(replica.join.clone());
             hints.retain(|hint| Some(hint.as_str()) != replica.address(&config));
         }
-        let config = joining::join(service, config, &mut start)?;
+        let config = joining::join(service, config, &start)?;
         let mut server = Self::start_as_configured(service, config, start)?;
         server.book.hints = hints;
         Ok(server)
@@ -101,13 +96,14 @@ impl ErasedServer {
     fn start_as_configured(
         service: &'static ServiceTable,
         mut config: Config,
-        mut start: ServerOptions,
+        start: ServerOptions,
     ) -> Result<Self, ServerError> {
         let mut temporary = None;
+        let mut is_new_reader = false;
         if config.replica.as_ref().is_some_and(|replica| replica.follow.is_some()) {
             temporary = reader_directory::provide(&mut config)?;
-            start.init = !reader_directory::adapt(service, &config)?;
-            reader_directory::learn_members(&mut config, start.init, &start.stop)?;
+            is_new_reader = reader_directory::is_new(&config)?;
+            reader_directory::learn_members(&mut config, is_new_reader, &start.stop)?;
         }
         let Some(replica) = &config.replica.clone() else {
             let reason = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and \
@@ -147,17 +143,9 @@ impl ErasedServer {
             );
         }
         let storage =
-            files::open_storage(&replica.data_dir, &config.identity(service, id), start.init);
+            files::open_storage(&replica.data_dir, &config.identity(service, id), is_new_reader);
         let storage = storage.map_err(HostError::Storage)?;
-        let mut earlier = EarlierStarts::read(replica)?;
-        if replica.follow.is_some() {
-            settings::store_config(&replica.data_dir, &config)?;
-        } else {
-            config.group = Some(earlier.first_group(&config, replica)?);
-            let advertise =
-                replica.advertise.clone().or_else(|| earlier.new_address(&config, replica));
-            config.replica = Some(ReplicaConfig { advertise, ..replica.clone() });
-        }
+        settings::store_config(&replica.data_dir, &config)?;
         let applicant = joining::applicant(replica, storage.number())?;
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
@@ -180,7 +168,7 @@ impl ErasedServer {
             telemetry,
             &clock,
         )?;
-        earlier.accept(replica, &host.group().settings)?;
+        EarlierStarts::read(replica)?.accept(&config, replica, &host.group().settings)?;
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
         http.start_api(&config, &subscriptions, &start.reload)?;
@@ -271,6 +259,13 @@ impl ErasedServer {
         info!(dropped, "{id:?}: stopped, with timestamp {replica_ts:?}");
         Ok(())
     }
+}
+
+fn check_service(service: &ServiceTable, config: &Config) -> Result<(), ServerError> {
+    if config.service == service.name() {
+        return Ok(());
+    }
+    Err(invalid(format!("service: {:?}, and this is {:?}", config.service, service.name())))
 }
 
 fn invalid(reason: String) -> ServerError {

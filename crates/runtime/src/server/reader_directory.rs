@@ -1,19 +1,13 @@
-//! Prepares the data directory of a reader. A reader loses nothing with its data, so it needs no `--init`.
+//! Prepares the data directory of a reader. A reader loses nothing with its data, so it makes its own.
 
 use crate::{files, settings};
-use chinwag_node::{
-    config::Config,
-    host::HostError,
-    protocol::{ServiceTable, empty_replica},
-    storage::{Checkpoint, Identity, Storage},
-};
-use chinwag_proto::{ReplicaId, Timeline};
-use std::{io, path::Path, slice, sync::atomic::AtomicBool, time::Duration};
+use chinwag_node::{config::Config, host::HostError};
+use chinwag_proto::Timeline;
+use std::{io, slice, sync::atomic::AtomicBool, time::Duration};
 use tempfile::TempDir;
-use tracing::info;
 
-/// How long a reader waits for the present members before it starts with the founding ones.
-const FOUNDER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a reader waits for the present members before it starts with those that it knows.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Gives a reader without a data directory a temporary one, which is deleted when the result is dropped.
 pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
@@ -30,7 +24,7 @@ pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
 }
 
 /// Asks the followed member for the present members, unless the configuration has them. A reader also
-/// starts without an answer if its directory has the members, or if it follows a founding one.
+/// starts without an answer if its directory has the members, or if it follows one in `replicas`.
 pub(super) fn learn_members(
     config: &mut Config,
     is_new: bool,
@@ -44,7 +38,7 @@ pub(super) fn learn_members(
             settings::fetch_config_until(slice::from_ref(&address), Timeline::FIRST, keys, stop)?
                 .map(|(_, settings)| settings)
         } else {
-            settings::fetch_config(&address, keys, FOUNDER_TIMEOUT).ok()
+            settings::fetch_config(&address, keys, MEMBERS_TIMEOUT).ok()
         };
         config.described_by = fetched.as_ref().and_then(|settings| settings.described_by);
         config.group = fetched.and_then(|settings| settings.group);
@@ -52,32 +46,8 @@ pub(super) fn learn_members(
     Ok(())
 }
 
-/// Empties the directory of a reader from before a restore with other founding members. Returns whether the
-/// directory holds any replica.
-pub(super) fn adapt(service: &'static ServiceTable, config: &Config) -> Result<bool, HostError> {
+/// Returns whether the directory of a reader holds no replica yet.
+pub(super) fn is_new(config: &Config) -> Result<bool, HostError> {
     let directory = &config.replica.as_ref().expect("a reader has these settings").data_dir;
-    let Some(found) = files::identity_in(directory)? else { return Ok(false) };
-    let expected = config.identity(service, ReplicaId::READER);
-    let is_own = found.replica == expected.replica
-        && found.cluster == expected.cluster
-        && found.service == expected.service;
-    if is_own && found.membership != expected.membership {
-        info!("reader: drops its data, because the cluster has other founding members now");
-        clear(service, directory, &found, &expected)?;
-    }
-    Ok(true)
-}
-
-/// Gives a directory an empty state, and its next identity.
-fn clear(
-    service: &'static ServiceTable,
-    directory: &Path,
-    found: &Identity,
-    next: &Identity,
-) -> Result<(), HostError> {
-    let mut storage = files::open_storage(directory, found, false)?;
-    storage.load()?;
-    let mut empty = empty_replica(service, next.membership.replicas.into());
-    storage.change_identity(next, Checkpoint::of(&mut empty)?)?;
-    Ok(())
+    Ok(files::identity_in(directory)?.is_none())
 }

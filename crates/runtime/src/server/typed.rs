@@ -1,7 +1,7 @@
 //! The public interface of a replica, with the types of its service. It is thin, because each service
 //! compiles it again. `mod.rs` does the work.
 
-use super::{ErasedServer, ServerError, ServerOptions, invalid};
+use super::{ErasedServer, ServerError, ServerOptions, creation, invalid};
 use chinwag_node::{
     config::Config,
     host,
@@ -15,6 +15,7 @@ use std::{
     io,
     marker::PhantomData,
     path::Path,
+    slice,
     sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
     task::{Context, Poll, Wake, Waker},
     thread::{self, Thread},
@@ -47,22 +48,33 @@ impl<S: Service> fmt::Debug for Server<S> {
 impl<S: Service> Server<S> {
     /// Opens the replica that a configuration file describes. Its data directory must exist.
     pub fn open(config: impl AsRef<Path>) -> Result<Self, ServerError> {
-        Self::read(config.as_ref(), ServerOptions::default())
+        Self::read(config.as_ref(), |_| Ok(()))
     }
 
-    /// Creates the replica that a configuration file describes. Its data directory must not exist yet.
+    /// Makes the data directory that a configuration file names, as `chinwag init` does, and opens it.
+    ///
+    /// The first replica in `replicas` creates the cluster, and fails if another one is a member already.
+    /// Any other replica joins, and returns only when it is a member.
     pub fn create(config: impl AsRef<Path>) -> Result<Self, ServerError> {
-        Self::read(config.as_ref(), ServerOptions { init: true, ..ServerOptions::default() })
+        Self::read(config.as_ref(), |config| {
+            creation::check_alone(config)?;
+            creation::create(ServiceTable::of::<S>(), slice::from_ref(config)).map(drop)
+        })
     }
 
-    fn read(path: &Path, start: ServerOptions) -> Result<Self, ServerError> {
+    fn read(
+        path: &Path,
+        prepare: fn(&Config) -> Result<(), ServerError>,
+    ) -> Result<Self, ServerError> {
         let config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
-        Self::start(config, start).map_err(|error| match error {
-            ServerError::Io(error) => {
-                io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
-            }
-            error => error,
-        })
+        prepare(&config).and_then(|()| Self::start(config, ServerOptions::default())).map_err(
+            |error| match error {
+                ServerError::Io(error) => {
+                    io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
+                }
+                error => error,
+            },
+        )
     }
 
     /// Opens the replica that this configuration describes.

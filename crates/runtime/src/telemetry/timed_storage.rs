@@ -5,7 +5,7 @@ use chinwag_node::{
     storage::{Checkpoint, Disk, Saved, Storage, StorageError},
     transport::Clock,
 };
-use chinwag_proto::{ReplicaId, Rows};
+use chinwag_proto::Rows;
 use std::{sync::Arc, time::Duration};
 
 /// A storage wrapper that measures the duration of disk operations.
@@ -32,14 +32,6 @@ impl<D, C> TimedStorage<D, C> {
 }
 
 impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
-    fn directories(&self) -> Vec<u32> {
-        self.storage.directories()
-    }
-
-    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
-        self.storage.pin(peer, directory)
-    }
-
     fn load(&mut self) -> Result<Saved, StorageError> {
         self.storage.load()
     }

@@ -23,7 +23,9 @@ use chinwag_node::{
     protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable},
     storage::Durability,
 };
-use chinwag_proto::{Effects, Order, Replica, ReplicaId, ReplicaManager, Service, Timestamp};
+use chinwag_proto::{
+    Change, Effects, Order, Replica, ReplicaId, ReplicaManager, Service, Timestamp, rules::STANDARD,
+};
 use std::collections::BTreeSet;
 
 mod client;
@@ -69,7 +71,11 @@ impl Checker for FullChecker {
             durable_fields: false,
         };
         let local = |id| {
-            let empty = Replica::empty(membership.replicas.into());
+            let mut empty = Replica::empty(membership.replicas.into());
+            empty.commit(
+                &STANDARD,
+                &Change::Enter { group: config.founding_group().into(), is_member: true },
+            );
             let node = ReplicaManager::new(id, membership);
             ReplicaNodeState {
                 clock: None,

@@ -17,15 +17,6 @@ impl<C: Checker> Cluster<C> {
             return self.client_fault(fault);
         }
         if kind == Kind::Sever {
-            let is_recovering = |id: u16| {
-                let host = self.nodes[usize::from(id)].host.as_ref();
-                host.is_none_or(|host| host.status().recovering)
-            };
-            if is_recovering(target) || is_recovering(amount as u16) {
-                // A replica with an empty disk would correctly wait for the other one forever.
-                self.counts.skipped += 1;
-                return;
-            }
             self.log(|| format!("sever: machine {target} and machine {amount}"));
             *self.counts.faults.entry(kind).or_default() += 1;
             return self.network.sever((target, amount as u16));
@@ -93,7 +84,7 @@ impl<C: Checker> Cluster<C> {
             Kind::CopyDisk => {
                 node.backup = node.disk().map(|disk| disk.lose_power(64, || true));
             }
-            Kind::SwapDisk | Kind::Wipe => self.swap_disk(id, kind),
+            Kind::SwapDisk => self.swap_disk(id),
             _ => unreachable!("{kind:?} is handled above, or by the operator of an end-to-end run"),
         }
     }
@@ -204,42 +195,25 @@ impl<C: Checker> Cluster<C> {
 
     /// Replaces the disk of a replica by another one. If no peer knows updates that the other disk lacks, the
     /// replica cannot detect the loss, so it keeps its own disk.
-    fn swap_disk(&mut self, id: ReplicaId, kind: Kind) {
+    fn swap_disk(&mut self, id: ReplicaId) {
         let node = &mut self.nodes[id.index()];
-        let (disk, first) = match kind {
-            Kind::SwapDisk => (node.backup.clone(), None),
-            _ => (
-                Some(SimDisk { mutation: self.disk_mutation(), ..SimDisk::default() }),
-                Some(u64::MAX),
-            ),
-        };
-        // Without a backup there is nothing to restore, and the host stays.
-        let Some(disk) = disk else { return };
-        let node = &mut self.nodes[id.index()];
+        let disk = node.backup.clone().unwrap_or_else(|| self.config.first_disk(id, 1));
         let Some(host) = node.host.take() else { return };
         let mut file = host.into_storage::<SimStorage>().file;
         let own = file.disk().lose_power(1, || true);
         let has_faked_sync = own.has_faked_sync;
-        let opened = node.open(&self.config, disk, first, self.now, &self.group);
+        let opened = node.open(&self.config, disk, None, self.now, &self.group);
         let knows_better = opened.is_ok() && !has_faked_sync && self.peer_knows_lost_updates(id);
         let node = &mut self.nodes[id.index()];
         if !knows_better {
             node.host = None;
-            return self.start(id, own, None);
+            return self.start(id, own);
         }
         self.counts.swapped += 1;
         self.network.disconnect_all(self.now, id.0);
         node.own_disk = Some(own);
         self.suspect(id, Suspect::Swapped);
         self.due(id, self.now);
-    }
-
-    pub(super) fn disk_mutation(&self) -> Option<DiskMutation> {
-        if let Some(Mutation::Disk(mutation)) = self.config.mutation {
-            Some(mutation)
-        } else {
-            None
-        }
     }
 
     pub(super) fn over(&mut self, id: ReplicaId, kind: Kind) {

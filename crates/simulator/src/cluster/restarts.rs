@@ -107,16 +107,16 @@ impl<C: Checker> Cluster<C> {
         if node.is_on
             && let Some(disk) = node.disk.take()
         {
-            self.start(id, disk, None);
+            self.start(id, disk);
         }
     }
 
-    /// Restarts a replica on this disk, or on an empty one. From now on, a replica that detects lost data
+    /// Restarts a replica on this disk. From now on, a replica that detects lost data
     /// stops, and the run continues.
-    pub fn restart_on(&mut self, id: ReplicaId, disk: Option<SimDisk>) {
+    pub fn restart_on(&mut self, id: ReplicaId, disk: SimDisk) {
         self.has_foreign_disk = true;
-        let first = disk.is_none().then_some(u64::MAX);
-        self.start(id, disk.unwrap_or_default(), first);
+        self.nodes[id.index()].was_up = false;
+        self.start(id, disk);
     }
 
     /// Kills a replica, and starts it with this disk after some time. Returns its previous disk.
@@ -133,7 +133,7 @@ impl<C: Checker> Cluster<C> {
     }
 
     /// Starts a host on this disk.
-    pub(super) fn start(&mut self, id: ReplicaId, mut disk: SimDisk, first: Option<u64>) {
+    pub(super) fn start(&mut self, id: ReplicaId, mut disk: SimDisk) {
         let now = self.now;
         self.network.disconnect_all(now, id.0);
         let left = SharedCell::default();
@@ -147,11 +147,11 @@ impl<C: Checker> Cluster<C> {
         let node = &mut self.nodes[id.index()];
         node.is_on = true;
         node.disk = None;
-        let mut opened = node.open(&config, disk, first, now, &self.group);
+        let mut opened = node.open(&config, disk, None, now, &self.group);
         let nothing =
             matches!(&opened, Err(HostError::Storage(StorageError::Uninitialised { .. })));
-        if nothing && first.is_none() && !node.was_up {
-            // The replica is new, or power was lost before its first start was complete.
+        if nothing && !node.was_up {
+            // The reader is new, or power was lost before its first start was complete.
             let number = Some(u64::from(node.directory).max(u64::from(id.0) + 1));
             opened = node.open(&config, kept.clone(), number, now, &self.group);
         }
@@ -169,7 +169,7 @@ impl<C: Checker> Cluster<C> {
             return;
         }
         node.was_up = true;
-        if first.is_none() && node.suspect.is_none() {
+        if node.suspect.is_none() {
             self.check_recovery(id, has_faked_sync);
         }
         self.due(id, now);
@@ -231,7 +231,7 @@ pub(crate) fn is_loss(error: &HostError) -> bool {
     matches!(
         error,
         HostError::StateLost { .. }
-            | HostError::OtherDirectory { .. }
+            | HostError::OtherCluster { .. }
             | HostError::NumbersReused { .. }
             | HostError::VotesLost { .. }
     )

@@ -2,7 +2,7 @@
 
 use super::Replicas;
 use crate::{
-    cluster::{clients::ClientProcess, machine_of, node_address},
+    cluster::{clients::ClientProcess, node_address},
     node::{ClusterConfig, Node},
 };
 use chinwag_node::{
@@ -35,7 +35,8 @@ impl Connection {
         // The operator edits the file of the clients only when it names no running member any more.
         let mut listed: Vec<_> = cluster.config.membership.members().collect();
         if !listed.iter().any(|id| is_running_member(cluster, &cluster.nodes[id.index()])) {
-            listed = cluster.group.members().map(|(_, member)| machine_of(member)).collect();
+            listed =
+                cluster.group.members().map(|(_, member)| cluster.node_of(member).id).collect();
         }
         let membership = Membership::of(listed.len() as u16);
         for node in &cluster.nodes {

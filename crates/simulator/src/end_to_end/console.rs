@@ -1,11 +1,7 @@
 //! The surroundings of the deployed commands of an operator. The run continues while a command waits.
 
 use super::{EndToEnd, operator::EPOCH};
-use crate::{
-    cluster::{machine_of, node_address},
-    ledger::Second,
-    outcome::Feature,
-};
+use crate::{cluster::node_address, ledger::Second, outcome::Feature};
 use chinwag_node::{
     config::Config,
     host::{Comparison, Verdict},
@@ -36,7 +32,11 @@ impl<'a> Console<'a> {
     /// Opens a terminal, with a configuration that names the present members.
     pub fn open(world: &'a mut EndToEnd) -> Self {
         let cluster = &mut world.cluster;
-        let replicas = cluster.group.members().map(|(_, member)| member.address.clone()).collect();
+        let replicas = cluster
+            .group
+            .members()
+            .map(|(_, member)| node_address(cluster.node_of(member).id).to_string())
+            .collect();
         let config = Config { replicas, replica: None, ..cluster.config.config(ReplicaId(0)) };
         let (client, address) = cluster.open_socket(0);
         Self { world, on_confirm: None, config, client, address }
@@ -111,7 +111,12 @@ impl<'a> Console<'a> {
     }
 
     fn machine(&self, member: ReplicaId) -> Option<ReplicaId> {
-        self.world.cluster.group.entries.get(member.index()).map(machine_of)
+        self.world
+            .cluster
+            .group
+            .entries
+            .get(member.index())
+            .map(|entry| self.world.cluster.node_of(entry).id)
     }
 }
 

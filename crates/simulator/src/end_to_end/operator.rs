@@ -7,7 +7,7 @@ use super::{
     oracle::{Oracle, updates_of},
 };
 use crate::{
-    cluster::{machine_of, node_address, restarts::is_loss},
+    cluster::{node_address, restarts::is_loss},
     disk::SimDisk,
     fault::{Fault, Kind},
     ledger::{Entry, Ledger, Second, Tags, WRONG},
@@ -113,9 +113,9 @@ pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
         (Kind::Off, _) if is_on => world.cluster.switch_off(id),
         (Kind::On, _) if may_return(world, id) => world.cluster.switch_on(id, 0),
         (Kind::Follow, _) if is_free => install(world, id),
-        (Kind::Join, _) if is_free && amount == 0 => join(world, id, node_address(id), None),
+        (Kind::Join, _) if is_free && amount == 0 => join(world, id, node_address(id)),
         (Kind::Join, _) if is_free => {
-            join(world, id, ([10, 9, 9, 9], node_address(id).port()).into(), None)
+            join(world, id, ([10, 9, 9, 9], node_address(id).port()).into())
         }
         (Kind::Replace, _) if is_free || amount == u64::from(id.0) => {
             has_begun = replace(world, id, ReplicaId(amount as u16))
@@ -146,6 +146,9 @@ pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
         (Kind::Set, _) => {
             set_ack_replicas(world, world.cluster.plan.settings.ack_replicas + amount)
         }
+        (Kind::Move, Some(_)) if runs => {
+            has_begun = relocate(world, id, ReplicaId(amount as u16), duration_ms)
+        }
         (Kind::Upgrade, _) => upgrade(world, id, duration_ms),
         (Kind::Poison, _) => {
             world.oracle.poisons_next = true;
@@ -175,11 +178,7 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
         }
         HostError::Unreached { .. } if is_misplaced => {}
         HostError::Unreached { .. } => world.cluster.switch_on(id, 500),
-        HostError::AddressInUse { .. }
-        | HostError::NoSuchMember(_)
-        | HostError::NotLost(_)
-        | HostError::Left
-            if !is_member => {}
+        HostError::Left if !is_member => {}
         HostError::Removed { .. } if !is_member && !world.oracle.members.has_left(node) => {}
         HostError::KeyRevoked
             if !is_member
@@ -271,7 +270,7 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
         if !cluster.nodes.iter().any(Node::is_applying)
             && let Some(id) = free.min_by_key(|node| node.is_on).map(|node| node.id)
         {
-            join(world, id, node_address(id), None);
+            join(world, id, node_address(id));
         }
         return Err("every join ends".into());
     }
@@ -281,7 +280,7 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
 /// Returns the members whose machines are off, or have another data directory.
 pub(super) fn gone(cluster: &Replicas) -> Vec<MemberName> {
     let gone = cluster.group.members().filter(|(name, member)| {
-        let node = &cluster.nodes[machine_of(member).index()];
+        let node = cluster.node_of(member);
         !node.is_on || node.name_in(&cluster.group) != Some(*name)
     });
     gone.map(|(name, _)| name).collect()
@@ -329,8 +328,10 @@ fn run(
         let after = if command == Remedy::Recover {
             let survivors = survey.answering();
             let keeper = survivors.contains(&name).then_some(name);
-            let kept: Vec<_> =
-                survivors.iter().map(|one| machine_of(&before.entries[one.id.index()])).collect();
+            let kept: Vec<_> = survivors
+                .iter()
+                .map(|one| console.world.cluster.node_of(&before.entries[one.id.index()]).id)
+                .collect();
             console.on_confirm = Some(Box::new(move |world| abandon_all_except(world, &kept)));
             Recover { keeper, patience: PATIENCE }.run(console, survey)?
         } else {
@@ -391,7 +392,7 @@ fn with_survey<T>(
 
 /// Stops the other members, as the prompt of `recover` demands.
 fn abandon_all_except(world: &mut EndToEnd, survivors: &[ReplicaId]) {
-    let directories = survivors.iter().map(|id| (*id, world.cluster.nodes[id.index()].directory));
+    let directories = survivors.iter().map(|id| world.cluster.nodes[id.index()].directory);
     world.oracle.members.on_recovery_confirmed(directories.collect());
     world.operator.before_recovery = Some(world.cluster.group.clone());
     for id in machines(&world.cluster, |node| !is_reader(node) && !survivors.contains(&node.id)) {
@@ -427,7 +428,8 @@ fn undo_recovery(world: &mut EndToEnd) -> bool {
     for id in machines(cluster, |node| !old.contains(&node.id)) {
         cluster.nodes[id.index()] = Node::new(id, newest_version(cluster));
     }
-    world.oracle.members.on_undo(&before, &old);
+    let kept: Vec<_> = old.iter().map(|id| cluster.nodes[id.index()].directory).collect();
+    world.oracle.members.on_undo(&before, &kept);
     old.into_iter().for_each(|id| cluster.switch_on(id, 0));
     cluster.group = before;
     cluster.counts.add(Feature::UndoneRecovery);
@@ -445,15 +447,13 @@ fn install(world: &mut EndToEnd, id: ReplicaId) {
     world.cluster.exchange_disk(id, SimDisk::default(), 0);
 }
 
-fn join(world: &mut EndToEnd, id: ReplicaId, address: SocketAddr, replacing: Option<MemberName>) {
+fn join(world: &mut EndToEnd, id: ReplicaId, address: SocketAddr) {
     install(world, id);
-    if world.operator.key > 0 && replacing.is_none() {
+    if world.operator.key > 0 {
         issue_key(world, id);
     }
     let node = &mut world.cluster.nodes[id.index()];
-    let replacing = replacing.map(|name| name.to_string());
-    node.applicant =
-        Some(Applicant { address: address.to_string(), directory: node.directory, replacing });
+    node.applicant = Some(Applicant { address: address.to_string(), directory: node.directory });
 }
 
 /// Starts the successor of the member on the machine `old`, unless no other member has the newest group.
@@ -467,11 +467,40 @@ fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
     });
     let Some(name) = member_at(&world.cluster, old) else { return false };
     if has_other {
-        // The option `--replacing` is the consent.
-        world.oracle.members.on_loss_confirmed(name);
-        join(world, id, node_address(id), Some(name));
+        join(world, id, node_address(id));
+        drop(run(world, Remedy::Remove, name, true));
     }
     has_other
+}
+
+/// Exchanges the data directories of two machines. Each member there gets the addresses of its peers.
+fn relocate(world: &mut EndToEnd, from: ReplicaId, to: ReplicaId, down_ms: u64) -> bool {
+    let cluster = &mut world.cluster;
+    let other = &cluster.nodes[to.index()];
+    let is_free =
+        !other.is_on && member_at(cluster, to).is_none() && other.name_in(&cluster.group).is_none();
+    let is_member = other.name.is_some() && other.name_in(&cluster.group).is_some();
+    if !is_free && !is_member || [from, to].iter().any(|id| world.operator.abandoned.contains(id)) {
+        return false;
+    }
+    if is_free {
+        cluster.nodes[to.index()] = Node::new(to, other.service);
+    }
+    for id in [from, to] {
+        cluster.stop(id, cluster.now + down_ms * 1_000);
+    }
+    cluster.nodes.swap(from.index(), to.index());
+    cluster.nodes[from.index()].id = from;
+    cluster.nodes[to.index()].id = to;
+    for id in [from, to] {
+        let peers =
+            machines(cluster, |node| node.id != id && node.name_in(&cluster.group).is_some());
+        cluster.nodes[id.index()].hints = peers.into_iter().map(node_address).collect();
+        if cluster.nodes[id.index()].is_on {
+            cluster.switch_on(id, down_ms);
+        }
+    }
+    true
 }
 
 // ---- wrong values ----
@@ -501,7 +530,7 @@ fn change_value(world: &mut EndToEnd, id: ReplicaId) -> bool {
         return false;
     };
     node.disk = Some(disk);
-    world.oracle.members.on_wrong_value((id, node.directory));
+    world.oracle.members.on_wrong_value(node.directory);
     true
 }
 
@@ -550,7 +579,7 @@ fn repair_values(world: &mut EndToEnd) -> Result<(), String> {
     if let (Some(name), Some(_)) = (find(true), right) {
         let wrong = world.oracle.members.with_wrong_value(&cluster.group);
         let is_minority = 2 * wrong.len() < cluster.group.members().count();
-        let node = &cluster.nodes[machine_of(&cluster.group.entries[name.id.index()]).index()];
+        let node = cluster.node_of(&cluster.group.entries[name.id.index()]);
         let alarm = node.host.as_ref().and_then(|host| host.status().divergence);
         if !alarm.is_some_and(|alarm| alarm.is_outvoted || !is_minority) {
             return Err("an audit finds each wrong value".into());
@@ -606,10 +635,10 @@ fn restore(world: &mut EndToEnd, within_ms: u64) -> bool {
         SimDisk::default(),
         &identity,
         directory.into(),
-        &FirstMember { address: &address, settings: settings.clone() },
+        &FirstMember { address: &address, settings: settings.clone(), secret: Default::default() },
         timeline,
     );
-    let mut manager = ReplicaManager::new(id, identity.membership);
+    let mut manager = ReplicaManager::new(id, cluster.config.membership);
     manager.settings = settings;
     let restored = service.scope(|| manager.restore(saved, timeline, &address, directory));
     cluster.group = manager.group(&restored).into_owned();
@@ -624,8 +653,8 @@ fn restore(world: &mut EndToEnd, within_ms: u64) -> bool {
     operator.before_recovery = None;
     operator.old_copy = None;
     operator.must_restore = false;
-    for other in identity.membership.members().skip(1) {
-        join(world, other, node_address(other), None);
+    for other in cluster.config.membership.members().skip(1) {
+        join(world, other, node_address(other));
     }
     true
 }

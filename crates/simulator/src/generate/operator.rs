@@ -33,7 +33,7 @@ pub(super) struct Schedule<'a> {
 impl Schedule<'_> {
     /// Chooses a subset of the kinds of tasks, and then the tasks. Adapts the settings to them.
     pub fn generate(random: &mut Random, settings: &mut Settings) -> Vec<Fault> {
-        let all: [(Task, u64); 8] = [
+        let all: [(Task, u64); 9] = [
             (|schedule| schedule.join(), 700),
             (|schedule| schedule.leave(), 500),
             (|schedule| schedule.lose(), 500),
@@ -42,6 +42,7 @@ impl Schedule<'_> {
             (|schedule| schedule.recover(), 300),
             (|schedule| schedule.restore(), 300),
             (|schedule| schedule.wrong_value(), 250),
+            (|schedule| schedule.relocate(), 300),
         ];
         let tasks: Vec<_> = all.iter().filter(|(_, permille)| random.chance(*permille)).collect();
         if tasks.is_empty() || random.chance(250) {
@@ -105,6 +106,22 @@ impl Schedule<'_> {
         if self.free.len() > 1 {
             let machine = self.free.remove(0);
             self.add(Kind::Follow, machine, 0, 0);
+        }
+    }
+
+    /// Moves one member or several at once, to free machines or to those of each other.
+    fn relocate(&mut self) {
+        for _ in 0..self.random.pick(&[1, 1, 3]) {
+            let from = self.any_member();
+            let mut to = self.any_member();
+            if !self.free.is_empty() && (from == to || self.random.chance(700)) {
+                to = self.free.remove(0);
+                self.members.push(to);
+                self.remove(from);
+            }
+            let down_ms = self.random.between(1, 2_000);
+            self.add(Kind::Move, from, to.into(), down_ms);
+            self.disturb(to);
         }
     }
 

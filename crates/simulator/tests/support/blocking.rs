@@ -168,13 +168,19 @@ impl<S: Service> Shared<S> {
         self.host(replica).storage_mut::<SimStorage>().file.disk().clone()
     }
 
+    /// Restarts a member with the empty directory of another cluster with the same name.
+    pub fn create_again(&self, replica: u16) {
+        let disk = self.cluster().config.first_disk(ReplicaId(replica), 2);
+        self.restart_on(replica, disk);
+    }
+
     /// Restarts a replica on this disk, or on an empty one.
-    pub fn restart_on(&self, replica: u16, disk: Option<SimDisk>) {
+    pub fn restart_on(&self, replica: u16, disk: SimDisk) {
         self.cluster().restart_on(ReplicaId(replica), disk);
     }
 
     pub fn restart(&self, replica: u16) {
-        self.restart_on(replica, Some(self.disk(replica)));
+        self.restart_on(replica, self.disk(replica));
     }
 
     /// Restarts all replicas with changed settings, and waits until they know each other.

@@ -128,9 +128,7 @@ impl Admission {
             Ok(request.map_or(Decision::Drop(denial.counted_as), |id| Decision::Refuse(id, denial)))
         };
 
-        if !lifecycle.may_handle(now, sender, message, &cx.machine)
-            || is_foreign && lifecycle.awaits_secret()
-        {
+        if !lifecycle.may_handle(now, sender, message) {
             return Ok(Decision::Drop(DropReason::Starting));
         }
         if is_impossible(sender, message, &cx.machine) {

@@ -117,12 +117,7 @@ impl Audits {
             return Ok(());
         }
         let verdict = self.outvoted_by.clone();
-        if !cx.machine.store_in_history(
-            |replica| &mut replica.history.outvoted_by,
-            verdict,
-            &mut cx.journal,
-            &mut cx.observer,
-        )? {
+        if !cx.machine.store_verdict(verdict, &mut cx.journal, &mut cx.observer)? {
             self.store_from = cx.now + CHECKPOINT_RETRY_INTERVAL;
         }
         Ok(())

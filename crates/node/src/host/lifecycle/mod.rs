@@ -5,21 +5,15 @@
 //! any other start:      ───────────┘
 //! ```
 //!
-//! Two exchanges are independent of the phase: the handshake with each peer can outlast `Recovering`, and a
-//! replica in any earlier phase can lack the secret of its cluster.
+//! The handshake with each peer is independent of the phase, and can outlast `Recovering`.
 
 mod handshake;
-mod secret;
 
-use super::{Context, HostConfig, HostError, state_machine::StateMachine};
-use crate::protocol::{Message, Replica};
-use chinwag_proto::{
-    ClusterSecret, Handshake, MemberName, Membership, ReplicaId, ReplicaManager, Rules, Sender,
-};
-
+use super::{HostConfig, state_machine::StateMachine};
+use crate::protocol::Message;
+use chinwag_proto::{Handshake, Membership, ReplicaId, ReplicaManager, Rules, Sender};
 use handshake::TimedHandshake;
-use secret::SecretCandidates;
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 /// The progress of a start.
 #[derive(Debug)]
@@ -27,8 +21,6 @@ pub(super) struct Lifecycle {
     phase: Phase,
     rules: &'static Rules,
     handshake: TimedHandshake,
-    /// `Some` while the replica waits for the secret of its cluster.
-    secret: Option<SecretCandidates>,
 }
 
 #[derive(Debug)]
@@ -48,18 +40,13 @@ impl Lifecycle {
         let is_reader = config.manager.is_reader();
         // No member depends on the state of a reader, so it has no questions.
         let peers: Vec<_> = membership.members().filter(|peer| *peer != me && !is_reader).collect();
-        let is_empty =
-            machine.replica().replica_ts().weight() == 0 && machine.replica().epoch() == 0;
-        let phase = if is_reader && is_empty && machine.secret().is_none() {
+        let phase = if is_reader && machine.secret().is_none() {
             Phase::NewReader
         } else {
             Phase::Recovering
         };
-        let needs_secret = machine.secret().is_none() && !is_reader;
-        let proposed = if needs_secret { config.proposed_secret } else { None };
-        let secret = proposed.map(SecretCandidates::new);
-        let handshake = TimedHandshake::new(now, &peers, config.grace, is_empty);
-        Self { phase, rules: machine.manager().rules(), handshake, secret }
+        let handshake = TimedHandshake::new(now, &peers, config.grace);
+        Self { phase, rules: machine.manager().rules(), handshake }
     }
 
     // ---- what the replica may do ----
@@ -74,50 +61,19 @@ impl Lifecycle {
         matches!(self.phase, Phase::NewReader)
     }
 
-    pub fn awaits_secret(&self) -> bool {
-        self.secret.is_some()
-    }
-
-    /// Returns whether the replica has started without data, and still waits for all of its peers.
-    pub fn is_empty_and_waiting(&self) -> bool {
-        self.handshake.answers().was_empty() && !self.is_serving()
-    }
-
     /// Returns whether the replica may accept updates and send gossip.
     pub fn accepts_updates(&self, now: Duration) -> bool {
         match self.phase {
             Phase::NewReader => false,
-            Phase::Recovering => {
-                !self.awaits_secret() && self.handshake.has_waited_enough(self.rules, now)
-            }
+            Phase::Recovering => self.handshake.has_waited_enough(self.rules, now),
             Phase::Serving => true,
         }
     }
 
-    /// Returns whether the replica has updates, but not yet the secret with which to sign their timestamps.
-    pub fn cannot_sign(&self, replica: &Replica) -> bool {
-        self.awaits_secret() && replica.replica_ts().weight() > 0
-    }
-
-    /// Returns whether the replica can answer queries and polls.
-    pub fn may_answer(&self, replica: &Replica) -> bool {
-        !self.awaits_data() && !self.cannot_sign(replica)
-    }
-
     /// Returns whether the start has advanced far enough for a handler to get this message.
-    pub fn may_handle(
-        &self,
-        now: Duration,
-        sender: Sender,
-        message: &Message,
-        machine: &StateMachine,
-    ) -> bool {
-        let lacks_secret = matches!(sender, Sender::Replica(_)) && self.awaits_secret();
-        let accepts_updates = self.accepts_updates(now);
-        let replica = machine.replica();
-        !lacks_secret
-            && self.may_answer(replica)
-            && self.handshake.answers().may_handle(accepts_updates, sender, message)
+    pub fn may_handle(&self, now: Duration, sender: Sender, message: &Message) -> bool {
+        !self.awaits_data()
+            && self.handshake.answers().may_handle(self.accepts_updates(now), sender, message)
     }
 
     /// Returns whether the start has advanced far enough for this message to leave.
@@ -136,19 +92,16 @@ impl Lifecycle {
 
     /// Returns the peers that must get a heartbeat now.
     pub fn ask(&mut self, now: Duration) -> Vec<ReplicaId> {
-        self.handshake.ask(now, self.awaits_secret())
+        self.handshake.ask(now)
     }
 
     /// Returns when to call [`Lifecycle::ask`].
     pub fn deadline(&self) -> Option<Duration> {
-        self.handshake.deadline(self.awaits_secret())
+        self.handshake.deadline()
     }
 
     /// Handles the report of a peer, which has shown no loss of state.
-    pub fn on_report(&mut self, peer: ReplicaId, secret: Option<ClusterSecret>) {
-        if let Some(candidates) = &mut self.secret {
-            candidates.on_report(secret);
-        }
+    pub fn on_report(&mut self, peer: ReplicaId) {
         self.handshake.on_answer(peer);
     }
 
@@ -172,46 +125,6 @@ impl Lifecycle {
         if !self.is_serving() {
             self.handshake.prolong(now);
         }
-    }
-
-    /// Handles the refusal of a peer that has recorded another data directory for this replica. Errors: the
-    /// replica has not served yet, and must stop.
-    pub fn on_directory_refused(
-        &mut self,
-        now: Duration,
-        peer: MemberName,
-        from: SocketAddr,
-    ) -> Result<(), HostError> {
-        if !self.is_serving() && self.handshake.on_refusal(peer.id, now) {
-            return Err(HostError::OtherDirectory {
-                peer,
-                from,
-                accepted: self.handshake.is_accepted(),
-            });
-        }
-        Ok(())
-    }
-
-    /// Stores the secret of the cluster as soon as it is known. Returns whether it has just become durable.
-    pub fn store_secret(&mut self, cx: &mut Context) -> Result<bool, HostError> {
-        let Some(candidates) = &mut self.secret else { return Ok(false) };
-        let manager = cx.machine.manager();
-        let is_first = manager.membership.members().next() == Some(manager.id);
-        let Some(secret) = candidates.due(cx.now, is_first && self.handshake.unanswered() == 0)
-        else {
-            return Ok(false);
-        };
-        if !cx.machine.store_in_history(
-            |replica| &mut replica.history.secret,
-            Some(secret),
-            &mut cx.journal,
-            &mut cx.observer,
-        )? {
-            cx.journal.set_disk_full(true);
-            return Ok(false);
-        }
-        self.secret = None;
-        Ok(true)
     }
 
     /// Notes that a copy has replaced the state.

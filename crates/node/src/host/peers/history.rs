@@ -11,7 +11,7 @@ use crate::{
     wire::{Conflict, InstanceId, Packet, PeerReport},
 };
 use chinwag_proto::{
-    Finding, Loss, PeerEvidence, Promises, RecordKey, ReplicaId, Setting, Timestamp, claims,
+    Finding, Loss, PeerEvidence, Promises, RecordKey, ReplicaId, Timestamp, claims,
 };
 
 /// The evidence about the history of one peer, since the start of this replica.
@@ -38,10 +38,6 @@ impl History {
             Packet::Message(Message::Gossip(gossip)) => machine
                 .digests()
                 .differences(claims(gossip).zip(peer_digests.iter().copied()), &gossip.log),
-            Packet::HeartbeatReply(report) if is_foreign(machine.replica(), report) => {
-                self.diverged = Some((instance, Conflict::OtherCluster));
-                Vec::new()
-            }
             Packet::HeartbeatReply(report) => {
                 expected = Some((&report.replica_ts, report.promises));
                 machine.digests().differences(report.digests.iter().copied(), &[])
@@ -84,16 +80,9 @@ impl History {
             replica_ts: machine.state().expected_at(peer),
             digests: machine.digests().shared_with(peer_ts),
             promises: self.promises,
-            secret: machine.secret(),
             moved: Vec::new(),
-            first_settings: (peer_ts.weight() == 0 && machine.replica().epoch() == 0)
-                .then(|| Setting::ALL.map(|setting| machine.settings().get(setting))),
         }
     }
-}
-
-fn is_foreign(replica: &Replica, report: &PeerReport) -> bool {
-    replica.history.secret.zip(report.secret).is_some_and(|(own, other)| own != other)
 }
 
 fn error_of(loss: Loss, peer: ReplicaId, replica: &Replica) -> HostError {

@@ -146,27 +146,14 @@ impl<'a> Arrival<'a> {
     }
 }
 
-/// Whether a packet is from the peer that it names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Accepted,
-    /// The peer is accepted, and its data directory must be recorded before anything else is done.
-    FirstContact {
-        directory: u32,
-    },
-    Dropped(DropReason),
-}
-
 impl Peers {
-    /// `directories` are the recorded numbers of the data directories, by replica number.
-    pub fn new(config: &HostConfig, directories: &[u32], now: Duration) -> Self {
+    /// `directory` is the number of the own data directory, or zero.
+    pub fn new(config: &HostConfig, directory: u32, now: Duration) -> Self {
         let ReplicaManager { id: me, membership, .. } = config.manager;
-        let directory = |id: ReplicaId| directories.get(id.index()).copied().unwrap_or_default();
         let is_reader = config.manager.is_reader();
         let members = membership.members().map(|_| 1).sum();
         let peer = |id| Peer {
             is_active: id != me && membership.is_member(id) && !is_reader,
-            identity: PeerIdentity::new(directory(id)),
             ..Peer::new(
                 id,
                 now,
@@ -179,7 +166,7 @@ impl Peers {
             is_reader,
             gossip_interval: config.gossip_interval,
             sources: Sources::new(me, !is_reader, membership.zero(), config.gossip_interval),
-            verifies_identities: directory(me) != 0,
+            verifies_identities: directory != 0,
             sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
             report_lost_at: None,
             unreadable: None,
@@ -202,9 +189,6 @@ impl Peers {
             let peer = self.renewed(id, member.generation, is_active, now);
             peer.is_newer = false;
             peer.replication.on_group(members);
-            if member.directory != 0 {
-                peer.identity.expect(member.directory);
-            }
         }
     }
 
@@ -288,7 +272,6 @@ impl Peers {
         &mut self,
         cx: &mut Context,
         arrival: &Arrival<'_>,
-        lifecycle: &Lifecycle,
         group: &Group,
     ) -> Result<Option<DropReason>, HostError> {
         let Arrival { envelope, peer, instance, packet } = *arrival;
@@ -299,6 +282,9 @@ impl Peers {
             return Ok(None);
         }
         let codec = *cx.outbox.codec();
+        if codec.names_other_cluster(bytes) {
+            return self.on_other_cluster(cx, arrival).map(Some);
+        }
         let HeaderExtensions { member_epoch, timeline, .. } = codec.extensions_in(bytes);
         match manager.relation(replica, peer, member_epoch) {
             Relation::Member => {}
@@ -311,34 +297,7 @@ impl Peers {
                 }
                 return Ok(Some(DropReason::NoMember));
             }
-            // A sole founder has no peer to ask whether its cluster exists already.
-            Relation::Newer | Relation::Removed
-                if codec.member_epoch.epoch == 0
-                    && member_epoch.epoch > 0
-                    && !codec.is_of_same_history(bytes)
-                    && !lifecycle.awaits_data() =>
-            {
-                if replica.replica_ts().weight() == 0 {
-                    return Err(HostError::OtherDirectory {
-                        peer: MemberName { id: peer, generation: member_epoch.generation },
-                        from: from.socket,
-                        accepted: false,
-                    });
-                }
-                // A replica of another cluster with the same name counts this one as its member.
-                let reason = self.all[peer.index()].record_conflict(
-                    now,
-                    from.socket,
-                    Conflict::OtherCluster,
-                    &mut cx.observer,
-                );
-                return Ok(Some(reason));
-            }
-            Relation::Newer
-                if codec.is_of_same_history(bytes)
-                    && peer != manager.id
-                    && !lifecycle.awaits_data() =>
-            {
+            Relation::Newer if codec.is_of_same_history(bytes) && peer != manager.id => {
                 self.add_newer(peer, member_epoch.generation, now);
             }
             Relation::Removed if codec.member_epoch.epoch > 0 && !manager.is_removed(replica) => {
@@ -357,38 +316,59 @@ impl Peers {
         Ok((!is_known).then_some(DropReason::NoMember))
     }
 
-    /// Checks the data directory and the process that sent a packet. Errors: a peer rejects this replica, and
-    /// it must stop.
+    /// Handles a packet from another cluster with the same name, so that both sides report it. Errors: only
+    /// that cluster has data, so this one was probably created by mistake, and would hide them.
+    fn on_other_cluster(
+        &mut self,
+        cx: &mut Context,
+        arrival: &Arrival<'_>,
+    ) -> Result<DropReason, HostError> {
+        let (now, from) = arrival.time_and_address();
+        if let Packet::Heartbeat { replica_ts: peer_ts } = arrival.packet {
+            let replica_ts = cx.machine.replica().replica_ts().clone();
+            if replica_ts.weight() == 0 && peer_ts.weight() > 0 {
+                return Err(HostError::OtherCluster { from });
+            }
+            let reply = if peer_ts.weight() == 0 && replica_ts.weight() > 0 {
+                Packet::Heartbeat { replica_ts }
+            } else {
+                Packet::Rejected {
+                    to: arrival.instance,
+                    reason: Rejection::OtherCluster,
+                    other: None,
+                }
+            };
+            cx.outbox.queue_addressed(from.into(), &reply);
+        }
+        self.on_link_error(now, from, LinkError::Refused);
+        let peer = &mut self.all[arrival.peer.index()];
+        Ok(peer.record_conflict(now, from, Conflict::OtherCluster, &mut cx.observer))
+    }
+
+    /// Returns a reason to drop a packet unless the known process of the peer has sent it. Errors: a peer
+    /// rejects this replica, and it must stop.
     pub fn verify_identity(
         &mut self,
         cx: &mut Context,
         arrival: &Arrival<'_>,
         lifecycle: &mut Lifecycle,
-    ) -> Result<Verdict, HostError> {
+    ) -> Result<Option<DropReason>, HostError> {
         let state = cx.machine.state();
         let index = arrival.peer.index();
-        let verdict = match *arrival.packet {
-            _ if !self.verifies_identities => Verdict::Accepted,
-            Packet::Rejected { reason: rejection, other, .. }
-                if self.all[index].identity.may_be(arrival.instance) =>
-            {
-                Verdict::Dropped(self.on_rejected(
-                    arrival,
-                    rejection,
-                    other,
-                    lifecycle,
-                    &mut cx.observer,
-                )?)
+        let dropped = match *arrival.packet {
+            _ if !self.verifies_identities => None,
+            Packet::Rejected { reason: rejection, other, .. } => {
+                Some(self.on_rejected(arrival, rejection, other, lifecycle, &mut cx.observer)?)
             }
             _ => self.all[index].verify_identity(arrival, state, &mut cx.outbox, &mut cx.observer),
         };
         let (now, from) = arrival.time_and_address();
-        if let Verdict::Dropped(DropReason::Conflict(_)) = verdict {
+        if let Some(DropReason::Conflict(_)) = dropped {
             self.all[index].liveness.on_link_error(now, LinkError::Refused);
         } else {
             self.all[index].liveness.on_message(now, from);
         }
-        Ok(verdict)
+        Ok(dropped)
     }
 
     /// Returns a reason to drop a packet if the peer has another history than this replica. Errors: this
@@ -466,10 +446,8 @@ impl Peers {
                 }
                 Ok(dropped)
             }
-            Rejection::OtherDirectory => {
-                lifecycle.on_directory_refused(now, peer.name(), from)?;
-                Ok(peer.record_conflict(now, from, Conflict::RefusedDirectory, observer))
-            }
+            // The identity in the header has told this replica so before.
+            Rejection::OtherCluster => Ok(DropReason::Unexpected),
         }
     }
 
@@ -514,13 +492,6 @@ impl Peers {
     pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId, moved: &[SocketAddr]) {
         self.all[peer.index()].hints = moved.iter().copied().take(MEMBERS_MAX.into()).collect();
         self.all[peer.index()].liveness.on_reply(now);
-    }
-
-    /// Sends each peer the reply to a heartbeat, without being asked.
-    pub fn report_to_all(&self, machine: &StateMachine, outbox: &mut Outbox) {
-        for peer in self.active() {
-            peer.send_report(&machine.manager().membership.zero(), Vec::new(), machine, outbox);
-        }
     }
 
     /// Records why a message from or to this address did not arrive.
@@ -819,7 +790,7 @@ impl Peer {
             heard: None,
             hints: Vec::new(),
             link: Link::default(),
-            identity: PeerIdentity::new(0),
+            identity: PeerIdentity::default(),
             history: History::default(),
             liveness: Liveness::new(now),
             was_lost: false,
@@ -876,34 +847,26 @@ impl Peer {
         state: &ManagerState,
         outbox: &mut Outbox,
         observer: &mut dyn Observer,
-    ) -> Verdict {
+    ) -> Option<DropReason> {
         let Arrival { instance, packet, .. } = *arrival;
         let (now, from) = arrival.time_and_address();
-        let takes_part = matches!(packet, Packet::Message(_));
-        if self.identity.is_current(instance, from, takes_part) {
+        if self.identity.is_current(instance, from) {
             if matches!(packet, Packet::HeartbeatReply(_))
                 && let Some((duplicate, address)) = self.identity.on_reply()
             {
                 self.reject(duplicate, address, Rejection::SecondProcess, outbox);
                 self.record_conflict(now, address, Conflict::SecondProcess, observer);
             }
-            return Verdict::Accepted;
+            return None;
         }
-        let holds_nothing = state.replica.epoch() == 0 && state.expected_at(self.id).weight() == 0;
-        let claim =
-            IdentityClaim { instance, from, configured: self.address, holds_nothing, takes_part };
+        let claim = IdentityClaim { instance, from, configured: self.address };
         let (rejection, reason) = match self.identity.check(now, claim, self.link.round_trip) {
-            IdentityCheck::Accepted => return Verdict::Accepted,
-            IdentityCheck::FirstContact => {
-                return Verdict::FirstContact { directory: instance.directory };
-            }
+            IdentityCheck::Accepted => return None,
             IdentityCheck::Checking => (Rejection::Checking, DropReason::Unconfirmed),
-            IdentityCheck::Refused(conflict) => {
-                let is_copy = conflict == Conflict::SecondProcess;
-                let rejection =
-                    if is_copy { Rejection::SecondProcess } else { Rejection::OtherDirectory };
-                (rejection, self.record_conflict(now, from, conflict, observer))
-            }
+            IdentityCheck::Refused => (
+                Rejection::SecondProcess,
+                self.record_conflict(now, from, Conflict::SecondProcess, observer),
+            ),
         };
         // A rejection is never answered, or two replicas could reject each other without end.
         if self.address.is_some()
@@ -915,7 +878,7 @@ impl Peer {
                 self.challenge(from, state.replica.replica_ts(), outbox);
             }
         }
-        Verdict::Dropped(reason)
+        Some(reason)
     }
 
     /// Asks the process that was heard earlier whether it still runs, wherever it may be.
@@ -981,7 +944,7 @@ mod tests {
     fn known_process_is_challenged_throughout_the_check() {
         let mut parts = Parts::new(&config());
         let mut lifecycle = Lifecycle::start(&config(), Duration::ZERO, &parts.machine);
-        let mut peers = Peers::new(&config(), &[1, 7], Duration::ZERO);
+        let mut peers = Peers::new(&config(), 1, Duration::ZERO);
         peers.set_address(PEER, address(1));
         let packet = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
         let bytes = &InstanceId { directory: 7, process: 2 }.bytes();
@@ -994,8 +957,8 @@ mod tests {
                 bytes,
             };
             let arrival = Arrival::new(envelope, PEER, &packet);
-            let verdict = peers.verify_identity(&mut parts, &arrival, &mut lifecycle);
-            assert_eq!(verdict.unwrap(), Verdict::Dropped(DropReason::Unconfirmed));
+            let dropped = peers.verify_identity(&mut parts, &arrival, &mut lifecycle);
+            assert_eq!(dropped.unwrap(), Some(DropReason::Unconfirmed));
         }
 
         assert_eq!(parts.sent().iter().filter(|(to, _)| *to == address(1).into()).count(), 10);
@@ -1010,7 +973,7 @@ mod tests {
             }
         }
         let mut parts = Parts::new(&config());
-        let mut peers = Peers::new(&config(), &[], Duration::ZERO);
+        let mut peers = Peers::new(&config(), 0, Duration::ZERO);
         let mut reports = Reports(Vec::new());
 
         for now in (0..80).map(|tick| SECOND / 10 * tick) {

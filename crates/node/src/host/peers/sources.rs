@@ -170,7 +170,7 @@ mod tests {
             grace: Duration::ZERO,
             ..HostConfig::new(manager, Codec::new(ClusterId(7), members, COUNTER))
         };
-        let Peers { mut all, mut sources, .. } = Peers::new(&config, &[], Duration::ZERO);
+        let Peers { mut all, mut sources, .. } = Peers::new(&config, 0, Duration::ZERO);
         let records = |count| members.zero().with(origin, count);
         all[hub.index()].reported = records(10);
         sources.on_report(&records(10));

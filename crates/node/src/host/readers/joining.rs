@@ -1,8 +1,7 @@
 //! Asks for the place of a member, as soon as this reader has the data. `following.rs` keeps it up to date.
 //!
-//! The reader first has the lost member removed that it replaces, if there is one. It then lets the members
-//! send a probe to its address, and asks for the join only when a majority has reached it. Each step follows
-//! from the newest group record, so a reader that restarts continues by itself.
+//! The reader lets the members send a probe to its address, and asks for the join only when a majority has
+//! reached it. Each step follows from the newest group record, so a reader that restarts continues by itself.
 
 use super::Following;
 use crate::{
@@ -29,9 +28,6 @@ const NAME_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a reader waits for the entry of a lost member, before it takes another one.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the member to replace may still answer.
-const NOT_LOST_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// How often a warning about the same obstacle is repeated.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -42,8 +38,6 @@ pub struct Applicant {
     pub address: String,
     /// The random number of its data directory.
     pub directory: u32,
-    /// The name or the address of a lost member, which is removed first.
-    pub replacing: Option<String>,
 }
 
 /// The progress of a join.
@@ -58,8 +52,6 @@ pub(in crate::host) struct Joining {
     has_warned_of_name: bool,
     /// When the reader began to wait for the closing of an entry.
     open_since: Option<Duration>,
-    /// When a member has said first and last that the member to replace answers.
-    not_lost: Option<(Duration, Duration)>,
     warned: Option<(ChangeRefusal, Duration)>,
     /// The member that this reader becomes when its journal is durable.
     joined: Option<MemberName>,
@@ -75,7 +67,6 @@ impl Joining {
             probed_at: None,
             has_warned_of_name: false,
             open_since: None,
-            not_lost: None,
             warned: None,
             joined: None,
         }
@@ -113,36 +104,27 @@ impl Joining {
             return Ok(());
         }
         let group = cx.machine.manager().group(cx.machine.replica());
-        let Applicant { address, directory, .. } = self.applicant.clone();
+        let Applicant { address, directory } = self.applicant.clone();
         if group.owner_of(directory).is_some() {
             return Ok(());
         }
         if let Some(holder) = self.key.and_then(|key| group.holder_of(key)) {
             return Err(HostError::KeyInUse(holder));
         }
-        let mut submit = |action| {
-            let request = GroupRequest::Submit(
-                group.timeline(),
-                GroupCommand { changes: group.changes, action },
-            );
-            following.send_to_source(&Packet::GroupRequest(request), &mut cx.outbox);
-        };
-        if let Some(lost) = self.replaced_member(&group)? {
-            // Otherwise a later restart of a healthy member would remove it.
-            if self.not_lost.is_some_and(|(first, last)| last >= first + NOT_LOST_TIMEOUT) {
-                return Err(HostError::NotLost(lost));
-            }
-            submit(GroupAction::RemoveLost { id: lost.id });
-        } else if let Some((name, _)) =
-            group.members().find(|(_, member)| member.address == address)
-        {
-            return Err(HostError::AddressInUse { address, member: name });
+        if let Some(member) = group.find(&address) {
+            // Only the operator can give up the updates of that member.
+            self.warn_of(now, ChangeRefusal::InUse(member));
         } else if group.membership().lost != 0
             && now < *self.open_since.get_or_insert(now) + CLOSING_TIMEOUT
         {
             // Otherwise each timestamp would get a further entry.
         } else if self.is_reached(&group) {
-            submit(GroupAction::Join { address, directory, key: self.key });
+            let action = GroupAction::Join { address, directory, key: self.key };
+            let request = GroupRequest::Submit(
+                group.timeline(),
+                GroupCommand { changes: group.changes, action },
+            );
+            following.send_to_source(&Packet::GroupRequest(request), &mut cx.outbox);
         } else {
             let probe = self.next_probe(now, &group)?;
             following.send_to_all(&Packet::GroupRequest(probe), &mut cx.outbox);
@@ -152,28 +134,27 @@ impl Joining {
 
     /// Handles the reply of a member to a request.
     pub fn on_group_reply(&mut self, now: Duration, from: MemberName, reply: GroupReply) {
-        let objection = match reply {
+        match reply {
             GroupReply::Reached { directory } => {
                 if directory == self.applicant.directory && self.reached_by.insert(from.id) {
                     info!("new replica: {from:?} reaches {}", self.applicant.address);
                 }
-                return;
             }
             // The next group record shows what to do.
-            GroupReply::Submitted | GroupReply::Refused(ChangeRefusal::Changed) => return,
-            GroupReply::Repair(_) | GroupReply::Holds(_) => return,
-            GroupReply::Refused(objection) => objection,
-        };
-        if objection == ChangeRefusal::NotLost {
-            self.not_lost = Some((self.not_lost.map_or(now, |(first, _)| first), now));
+            GroupReply::Submitted | GroupReply::Refused(ChangeRefusal::Changed) => {}
+            GroupReply::Repair(_) | GroupReply::Holds(_) => {}
+            GroupReply::Refused(objection) => self.warn_of(now, objection),
         }
+    }
+
+    fn warn_of(&mut self, now: Duration, objection: ChangeRefusal) {
         if self.warned.is_none_or(|(last, at)| last != objection || now >= at + WARN_INTERVAL) {
             self.warned = Some((objection, now));
-            let remedy = match (objection, &self.applicant.replacing) {
-                (ChangeRefusal::NotPermitted, Some(lost)) => {
-                    format!(". Run `chinwag remove {lost}`")
+            let remedy = match objection {
+                ChangeRefusal::InUse(member) => {
+                    format!(". If its data are lost, run `chinwag remove {member}`")
                 }
-                (ChangeRefusal::NoMajority, _) => ". Start them, or run `chinwag recover`".into(),
+                ChangeRefusal::NoMajority => ". Start them, or run `chinwag recover`".into(),
                 _ => String::new(),
             };
             warn!("new replica: waits, because {objection}{remedy}");
@@ -182,7 +163,7 @@ impl Joining {
 
     /// Returns the request for a further probe. Errors: the members have had enough time.
     fn next_probe(&mut self, now: Duration, group: &Group) -> Result<GroupRequest, HostError> {
-        let Applicant { address, directory, .. } = self.applicant.clone();
+        let Applicant { address, directory } = self.applicant.clone();
         let waited = now.saturating_sub(*self.probed_at.get_or_insert(now));
         let members = group.members().map(|(name, _)| name);
         let silent: Vec<_> = members.filter(|name| !self.reached_by.contains(&name.id)).collect();
@@ -207,23 +188,6 @@ impl Joining {
         let reached = group.members().filter(|(name, _)| self.reached_by.contains(&name.id));
         2 * reached.count() > group.members().count()
     }
-
-    /// Returns the member to remove first. Errors: the cluster never had such a member.
-    fn replaced_member(&self, group: &Group) -> Result<Option<MemberName>, HostError> {
-        let Some(text) = &self.applicant.replacing else { return Ok(None) };
-        let is_known = match text.parse() {
-            Ok(name) => group.has_had(name),
-            // A container names its own address at each start.
-            Err(_) => {
-                *text == self.applicant.address
-                    || group.entries.iter().any(|last| last.address == *text)
-            }
-        };
-        if !is_known {
-            return Err(HostError::NoSuchMember(text.clone()));
-        }
-        Ok(group.find(text))
-    }
 }
 
 #[cfg(test)]
@@ -236,7 +200,7 @@ mod tests {
         let group = Group::founding(Membership::of(1), &["rm0:7400".into()]);
 
         let seconds = ["10.0.0.1:7400", "new:7400"].map(|address| {
-            let applicant = Applicant { address: address.into(), directory: 1, replacing: None };
+            let applicant = Applicant { address: address.into(), directory: 1 };
             let mut joining = Joining::new(applicant, None, Duration::ZERO);
             (0..100).find(|now| joining.next_probe(Duration::from_secs(*now), &group).is_err())
         });

@@ -98,7 +98,7 @@ impl Polls {
     ) -> Option<DropReason> {
         let is_unknown =
             codec.names_other_cluster(envelope.bytes) || !poll.is_issued_with(codec.secret);
-        if !lifecycle.may_answer(replica) || is_unknown && lifecycle.awaits_secret() {
+        if lifecycle.awaits_data() {
             return Some(DropReason::Starting);
         }
         let held = if is_unknown {

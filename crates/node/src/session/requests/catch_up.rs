@@ -121,7 +121,7 @@ impl CatchUp {
             let all = replicas.directory().in_use();
             replicas.late_after(replica).is_none() || replicas.fastest(all) == Some(replica)
         };
-        // The reader in this process knows the group, also after all founding members have left.
+        // The reader in this process knows the group, also after all listed members have left.
         let is_own =
             replicas.preferred() == Some(replica) && !replicas.directory().is_heard(replica);
         replicas.directory().is_member(replica)

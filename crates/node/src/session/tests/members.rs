@@ -114,7 +114,6 @@ impl Cluster {
                 leave: None,
                 replica_ts: Timestamp::zero(1),
                 heard: Vec::new(),
-                can_vote: true,
                 is_outvoted: false,
                 readers: Vec::new(),
                 is_new_to_readers: false,

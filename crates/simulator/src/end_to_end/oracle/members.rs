@@ -10,7 +10,7 @@ use crate::{
 };
 use chinwag_node::protocol::{Change, Replica};
 use chinwag_proto::{
-    Group, Member, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timeline, Timestamp,
+    Group, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timeline, Timestamp,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +19,8 @@ const IDLE_RENEWALS_MAX: u32 = 100;
 
 const LOSS_IS_REPORTED: &str = "the operator accepts each loss before it happens";
 
-/// A machine, and the number of a data directory on it.
-type Directory = (ReplicaId, u32);
+/// The number of a data directory.
+type Directory = u32;
 
 /// The facts since the last restore.
 #[derive(Default)]
@@ -101,7 +101,7 @@ impl Members {
         }
         let node = &cluster.nodes[id.index()];
         let replica = node.replica().expect("a running host has the disk");
-        let before = self.stored.get(&(id, node.directory)).cloned();
+        let before = self.stored.get(&node.directory).cloned();
         let mut now = Stored {
             timeline: replica.timeline(),
             epoch: replica.epoch(),
@@ -120,7 +120,7 @@ impl Members {
             if was_empty && now.value_ts.weight() > 0 && !node.is_applying() {
                 cluster.counts.add(Feature::Reader);
             }
-            self.stored.insert((id, node.directory), now);
+            self.stored.insert(node.directory, now);
             return Ok(true);
         };
         let updates = updates_of(replica);
@@ -148,7 +148,7 @@ impl Members {
                 cluster.counts.add(Feature::Copy);
             }
         }
-        let directory = (id, node.directory);
+        let directory = node.directory;
         let last_group = replica.group().cloned();
         for change in changes {
             match change {
@@ -190,7 +190,7 @@ impl Members {
         }
         // All wrong values of a run are equal, so a second one without a verdict could be the source.
         let has_verdict = |name: &MemberName| {
-            let node = &cluster.nodes[machine_of(&cluster.group.entries[name.id.index()]).index()];
+            let node = cluster.node_of(&cluster.group.entries[name.id.index()]);
             node.replica().is_some_and(|own| !own.history.outvoted_by.is_empty())
         };
         let mut others = self.with_wrong_value(&cluster.group);
@@ -239,6 +239,12 @@ impl Members {
         if self.idle_renewals > IDLE_RENEWALS_MAX {
             return Err("renewals do not repeat without a change".into());
         }
+        if group.members().any(|(name, _)| {
+            before.name_of(name.id) == Some(name)
+                && before.entries[name.id.index()].address != group.entries[name.id.index()].address
+        }) {
+            cluster.counts.add(Feature::Move);
+        }
         if group.period > before.period {
             cluster.counts.add(Feature::Period);
         }
@@ -255,7 +261,7 @@ impl Members {
             if group.entries.get(name.id.index()).is_some_and(|now| now.state == MemberState::Free)
             {
                 cluster.counts.add(Feature::Leave);
-                self.left.insert(directory_of(member));
+                self.left.insert(member.directory);
             } else if !self.accepted_losses.contains(&name) {
                 return Err(format!("{LOSS_IS_REPORTED}: {name}"));
             } else {
@@ -299,12 +305,12 @@ impl Members {
         self.disasters += 1;
     }
 
-    /// Notes that the operator has deleted the directories of all other machines, to undo a recovery.
-    pub fn on_undo(&mut self, group: &Group, machines: &[ReplicaId]) {
+    /// Notes that the operator has deleted all other directories, to undo a recovery.
+    pub fn on_undo(&mut self, group: &Group, kept: &[Directory]) {
         self.on_recovery_confirmed(Vec::new());
         self.names.clear();
         let deleted: Vec<_> =
-            self.stored.extract_if(.., |(machine, _), _| !machines.contains(machine)).collect();
+            self.stored.extract_if(.., |directory, _| !kept.contains(directory)).collect();
         for (_, stored) in deleted {
             self.given_up.merge(&stored.updates.without(&self.kept(group)));
         }
@@ -341,7 +347,7 @@ impl Members {
     fn select(&self, group: &Group, holds: impl Fn(&Stored) -> bool) -> Vec<MemberName> {
         let selected = group
             .members()
-            .filter(|(_, member)| self.stored.get(&directory_of(member)).is_some_and(&holds));
+            .filter(|(_, member)| self.stored.get(&member.directory).is_some_and(&holds));
         selected.map(|(name, _)| name).collect()
     }
 
@@ -364,12 +370,12 @@ impl Members {
     }
 
     pub fn has_left(&self, node: &Node) -> bool {
-        self.left.contains(&(node.id, node.directory))
+        self.left.contains(&node.directory)
     }
 
     /// Returns whether a machine has records of its own that the cluster has given up with its removal.
     pub fn has_lost_records(&self, cluster: &Replicas, node: &Node) -> bool {
-        let Some(stored) = self.stored.get(&(node.id, node.directory)) else { return false };
+        let Some(stored) = self.stored.get(&node.directory) else { return false };
         let mut gaps = cluster.nodes.iter().filter_map(Node::replica).flat_map(Replica::gaps);
         !self.has_left(node)
             && gaps.any(|gap| gap.origin == node.entry() && gap.has_lost(&stored.replica_ts))
@@ -377,13 +383,13 @@ impl Members {
 
     /// Returns the newest epoch that the data directory of a machine has reached as a member.
     pub fn epoch_of(&self, node: &Node) -> Option<u64> {
-        let stored = self.stored.get(&(node.id, node.directory))?;
+        let stored = self.stored.get(&node.directory)?;
         stored.is_member.then_some(stored.epoch)
     }
 
     /// Returns the updates that the members of this group have stored, or those that have left it.
     pub(super) fn kept(&self, group: &Group) -> Tags {
-        let members = group.members().map(|(_, member)| directory_of(member));
+        let members = group.members().map(|(_, member)| member.directory);
         let mut kept = Tags::default();
         for stored in
             members.chain(self.left.iter().copied()).filter_map(|one| self.stored.get(&one))
@@ -447,6 +453,10 @@ pub fn unfinished_change(cluster: &Replicas) -> Option<String> {
                 replica.timeline() == group.timeline() && replica.epoch() == group.epoch,
                 "all replicas enter the newest group",
             ),
+            (
+                node.name.is_none() || group.find(&node_address(node.id).to_string()) == node.name,
+                "the group has the address of each member",
+            ),
             (replica.leave().is_none(), "every leave ends"),
             (
                 node.key.is_none() || group.members().any(|(_, member)| member.key == node.key),
@@ -499,8 +509,4 @@ fn first_violated<const N: usize>(
         Some((rank, all[rank].1, node.id.0))
     });
     violated.min().map(|(_, property, machine)| format!("{property}: machine {machine}"))
-}
-
-fn directory_of(member: &Member) -> Directory {
-    (machine_of(member), member.directory)
 }

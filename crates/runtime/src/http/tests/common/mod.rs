@@ -3,7 +3,7 @@
 use crate::{
     http::{Api, Settings},
     net,
-    server::{Server, ServerOptions},
+    server::{Server, ServerOptions, creation},
 };
 use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceTable};
 use chinwag_proto::Service;
@@ -86,14 +86,15 @@ impl Cluster {
                 S::name()
             );
             fs::write(&path, text).unwrap();
-            let config = Config::read(&path).unwrap();
-            let start = ServerOptions { init: true, ..ServerOptions::default() };
-            let server = Server::<S>::start(config.clone(), start).unwrap();
+            configs.push(Config::read(&path).unwrap());
+        }
+        creation::create(ServiceTable::of::<S>(), &configs).unwrap();
+        for config in &configs {
+            let server = Server::<S>::start(config.clone(), ServerOptions::default()).unwrap();
             stop.push(server.stop_flag());
             let replica = Some((server.erased.in_process(), server.erased.subscriptions()));
             thread::spawn(|| server.run());
-            urls.push(serve::<S>(&config, settings, replica));
-            configs.push(config);
+            urls.push(serve::<S>(config, settings, replica));
         }
         Self { urls, configs, stop, _directory: directory }
     }
