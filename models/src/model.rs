@@ -61,7 +61,7 @@ pub enum Restart {
     AtOnce,
     /// The replica first asks its peers whether it has lost state.
     Handshake,
-    /// As `Handshake`, and the first replica can start from an empty disk or an old copy. It may then stop
+    /// As `Handshake`, and the first replica can start from an old copy of its disk. It may then stop
     /// forever, so the properties of the end of a run are not judged.
     OldCopy,
 }

@@ -187,7 +187,7 @@ fn lost_identity_file_is_no_first_start() {
 
 /// After a change here, the directory needs a new version number.
 #[test]
-fn format_of_version_12_is_unchanged() {
+fn format_of_version_13_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
@@ -196,8 +196,8 @@ fn format_of_version_12_is_unchanged() {
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a0c0001000700000000000000090000000000000000000000000000004313025c\
-         050000000100000000000000000000003527b02d62617463680a4e7eb0"
+        "43574a0a0d0001000700000000000000090000000000000000000000000000005eeeb75d\
+         05000000010000000000000000000000571f98076261746368f9de8c86"
     );
     assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }
@@ -207,13 +207,13 @@ fn format_of_version_12_is_unchanged() {
 fn directory_of_a_later_version_is_rejected_unchanged() {
     let (directory, _) = directory_with(&[b"one"]);
     let identity = directory.path().join("identity");
-    let later = fs::read_to_string(&identity).unwrap().replace("format = 12", "format = 13");
+    let later = fs::read_to_string(&identity).unwrap().replace("format = 13", "format = 14");
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 13, and this program reads format 12 only. Use the program that wrote";
+        "written in format 14, and this program reads format 13 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);

@@ -299,8 +299,8 @@ fn sent_messages_and_bytes_are_counted() {
 #[test]
 fn replica_reports_whether_it_is_ready_or_hangs() {
     let mut bench = Bench::new(0, MemoryStorage::default(), SECOND / 4);
-    bench.pass(10 * SECOND);
-    assert_eq!(bench.health.readiness().word(), "recovering", "it remembers nothing");
+    bench.pass(SECOND / 10);
+    assert_eq!(bench.health.readiness().word(), "recovering", "its peers can still object");
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
         let packet = Packet::HeartbeatReply(PeerReport {

@@ -227,12 +227,13 @@ fn commands_tolerate_a_closed_pipe() {
 
 #[test]
 fn cluster_without_replicas_reports_cause_and_remedy() {
-    let directory = tempfile::tempdir().unwrap();
-    let data = directory.path().join("rm0");
-    fs::create_dir(&data).unwrap();
-    fs::write(data.join("identity"), "not a replica's").unwrap();
+    let cluster = Cluster::of::<Store>(1);
+    cluster.configure(|_| {});
+    cluster.create::<Store>();
+    fs::copy(cluster.path(0), cluster.file("cluster.toml")).unwrap();
+    fs::write(cluster.file("rm0/identity"), "not a replica's").unwrap();
     let mut command = chinwag();
-    command.args(["cluster", "--replicas", "1", "--dir"]).arg(directory.path());
+    command.args(["cluster", "--replicas", "1", "--dir"]).arg(cluster.directory.path());
     let output = command.output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{said}");

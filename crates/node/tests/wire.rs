@@ -198,13 +198,7 @@ fn invalid_message_is_rejected_with_its_reason() {
     assert_eq!(changed(2, WIRE_VERSION - 1), DecodeError::Version);
     assert_eq!(changed(2, 0x11), DecodeError::Version);
     assert_eq!(changed(2, 0x10), DecodeError::Version);
-    assert_eq!(
-        changed(3, 99),
-        DecodeError::Cluster,
-        "only kinds between replicas cover the founders"
-    );
-    let fewer = Codec::new(codec().cluster, Membership::of(2), ServiceTable::of::<Store>());
-    assert_eq!(fewer.decode(&good).unwrap_err(), DecodeError::Cluster);
+    assert_eq!(changed(3, 99), DecodeError::Kind);
     assert_eq!(other.decode(&good).unwrap_err(), DecodeError::Cluster);
     assert_eq!(changed(13, 16), DecodeError::Sender, "there is no rm16");
     assert_eq!(changed(12, 1), DecodeError::Sender, "a client does not pull");
@@ -290,7 +284,7 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.client);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "43574b0ade0aa6bab6df187001070000070001000000000100040000000000016b02767600000000"
+        "43574c0ade0aa6bab6df187001070000070001000000000100040000000000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
@@ -304,7 +298,7 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "43574b05dd0aa6bab6df187000010005000403000000010000000000000000000003400107000100000000016b027676f000\
+        "43574c05de0aa6bab6df187000010005000403000000010000000000000000000003400107000100000000016b027676f000\
          0200016b00f0000300016b017600000000000000000000"
     );
 }

@@ -116,14 +116,3 @@ fn isolated_replica_verifies_merged_tokens_after_a_restart() {
     assert_eq!(reader.seen().weight(), 2);
     assert_eq!(reader.query(()).unwrap(), 2);
 }
-
-#[test]
-fn first_replica_without_data_keeps_the_cluster_secret() {
-    let cluster = Shared::new(3);
-
-    cluster.create_again(0);
-    let mut reader = cluster.client_of(1, TIMEOUT);
-    reader.merge_token(&writer(&cluster, 0).token()).unwrap();
-
-    assert_eq!(reader.query(()).unwrap(), 1);
-}

@@ -284,7 +284,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     also(model.restart != Restart::AtOnce, "a restarted replica asks its peers first".to_owned());
     also(
         model.restart == Restart::OldCopy,
-        "rm0 can start from an empty disk or an old copy".to_owned(),
+        "rm0 can start from an old copy of its disk".to_owned(),
     );
     also(model.eager, "expected replies arrive at once (a reduction)".to_owned());
     let gone: Vec<_> = model.absent.iter().map(|old| format!("rm{old}")).collect();

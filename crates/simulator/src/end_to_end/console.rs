@@ -24,6 +24,8 @@ pub(super) struct Console<'a> {
     config: Config,
     client: ClientId,
     address: SocketAddr,
+    /// An address that no survey reaches.
+    unreached: Option<SocketAddr>,
 }
 
 type OnConfirm = Box<dyn FnOnce(&mut EndToEnd)>;
@@ -39,7 +41,14 @@ impl<'a> Console<'a> {
             .collect();
         let config = Config { replicas, replica: None, ..cluster.config.config(ReplicaId(0)) };
         let (client, address) = cluster.open_socket(0);
-        Self { world, on_confirm: None, config, client, address }
+        Self {
+            unreached: world.operator.unreached.take(),
+            world,
+            on_confirm: None,
+            config,
+            client,
+            address,
+        }
     }
 
     /// Takes a backup of a machine over the network.
@@ -163,7 +172,7 @@ impl Environment for Console<'_> {
             }
             // A real connection repeats lost packets.
             if self.now() >= repeat_at {
-                for to in &silent {
+                for to in silent.iter().filter(|to| Some(**to) != self.unreached) {
                     self.world.cluster.send(self.address, *to, description::request(self.client));
                 }
                 repeat_at = self.now() + self.timeout() / 6;

@@ -50,6 +50,8 @@ pub(super) struct Operator {
     directory: u32,
     /// The number of the newest key. Zero while all replicas have the operator's key.
     key: KeyId,
+    /// The address that the next command does not reach.
+    pub unreached: Option<SocketAddr>,
     backup: Option<Backup>,
     /// The machines that the operator has given up in a recovery.
     abandoned: BTreeSet<ReplicaId>,
@@ -76,6 +78,7 @@ impl Operator {
             running: Vec::new(),
             directory: 100,
             key: 0,
+            unreached: None,
             backup: None,
             abandoned: BTreeSet::new(),
             before_recovery: None,
@@ -178,6 +181,10 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
         }
         HostError::Unreached { .. } if is_misplaced => {}
         HostError::Unreached { .. } => world.cluster.switch_on(id, 500),
+        // A late reply from the earlier address looks like a second process. A supervisor tries again.
+        HostError::SecondProcess { .. } if !node.hints.is_empty() => {
+            world.cluster.switch_on(id, 500)
+        }
         HostError::Left if !is_member => {}
         HostError::Removed { .. } if !is_member && !world.oracle.members.has_left(node) => {}
         HostError::KeyRevoked
@@ -214,19 +221,25 @@ pub(super) fn end_faults(world: &mut EndToEnd) {
         }
     }
     // The commands must also work while one member is cut off from a majority that can vote.
-    let EndToEnd { cluster, oracle, operator, .. } = world;
-    let voters = machines(cluster, |node| {
-        node.is_on
-            && node.name_in(&cluster.group).is_some()
-            && oracle.members.epoch_of(node) == Some(cluster.group.epoch)
-    });
-    if 2 * voters.len() > cluster.group.members().count() + 2 && !gone(cluster).is_empty() {
+    let voters = dispensable_voters(world);
+    let EndToEnd { cluster, operator, .. } = world;
+    if !voters.is_empty() && !gone(cluster).is_empty() {
         let cut_off = operator.random.pick(&voters);
         cluster.log(|| format!("machine {} stays cut off", cut_off.0));
         for other in machines(cluster, |_| true) {
             cluster.network.sever((cut_off.0, other.0));
         }
     }
+}
+
+/// Returns the machines of the members that can vote, if a majority remains without any one of them.
+fn dispensable_voters(EndToEnd { cluster, oracle, .. }: &EndToEnd) -> Vec<ReplicaId> {
+    let voters = machines(cluster, |node| {
+        node.is_on
+            && node.name_in(&cluster.group).is_some()
+            && oracle.members.epoch_of(node) == Some(cluster.group.epoch)
+    });
+    if 2 * voters.len() > cluster.group.members().count() + 2 { voters } else { Vec::new() }
 }
 
 /// Does the next piece of the work that chinwag leaves to an operator. Errors: work is left, and this
@@ -238,6 +251,10 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
     restore_after_old_copy(world)?;
     help_stranded(world);
     if let Some(name) = gone(&world.cluster).first() {
+        // After an earlier change, a majority can need the member that is cut off. `remove` says so.
+        if dispensable_voters(world).is_empty() {
+            world.cluster.join();
+        }
         let mut tried = Vec::new();
         let mut next = Some(Remedy::Remove);
         let mut last = String::new();
@@ -467,8 +484,16 @@ fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
     });
     let Some(name) = member_at(&world.cluster, old) else { return false };
     if has_other {
-        join(world, id, node_address(id));
+        if id == old {
+            join(world, id, node_address(id));
+        }
+        world.operator.unreached = Some(node_address(old));
         drop(run(world, Remedy::Remove, name, true));
+        if !world.cluster.nodes[id.index()].is_on
+            && world.cluster.nodes[id.index()].name_in(&world.cluster.group).is_none()
+        {
+            join(world, id, node_address(id));
+        }
     }
     has_other
 }

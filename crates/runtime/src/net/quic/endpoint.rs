@@ -45,6 +45,9 @@ pub const CLIENT_CONNECTIONS_MAX: usize = 4_096;
 /// Maximum number of unfinished handshakes at one replica. A further one ends one of them in the same way.
 const HANDSHAKES_MAX: usize = 512;
 
+/// Maximum number of connections of replicas with revoked keys, which only wait for their notice.
+pub const REVOKED_CONNECTIONS_MAX: usize = 4;
+
 /// With this number of unfinished handshakes, a new connection must first prove its address (`Retry`).
 const HANDSHAKES_WITHOUT_RETRY_MAX: usize = 64;
 
@@ -561,6 +564,17 @@ impl Endpoint {
             }
             self.clients.insert(number, handle);
             return;
+        }
+        if self.is_revoked(&self.connections[&handle].connection) {
+            let revoked = self.connections.iter().filter(|(other, entry)| {
+                **other != handle
+                    && !entry.connection.quic.is_closed()
+                    && self.is_revoked(&entry.connection)
+            });
+            let others: Vec<_> = revoked.map(|(other, _)| *other).collect();
+            if others.len() >= REVOKED_CONNECTIONS_MAX {
+                self.evict(now, others);
+            }
         }
         // The key has changed since this end dialed.
         if self.route(address).dialing.take_if(|dialing| *dialing == handle).is_none()

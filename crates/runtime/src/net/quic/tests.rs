@@ -359,6 +359,23 @@ fn removed_member_gets_only_the_notice() {
     assert_eq!((from.key, receive(&mut removed).1), (removed.key(), notice));
 }
 
+#[test]
+fn revoked_key_holds_only_a_few_connections() {
+    let mut keys = Keys::new();
+    let key = keys.issue_as("paris", KeyRole::Member);
+    let mut removed =
+        [(); super::endpoint::REVOKED_CONNECTIONS_MAX + 1].map(|()| replica(key.clone()));
+    let mut member = replica(keys.of_replicas());
+    member.set_revoked(&[removed[0].key().id].into());
+
+    for one in &mut removed {
+        send(one, member.address(), pull());
+        receive(&mut member);
+    }
+
+    assert_eq!(member.drops().get(&TransportDrop::ConnectionLimit), Some(&1));
+}
+
 /// An operator replaces a leaked ring by a new one from `keygen`, whose keys have the same numbers.
 #[test]
 fn new_secret_under_the_same_number_closes_connections() {
