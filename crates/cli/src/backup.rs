@@ -183,15 +183,14 @@ fn to_cli_error(error: &BackupError) -> CliError {
 
 /// Makes the data directories of a new cluster.
 pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
+    let failed = |error| serve::to_cli_error(&args.config[0], error);
     let configs = args.configs()?;
     let service = services::select_for(&configs[0], &args.config[0])?.table;
-    let replicas = creation::empty_replicas(&configs)
-        .map_err(|error| serve::to_cli_error(&args.config[0], error))?;
-    if replicas.iter().any(|replica| replica.id == 0) {
-        check_stopped(&configs[0])?;
+    let replicas = creation::empty_replicas(&configs).map_err(failed)?;
+    if configs.iter().any(creation::is_first) {
+        creation::check_stopped(&configs[0]).map_err(failed)?;
     }
-    let members = creation::create(service, &configs)
-        .map_err(|error| serve::to_cli_error(&args.config[0], error))?;
+    let members = creation::create(service, &configs).map_err(failed)?;
     for replica in replicas {
         let directory = replica.data_dir.display().to_string();
         let is_member = replica.id < members;
@@ -209,17 +208,17 @@ pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
 /// Makes the data directory of the only member of a new timeline, and those of replicas that join it. If
 /// anything is wrong with one of them, none is made.
 pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(), CliError> {
+    let failed = |error| serve::to_cli_error(&args.config[0], error);
     let configs = args.configs()?;
     let config = &configs[0];
-    let replicas = creation::empty_replicas(&configs)
-        .map_err(|error| serve::to_cli_error(&args.config[0], error))?;
+    let replicas = creation::empty_replicas(&configs).map_err(failed)?;
     let (replica, others) = replicas.split_first().expect("one file is required");
     let service = services::select_for(config, &args.config[0])?.table;
     let bar = Bar::new();
     let backup = read(service, backup, &bar)?;
     backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
     backup.replica(service).map_err(|error| to_cli_error(&error))?;
-    check_stopped(config)?;
+    creation::check_stopped(config).map_err(failed)?;
 
     // The file of a member that has joined has no number.
     let id =
@@ -281,18 +280,6 @@ impl FirstMemberArgs {
         }
         Ok(configs)
     }
-}
-
-/// Refuses while a member answers, because a restore would end it, and an empty cluster would hide it.
-fn check_stopped(config: &Config) -> Result<(), CliError> {
-    let Ok(survey) = terminal::survey(config, Duration::from_secs(1)) else { return Ok(()) };
-    let Some(name) = survey.answering().first().copied() else { return Ok(()) };
-    let address = survey.address_of(name);
-    Err(CliError::usage(format!(
-        "nothing is created, because {name} still runs at {address}. To keep its data, start this replica \
-         with --join {address}. Without a majority, also run `chinwag recover`. \
-         To give these data up, stop all members"
-    )))
 }
 
 /// A backup from a file, or made of a copy of a data directory.

@@ -66,9 +66,17 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
         }
     });
     let asked: Vec<_> = asked.collect();
+    let survey = Survey::of_all(&mut Terminal::open(args, false)?);
     let mut problems = Vec::new();
     for one in &asked {
-        let found = one.problems(&asked, wait);
+        let name = one.member;
+        let found = if survey.as_ref().is_ok_and(|survey| survey.is_displaced(name)) {
+            vec![format!(
+                "another replica has its address. If its data are lost, run `chinwag remove {name}`"
+            )]
+        } else {
+            one.problems(&asked, wait)
+        };
         if !json && found.is_empty() {
             println!("{:?} is healthy, and answers in {:.1?}", one.member, one.took);
         }
@@ -85,7 +93,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
     problems.extend(quorum_problem(&known, &statuses).map(|problem| (None, problem)));
-    if let Ok(survey) = Survey::of_all(&mut Terminal::open(args, false)?) {
+    if let Ok(survey) = survey {
         let found =
             survey.second_clusters().into_iter().chain(missed_revocations(&config, &survey));
         problems.extend(found.map(|problem| (None, problem)));

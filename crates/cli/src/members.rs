@@ -17,7 +17,8 @@ pub const ABOUT: &str =
     "A member that answers stops taking updates, hands over its records, and exits. Nothing is lost.
 The others remove a member that does not answer. Updates that only this member had are lost,
 so the command fetches those that readers have, and asks first. The member's own key ends.
-The command needs the operator's key ring. It can be interrupted and repeated.";
+The command needs the operator's key ring. It can be interrupted, and repeated with the
+name of the member: its address can belong to its successor by then.";
 
 /// Options of `chinwag remove`.
 #[derive(Args)]
@@ -72,7 +73,7 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
 /// Removes a member, and waits until a majority of the others knows it.
 pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, args.yes)?;
-    let survey = Survey::take(&mut terminal)?;
+    let survey = Survey::of_all(&mut terminal)?;
     check_keys(&survey.settings)?;
     let name = survey.find(&args.member)?;
     let is_gone = !survey.members().contains(&name);

@@ -37,7 +37,7 @@ pub struct RecoverArgs {
 /// Removes all members that do not answer, and waits until the survivors know it.
 pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, args.yes)?;
-    let survey = Survey::take(&mut terminal)?;
+    let survey = Survey::of_all(&mut terminal)?;
     check_keys(&survey.settings)?;
     let keeper = args.keep.as_deref().map(|text| survey.find(text)).transpose()?;
     let mut lost = survey.members();

@@ -89,6 +89,11 @@ fn wait_for_members(cluster: &Cluster, address: &str, names: &[&str]) {
 fn replace_first(cluster: &Cluster) -> Process {
     let address = &cluster.config.replicas[0];
     let process = spawn(&mut joining(cluster, 1, address));
+    wait_until("`doctor` names the next step", || {
+        said(&run(cluster, &["doctor", "--compare-ms", "0"]))
+            .1
+            .contains("rm0: another replica has its address")
+    });
     text(&run(cluster, &["remove", "rm0", "--yes"]));
     wait_for_members(cluster, address, &["rm0.1", "rm1", "rm2"]);
     process
@@ -163,6 +168,20 @@ fn init_on_each_machine_creates_one_cluster() {
     cluster.run(2);
     add(&cluster, "ann", "1", "early");
     assert_eq!(elements(&cluster, "ann", "2"), set(["early"]));
+}
+
+#[test]
+fn commands_refuse_two_clusters_with_one_name() {
+    let mut cluster = Cluster::start::<OrSet>(1, 0);
+    let other = Cluster::start::<OrSet>(1, 0);
+    cluster.config.replicas.extend(other.config.replicas.clone());
+    cluster.configure(|_| {});
+
+    for words in [&["recover", "--yes"], &["remove", "rm0"]] {
+        wait_until("both answer in time", || {
+            said(&run(&cluster, words)).1.contains("two clusters")
+        });
+    }
 }
 
 /// rqlite/rqlite#1066: each member knows only its own new address, and that of the first one.
@@ -299,6 +318,10 @@ fn lost_member_is_replaced_with_one_command() {
     fs::remove_dir_all(cluster.file("rm0")).unwrap();
     let (code, reason) = said(&run(&cluster, &["init"]));
     assert!(code == Some(2) && reason.contains("--join"), "{reason}");
+    text(&run(&cluster, &["keygen", "wrong"]));
+    for keys in ["wrong", "missing"] {
+        assert!(!run(&cluster, &["init", "--keys", keys]).status.success(), "{keys}");
+    }
     assert!(Server::<OrSet>::create(cluster.path(0)).is_err());
 
     let _successor = replace_first(&cluster);

@@ -15,8 +15,8 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Encoding, Membership, ReaderProgress, Refusal, ReplicaId, RequestId,
-    Sender, Serial, Service, Timestamp,
+    AppliedUpdate, ClientId, Encoding, ReaderProgress, Refusal, ReplicaId, RequestId, Sender,
+    Serial, Service, Timestamp,
 };
 use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use packets::{GROUP, codec, packet};

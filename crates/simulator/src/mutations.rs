@@ -66,7 +66,8 @@ pub fn change(mutation: WireMutation, codec: &Codec, bytes: Vec<u8>) -> Option<V
     let changed = Packet::Message(change_message(mutation, message, &zero));
     match (sender, codec.flow_in(&bytes)) {
         (Sender::Replica(id), Some(flow)) => {
-            codec.encode_for_peer(id, &changed, || flow, Vec::new()).ok()
+            // This codec has no secret, so it names no receiver.
+            codec.encode_for_peer(id, id, &changed, || flow, Vec::new()).ok()
         }
         _ => codec.encode(sender, &changed).ok(),
     }

@@ -221,30 +221,25 @@ fn slow_copy_is_not_repeated() {
     assert_eq!(site.copies(), sent);
 }
 
-/// The new cluster has as many updates as the reader, so their timestamps are equal.
+/// The reader has the last copy of the data.
 #[test]
-fn reader_takes_a_copy_of_a_cluster_that_was_created_again() {
-    for has_other_secret in [false, true] {
-        let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
-        site.count(0, 1);
-        site.stop(READER);
-        if has_other_secret {
-            site.cluster.cluster().config.adjust = |_| {};
-        }
-        for member in MEMBERS {
-            site.stop(member);
-        }
-        site.cluster.pass(SECOND);
-        for member in MEMBERS {
-            site.cluster.create_again(member);
-        }
-        site.cluster.pass(2 * SECOND);
-        site.add(&[0], 7);
+fn reader_keeps_its_data_when_the_cluster_is_created_again() {
+    let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);
+    site.count(0, 1);
 
-        site.start(READER);
-
-        site.wait_for(READER, 7);
+    for member in MEMBERS {
+        site.stop(member);
     }
+    site.cluster.pass(SECOND);
+    for member in MEMBERS {
+        site.cluster.create_again(member);
+    }
+    site.cluster.pass(2 * SECOND);
+    site.add(&[0], 7);
+    site.cluster.pass(10 * SECOND);
+
+    site.wait_for(READER, 1);
+    assert!(!site.cluster.host(READER).status().conflicts.is_empty());
 }
 
 #[test]

@@ -59,6 +59,20 @@ fn empty_second_cluster_stops_before_it_serves() {
 }
 
 #[test]
+fn listed_replica_that_is_no_member_is_no_peer() {
+    let cluster = cluster();
+
+    cluster.restart_with(|config| config.manager.membership = chinwag_proto::Membership::of(5));
+    write(&cluster, 0, 1);
+    cluster.pass(100 * ROUND);
+    cluster.restart(0);
+    cluster.pass(100 * ROUND);
+
+    let status = cluster.host(0).status();
+    assert_eq!((status.lost, status.replica_ts.len()), (Vec::new(), 3));
+}
+
+#[test]
 fn intact_replica_restarts_without_its_peers() {
     let cluster = cluster();
     assert!(takes_update(&cluster, 0));

@@ -56,6 +56,7 @@ const FINDS: &[(&str, u64, &str)] = &[
     ("scans blocked updates only once", 1, "nothing stays blocked once its dependencies are met"),
     ("answers too early", 7, "read your writes"),
     ("records known updates again", 2, "the journal reproduces the replica"),
+    ("host: ignores its peers' reports", 1, "the cluster accepts updates again"),
     ("storage: never syncs", 13, "sent data survives a power failure"),
     ("wire: leaves out the dependencies", 15, "a read reflects everything its session has seen"),
     ("wire: swaps timestamp entries", 1, "timestamps refer only to existing updates"),

@@ -9,7 +9,7 @@ pub const CRASH: Model = Model {
     scripts: &["uq"],
     crashes: &[1, 1],
     restart: Restart::Handshake,
-    expected_size: (17_502, 21),
+    expected_size: (33_174, 21),
     ..DEFAULTS
 };
 
@@ -22,7 +22,7 @@ pub const OLD_COPY: Model = Model {
     links: Links::Only(&[(0, 1)]),
     restart: Restart::OldCopy,
     eager: true,
-    expected_size: (48_313, 26),
+    expected_size: (50_233, 26),
     ..DEFAULTS
 };
 
@@ -33,7 +33,7 @@ pub const OLD_VOTES: Model = Model {
     scripts: &["u"],
     service: ServiceKind::Bank("i"),
     restart: Restart::OldCopy,
-    expected_size: (4_661, 22),
+    expected_size: (5_631, 22),
     ..DEFAULTS
 };
 
@@ -48,6 +48,6 @@ pub const TWO_PEERS: Model = Model {
     crashes: &[1],
     late_gossip: true,
     relays: true,
-    expected_size: (21_111, 18),
+    expected_size: (22_575, 18),
     ..CRASH
 };

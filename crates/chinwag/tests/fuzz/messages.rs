@@ -54,7 +54,7 @@ fn with_flow() -> (String, Vec<u8>) {
     let wanted = [ReplicaId(0), ReplicaId::SEQUENCER].into_iter().collect();
     let flow = Flow { number: 9, seen: 1, replica_ts: gossip.ts.clone(), wanted };
     let packet = Packet::Message(Message::Gossip(gossip));
-    let bytes = codec().encode_for_peer(ReplicaId(1), &packet, || flow, vec![7]);
+    let bytes = codec().encode_for_peer(ReplicaId(1), ReplicaId(0), &packet, || flow, vec![7]);
     ("gossip-flow".into(), bytes.expect("it is small"))
 }
 

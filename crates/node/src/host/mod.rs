@@ -85,8 +85,8 @@ use crate::{
     transport::{Address, Link},
     wire::{
         AuditMessage, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GroupReply, GroupRequest,
-        LAGS_MAX, LinkError, Losses, NameProbe, Names, Packet, Readiness, Schema, Status,
-        description, group_bytes_max, payload,
+        HeaderExtensions, LAGS_MAX, LinkError, Losses, NameProbe, Names, Packet, Readiness, Schema,
+        Status, description, group_bytes_max, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -209,7 +209,7 @@ impl Host {
     }
 
     fn recover(
-        config: HostConfig,
+        mut config: HostConfig,
         storage: Box<dyn OwnedStorage>,
         observer: Box<dyn Observer>,
         now: Duration,
@@ -227,6 +227,9 @@ impl Host {
             saved,
             &mut observer,
         )?;
+        // The configuration can list other replicas than the members.
+        config.manager.membership = machine.manager().membership;
+        config.codec.membership = config.manager.membership;
         let lifecycle = Lifecycle::start(&config, now, &machine);
         let group = match &config.first_group {
             Some(group) if config.manager.is_reader() => group.clone(),
@@ -475,7 +478,7 @@ impl Host {
             full: self.cx.journal.is_disk_full(),
             was_full: self.cx.journal.was_disk_full(),
             log_full: self.admission.is_log_full(),
-            recovering: !self.lifecycle.is_serving(),
+            recovering: !self.lifecycle.is_serving() || self.role.is_joining(),
             needs_copy: self.needs_copy(),
             cannot_acknowledge: self.cannot_acknowledge(),
             data_problem: problem
@@ -1101,6 +1104,7 @@ impl Host {
             |peer: &ReplicaId| *peer != manager.id && self.peers.answers(*peer, self.cx.now);
         Description {
             replica: manager.id,
+            cluster: self.cx.machine.secret().map(|secret| secret.identity),
             settings: self.settings.clone(),
             group: self.group.clone(),
             unconfirmed: if manager.is_reader() {
@@ -1127,6 +1131,14 @@ impl Host {
         if matches!(packet, Packet::Rejected { to, .. } if *to != self.cx.outbox.codec().instance) {
             return Ok(Some(DropReason::Unexpected));
         }
+        // This member can have the earlier address of another one. Reports and votes for that one are wrong
+        // here, but the reply to a heartbeat tells the peer of the move.
+        let HeaderExtensions { receiver, flow, .. } =
+            self.cx.outbox.codec().extensions_in(envelope.bytes);
+        let is_for_this = receiver.is_none_or(|id| id == self.cx.machine.manager().id);
+        if !is_for_this && !matches!(packet, Packet::Heartbeat { .. }) {
+            return Ok(Some(DropReason::Unexpected));
+        }
         let arrival = peers::Arrival::new(envelope, peer, packet);
         if let Some(reason) =
             self.peers.verify_identity(&mut self.cx, &arrival, &mut self.lifecycle)?
@@ -1136,11 +1148,7 @@ impl Host {
         if let Some(reason) = self.peers.verify_history(&mut self.cx, &arrival)? {
             return Ok(Some(reason));
         }
-        self.peers.on_verified(
-            &arrival,
-            self.cx.outbox.codec().flow_in(envelope.bytes),
-            &self.lifecycle,
-        );
+        self.peers.on_verified(&arrival, flow.filter(|_| is_for_this), &self.lifecycle);
         Ok(None)
     }
 
@@ -1547,7 +1555,7 @@ impl Host {
     fn release_to_peer(&mut self, peer: ReplicaId, packet: &Packet) {
         if let Some(address) = self.peers.address(self.cx.now, peer) {
             let flow = || self.peers.flow(peer, self.cx.machine.replica().replica_ts());
-            self.cx.outbox.release_to_peer(address, packet, flow, &mut self.cx.observer);
+            self.cx.outbox.release_to_peer(peer, address, packet, flow, &mut self.cx.observer);
         }
     }
 
@@ -1734,6 +1742,30 @@ mod tests {
         });
 
         assert_eq!(stops, [false, false, true]);
+    }
+
+    #[test]
+    fn report_for_another_member_stops_nobody() {
+        let secret = chinwag_proto::ClusterSecret::new([7; 24]);
+        let codec = crate::wire::Codec { secret: Some(secret), ..config().codec };
+        let mut host = open(config(), TestStorage::default());
+        host.cx.outbox.set_issuer(Some(secret), codec.timeline);
+        let report = Packet::HeartbeatReply(crate::wire::PeerReport {
+            replica_ts: MEMBERS.zero().with(PEER, 1),
+            digests: Vec::new(),
+            promises: Default::default(),
+            moved: Vec::new(),
+        });
+        let flow = host.peers.flow(PEER, &MEMBERS.zero());
+
+        let stops = [2, 0].map(|to| {
+            let bytes =
+                codec.encode_for_peer(PEER, ReplicaId(to), &report, || flow.clone(), Vec::new());
+            host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes.unwrap() })
+                .is_err()
+        });
+
+        assert_eq!(stops, [false, true]);
     }
 
     #[test]

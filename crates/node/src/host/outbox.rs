@@ -118,6 +118,7 @@ impl Outbox {
     /// Releases a fragment of gossip, and returns its size in bytes.
     pub fn release_gossip(
         &mut self,
+        peer: ReplicaId,
         to: SocketAddr,
         fragment: Gossip,
         flow: Flow,
@@ -126,19 +127,20 @@ impl Outbox {
     ) -> usize {
         let digests = if self.sends_digests { digests.of_gossip(&fragment) } else { Vec::new() };
         let packet = Packet::Message(Message::Gossip(fragment));
-        let encoded = self.codec.encode_for_peer(self.me, &packet, || flow, digests);
+        let encoded = self.codec.encode_for_peer(self.me, peer, &packet, || flow, digests);
         self.release(to.into(), payload::name(&packet), encoded, observer)
     }
 
     /// Releases any other packet for a peer.
     pub fn release_to_peer(
         &mut self,
+        peer: ReplicaId,
         to: SocketAddr,
         packet: &Packet,
         flow: impl FnOnce() -> Flow,
         observer: &mut dyn Observer,
     ) {
-        let encoded = self.codec.encode_for_peer(self.me, packet, flow, Vec::new());
+        let encoded = self.codec.encode_for_peer(self.me, peer, packet, flow, Vec::new());
         self.release(to.into(), payload::name(packet), encoded, observer);
     }
 

@@ -26,6 +26,7 @@ impl Recover {
         env: &mut dyn Environment,
         mut survey: Survey,
     ) -> Result<Survey, CommandError> {
+        survey.check_one_cluster()?;
         let survivors = survey.answering();
         let mut lost = survey.members();
         lost.retain(|name| !survivors.contains(name));

@@ -24,6 +24,7 @@ pub struct Remove {
 impl Remove {
     /// Removes the member, and returns a survey in which a majority of the others knows it.
     pub fn run(&self, env: &mut dyn Environment, survey: Survey) -> Result<Survey, CommandError> {
+        survey.check_one_cluster()?;
         if survey.members().contains(&self.name) {
             self.check(env, &survey)?;
         }

@@ -67,6 +67,39 @@ impl Survey {
         self.answers.iter().filter(|(_, answer)| is_foreign(answer)).map(report).collect()
     }
 
+    /// Fails in the states in which neither `remove` nor `recover` can help.
+    pub(super) fn check_one_cluster(&self) -> Result<(), CommandError> {
+        let mut members = self.answers.iter().filter(|(_, own)| own.replica != ReplicaId::READER);
+        let reason = match members.next() {
+            None => format!(
+                "no member answers: {}. Start one. If all are lost, `chinwag restore` takes a backup, or \
+                 the data directory of a stopped reader",
+                self.listed()
+            ),
+            Some((at, one))
+                if let Some((other_at, other)) =
+                    members.find(|(_, other)| other.cluster != one.cluster) =>
+            {
+                format!(
+                    "two clusters have this name: {at} has the updates {:?}, and {other_at} has {:?}. Stop the \
+                 side that you give up, and repeat the command",
+                    one.replica_ts, other.replica_ts
+                )
+            }
+            Some(_) => return Ok(()),
+        };
+        Err(CommandError::new(1, reason))
+    }
+
+    /// Returns whether a reader or a new replica has answered at the address of a silent member.
+    pub fn is_displaced(&self, name: MemberName) -> bool {
+        self.members().contains(&name)
+            && self
+                .answers
+                .iter()
+                .any(|(at, own)| at == self.address_of(name) && own.replica == ReplicaId::READER)
+    }
+
     /// Takes a further survey, which also works after the members of the configuration have gone.
     pub(super) fn refresh(&mut self, env: &mut dyn Environment) {
         // The replicas that answer now can be behind those that answered before.

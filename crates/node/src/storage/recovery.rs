@@ -39,6 +39,7 @@ pub(crate) fn replay(
         attach(&mut replica, &saved.rows)?;
         replica.resume(failures);
         let mut feed = Feed::starting_at(rules, replica.value_ts());
+let membership = manager.members(&replica);
         let mut commit = |changes: &[Change]| {
             let mut processed = Vec::new();
             for change in changes {
@@ -50,7 +51,7 @@ pub(crate) fn replay(
             feed.reach(replica.value_ts(), replica.gaps().to_vec());
         };
         for batch in &saved.batches {
-            commit(&read_batch(service, manager.membership, service.version, batch)?);
+            commit(&read_batch(service, membership, service.version, batch)?);
         }
         commit(further);
         Ok((replica, feed))

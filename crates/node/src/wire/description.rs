@@ -18,8 +18,9 @@ use std::net::SocketAddr;
 pub struct Description {
     /// The replica that answers, or [`ReplicaId::READER`].
     pub replica: ReplicaId,
-    /// The text of a configuration file with the settings that all processes share. Its `replicas` are the
-    /// listed members.
+    /// The random identity of its cluster. `None` at a reader without data.
+    pub cluster: Option<[u8; 8]>,
+    /// The text of a configuration file with the settings that all processes share.
     pub settings: String,
     /// The present members.
     pub group: Group,

@@ -90,13 +90,18 @@ impl Codec {
     pub fn encode_for_peer(
         &self,
         sender: ReplicaId,
+        receiver: ReplicaId,
         packet: &Packet,
         flow: impl FnOnce() -> Flow,
         digests: Vec<u64>,
     ) -> Result<Vec<u8>, EncodeError> {
         let flow = payload::has_flow(payload::kind(packet)).then(flow);
-        let extensions =
-            HeaderExtensions { flow, digests, ..self.extensions(payload::kind(packet)) };
+        let extensions = HeaderExtensions {
+            receiver: Some(receiver),
+            flow,
+            digests,
+            ..self.extensions(payload::kind(packet))
+        };
         self.encode_with(Sender::Replica(sender), packet, &extensions)
     }
 
@@ -162,7 +167,7 @@ impl Codec {
             Sender::Replica(ReplicaId(id)) => out.put(&flags).put(&id),
             Sender::FrontEnd(ClientId(id)) => out.put(&(FROM_CLIENT | flags)).put(&id),
         };
-        extensions.write(out);
+        extensions.write(out, sender);
     }
 
     fn answer(
@@ -287,7 +292,7 @@ impl Codec {
             FROM_CLIENT => Sender::FrontEnd(reader.take()?),
             _ => return Err(DecodeError::Sender),
         };
-        Ok((sender, HeaderExtensions::read(reader, flags)?))
+        Ok((sender, HeaderExtensions::read(reader, flags, sender)?))
     }
 
     /// Reads only the extensions of an encoded packet. A malformed packet has none.

@@ -6,7 +6,7 @@ use super::{
     Flow,
     fields::{DecodeError, Reader, Writer},
 };
-use chinwag_proto::{ClusterSecret, MemberEpoch, Period, Timeline};
+use chinwag_proto::{ClusterSecret, MemberEpoch, Period, ReplicaId, Sender, Timeline};
 
 const HAS_STANDING: u8 = 0x04;
 const HAS_FLOW: u8 = 0x08;
@@ -21,6 +21,8 @@ pub(crate) struct HeaderExtensions {
     /// In a request: the random identity of the cluster whose updates the session has seen. Between
     /// replicas: that of the sender, together with its timeline.
     pub identity: Option<[u8; 8]>,
+    /// With the `identity` of a replica: the peer for which the message is meant, if it is for one.
+    pub receiver: Option<ReplicaId>,
     /// In a reply: the secret of the replica's cluster.
     pub secret: Option<ClusterSecret>,
     /// With `identity` or `secret`: the timeline of the sender.
@@ -55,9 +57,12 @@ impl HeaderExtensions {
         self.member_epoch.epoch != 0 || self.period != 0
     }
 
-    pub(super) fn write(&self, out: &mut Writer) {
+    pub(super) fn write(&self, out: &mut Writer, sender: Sender) {
         if let Some(identity) = &self.identity {
             out.raw(identity);
+            if matches!(sender, Sender::Replica(_)) {
+                out.put(&self.receiver);
+            }
         }
         if let Some(secret) = &self.secret {
             out.put(secret);
@@ -79,10 +84,17 @@ impl HeaderExtensions {
         }
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>, flags: u8) -> Result<Self, DecodeError> {
+    pub(super) fn read(
+        reader: &mut Reader<'_>,
+        flags: u8,
+        sender: Sender,
+    ) -> Result<Self, DecodeError> {
         let mut extensions = Self::default();
         if flags & HAS_IDENTITY != 0 {
             extensions.identity = Some(reader.array()?);
+            if matches!(sender, Sender::Replica(_)) {
+                extensions.receiver = reader.take()?;
+            }
         }
         if flags & HAS_SECRET != 0 {
             extensions.secret = Some(ClusterSecret::new(reader.array()?));

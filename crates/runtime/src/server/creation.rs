@@ -3,7 +3,7 @@
 use super::{ServerError, check_service, invalid, joining::Invitation};
 use crate::{
     files::{self, DirectoryDisk, directory::random_number},
-    settings::{FETCH_TIMEOUT, fetch_config},
+    settings::{self, FETCH_TIMEOUT, MembersFile},
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
@@ -12,6 +12,7 @@ use chinwag_node::{
     storage::{StorageError, create_on, directory_number},
 };
 use chinwag_proto::{ClusterSecret, Group, Membership};
+use std::{collections::BTreeSet, io::ErrorKind, thread};
 
 /// Makes the data directories of the replicas with these configurations, and returns how many are members.
 ///
@@ -24,7 +25,8 @@ pub fn create(service: &'static ServiceTable, configs: &[Config]) -> Result<u16,
     let replicas = empty_replicas(configs)?;
     configs.iter().try_for_each(|config| check_service(service, config))?;
     let at = |place| replicas.iter().copied().find(|replica| replica.id == place);
-    let members: Vec<_> = (0..).map_while(at).collect();
+    let members: Vec<_> =
+        if configs.iter().any(is_first) { (0..).map_while(at).collect() } else { Vec::new() };
     let count = members.last().map_or(0, |last| last.id + 1);
     if count > 0 {
         create_members(service, &configs[0], &members, files::new_secret()?)
@@ -36,16 +38,53 @@ pub fn create(service: &'static ServiceTable, configs: &[Config]) -> Result<u16,
     Ok(count)
 }
 
-/// Fails if this replica would create a cluster, although a member answers at another listed address.
-pub(super) fn check_alone(config: &Config) -> Result<(), ServerError> {
-    let is_member =
-        |at: &&String| fetch_config(at, config.key_file.as_deref(), FETCH_TIMEOUT).is_ok();
-    if config.replica.as_ref().is_some_and(|replica| replica.id == 0)
-        && let Some(address) = config.replicas[1..].iter().find(is_member)
-    {
-        return Err(invalid(format!(
-            "the cluster exists already. Open the replica, with `join = {address:?}` if it has no data"
-        )));
+/// Returns whether [`create`] makes a cluster with this configuration.
+pub fn is_first(config: &Config) -> bool {
+    config.replica.as_ref().is_some_and(|replica| {
+        replica.id == 0
+            && replica.join.as_deref().is_none_or(|member| Some(member) == replica.address(config))
+    })
+}
+
+/// Fails while a member may run, because a restore would end it, and an empty cluster would hide it. Asks the
+/// listed and the remembered addresses, and those that readers name.
+pub fn check_stopped(config: &Config) -> Result<(), ServerError> {
+    let mut config = config.clone();
+    MembersFile::open(&mut config);
+    settings::client_options(&config)?;
+    let ask =
+        |address: &str| settings::describe(address, config.key_file.as_deref(), FETCH_TIMEOUT);
+    let mut asked = BTreeSet::new();
+    let mut unasked = config.addresses();
+    while !unasked.is_empty() {
+        let addresses: Vec<_> = unasked.drain(..).filter(|at| asked.insert(at.clone())).collect();
+        let answers: Vec<_> = thread::scope(|scope| {
+            let questions: Vec<_> = addresses.iter().map(|at| scope.spawn(|| ask(at))).collect();
+            questions
+                .into_iter()
+                .map(|question| question.join().expect("it does not panic"))
+                .collect()
+        });
+        for (address, answer) in addresses.iter().zip(answers) {
+            match answer {
+                Ok(own) if let Some(name) = own.group.name_of(own.replica) => {
+                    return Err(invalid(format!(
+                        "nothing is created, because {name} still runs at {address}. To keep its data, start \
+                         this replica with --join {address}. Without a majority, also run `chinwag recover`. \
+                         To give these data up, stop all members"
+                    )));
+                }
+                Ok(own) => {
+                    unasked.extend(own.group.members().map(|(_, member)| member.address.clone()))
+                }
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    return Err(invalid(format!(
+                        "nothing is created, because a replica runs at {address}: {error}"
+                    )));
+                }
+                Err(_) => {}
+            }
+        }
     }
     Ok(())
 }

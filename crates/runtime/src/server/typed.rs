@@ -57,7 +57,9 @@ impl<S: Service> Server<S> {
     /// Any other replica joins, and returns only when it is a member.
     pub fn create(config: impl AsRef<Path>) -> Result<Self, ServerError> {
         Self::read(config.as_ref(), |config| {
-            creation::check_alone(config)?;
+            if creation::is_first(config) {
+                creation::check_stopped(config)?;
+            }
             creation::create(ServiceTable::of::<S>(), slice::from_ref(config)).map(drop)
         })
     }

@@ -278,12 +278,17 @@ impl Peers {
         let Envelope { now, from, bytes, .. } = envelope;
         let manager = cx.machine.manager();
         let replica = cx.machine.replica();
-        if peer == ReplicaId::READER || manager.is_reader() {
+        if peer == ReplicaId::READER {
             return Ok(None);
         }
         let codec = *cx.outbox.codec();
-        if codec.names_other_cluster(bytes) {
+        // A reader can have the last copy of its cluster, so only an empty one follows another cluster.
+        let is_empty_reader = manager.is_reader() && replica.replica_ts().weight() == 0;
+        if codec.names_other_cluster(bytes) && !is_empty_reader {
             return self.on_other_cluster(cx, arrival).map(Some);
+        }
+        if manager.is_reader() {
+            return Ok(None);
         }
         let HeaderExtensions { member_epoch, timeline, .. } = codec.extensions_in(bytes);
         match manager.relation(replica, peer, member_epoch) {
@@ -605,6 +610,7 @@ impl Peers {
             let has_records = !fragment.log.is_empty();
             let flow = Flow { number: peer.replication.begin_fragment(&fragment), ..flow.clone() };
             let bytes = cx.outbox.release_gossip(
+                to,
                 address,
                 fragment,
                 flow,

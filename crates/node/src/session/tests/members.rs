@@ -114,6 +114,7 @@ impl Cluster {
                 leave: None,
                 replica_ts: Timestamp::zero(1),
                 heard: Vec::new(),
+                cluster: None,
                 is_outvoted: false,
                 readers: Vec::new(),
                 is_new_to_readers: false,
