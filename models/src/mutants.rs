@@ -421,7 +421,7 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Copy(CopyBug::ReaderTakesVotes) => killed("reader-vote", "one of two members can give the other a copy");
 
     // ---- the start ----
-    "starts without a grace period", "silent peers know nothing",
+    "serves before its peers can object", "silent peers know nothing",
         { may_start_alone: |_| true } => killed("handshake", "a starting replica waits for the answers of its peers");
     "misses only the first replica's records", "the other origins send their records again",
         { first_lost: |expected, held| expected.first_beyond(held).filter(|key| key.origin == ReplicaId(0)) } => killed("old-copy-votes", "a replica stops if a peer knows that it has lost state");

@@ -53,9 +53,11 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     status::ask_all(&mut client, wait / 2);
     let known = client.known_replicas();
     let names = status::names(&client);
+    let survey = Survey::of_all(&mut Terminal::open(args, false)?);
+    let is_displaced = |name| survey.as_ref().is_ok_and(|survey| survey.is_displaced(name));
     let asked = known.iter().map(|KnownReplica { name, address, .. }| {
         let start = Instant::now();
-        let status = client.status(name.id, wait);
+        let status = client.status(name.id, wait).filter(|_| !is_displaced(*name));
         Probe {
             replica: name.id,
             member: *name,
@@ -66,11 +68,10 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
         }
     });
     let asked: Vec<_> = asked.collect();
-    let survey = Survey::of_all(&mut Terminal::open(args, false)?);
     let mut problems = Vec::new();
     for one in &asked {
         let name = one.member;
-        let found = if survey.as_ref().is_ok_and(|survey| survey.is_displaced(name)) {
+        let found = if is_displaced(name) {
             vec![format!(
                 "another replica has its address. If its data are lost, run `chinwag remove {name}`"
             )]

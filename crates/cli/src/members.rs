@@ -17,8 +17,7 @@ pub const ABOUT: &str =
     "A member that answers stops taking updates, hands over its records, and exits. Nothing is lost.
 The others remove a member that does not answer. Updates that only this member had are lost,
 so the command fetches those that readers have, and asks first. The member's own key ends.
-The command needs the operator's key ring. It can be interrupted, and repeated with the
-name of the member: its address can belong to its successor by then.";
+The command needs the operator's key ring. It can be interrupted and repeated.";
 
 /// Options of `chinwag remove`.
 #[derive(Args)]
@@ -78,6 +77,13 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     let name = survey.find(&args.member)?;
     let is_gone = !survey.members().contains(&name);
     let is_lost = survey.answer_of(name).is_none();
+    // In a repetition, the address of a lost member can be that of its successor.
+    if args.yes && !is_lost && !is_gone && args.member != name.to_string() {
+        return Err(CliError::new(
+            1,
+            format!("{name} answers at this address. To let it leave, run `chinwag remove {name}`"),
+        ));
+    }
     let key = survey.group.entries[name.id.index()].key;
     let patience = Duration::from_secs(args.wait_s.into());
     let survey = Remove { name, patience }.run(&mut terminal, survey)?;
@@ -86,7 +92,8 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     let has_key_ended = key.is_some_and(|key| group.settings.revoked.contains(&key));
     if !is_gone && !has_key_ended && survey.settings.key_file.is_some() {
         eprintln!(
-            "{name} had no key of its own, so its key still works. Delete that copy, or rotate the keys"
+            "{name} never announced a key of its own, so its key still works. Use `chinwag keys revoke`. \
+             If it had the operator's ring, delete that copy, or rotate the keys"
         );
     }
     if args.cluster.json {

@@ -2,7 +2,7 @@
 //! `members.rs` has the commands `remove` and `members`, and the clients.
 
 use crate::common::processes::{
-    Cluster, Process, TIMEOUT, chinwag, copy_directory, text, wait_until,
+    Cluster, Process, TIMEOUT, chinwag, copy_directory, text, toml_of, wait_until,
 };
 use chinwag_node::storage::DurabilityConfig;
 use chinwag_proto::Group;
@@ -96,6 +96,7 @@ fn replace_first(cluster: &Cluster) -> Process {
     });
     text(&run(cluster, &["remove", "rm0", "--yes"]));
     wait_for_members(cluster, address, &["rm0.1", "rm1", "rm2"]);
+    assert_eq!(run(cluster, &["remove", address, "--yes"]).status.code(), Some(1));
     process
 }
 
@@ -150,13 +151,13 @@ fn all_members_obey_a_shared_setting_or_refuse_their_file() {
 fn init_on_each_machine_creates_one_cluster() {
     let mut cluster = Cluster::of::<OrSet>(3);
     cluster.configure(|_| {});
-    assert_eq!(run(&cluster, &["init", "--config", "rm0.toml", "rm0.toml"]).status.code(), Some(2));
-
-    for file in ["rm2.toml", "rm0.toml", "rm1.toml"] {
-        text(&run(&cluster, &["init", "--config", file]));
-    }
+    fs::write(cluster.file("shared.toml"), toml_of(&cluster.config)).unwrap();
+    let (code, reason) =
+        said(&run(&cluster, &["init", "--config", "shared.toml", "--data-dir", "any"]));
+    assert!(code == Some(2) && reason.contains("--id"), "{reason}");
 
     for (count, place) in (1..).zip([0, 2, 1]) {
+        text(&run(&cluster, &["init", "--config", &format!("rm{place}.toml")]));
         cluster.run(place);
         wait_for_members(
             &cluster,
@@ -376,6 +377,7 @@ fn survivors_recover_from_the_loss_of_a_majority() {
         cluster.kill(id);
     }
     update(&cluster, &["--session", "bob", "--replica", "4", "put", "window", "open"]);
+    assert!(said(&run(&cluster, &["set", "retry_window_s", "5"])).1.contains("chinwag recover"));
     let (code, reason) = said(&run(&cluster, &["recover", "--keep", "rm3"]));
     assert!(
         code == Some(1) && reason.contains("rm0, rm1, rm2") && reason.contains("--yes"),

@@ -37,9 +37,11 @@ pub enum Kind {
     Checkpoint,
     /// A copy of `target`'s disk is saved.
     CopyDisk,
-    /// `target` loses power, and restarts with the saved copy of its disk, or else with a copy from its
-    /// creation. It gets its own disk back after it has detected the loss.
+    /// `target` loses power, and restarts with the saved copy of its disk. It gets its own disk back after it
+    /// has detected the loss.
     SwapDisk,
+    /// A [`Kind::SwapDisk`] with a copy from the creation of the cluster, which has no updates.
+    Wipe,
     /// `target` and node `amount` cannot reach each other until all other faults have ended and the replicas
     /// have converged.
     Sever,
@@ -137,6 +139,7 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Checkpoint, "checkpoint"),
     (Kind::CopyDisk, "copy-disk"),
     (Kind::SwapDisk, "swap-disk"),
+    (Kind::Wipe, "wipe"),
     (Kind::Sever, "sever"),
     (Kind::Roam, "roam"),
     (Kind::Vanish, "vanish"),
@@ -196,7 +199,7 @@ impl Kind {
     /// Returns whether the fault needs a checker that follows the state of every replica and client.
     pub fn needs_checker(self) -> bool {
         use Kind::*;
-        self.targets_client() || matches!(self, Lie | SwapDisk | Sever | FalseDependencies)
+        self.targets_client() || matches!(self, Lie | SwapDisk | Wipe | Sever | FalseDependencies)
     }
 }
 

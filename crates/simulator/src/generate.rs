@@ -20,7 +20,7 @@ const SMALL_MS: u64 = 12_000;
 const LARGE_MS: u64 = 60_000;
 
 /// The faults that need no preparation. Other functions generate the remaining kinds.
-const BASIC: [Kind; 17] = [
+const BASIC: [Kind; 18] = [
     Kind::Crash,
     Kind::Kill,
     Kind::SyncFails,
@@ -36,6 +36,7 @@ const BASIC: [Kind; 17] = [
     Kind::Checkpoint,
     Kind::CopyDisk,
     Kind::SwapDisk,
+    Kind::Wipe,
     Kind::Roam,
     Kind::Vanish,
 ];
@@ -134,7 +135,7 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     faults.extend(renewals(seed, &settings));
     if serves.has_order() {
         // The vote needs a majority that can communicate, and its promises are not recovered from old copies.
-        let ends_vote = [Kind::Sever, Kind::SwapDisk, Kind::Lie];
+        let ends_vote = [Kind::Sever, Kind::SwapDisk, Kind::Wipe, Kind::Lie];
         faults.retain(|fault| !ends_vote.contains(&fault.kind));
     }
     if random.chance(250) && faults.iter().all(|fault| fault.kind != Kind::Sever) {
@@ -270,7 +271,7 @@ fn faults(
             let likely = match kind {
                 // After a disk has lost confirmed data, few guarantees remain.
                 Kind::Lie => 60,
-                Kind::CopyDisk | Kind::SwapDisk | Kind::Vanish => 150,
+                Kind::CopyDisk | Kind::SwapDisk | Kind::Wipe | Kind::Vanish => 150,
                 _ => 350,
             };
             random.chance(likely) && is_covered(*kind, level)
@@ -378,6 +379,7 @@ fn is_covered(kind: Kind, level: DurabilityLevel) -> bool {
             | Kind::Lie
             | Kind::CopyDisk
             | Kind::SwapDisk
+            | Kind::Wipe
     );
     level == DurabilityLevel::Fsync || !needs_sync
 }

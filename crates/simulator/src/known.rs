@@ -9,8 +9,8 @@ use crate::{End, Feature, Plan, RunResult, outcome::Counts};
 pub struct KnownFault {
     /// The fault in a few words.
     pub name: &'static str,
-    /// A seed of `simulate --end-to-end` that shows it, without the faults `new-key` and `set` of its plan.
-    pub seed: u64,
+    /// A seed of `simulate --end-to-end` that shows it, if one is known for the present plans.
+    pub seed: Option<u64>,
     /// The beginnings of the violations that it causes.
     symptoms: &'static [&'static str],
     /// Returns whether a run has everything that the fault needs.
@@ -21,13 +21,14 @@ pub struct KnownFault {
 pub const KNOWN: &[KnownFault] = &[
     KnownFault {
         name: "fencing numbers fall after an undone recovery",
-        seed: 29,
+        seed: Some(29),
         symptoms: &["fencing numbers never fall"],
         is_possible: |_, counts| counts.of(Feature::UndoneRecovery) > 0,
     },
     KnownFault {
         name: "an update passes a dependency with one lost record, and one on which the service has panicked",
-        seed: 594,
+        // Seed 594 shows it at commit c32666e7, without the faults `new-key` and `set` of its plan.
+        seed: None,
         symptoms: &["an answer contains the dependencies of its updates"],
         is_possible: |_, counts| {
             counts.of(Feature::Panic) > 0

@@ -65,6 +65,30 @@ fn replica_that_a_minority_reaches_does_not_join() {
     assert_eq!(world.group().epoch, 0);
 }
 
+#[test]
+fn setting_changes_while_the_first_member_is_cut_off() {
+    let mut world = cluster(3);
+    world.fault(Kind::Isolate, 0, 0, 2 * LIMIT_MS);
+    world.pass(10_000);
+
+    world.fault(Kind::Set, 0, 1, 0);
+
+    world.wait(|world| world.group().settings.ack_replicas() == 2);
+}
+
+/// The group record with the new address needs the vote of the new member, which knows only the old one.
+#[test]
+fn sole_member_moves_before_the_new_one_knows_of_its_join() {
+    let mut world = cluster(1);
+    world.act(Kind::Join, 1);
+    world.wait(|world| members(world).len() == 2);
+    world.fault(Kind::Kill, 1, 0, 1_000);
+
+    world.fault(Kind::Move, 0, 2, 10);
+
+    world.wait(|world| members(world) == [2, 1]);
+}
+
 /// etcd-io/etcd#3505.
 #[test]
 fn loss_during_the_copy_leaves_the_group_unchanged() {

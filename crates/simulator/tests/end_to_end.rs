@@ -3,9 +3,7 @@
 use crate::support::{SEEDS_MAX, find_in, mutation, violation};
 use chinwag_models::shard::Shard;
 use chinwag_simulator::{
-    End, Feature, Plan, campaign,
-    fault::Kind,
-    generate,
+    End, Feature, Plan, campaign, generate,
     known::{self, KNOWN},
     run,
     shrink::shrink,
@@ -53,37 +51,32 @@ fn small_campaign_exercises_every_feature() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn random_runs_find_the_known_faults() {
     for fault in KNOWN {
+        let Some(hint) = fault.seed else { continue };
         let shows = |seed: &u64| {
-            let mut plan = generate::end_to_end(*seed);
-            plan.faults.retain(|fault| !matches!(fault.kind, Kind::NewKey | Kind::Set));
+            let plan = generate::end_to_end(*seed);
             known::fault_in(&plan, &run(&plan, None, false))
                 .is_some_and(|found| found.name == fault.name)
         };
 
-        let seed = (fault.seed..fault.seed + SEEDS_MAX).find(shows);
+        let seed = (hint..hint + SEEDS_MAX).find(shows);
 
-        assert_eq!(seed, Some(fault.seed), "the next seed that shows: {}", fault.name);
+        assert_eq!(seed, fault.seed, "the next seed that shows: {}", fault.name);
     }
 }
 
 /// The bug, the seed at which the search begins, and the consequence.
 const BUGS: &[(&str, u64, &str)] = &[
-    ("pool: numbers requests by loans", 3, "a client gets the result of its own request"),
-    ("pool: key omits the dependencies", 159, "replicas with equal timestamps have equal data"),
+    ("pool: numbers requests by loans", 9, "a client gets the result of its own request"),
+    ("pool: key omits the dependencies", 0, "the cluster accepts updates again"),
     ("session: trusts every token", 11, "only updates with false dependencies stay blocked"),
-    (
-        "host: compares only counts of records",
-        277,
-        "replicas with equal timestamps have equal data",
-    ),
     ("stops collection at a blocked record", 2, "only blocked records stay in the logs"),
     ("records updates while it leaves", 2, "no healthy replica stops"),
-    ("never resumes after a failed leave", 115, "every leave ends"),
-    ("reuses an entry without a gap", 15, "each number and position has one record"),
-    ("keeps its votes in a new epoch", 0, "no healthy replica stops"),
+    ("never resumes after a failed leave", 116, "every leave ends"),
+    ("reuses an entry without a gap", 165, "only updates with false dependencies stay blocked"),
+    ("keeps its votes in a new epoch", 2, "no healthy replica stops"),
     ("keeps its value before a gap", 18, "the cluster accepts updates again"),
     ("compares all records since its capture", 8, "no audit raises a false alarm"),
-    ("serves sessions with lost updates", 36, "a session that has seen a lost update"),
+    ("serves sessions with lost updates", 242, "a session that has seen a lost update"),
     ("keeps its measured time after the tick of another leader", 9, "nothing expires early"),
     ("keeps its measured time after its own tick", 4, "nothing expires early"),
     ("measures no time", 4, "every deadline eventually passes"),
@@ -144,6 +137,19 @@ fn old_and_new_replicas_serve_together() {
     );
 
     assert_passes_with(&plan, &[Feature::Migration, Feature::MixedVersions]);
+}
+
+/// The old copy reaches its earlier count before it meets a peer, which is rare in random runs.
+#[test]
+fn only_digests_reveal_an_old_copy_with_equal_counts() {
+    let plan = plan(
+        "seed 0\nfault 1000 copy-disk 0 0 0\ndo 1500 0 update\nfault 3000 isolate 0 0 3000\n\
+         fault 3000 old-copy 0 0 0\nfault 3500 pause 1 0 2000\nfault 3500 pause 2 0 2000\ndo 4000 1 update",
+    );
+
+    assert_passes_with(&plan, &[Feature::RefusedOldCopy]);
+    let found = violation(&plan, "host: compares only counts of records").unwrap();
+    assert!(found.starts_with("replicas with equal timestamps have equal data"), "{found}");
 }
 
 /// This situation is rare in random runs.

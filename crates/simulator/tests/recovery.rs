@@ -59,6 +59,17 @@ fn empty_second_cluster_stops_before_it_serves() {
 }
 
 #[test]
+fn two_empty_clusters_only_report_each_other() {
+    let cluster = cluster();
+
+    cluster.create_again(0);
+    cluster.pass(20 * ROUND);
+
+    assert_eq!(stopped(&cluster), [false; 3]);
+    assert_eq!(cluster.host(1).status().conflicts, [(ReplicaId(0), Conflict::OtherCluster)]);
+}
+
+#[test]
 fn listed_replica_that_is_no_member_is_no_peer() {
     let cluster = cluster();
 

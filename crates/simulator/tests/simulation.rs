@@ -56,11 +56,11 @@ const FINDS: &[(&str, u64, &str)] = &[
     ("scans blocked updates only once", 1, "nothing stays blocked once its dependencies are met"),
     ("answers too early", 7, "read your writes"),
     ("records known updates again", 2, "the journal reproduces the replica"),
-    ("host: ignores its peers' reports", 1, "the cluster accepts updates again"),
+    ("host: ignores its peers' reports", 12, "the cluster accepts updates again"),
     ("storage: never syncs", 13, "sent data survives a power failure"),
-    ("wire: leaves out the dependencies", 15, "a read reflects everything its session has seen"),
+    ("wire: leaves out the dependencies", 16, "a read reflects everything its session has seen"),
     ("wire: swaps timestamp entries", 1, "timestamps refer only to existing updates"),
-    ("disk: does not sync directories", 10, "written data can be read back"),
+    ("disk: does not sync directories", 12, "written data can be read back"),
     ("host: stops at an invalid message", 4, "a replica runs as long as its disk works"),
     ("sends only its own records", 5, "idle replicas are equal"),
     (
@@ -69,8 +69,7 @@ const FINDS: &[(&str, u64, &str)] = &[
         "updates are applied after everything their clients had seen",
     ),
     ("applies in key order", 676, "updates are applied in causal order"),
-    ("host: starts without a grace period", 845, "every replica restarts"),
-    ("host: sends only the first message", 242, "every request is eventually answered"),
+    ("host: sends only the first message", 0, "every join ends"),
     ("wire: every fragment is complete", 1_222, "a late duplicate is never recorded again"),
 ];
 
@@ -83,7 +82,7 @@ const SPECIAL: [(Kind, &str, u64, &str); 4] = [
     (
         Kind::Renew,
         "client: reuses its incarnation",
-        25,
+        112,
         "updates are applied after everything their clients had seen",
     ),
 ];
@@ -199,8 +198,7 @@ fn restore_without_a_backup_changes_nothing() {
 /// its own disk.
 #[test]
 fn replica_with_lost_state_refuses_to_serve() {
-    for swap in
-        ["copy-disk 0 0 0\nfault 4000 swap-disk 0 0 0", "roam 0 0 0\nfault 4000 swap-disk 0 0 0"]
+    for swap in ["copy-disk 0 0 0\nfault 4000 swap-disk 0 0 0", "roam 0 0 0\nfault 4000 wipe 0 0 0"]
     {
         let plan = counter_of_three(&format!(
             "do 2000 0 update\ndo 2100 0 query\ndo 3000 0 update\ndo 3500 0 query\n\
@@ -213,6 +211,18 @@ fn replica_with_lost_state_refuses_to_serve() {
             outcome.counts.faults.len() > 1 && !outcome.counts.faults.contains_key(&Kind::Crash)
         );
     }
+}
+
+/// An update arrives before the objection of the peer, which is rare in random runs.
+#[test]
+fn grace_period_keeps_an_update_from_an_old_copy() {
+    let text = "service counter\nreplicas 2\ncopies 2\nclients 4\ndelay_ms 20\nfaults_end_ms 7000\nseed 0\n\
+                do 2000 0 update\nfault 4000 wipe 1 0 0\ndo 4000 3 update";
+    let plan = Plan::parse(text).unwrap();
+
+    assert_eq!(run(&plan, None, false).end, End::Passed);
+    let found = violation(&plan, "host: starts without a grace period");
+    assert_eq!(found.as_deref(), Some("a replica that lost state takes no update"));
 }
 
 /// Recovery takes three steps of the disk, and power is lost again at each of them.

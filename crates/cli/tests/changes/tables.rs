@@ -85,7 +85,7 @@ fn new_replica_keeps_the_rows_of_its_copy() {
 
     assert_complete(&cluster, 0);
     drop(first);
-    let _second = replace_first(&cluster);
+    let _second = super::spawn(&mut super::joining(&cluster, 1, &cluster.config.replicas[0]));
     assert_complete(&cluster, 0);
     let doctor = text(&run(&cluster, &["doctor", "--config", "rm1.toml"]));
     assert!(doctor.contains("equal on rm0"), "{doctor}");

@@ -81,8 +81,8 @@ impl Survey {
                     members.find(|(_, other)| other.cluster != one.cluster) =>
             {
                 format!(
-                    "two clusters have this name: {at} has the updates {:?}, and {other_at} has {:?}. Stop the \
-                 side that you give up, and repeat the command",
+                    "two clusters have this name: {at} has the updates {:?}, and {other_at} has {:?}. \
+                     Stop the side that you give up, and repeat the command",
                     one.replica_ts, other.replica_ts
                 )
             }
@@ -286,7 +286,8 @@ impl Surveyor {
         survey.ok_or_else(|| {
             let silence = format!(
                 "no replica answers at {}. Check that `replicas` names a present member, and that this \
-                 command has the right key ring. For slow replicas or links, raise --timeout-ms",
+                 command has the right key ring. For slow replicas or links, raise --timeout-ms. If all \
+                 members are lost, use `chinwag restore`",
                 Vec::from_iter(asked).join(", ")
             );
             CommandError::new(1, problem.unwrap_or(silence))

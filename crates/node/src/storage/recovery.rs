@@ -39,7 +39,7 @@ pub(crate) fn replay(
         attach(&mut replica, &saved.rows)?;
         replica.resume(failures);
         let mut feed = Feed::starting_at(rules, replica.value_ts());
-let membership = manager.members(&replica);
+        let membership = manager.members(&replica);
         let mut commit = |changes: &[Change]| {
             let mut processed = Vec::new();
             for change in changes {

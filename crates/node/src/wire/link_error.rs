@@ -34,7 +34,7 @@ pub enum LinkError {
     Stalled,
     /// This replica and the peer do not accept each other's data directory, or have not checked it yet.
     Refused,
-    /// The peer belongs to another cluster: its name, service or number of replicas differs.
+    /// The peer belongs to another cluster: its name or service differs.
     OtherCluster,
     /// The peer speaks another version of the protocol.
     OtherVersion,
@@ -114,8 +114,7 @@ impl fmt::Display for LinkError {
                  doctor` name the conflict"
             }
             Self::OtherCluster => {
-                "it belongs to another cluster. `cluster`, `service` and the number of `replicas` must be \
-                 equal"
+                "it belongs to another cluster. `cluster` and `service` must be equal"
             }
             Self::OtherVersion => "it speaks another version of the protocol. Upgrade the older program",
             Self::NewerService => {

@@ -258,7 +258,7 @@ impl fmt::Display for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Recovering => {
-                "recovering: waiting for its peers to send a copy, or to confirm that it lost no data"
+                "recovering: waiting for its peers to send a copy, to let it join, or to confirm its data"
             }
             Self::Diverged => "its value differs from that of a majority: see `chinwag doctor`",
             Self::Full => "its disk is full: updates are refused",

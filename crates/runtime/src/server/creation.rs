@@ -107,6 +107,9 @@ pub fn empty_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerE
         {
             return refuse("give all files the same `cluster`, `service` and `replicas`");
         }
+        if replicas.iter().any(|other| other.shared_settings() != replica.shared_settings()) {
+            return refuse("give all files the same shared settings, such as `ack_replicas`");
+        }
         let is_rival = |other: &&ReplicaConfig| {
             other.data_dir == replica.data_dir || other.id == replica.id && replica.join.is_none()
         };
@@ -119,7 +122,7 @@ pub fn empty_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerE
     Ok(replicas)
 }
 
-/// Gives each member the same first group record. It has the shared settings of the first one.
+/// Gives each member the same first group record.
 fn create_members(
     service: &'static ServiceTable,
     config: &Config,
@@ -140,4 +143,40 @@ fn create_members(
         create_on(service, disk, &config.identity(service, id), number, &group, secret)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST: &str = "cluster = 'c'\nservice = 'kv'\nreplicas = ['a:1', 'b:1']\n\
+                         [replica]\nid = 0\ndata_dir = 'rm0'\n";
+
+    fn config(text: &str) -> Config {
+        Config::parse("file".as_ref(), text).unwrap()
+    }
+
+    #[test]
+    fn files_must_describe_different_members_of_one_cluster() {
+        let second = FIRST.replace('0', "1");
+        let fits = |text: &str| empty_replicas(&[config(FIRST), config(text)]).is_ok();
+
+        assert!(fits(&second));
+        for (from, to) in [
+            ("'c'", "'d'"),
+            ("a:1", "c:1"),
+            ("id = 1", "id = 0"),
+            ("rm1", "rm0"),
+            ("id = 1", "id = 1\nretry_window_s = 5"),
+        ] {
+            assert!(!fits(&second.replace(from, to)), "{to}");
+        }
+    }
+
+    #[test]
+    fn replica_that_joins_another_one_creates_nothing() {
+        let creates = ["a:1", "b:1"].map(|at| is_first(&config(&format!("{FIRST}join = '{at}'"))));
+
+        assert_eq!(creates, [true, false]);
+    }
 }

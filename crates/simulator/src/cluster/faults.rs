@@ -84,7 +84,12 @@ impl<C: Checker> Cluster<C> {
             Kind::CopyDisk => {
                 node.backup = node.disk().map(|disk| disk.lose_power(64, || true));
             }
-            Kind::SwapDisk => self.swap_disk(id),
+            Kind::SwapDisk => {
+                if let Some(copy) = node.backup.clone() {
+                    self.swap_disk(id, copy);
+                }
+            }
+            Kind::Wipe => self.swap_disk(id, self.config.first_disk(id, 1)),
             _ => unreachable!("{kind:?} is handled above, or by the operator of an end-to-end run"),
         }
     }
@@ -195,9 +200,8 @@ impl<C: Checker> Cluster<C> {
 
     /// Replaces the disk of a replica by another one. If no peer knows updates that the other disk lacks, the
     /// replica cannot detect the loss, so it keeps its own disk.
-    fn swap_disk(&mut self, id: ReplicaId) {
+    fn swap_disk(&mut self, id: ReplicaId, disk: SimDisk) {
         let node = &mut self.nodes[id.index()];
-        let disk = node.backup.clone().unwrap_or_else(|| self.config.first_disk(id, 1));
         let Some(host) = node.host.take() else { return };
         let mut file = host.into_storage::<SimStorage>().file;
         let own = file.disk().lose_power(1, || true);

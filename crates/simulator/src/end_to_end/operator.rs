@@ -306,9 +306,7 @@ pub(super) fn gone(cluster: &Replicas) -> Vec<MemberName> {
 /// Restarts the readers and subscribers, and stops the former members, that know too few present members.
 fn help_stranded(world: &mut EndToEnd) {
     let cluster = &mut world.cluster;
-    for id in
-        machines(cluster, |node| node.name.is_none() || node.name_in(&cluster.group).is_none())
-    {
+    for id in machines(cluster, |node| node.name_in(&cluster.group).is_none()) {
         let node = &cluster.nodes[id.index()];
         let Some(host) = &node.host else { continue };
         let is_present = |(name, known): &(MemberName, &Member)| {

@@ -33,7 +33,7 @@ pub(super) struct Schedule<'a> {
 impl Schedule<'_> {
     /// Chooses a subset of the kinds of tasks, and then the tasks. Adapts the settings to them.
     pub fn generate(random: &mut Random, settings: &mut Settings) -> Vec<Fault> {
-        let all: [(Task, u64); 9] = [
+        let all: [(Task, u64); 8] = [
             (|schedule| schedule.join(), 700),
             (|schedule| schedule.leave(), 500),
             (|schedule| schedule.lose(), 500),
@@ -42,7 +42,6 @@ impl Schedule<'_> {
             (|schedule| schedule.recover(), 300),
             (|schedule| schedule.restore(), 300),
             (|schedule| schedule.wrong_value(), 250),
-            (|schedule| schedule.relocate(), 300),
         ];
         let tasks: Vec<_> = all.iter().filter(|(_, permille)| random.chance(*permille)).collect();
         if tasks.is_empty() || random.chance(250) {
@@ -63,6 +62,11 @@ impl Schedule<'_> {
             let (task, _) = schedule.random.pick(&tasks);
             task(&mut schedule);
             schedule.pause();
+            // This choice has its own generator, so that the plans without a move keep their seeds.
+            if Random::of(&[schedule.now_ms]).chance(80) {
+                schedule.relocate();
+                schedule.pause();
+            }
         }
         schedule.end_absence();
         schedule.configure();

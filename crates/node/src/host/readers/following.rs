@@ -135,6 +135,18 @@ impl Following {
         }
     }
 
+    /// Takes the address from which a member speaks, while none answers at its known one. A member that has
+    /// moved can need the vote of this new replica for the group record with its address.
+    pub fn on_heard(&mut self, cx: &Context, id: ReplicaId, envelope: Envelope<'_>) {
+        if !self.is_lost() {
+            return;
+        }
+        let generation = cx.outbox.codec().extensions_in(envelope.bytes).member_epoch.generation;
+        if self.members.iter().any(|member| member.name() == MemberName { id, generation }) {
+            self.set_address(id, envelope.from.socket);
+        }
+    }
+
     /// Takes over the measurements of the transport. The wait for an answer does not count while a long
     /// message arrives.
     pub fn measure(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
