@@ -140,7 +140,10 @@ impl Repair {
                 Some(GroupReply::Repair(RepairProgress::Failed)) => {
                     request.ticket += 1;
                     if request.ticket == first_ticket + ATTEMPTS_MAX {
-                        return Err(self.refusal("its copies have failed. See its log"));
+                        return Err(self.refusal(&format!(
+                            "its copies have failed. See its log. If {source} waits for a copy itself, its \
+                             value is too old: to keep that one, stop {name} and run `chinwag remove {name}`"
+                        )));
                     }
                 }
                 Some(GroupReply::Refused(reason)) => return Err(self.refusal(&reason.to_string())),

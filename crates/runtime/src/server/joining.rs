@@ -71,7 +71,13 @@ pub(super) fn join(
             let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
             serve_as_reader(service, &mut config, invitation, start)?.ok_or_else(stopped)?.id
         }
-        Some(id) => id,
+        Some(id) => {
+            // The member keeps the settings that it has got with its join.
+            if may_join && let Some(settings) = settings::stored_config(&replica.data_dir)? {
+                config.take_settings(settings).map_err(invalid)?;
+            }
+            id
+        }
     };
     let replica = ReplicaConfig { id: id.0, ..replica };
     Ok(Config { replica: Some(replica), group: None, ..config })

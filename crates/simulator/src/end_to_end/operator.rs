@@ -609,8 +609,19 @@ fn repair_values(world: &mut EndToEnd) -> Result<(), String> {
         if !alarm.is_some_and(|alarm| alarm.is_outvoted || !is_minority) {
             return Err("an audit finds each wrong value".into());
         }
+        let machine = node.id;
         // Without a right majority, the operator must read the values to find the source.
         let result = repair(world, name, if is_minority { None } else { right });
+        // The error advises a removal if the right value is too old.
+        let cluster = &mut world.cluster;
+        let mut sources = cluster
+            .nodes
+            .iter()
+            .filter(|node| node.name.is_some() && !is_wrong(node))
+            .filter_map(|node| node.host.as_ref());
+        if result.is_err() && sources.all(|host| host.status().needs_copy) {
+            cluster.switch_off(machine);
+        }
         return Err(format!("`repair` replaces a wrong value: {result:?}"));
     }
     // No audit covers a reader, and no command repairs one.
