@@ -7,8 +7,8 @@ use crate::{
     node::reader::{RECORD_BYTES, can_send_records},
 };
 use chinwag_proto::{
-    Change, Input, Message, ReaderProgress, ReaderReply, RecentRecords, RecordKey, ReplicaId,
-    ReplicaManager, Sender,
+    Change, Input, Limits, Message, ReaderProgress, ReaderReply, RecentRecords, RecordKey,
+    ReplicaId, ReplicaManager, Sender,
 };
 use std::sync::Arc;
 
@@ -34,8 +34,11 @@ impl Trial<'_> {
                 expected.set(origin, own.count_of(origin) + 1);
             }
         }
+        // Some models allow only one record in a reply.
+        let mut unlimited = self.node.clone();
+        unlimited.limits = Limits::STANDARD;
         let reply =
-            self.node.reply_to_reader(&reader, &RecentRecords::default(), &ReaderProgress::of(own));
+            unlimited.reply_to_reader(&reader, &RecentRecords::default(), &ReaderProgress::of(own));
         let ReaderReply::Records(reply) = reply else {
             return Err("gets no records from a reader".into());
         };
