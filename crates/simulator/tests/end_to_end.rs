@@ -93,7 +93,7 @@ fn random_runs_find_the_seeded_bugs() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn failing_run_is_reduced_and_replayed_from_its_text() {
-    let (name, hint, property) = BUGS[3];
+    let (name, hint, property) = BUGS[0];
     let plan = find_in(generate::end_to_end, name, hint, property);
 
     let (small, _) = shrink(&plan, Some(mutation(name)));
