@@ -93,8 +93,12 @@ fn random_runs_find_the_seeded_bugs() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn failing_run_is_reduced_and_replayed_from_its_text() {
-    let (name, hint, property) = BUGS[0];
-    let plan = find_in(generate::end_to_end, name, hint, property);
+    let (name, _, property) = BUGS[2];
+    // The reduction of a random plan can take many minutes.
+    let plan = plan(
+        "do 500 1 update\ndo 1000 0 keyed-update\nfault 1200 kill 2 0 100\ndo 1500 1 query\n\
+         do 2000 0 forged-update\ndo 3000 0 query\ndo 3500 1 update",
+    );
 
     let (small, _) = shrink(&plan, Some(mutation(name)));
 

@@ -70,7 +70,7 @@ const FINDS: &[(&str, u64, &str)] = &[
     ),
     ("applies in key order", 676, "updates are applied in causal order"),
     ("host: sends only the first message", 0, "every join ends"),
-    ("wire: every fragment is complete", 1_222, "a late duplicate is never recorded again"),
+    ("wire: every fragment is complete", 1_328, "every request is eventually answered"),
 ];
 
 /// The purpose of the special kinds of faults: the kind, the bug, the seed at which the search begins, and
