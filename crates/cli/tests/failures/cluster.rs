@@ -83,9 +83,11 @@ impl Cluster {
     fn configure(&self, id: u16) {
         let replica = ReplicaConfig {
             gossip_interval_ms: 20,
+            listen: Some(self.direct.replicas[usize::from(id)].clone()),
             ..ReplicaConfig::new(id, format!("rm{id}").into())
         };
-        let config = Config { replica: Some(replica), ..self.direct.clone() };
+        // With the real addresses in the group record, commands would bypass the network.
+        let config = Config { replica: Some(replica), ..self.as_seen_by(End::Client(0)) };
         fs::write(self.path(&format!("rm{id}.toml")), toml_of(&config)).unwrap();
     }
 
