@@ -12,7 +12,15 @@ if [[ ${1:-} == --list ]]; then
 fi
 # The pages have these commands too, but a page has little time.
 cargo build --locked --quiet
-cargo build --locked --quiet --package chinwag --examples
-cargo build --locked --quiet --workspace --bin simulate
+pages=()
+for argument; do
+  [[ $argument == --* ]] || pages+=("$argument")
+done
+for selection in '--package chinwag --examples' '--workspace --bin simulate'; do
+  if grep -rqF "cargo build $selection" "${pages[@]:-docs}"; then
+    # shellcheck disable=SC2086
+    cargo build --locked --quiet $selection
+  fi
+done
 python3 scripts/book/red.py
 python3 scripts/book/run.py "$@"
