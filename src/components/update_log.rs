@@ -242,6 +242,14 @@ impl<S: Service> UpdateLog<S> {
 
     // ---- gaps ----
 
+    /// Returns whether a blocked record depends on a lost one, in a gap that only `after` has passed.
+    pub(crate) fn awaits_lost_between(&self, before: &Timestamp, after: &Timestamp) -> bool {
+        self.gaps.iter().any(|gap| {
+            (before.get(gap.origin)..after.get(gap.origin)).contains(&gap.last)
+                && self.blocked().any(|record| gap.has_lost(&record.update.prev))
+        })
+    }
+
     /// Notes that the numbers in a gap have no records.
     pub(crate) fn skip(&mut self, gap: Gap) {
         let gaps = &mut self.gaps;

@@ -91,7 +91,8 @@ impl<S: Service> Value<S> {
     }
 
     /// Returns whether the value timestamp would cover a failed record after it has merged `ts`. Queries
-    /// would then take the failed record for applied.
+    /// would then take the failed record for applied. With a failed record, `ts` must not release an update that
+    /// waits for a lost record either, because the failed one can be a second record of that dependency.
     pub(crate) fn holds_back(
         &self,
         ts: &Timestamp,
@@ -101,7 +102,7 @@ impl<S: Service> Value<S> {
         self.failed_records(log).any(|(failed, _)| {
             let mut after = value_ts.clone();
             after.merge(ts);
-            after.covers(&failed.ts)
+            after.covers(&failed.ts) || log.awaits_lost_between(value_ts, &after)
         })
     }
 

@@ -4,10 +4,10 @@ use crate::common::{rm, ts};
 use chinwag_models::mutants::rules_of;
 use chinwag_proto::{
     Change, ChangeRefusal, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group,
-    GroupAction, GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState, Member,
-    MemberName, MemberState, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId,
-    Rules, Sender, Sequencing, Serial, Setting, Timeline, Timestamp, Update, UpdateLabel,
-    rules::STANDARD,
+    GroupAction, GroupCommand, GroupReport, Input, Interruption, LogRecord, MEMBERS_MAX,
+    ManagerState, Member, MemberName, MemberState, Membership, Message, Replica, ReplicaId,
+    ReplicaManager, RequestId, Rules, Sender, Sequencing, Serial, ServicePanic, Setting, Timeline,
+    Timestamp, Update, UpdateLabel, rules::STANDARD,
 };
 use chinwag_services::{BankAccount, BankOp};
 use std::sync::Arc;
@@ -115,6 +115,31 @@ fn gap_does_not_use_up_the_limit_of_a_discard() {
     });
 
     assert_eq!(survivor.1.replica.log_len(), 0);
+}
+
+#[test]
+fn gap_releases_no_update_before_the_failed_second_record_of_its_dependency() {
+    let record = |origin, client, prev, own| {
+        let id = RequestId { client: ClientId(client), serial: Serial::default() };
+        let op = BankOp::Deposit(5);
+        let update = Update { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 };
+        Arc::new(LogRecord::<BankAccount>::new(rm(origin), own, update))
+    };
+    // The first record of the cause is lost with rm2.
+    let cause = record(0, 1, ts([0, 0, 0]), ts([1, 0, 0]));
+    let effect = record(1, 2, ts([0, 0, 1]), ts([0, 1, 1]));
+    let panic = ServicePanic::catch("apply", &(), || panic!("a bug")).unwrap_err();
+    let mut replica = Replica::empty(3);
+    replica.resume(vec![Interruption { record: Some((cause.key(), cause.update.id)), panic }]);
+    let records = vec![cause, effect];
+    replica.commit(&STANDARD, &Change::Log { replica_ts: ts([1, 1, 0]), records });
+
+    let gap = Gap { origin: rm(2), last: 0, end: GAP_NUMBERS };
+    replica.commit(&STANDARD, &Change::PassGap { gap });
+    let before_correction = replica.pending_count();
+    replica.resume(Vec::new());
+
+    assert_eq!([before_correction, replica.pending_count()], [2, 0]);
 }
 
 #[test]

@@ -21,7 +21,6 @@ use std::{
     io::{self, IsTerminal},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
-    sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
@@ -93,27 +92,7 @@ impl<D> Environment for Terminal<D> {
     }
 
     fn describe(&mut self, surveyor: &mut Surveyor) {
-        let wait = self.wait;
-        let (sender, receiver) = mpsc::channel();
-        let mut deadline = Instant::now();
-        loop {
-            for address in surveyor.take_addresses() {
-                let sender = sender.clone();
-                let keys = self.config.key_file.clone();
-                // The lookup of a name can take longer than `wait`.
-                deadline = Instant::now() + wait * 2;
-                thread::spawn(move || {
-                    let answer = settings::describe(&address, keys.as_deref(), wait);
-                    let _ = sender.send((address, answer));
-                });
-            }
-            if surveyor.is_done() {
-                break;
-            }
-            let left = deadline.saturating_duration_since(Instant::now());
-            let Ok((address, answer)) = receiver.recv_timeout(left) else { break };
-            surveyor.on_answer(address, answer);
-        }
+        settings::survey(surveyor, self.config.key_file.as_deref(), self.wait);
         if let (Some(file), Some(group)) = (&mut self.members_file, surveyor.group()) {
             file.remember(group);
         }

@@ -1,7 +1,6 @@
 //! Runs many seeds on several threads, and searches for seeded bugs with them.
 
 use crate::{
-    known,
     mutations::Mutation,
     outcome::{End, Feature, RunResult},
     plan::Plan,
@@ -41,8 +40,6 @@ pub struct Summary {
     pub updates: u64,
     /// The failing runs: the seed and the violated property.
     pub failures: Vec<(u64, String)>,
-    /// The seeds that show each of the [`known`] faults. They are not among the failures.
-    pub known: BTreeMap<&'static str, Vec<u64>>,
     /// The number of runs that had both of two features of [`Feature::PAIRED`].
     pub pairs: BTreeMap<(Feature, Feature), u64>,
     /// Seeds that were not run, because the time was over.
@@ -59,10 +56,7 @@ impl Summary {
         self.healed_ms_max = self.healed_ms_max.max(outcome.healed_ms.unwrap_or(0));
         match &outcome.end {
             End::Passed => {}
-            End::Violated(what) => match known::fault_in(plan, outcome) {
-                Some(fault) => self.known.entry(fault.name).or_default().push(seed),
-                None => self.failures.push((seed, what.clone())),
-            },
+            End::Violated(what) => self.failures.push((seed, what.clone())),
             End::DetectedLoss => self.ended_early[0] += 1,
             End::UndetectableLoss => self.ended_early[1] += 1,
         }
@@ -159,7 +153,6 @@ pub fn run_seeds(
     });
     let mut summary = summary.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
     summary.failures.sort();
-    summary.known.values_mut().for_each(|seeds| seeds.sort_unstable());
     summary
 }
 
@@ -194,9 +187,7 @@ pub fn search(
         let outcome = run(&plan, Some(mutation), false);
         search.runs += 1;
         search.virtual_ms += outcome.virtual_ms;
-        if known::fault_in(&plan, &outcome).is_none()
-            && let End::Violated(what) = outcome.end
-        {
+        if let End::Violated(what) = outcome.end {
             search.found = Some((seed, what));
             break;
         }

@@ -12,7 +12,6 @@ pub mod driver;
 pub mod end_to_end;
 pub mod fault;
 pub mod generate;
-pub mod known;
 pub mod ledger;
 mod lockstep;
 pub mod mutations;

@@ -5,7 +5,7 @@
 use crate::{
     End, Feature, PLAN_BEGINS, Plan, RunResult,
     campaign::{self, Search, Summary},
-    generate, known,
+    generate,
     mutations::{self, Mutation},
     run, shrink,
 };
@@ -34,7 +34,7 @@ const AFTER: &str = "Examples:
                                          the smallest plan that finds one
 
 Exit codes:
-  0  no violation, or among many seeds only known faults; with --mutants, all harmful bugs were found
+  0  no violation; with --mutants, all harmful bugs were found
   1  a violation; with --mutants, a bug was missed or a harmless one was reported
   2  error in the command line or in a file that it names
   3  cut off: the timeout expired before all seeds were run
@@ -210,9 +210,6 @@ fn one(plan: &Plan, mutation: Option<Mutation>, cli: &Cli) -> Result<u8, Failure
         }
     }
     show(&outcome);
-    if let Some(fault) = known::fault_in(plan, &outcome) {
-        println!("This looks like a known fault: {}", fault.name);
-    }
     if !matches!(outcome.end, End::Violated(_)) {
         return Ok(0);
     }
@@ -281,7 +278,6 @@ fn write_json(path: &Path, summary: &Summary, first: u64, cli: &Cli) -> Result<(
         "exit": exit,
         "runs": summary.runs,
         "not_run": summary.not_run,
-        "known": summary.known,
         "broken": broken.collect::<Vec<_>>(),
     });
     let failed = |error| (4, format!("--json {}: {error}", path.display()));
@@ -319,23 +315,13 @@ fn report(summary: &Summary, took: Duration) {
     if !summary.pairs.is_empty() {
         report_pairs(summary);
     }
-    for (name, seeds) in &summary.known {
-        println!(
-            "KNOWN FAULT in {} runs, such as {:?}: {name}",
-            seeds.len(),
-            &seeds[..seeds.len().min(5)]
-        );
-    }
     if summary.not_run > 0 {
         println!("CUT OFF: {} seeds were not run", summary.not_run);
     }
     for (seed, what) in summary.failures.iter().take(200) {
         println!("VIOLATED, seed {seed}: {what}");
     }
-    let known: usize = summary.known.values().map(Vec::len).sum();
-    let beside =
-        if known > 0 { format!(", beside {known} with a known fault") } else { String::new() };
-    println!("{} of {} runs failed{beside}", summary.failures.len(), summary.runs);
+    println!("{} of {} runs failed", summary.failures.len(), summary.runs);
 }
 
 /// Prints a triangle. Its columns have the order of its rows, and each row ends with the feature alone.

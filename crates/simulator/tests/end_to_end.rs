@@ -1,13 +1,8 @@
 //! Runs in which all features meet.
 
-use crate::support::{SEEDS_MAX, find_in, mutation, violation};
+use crate::support::{find_in, mutation, violation};
 use chinwag_models::shard::Shard;
-use chinwag_simulator::{
-    End, Feature, Plan, campaign, generate,
-    known::{self, KNOWN},
-    run,
-    shrink::shrink,
-};
+use chinwag_simulator::{End, Feature, Plan, campaign, generate, run, shrink::shrink};
 
 /// Returns a plan of three replicas, two users, two gateways and one subscriber.
 fn plan(rest: &str) -> Plan {
@@ -44,24 +39,6 @@ fn small_campaign_exercises_every_feature() {
     let unused: Vec<_> = Feature::ALL.iter().filter(|(feature, _)| is_unused(feature)).collect();
     assert!(unused.is_empty(), "{unused:?}");
     assert_eq!(summary.pairs.len(), Feature::PAIRED.len().pow(2), "two features have not met");
-}
-
-/// These are expected failures. Delete each one with the repair of its fault.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn random_runs_find_the_known_faults() {
-    for fault in KNOWN {
-        let Some(hint) = fault.seed else { continue };
-        let shows = |seed: &u64| {
-            let plan = generate::end_to_end(*seed);
-            known::fault_in(&plan, &run(&plan, None, false))
-                .is_some_and(|found| found.name == fault.name)
-        };
-
-        let seed = (hint..hint + SEEDS_MAX).find(shows);
-
-        assert_eq!(seed, fault.seed, "the next seed that shows: {}", fault.name);
-    }
 }
 
 /// The bug, the seed at which the search begins, and the consequence.

@@ -5,11 +5,10 @@ pub mod links;
 use crate::{CliError, live, output::program_name, read_config, reload_flag, stop_flag, terminal};
 use chinwag_node::{
     config::{Config, Origin, REPLICAS_MAX, ReplicaConfig},
-    operator::Survey,
     transport::Clock,
     wire::ENTRIES_MAX,
 };
-use chinwag_proto::{MemberName, ReplicaId};
+use chinwag_proto::ReplicaId;
 use chinwag_runtime::{
     files::{create_private_directory, replace_file},
     net::{self, STOP_POLL, SystemClock},
@@ -240,10 +239,11 @@ fn has_left(config: &Path) -> bool {
 /// Returns whether the others say that a member was removed. Later starts then leave it out.
 fn note_departure(id: ReplicaId, dir: &Path) -> bool {
     let main = dir.join("cluster.toml");
-    let survey = read_config(&main).and_then(|config| terminal::survey(&config, SURVEY_TIMEOUT));
-    let is_gone = survey.is_ok_and(|Survey { settings, group, .. }| {
-        settings.membership().is_member(id)
-            && group.name_of(id) != Some(MemberName { id, generation: 0 })
+    let Ok(config) = read_config(&main) else { return false };
+    // After a restore, the same replica has another name.
+    let is_gone = config.replicas.get(id.index()).is_some_and(|address| {
+        terminal::survey(&config, SURVEY_TIMEOUT)
+            .is_ok_and(|survey| survey.group.find(address).is_none())
     });
     if is_gone {
         // Without the file, the next start finds this out again.
@@ -254,7 +254,8 @@ fn note_departure(id: ReplicaId, dir: &Path) -> bool {
 
 /// Explains the end of a replica process, and how to start it again.
 fn exit_message(replica: ReplicaId, dir: &Path, links: &Links, status: ExitStatus) -> String {
-    if matches!(status.code(), Some(0 | 5)) && note_departure(replica, dir) {
+    let has_data = dir.join(format!("{replica:?}")).exists();
+    if (matches!(status.code(), Some(0 | 5)) || !has_data) && note_departure(replica, dir) {
         return format!("{replica:?}: ended ({status}), because it is no member any more");
     }
     let reason = match status.code() {

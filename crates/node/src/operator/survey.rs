@@ -31,8 +31,10 @@ pub struct Surveyor {
     /// The number of questions with a result.
     ended: usize,
     survey: Option<Survey>,
-    /// The last error, apart from silence.
+    /// The last error, apart from silence and refusals.
     problem: Option<String>,
+    /// The last error that proves a running replica.
+    refusal: Option<String>,
 }
 
 impl Survey {
@@ -235,6 +237,36 @@ impl Survey {
 }
 
 impl Surveyor {
+    /// Begins with the addresses of a configuration. With `awaits_all`, the survey also waits for the
+    /// addresses of no member.
+    pub fn new(config: Config, awaits_all: bool) -> Self {
+        Self {
+            unasked: config.addresses(),
+            config,
+            awaits_all,
+            asked: BTreeSet::new(),
+            ended: 0,
+            survey: None,
+            problem: None,
+            refusal: None,
+        }
+    }
+
+    /// Returns why no cluster may be created or restored, if a member may still run. A restore would end it,
+    /// and an empty cluster would hide it.
+    pub fn objection_to_creation(&self) -> Option<String> {
+        for (address, own) in self.survey.iter().flat_map(|survey| &survey.answers) {
+            if let Some(name) = own.group.name_of(own.replica) {
+                return Some(format!(
+                    "{name} still runs at {address}. To keep its data, start this replica with --join \
+                     {address}. Without a majority, also run `chinwag recover`. To give these data up, stop \
+                     all members"
+                ));
+            }
+        }
+        self.refusal.as_ref().map(|refusal| format!("a replica runs at {refusal}"))
+    }
+
     /// Returns the addresses to ask now. Each answer can name further ones.
     pub fn take_addresses(&mut self) -> Vec<String> {
         self.unasked.drain(..).filter(|address| self.asked.insert(address.clone())).collect()
@@ -258,31 +290,25 @@ impl Surveyor {
         match answer {
             Ok(answer) => match settings_in(&answer, &self.config) {
                 Ok(settings) => self.add(settings, address, answer),
-                Err(reason) => self.problem = Some(format!("{address}: {reason}")),
+                Err(reason) => self.refusal = Some(format!("{address}: {reason}")),
             },
             Err(error) if error.kind() == ErrorKind::TimedOut => {}
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                self.refusal = Some(format!("{address}: {error}"))
+            }
             Err(error) => self.problem = Some(format!("{address}: {error}")),
         }
     }
 
     fn run(
         env: &mut dyn Environment,
-        mut unasked: Vec<String>,
+        unasked: Vec<String>,
         awaits_all: bool,
     ) -> Result<Survey, CommandError> {
-        let config = env.config().clone();
-        unasked.extend(config.addresses());
-        let mut surveyor = Self {
-            config,
-            unasked,
-            awaits_all,
-            asked: BTreeSet::new(),
-            ended: 0,
-            survey: None,
-            problem: None,
-        };
+        let mut surveyor = Self::new(env.config().clone(), awaits_all);
+        surveyor.unasked.splice(..0, unasked);
         env.describe(&mut surveyor);
-        let Self { asked, survey, problem, .. } = surveyor;
+        let Self { asked, survey, problem, refusal, .. } = surveyor;
         survey.ok_or_else(|| {
             let silence = format!(
                 "no replica answers at {}. Check that `replicas` names a present member, and that this \
@@ -290,7 +316,7 @@ impl Surveyor {
                  members are lost, use `chinwag restore`",
                 Vec::from_iter(asked).join(", ")
             );
-            CommandError::new(1, problem.unwrap_or(silence))
+            CommandError::new(1, refusal.or(problem).unwrap_or(silence))
         })
     }
 

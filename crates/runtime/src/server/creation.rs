@@ -3,16 +3,18 @@
 use super::{ServerError, check_service, invalid, joining::Invitation};
 use crate::{
     files::{self, DirectoryDisk, directory::random_number},
+    net::KeyRing,
     settings::{self, FETCH_TIMEOUT, MembersFile},
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::HostError,
+    operator::Surveyor,
     protocol::ServiceTable,
     storage::{StorageError, create_on, directory_number},
+    transport::KeyRole,
 };
 use chinwag_proto::{ClusterSecret, Group, Membership};
-use std::{collections::BTreeSet, io::ErrorKind, thread};
 
 /// Makes the data directories of the replicas with these configurations, and returns how many are members.
 ///
@@ -29,7 +31,7 @@ pub fn create(service: &'static ServiceTable, configs: &[Config]) -> Result<u16,
         if configs.iter().any(is_first) { (0..).map_while(at).collect() } else { Vec::new() };
     let count = members.last().map_or(0, |last| last.id + 1);
     if count > 0 {
-        create_members(service, &configs[0], &members, files::new_secret()?)
+        create_members(service, configs, &members, files::new_secret()?)
             .map_err(HostError::from)?;
     }
     for other in replicas.iter().filter(|replica| replica.id >= count) {
@@ -46,47 +48,17 @@ pub fn is_first(config: &Config) -> bool {
     })
 }
 
-/// Fails while a member may run, because a restore would end it, and an empty cluster would hide it. Asks the
-/// listed and the remembered addresses, and those that readers name.
+/// Fails while a member may run. Asks the listed and the remembered addresses, and those that readers name.
 pub fn check_stopped(config: &Config) -> Result<(), ServerError> {
     let mut config = config.clone();
     MembersFile::open(&mut config);
     settings::client_options(&config)?;
-    let ask =
-        |address: &str| settings::describe(address, config.key_file.as_deref(), FETCH_TIMEOUT);
-    let mut asked = BTreeSet::new();
-    let mut unasked = config.addresses();
-    while !unasked.is_empty() {
-        let addresses: Vec<_> = unasked.drain(..).filter(|at| asked.insert(at.clone())).collect();
-        let answers: Vec<_> = thread::scope(|scope| {
-            let questions: Vec<_> = addresses.iter().map(|at| scope.spawn(|| ask(at))).collect();
-            questions
-                .into_iter()
-                .map(|question| question.join().expect("it does not panic"))
-                .collect()
-        });
-        for (address, answer) in addresses.iter().zip(answers) {
-            match answer {
-                Ok(own) if let Some(name) = own.group.name_of(own.replica) => {
-                    return Err(invalid(format!(
-                        "nothing is created, because {name} still runs at {address}. To keep its data, start \
-                         this replica with --join {address}. Without a majority, also run `chinwag recover`. \
-                         To give these data up, stop all members"
-                    )));
-                }
-                Ok(own) => {
-                    unasked.extend(own.group.members().map(|(_, member)| member.address.clone()))
-                }
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                    return Err(invalid(format!(
-                        "nothing is created, because a replica runs at {address}: {error}"
-                    )));
-                }
-                Err(_) => {}
-            }
-        }
+    let mut surveyor = Surveyor::new(config.clone(), true);
+    settings::survey(&mut surveyor, config.key_file.as_deref(), FETCH_TIMEOUT);
+    match surveyor.objection_to_creation() {
+        Some(reason) => Err(invalid(format!("nothing is created, because {reason}"))),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Returns the sections `[replica]`. Errors: they are not those of different members of one cluster, or a
@@ -125,10 +97,11 @@ pub fn empty_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerE
 /// Gives each member the same first group record.
 fn create_members(
     service: &'static ServiceTable,
-    config: &Config,
+    configs: &[Config],
     members: &[&ReplicaConfig],
     secret: ClusterSecret,
 ) -> Result<(), StorageError> {
+    let config = &configs[0];
     let membership = Membership::of(members.last().map_or(0, |last| last.id + 1));
     let mut group = Group::founding(membership, &[]);
     group.settings = members[0].shared_settings();
@@ -139,10 +112,26 @@ fn create_members(
         entry.directory = directory_number(number);
         disks.push((DirectoryDisk::open(&member.data_dir, true)?, number));
     }
+    note_keys(&mut group, configs);
     for (id, (disk, number)) in membership.places().zip(disks) {
         create_on(service, disk, &config.identity(service, id), number, &group, secret)?;
     }
     Ok(())
+}
+
+/// Records the keys of the members, so that each ends with its removal even if it has never started. A key
+/// that cannot be read here, or is in use, is left to the first start.
+fn note_keys(group: &mut Group, configs: &[Config]) {
+    for config in configs {
+        if let (Some(replica), Some(path)) = (&config.replica, &config.key_file)
+            && let Ok(key) = KeyRing::read(path).map(|ring| ring.sender_key())
+            && key.role == KeyRole::Member
+            && group.holder_of(key.id).is_none()
+            && let Some(entry) = group.entries.get_mut(usize::from(replica.id))
+        {
+            entry.key = key.own_id();
+        }
+    }
 }
 
 #[cfg(test)]
@@ -171,6 +160,24 @@ mod tests {
         ] {
             assert!(!fits(&second.replace(from, to)), "{to}");
         }
+    }
+
+    #[test]
+    fn first_group_has_each_key_of_a_member_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("key");
+        let mut ring = KeyRing::generate().unwrap();
+        let mut configs = [config(FIRST), config(&FIRST.replace('0', "1"))];
+        configs.iter_mut().for_each(|config| config.key_file = Some(path.clone()));
+
+        let noted = [KeyRole::Member, KeyRole::Client].map(|role| {
+            ring.issue(&role.to_string(), role).unwrap().write(&path).unwrap();
+            let mut group = Group::founding(Membership::of(2), &[]);
+            note_keys(&mut group, &configs);
+            [0, 1].map(|id| group.entries[id].key.is_some())
+        });
+
+        assert_eq!(noted, [[true, false], [false, false]]);
     }
 
     #[test]

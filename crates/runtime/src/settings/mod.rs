@@ -14,6 +14,7 @@ use crate::{
 };
 use chinwag_node::{
     config::{Config, ConfigError, address_problem, from_toml},
+    operator::Surveyor,
     transport::{Clock, Transport},
     wire::{Description, description},
 };
@@ -23,7 +24,10 @@ use std::{
     fs,
     io::{self, ErrorKind},
     path::Path,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -147,6 +151,30 @@ pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option
 
 pub(crate) fn of_file(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Asks the addresses of a surveyor at the same time, until it is done. Each has the time `wait`.
+pub fn survey(surveyor: &mut Surveyor, key_file: Option<&Path>, wait: Duration) {
+    let (sender, receiver) = mpsc::channel();
+    let mut deadline = Instant::now();
+    loop {
+        for address in surveyor.take_addresses() {
+            let sender = sender.clone();
+            let keys = key_file.map(Path::to_path_buf);
+            // The lookup of a name can take longer than `wait`.
+            deadline = Instant::now() + wait * 2;
+            thread::spawn(move || {
+                let answer = describe(&address, keys.as_deref(), wait);
+                let _ = sender.send((address, answer));
+            });
+        }
+        if surveyor.is_done() {
+            break;
+        }
+        let left = deadline.saturating_duration_since(Instant::now());
+        let Ok((address, answer)) = receiver.recv_timeout(left) else { break };
+        surveyor.on_answer(address, answer);
+    }
 }
 
 /// Asks the replica at `address` how it sees its cluster. The errors are those of [`fetch_config`].

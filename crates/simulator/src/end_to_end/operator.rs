@@ -448,6 +448,7 @@ fn undo_recovery(world: &mut EndToEnd) -> bool {
     let kept: Vec<_> = old.iter().map(|id| cluster.nodes[id.index()].directory).collect();
     world.oracle.members.on_undo(&before, &kept);
     old.into_iter().for_each(|id| cluster.switch_on(id, 0));
+    world.oracle.grants.undone_from = cluster.group.timeline().start;
     cluster.group = before;
     cluster.counts.add(Feature::UndoneRecovery);
     world.operator.abandoned.clear();
