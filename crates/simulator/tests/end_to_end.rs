@@ -163,3 +163,14 @@ fn updates_that_only_a_reader_has_are_collected() {
         assert_eq!((result.end, counts), (End::Passed, [1, 0]), "{:#?}", result.story);
     }
 }
+
+#[test]
+fn absent_member_returns_although_only_an_outvoted_one_is_left() {
+    let updates: String = (6..=20).map(|second| format!("do {second}000 0 update\n")).collect();
+    let plan = plan(&format!(
+        "seed 1\naudit_s 1\nbacklog 2\nfaults_end_ms 25000\n{updates}fault 1000 wrong-value 2 0 0\n\
+         fault 5000 isolate 1 0 19000\nfault 23000 off 0 0 0"
+    ));
+
+    assert_passes_with(&plan, &[Feature::Outvoted, Feature::Trim, Feature::LostMember]);
+}

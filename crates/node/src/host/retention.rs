@@ -194,6 +194,10 @@ impl LogRetention {
         machine: &StateMachine,
         inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<Timestamp> {
+        // An outvoted member gives no copy. After the loss of the others, an absent one could never return.
+        if !machine.replica().history.outvoted_by.is_empty() {
+            return None;
+        }
         let manager = machine.manager();
         let replica = machine.replica();
         let backlog_max = manager.settings(replica).get(Setting::BacklogRecordsMax);
