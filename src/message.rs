@@ -131,6 +131,8 @@ pub enum Refusal {
     },
     /// The key of the client is unknown or revoked, or its role does not permit the request.
     NotPermitted,
+    /// The query needs rows that are damaged at this replica. Another replica can answer it.
+    Damaged,
 }
 
 impl Refusal {

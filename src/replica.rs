@@ -8,6 +8,7 @@ mod converting;
 mod copying;
 mod history;
 mod membership_state;
+mod summary;
 
 pub use capture::{Capture, Reach};
 pub use copying::CopyRefusal;

@@ -139,13 +139,21 @@ impl<S: Service> Replica<S> {
         // Each epoch has a vote of its own, because a majority of the old members is none of the new ones.
         self.votes.view = View::first_of(group.epoch);
         self.votes.accepted = None;
-        let ordered = self.replica_ts().ordered();
-        let awaited = self.pending().map(|record| record.ts.ordered()).max().unwrap_or(0);
-        if is_member && S::fence().is_some() && rules.inherits_barrier(awaited, ordered) {
-            self.votes.barrier = self.votes.barrier.max(ordered + 1);
+        if is_member {
+            self.inherit_barrier(rules);
         }
         self.widen_to(group.entries.len());
         self.expire_periods(rules, group);
+    }
+
+    /// Raises the barrier if a blocked record waits for an immediate update. Each epoch begins with this. A
+    /// summary can lack such records, so the copy that replaces it needs a further call.
+    pub fn inherit_barrier(&mut self, rules: &Rules) {
+        let ordered = self.replica_ts().ordered();
+        let awaited = self.pending().map(|record| record.ts.ordered()).max().unwrap_or(0);
+        if S::fence().is_some() && rules.inherits_barrier(awaited, ordered) {
+            self.votes.barrier = self.votes.barrier.max(ordered + 1);
+        }
     }
 
     /// Drops the identifiers of the periods of which no further record can arrive.

@@ -149,7 +149,7 @@ fn space_returns_after_all_rows_are_removed() {
 
 /// Each file is removed, cut, and changed at bytes all over it.
 #[test]
-fn damage_names_its_file_or_changes_nothing() {
+fn small_damage_to_any_file_changes_nothing() {
     let original = tempfile::tempdir().unwrap();
     let mut disk = DirectoryDisk::open(original.path(), true).unwrap();
     let mut engine = disk.engine(true).unwrap();
@@ -158,13 +158,12 @@ fn damage_names_its_file_or_changes_nothing() {
     let expected = content(&*engine.rows());
     drop(engine);
     drop(disk.engine(false).unwrap());
-    let mut reported = 0;
     let tables = disk.path("tables");
     let intact: Vec<_> =
         files(&tables).into_iter().map(|path| (fs::read(&path).unwrap(), path)).collect();
     for (bytes, path) in &intact {
         let flip = |at: usize| Some([&bytes[..at], &[bytes[at] ^ 4], &bytes[at + 1..]].concat());
-        let flipped = (0..bytes.len()).rev().step_by(bytes.len() / 60 + 1).map(flip);
+        let flipped = (0..bytes.len()).rev().step_by(bytes.len() / 30 + 1).map(flip);
         for damaged in flipped.chain([None, Some(bytes[..bytes.len() / 2].to_vec())]) {
             damaged.map_or_else(|| fs::remove_file(path), |bytes| fs::write(path, bytes)).unwrap();
 
@@ -175,16 +174,7 @@ fn damage_names_its_file_or_changes_nothing() {
                 catch_read_failure(|| has_all() && content(&*rows) == expected)
             });
 
-            match read.map_err(|error| error.to_string()) {
-                Ok(is_unchanged) => assert!(is_unchanged, "{path:?}"),
-                Err(reason) => {
-                    assert!(
-                        reason.contains(path.to_str().unwrap()) && reason.contains("--join"),
-                        "{reason}"
-                    );
-                    reported += 1;
-                }
-            }
+            assert!(matches!(read, Ok(true)), "{path:?}: {read:?}");
             for file in files(&tables) {
                 fs::remove_file(file).unwrap();
             }
@@ -193,7 +183,6 @@ fn damage_names_its_file_or_changes_nothing() {
             }
         }
     }
-    assert!(reported > 150, "{reported}");
 }
 
 #[test]
@@ -202,12 +191,95 @@ fn copy_without_a_folder_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let mut disk = DirectoryDisk::open(directory.path(), true).unwrap();
         let mut engine = disk.engine(true).unwrap();
-        assert!(ingest(&mut *engine, &mut disk, rows(0..4, LARGE), false));
+        assert!(ingest(
+            &mut *engine,
+            &mut disk,
+            rows(0..100, 1_000).into_iter().chain(rows(0..20, LARGE)).collect(),
+            false
+        ));
         drop(engine);
         fs::remove_dir_all(directory.path().join(folder)).unwrap();
 
-        let reason = disk.engine(false).unwrap_err().to_string();
+        let reason = disk.engine(false).unwrap().check().unwrap_err().to_string();
 
         assert!(reason.contains(folder) && reason.contains("incomplete copy"), "{reason}");
+    }
+}
+
+/// Returns a directory with one ingestion.
+fn directory_with(changes: Changes) -> (tempfile::TempDir, DirectoryDisk) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut disk = DirectoryDisk::open(directory.path(), true).unwrap();
+    assert!(ingest(&mut *disk.engine(true).unwrap(), &mut disk, changes, false));
+    (directory, disk)
+}
+
+#[test]
+fn file_of_another_tree_is_damage_but_a_stray_file_is_not() {
+    let [(_own, mut disk), (_other, other)] =
+        [0..100, 100..200].map(|keys| directory_with(rows(keys, 1_000)));
+    let name = "tables/tables/0";
+
+    let problems = ["tables/tables/0.bak", name].map(|to| {
+        fs::copy(other.path(name), disk.path(to)).unwrap();
+        disk.engine(false).unwrap().check().map_err(|error| error.to_string().contains(name))
+    });
+
+    assert_eq!(problems, [Ok(()), Err(true)]);
+    assert!(disk.path("tables/stray/tables.0.bak").exists());
+}
+
+/// The new tree has files of the same names.
+#[test]
+fn old_rows_never_read_the_files_of_a_replacement() {
+    let (_directory, mut disk) = directory_with(rows(0..2, LARGE));
+    let mut engine = disk.engine(false).unwrap();
+    let old = engine.rows();
+
+    engine.begin_replacement(Box::new(|_, out| out(vec![1, 0], Some(vec![9; LARGE]))));
+    engine.finish(&mut disk, true).unwrap().unwrap();
+
+    assert!(catch_read_failure(|| old.get(&[1, 0])).is_err() && engine.check().is_ok());
+    assert_eq!(content(&*engine.rows()).len(), 1);
+}
+
+#[test]
+fn small_checkpoints_do_not_rewrite_the_other_rows() {
+    let (directory, mut disk) = directory_with(rows(0..255, 4_000));
+    let mut engine = disk.engine(false).unwrap();
+    let stats = engine.stats();
+
+    for bytes in 0..20 {
+        ingest(&mut *engine, &mut disk, rows(7..8, bytes), false);
+        assert_eq!(engine.rows().get(&[1, 7]).unwrap().len(), bytes);
+    }
+    drop(engine);
+
+    assert!(stats.written_bytes.load(std::sync::atomic::Ordering::Relaxed) < 200_000, "{stats:?}");
+    assert!(files(&directory.path().join("tables/parity")).len() < 20);
+}
+
+/// Later scans jump over the removed rows that an earlier one has passed.
+#[test]
+fn scans_agree_after_many_removals() {
+    let key = |number: u16| number.to_be_bytes().to_vec();
+    let (_directory, mut disk) =
+        directory_with((0..9_000).map(|number| (key(number), Some(Vec::new()))).collect());
+    let mut engine = disk.engine(false).unwrap();
+    let is_kept = |number: &u16| number.is_multiple_of(1_000) || *number > 2_000;
+    ingest(
+        &mut *engine,
+        &mut disk,
+        (0..2_000).filter(|n| !is_kept(n)).map(|n| (key(n), None)).collect(),
+        false,
+    );
+
+    for (start, end) in
+        [(1, 900), (500, 1_001), (0, 2_002), (0, 2_002), (1_000, 1_500), (999, 2_000)]
+    {
+        assert!(
+            engine.rows().keys(key(start)..key(end)).eq((start..end).filter(is_kept).map(key)),
+            "{start}"
+        );
     }
 }

@@ -216,7 +216,7 @@ fn every_reader_of_stored_data_names_the_change() {
     type Changed = variant_in_the_middle::List;
     let directory = written(true);
     let path = directory.path();
-    let found = inspect(path).unwrap();
+    let found = inspect(path, &no_progress()).unwrap();
     let replica = found.replica(ServiceTable::of::<first::List>(), &no_progress()).unwrap();
     let file = crate::common::hosts::backup_of(replica, found.identity.clone());
     drop(found);
@@ -225,7 +225,7 @@ fn every_reader_of_stored_data_names_the_change() {
     let errors = [
         refused::<Changed>(path),
         backup.replica(ServiceTable::of::<Changed>()).unwrap_err().to_string(),
-        inspect(path)
+        inspect(path, &no_progress())
             .unwrap()
             .replica(ServiceTable::of::<Changed>(), &no_progress())
             .unwrap_err()

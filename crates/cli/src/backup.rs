@@ -285,10 +285,7 @@ impl FirstMemberArgs {
 /// A backup from a file, or made of a copy of a data directory.
 fn read(service: &'static ServiceTable, path: &Path, bar: &Bar) -> Result<Backup, CliError> {
     let backup = if path.is_dir() {
-        bar.begin(
-            "verifying the files",
-            files::inspect(path).map_or(0, |found| found.table_bytes()),
-        );
+        bar.begin_without_end("verifying the files");
         files::backup_of_directory(service, path, &bar.progress())
     } else {
         read_file(path, bar)

@@ -8,7 +8,7 @@ use crate::{
 };
 use chinwag_node::{
     protocol::{Change, ServiceTable},
-    storage::journal_name,
+    storage::{StorageError, journal_name},
 };
 use chinwag_runtime::files::{Inspection, inspect};
 use clap::Args;
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 /// The end of the help of `verify` and `dump`.
 pub const EXIT_CODES: &str = "Exit codes:
   0  intact; the next start discards an incomplete last write
-  1  damaged or incomplete: the replica does not start from it, or stops at the damage
+  1  damaged or incomplete: the message says whether data are lost
   2  cannot be checked: not a data directory, in use, or of another version";
 
 /// Options of `chinwag verify` and `chinwag dump`.
@@ -45,7 +45,12 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     if args.directory.is_file() {
         return backup::inspect(&args.directory, args.json, all);
     }
-    let found = inspect(&args.directory).map_err(CliError::usage)?;
+    let bar = Bar::new();
+    bar.begin_without_end("verifying the files");
+    let found = inspect(&args.directory, &bar.progress()).map_err(|error| {
+        CliError::new(if matches!(error, StorageError::Corrupt { .. }) { 1 } else { 2 }, error)
+    })?;
+    bar.clear();
     let service = services::select(&found.identity.service).map_err(CliError::usage)?.table;
     let json = args.json;
     self::print(json, "directory", &summary_json(&found), || summary_text(&found));
@@ -55,12 +60,18 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     if let Some(damage) = &found.damage {
         return Err(CliError::new(1, damage));
     }
-    let bar = Bar::new();
-    bar.begin("verifying the files", found.table_bytes());
-    let replica = found.verify_files(&bar.progress());
-    let replica = replica.and_then(|()| found.replica(service, &bar.progress()));
-    let replica = replica.map_err(|error| CliError::new(1, error))?;
-    verify_and_print(replica, &bar, found.table_bytes(), json, all)
+    let replica =
+        found.replica(service, &bar.progress()).map_err(|error| CliError::new(1, error))?;
+    verify_and_print(replica, &bar, found.table_bytes(), json, all)?;
+    let files: Vec<_> = found.repairable().iter().map(|file| file.display().to_string()).collect();
+    if files.is_empty() {
+        return Ok(());
+    }
+    let files = files.join(", ");
+    Err(CliError::new(
+        1,
+        format!("{files}: damaged, but nothing is lost: the replica repairs this from its parity"),
+    ))
 }
 
 fn dump_all(

@@ -12,28 +12,33 @@ pub struct Bar(ProgressBar);
 
 impl Bar {
     pub fn new() -> Self {
-        let template = "{msg} {wide_bar} {binary_bytes} of {binary_total_bytes}, {eta} left";
-        let style = ProgressStyle::with_template(template).expect("the template is a constant");
-        Self(ProgressBar::new(0).with_style(style).with_finish(ProgressFinish::AndClear))
+        Self(ProgressBar::new(0).with_finish(ProgressFinish::AndClear))
     }
 
     /// Begins a pass over about this number of bytes.
     pub fn begin(&self, doing: impl Into<String>, bytes: u64) {
+        self.begin_with(
+            "{msg} {wide_bar} {binary_bytes} of {binary_total_bytes}, {eta} left",
+            doing.into(),
+            bytes,
+        );
+    }
+
+    fn begin_with(&self, template: &str, doing: String, bytes: u64) {
         // Each call can draw the bar, and a hidden one is drawn nowhere.
         self.0.set_draw_target(ProgressDrawTarget::hidden());
+        self.0
+            .set_style(ProgressStyle::with_template(template).expect("the template is a constant"));
         self.0.reset();
         self.0.set_length(bytes);
-        self.0.set_message(doing.into());
+        self.0.set_message(doing);
         self.0.set_draw_target(ProgressDrawTarget::stderr());
         self.0.tick();
     }
 
     /// Begins a pass over an unknown number of bytes.
     pub fn begin_without_end(&self, doing: &str) {
-        let style =
-            ProgressStyle::with_template("{msg} {spinner} {binary_bytes}, {binary_bytes_per_sec}");
-        self.0.set_style(style.expect("the template is a constant"));
-        self.begin(doing, 0);
+        self.begin_with("{msg} {spinner} {binary_bytes}, {binary_bytes_per_sec}", doing.into(), 0);
     }
 
     /// Returns a reader that advances the bar.

@@ -241,7 +241,9 @@ fn exit_code(error: &HostError) -> u8 {
             | StorageError::NoReplica { .. }
             | StorageError::Types { .. }
             | StorageError::Version { .. } => 2,
-            StorageError::Io { .. } | StorageError::FailedBefore { .. } => 4,
+            StorageError::Io { .. }
+            | StorageError::EngineFailed { .. }
+            | StorageError::FailedBefore { .. } => 4,
         },
         HostError::State(error) => match error {
             StateError::Unreadable { .. }

@@ -16,6 +16,7 @@ use std::{
 };
 
 mod containers;
+mod failing_calls;
 mod restoring;
 mod tables;
 

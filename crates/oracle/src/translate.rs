@@ -301,6 +301,7 @@ impl<S: Hashable> Names<S> {
                     | Refusal::Invalid
                     | Refusal::ServiceFailed
                     | Refusal::DecisionFailed
+                    | Refusal::Damaged
                     | Refusal::DependencyFailed
                     | Refusal::OutsideWindow { .. }
                     | Refusal::KeyReused => Out::Other("a refusal of the driver's".into()),

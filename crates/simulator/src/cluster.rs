@@ -437,7 +437,7 @@ impl<C: Checker> Cluster<C> {
         let more = !node.inbox.is_empty();
         let mutation = self.config.mutation;
         let codec = self.codec;
-        let mut handle = || {
+        let handle = || {
             update_addresses(host, &mut node.known_members);
             for (from, bytes) in &inputs {
                 if !is_ignored(mutation, &codec, bytes)? {
@@ -451,7 +451,7 @@ impl<C: Checker> Cluster<C> {
             update_addresses(host, &mut node.known_members);
             host.commit(time)
         };
-        let done = handle();
+        let done = crate::damage::as_host(handle);
         self.counts.steps += 1;
         self.counts.batched += u64::from(inputs.len() > 1);
         let unreadable = self.on_step(id, done.is_err());

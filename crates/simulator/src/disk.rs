@@ -1,14 +1,15 @@
 //! The disk of a simulated replica, with a record of its use. The storage on this disk is the deployed one.
 
 use crate::{
+    damage::{Damage, DamagedEngine},
     mutations::{DiskMutation, StorageMutation},
     random::Random,
 };
 use chinwag_node::{
     protocol::{Change, ServiceTable},
     storage::{
-        Checkpoint, Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError, decode_changes,
-        encode_changes, journal_name, journal_number,
+        Checkpoint, Disk, Engine, FaultyDisk, FileStorage, Saved, Storage, StorageError,
+        decode_changes, encode_changes, journal_name, journal_number,
     },
 };
 use chinwag_proto::{Membership, ReplicaId, Rows};
@@ -27,6 +28,8 @@ pub struct SimDisk {
     pub lies: bool,
     /// Whether a false sync was reported, so that confirmed data may be lost.
     pub has_faked_sync: bool,
+    /// The rows that cannot be read. Copies of the disk share them.
+    pub damage: SharedCell<Damage>,
     /// The seeded bug, if any.
     pub mutation: Option<DiskMutation>,
     /// Whether there is written data for which no sync was reported.
@@ -60,6 +63,7 @@ impl SimDisk {
         Self {
             disk,
             has_faked_sync: self.has_faked_sync,
+            damage: self.damage.clone(),
             mutation: self.mutation,
             ..Self::default()
         }
@@ -129,6 +133,10 @@ impl Disk for SimDisk {
             self.leave();
             done
         }
+    }
+
+    fn engine(&mut self, may_create: bool) -> Result<Box<dyn Engine>, StorageError> {
+        Ok(Box::new(DamagedEngine::new(self.disk.engine(may_create)?, self.damage.clone())))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -226,6 +234,18 @@ impl Storage for SimStorage {
             _ => {}
         }
         Ok(saved)
+    }
+
+    fn load_remains(&mut self) -> Result<Option<Saved>, StorageError> {
+        self.file.load_remains()
+    }
+
+    fn check(&self) -> Result<(), StorageError> {
+        self.file.check()
+    }
+
+    fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
+        self.file.close(summary)
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {

@@ -119,6 +119,11 @@ pub enum Kind {
     /// The member on `target` stops, and starts after `duration_ms` on the machine `amount`. A member there
     /// moves the other way.
     Move,
+    /// `amount` thousandths of the rows of `target` become unreadable. If `duration_ms` is 0, a scrub finds
+    /// that at once.
+    Damage,
+    /// `target` stops cleanly, loses its journal, and starts after `duration_ms`.
+    LoseJournal,
 }
 
 /// All kinds, by name.
@@ -173,6 +178,8 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::NewKey, "new-key"),
     (Kind::Set, "set"),
     (Kind::Move, "move"),
+    (Kind::Damage, "damage"),
+    (Kind::LoseJournal, "lose-journal"),
 ];
 
 impl Kind {

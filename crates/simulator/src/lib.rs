@@ -7,6 +7,7 @@
 pub mod campaign;
 pub mod checker;
 pub mod cluster;
+pub mod damage;
 pub mod disk;
 pub mod driver;
 pub mod end_to_end;

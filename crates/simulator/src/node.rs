@@ -379,6 +379,11 @@ impl Node {
         (self.host.is_some() || self.disk.is_some()).then_some(name)
     }
 
+    /// Returns whether a member has no value, because its data are damaged.
+    pub fn has_only_summary(&self) -> bool {
+        self.name.is_some() && self.host.as_ref().is_some_and(Host::awaits_data)
+    }
+
     /// Returns whether the process waits to become a member.
     pub fn is_applying(&self) -> bool {
         self.is_on && self.applicant.is_some() && self.name.is_none()
@@ -443,7 +448,8 @@ impl Node {
         config.address = Some(node_address(self.id).to_string());
         config.key = self.key;
         (cluster.adjust)(&mut config);
-        let mut host = Host::open(config, storage, observer, self.time(now))?;
+        let mut host =
+            crate::damage::as_host(|| Host::open(config, storage, observer, self.time(now)))?;
         host.set_hints(self.hints.clone());
         self.known_members.clear();
         update_addresses(&mut host, &mut self.known_members);

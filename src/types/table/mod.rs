@@ -72,7 +72,7 @@ const SAMPLED_ROWS: usize = 16;
 ///
 /// Reads return a [`Cow`], because a row from disk is decoded for its reader. A row is always read and
 /// written whole, so give each element of a large collection its own row. If a row cannot be read, the call
-/// does not return, and the replica stops with an error that names the file.
+/// does not return, and the replica takes a copy of a peer.
 ///
 /// # Panics
 ///

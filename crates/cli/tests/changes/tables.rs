@@ -13,7 +13,7 @@ use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
     fs,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
 };
@@ -92,7 +92,7 @@ fn new_replica_keeps_the_rows_of_its_copy() {
 }
 
 #[test]
-fn damaged_row_stops_the_replica_and_names_its_file() {
+fn single_replica_refuses_only_the_queries_for_lost_rows() {
     let mut cluster = filled(1);
     cluster.kill(0);
     let files = fs::read_dir(cluster.file("rm0/tables/blobs")).unwrap();
@@ -101,24 +101,142 @@ fn damaged_row_stops_the_replica_and_names_its_file() {
     let mut bytes = fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
+    fs::write(&file, &bytes).unwrap();
+    let (code, verified) = said(&run(&cluster, &["verify", "rm0"]));
+    assert!(code == Some(1) && verified.contains("nothing is lost"), "{verified}");
+    assert!(fs::read(&file).unwrap() == bytes, "the command changes nothing");
+    bytes[middle..][..500_000].fill(0);
     fs::write(&file, bytes).unwrap();
     let log = fs::File::create(cluster.file("log")).unwrap();
     cluster.run_with(0, |command| {
         command.stderr(log);
     });
-    cluster.wait_until_ready::<Store>(0);
+    cluster.wait_for::<Store>(0);
 
-    let mut client = client_of(&cluster, 0, Duration::from_secs(2));
-    let mut answers = (0..KEYS).map(|key| get(&mut client, key));
+    let mut client = client_of(&cluster, 0, TIMEOUT);
+    let answers = (0..KEYS).map(|key| get(&mut client, key));
 
-    assert!(answers.find(|answer| !matches!(answer, Ok(true))).unwrap().is_err());
-    assert_eq!(cluster.exit(0).code(), Some(2));
+    let others: Vec<_> = answers.filter(|answer| !matches!(answer, Ok(true))).collect();
+    let is_refused = |answer| matches!(answer, &Err(ClientError::Refused(Refusal::Damaged)));
+    assert!((1..=3).contains(&others.len()) && others.iter().all(is_refused), "{others:?}");
+    for command in [&["backup", "monday"][..], &["doctor"]] {
+        let (code, text) = said(&run(&cluster, &[command, &["--config", "rm0.toml"]].concat()));
+        assert!(code == Some(1) && text.contains("damaged data"), "{text}");
+    }
+    assert!(cluster.terminate(0).success());
     let (code, verified) = said(&run(&cluster, &["verify", "rm0"]));
     assert_eq!(code, Some(1), "{verified}");
     let name = format!("tables/blobs/{}", file.file_name().unwrap().display());
     for text in [fs::read_to_string(cluster.file("log")).unwrap(), verified] {
         assert!(text.contains(&name) && text.contains("backup"), "{text}");
     }
+}
+
+/// The kinds of files in a data directory, by the beginnings of their paths.
+const KINDS: [&str; 7] = [
+    "tables/tables/",
+    "tables/blobs/",
+    "journal.",
+    "tables/current",
+    "tables/v",
+    "tables/parity/",
+    "summary",
+];
+
+/// Damages one of the files whose paths begin with `start`, and returns a description.
+fn damage(start: &Path, is_large: bool, random: &mut Xoshiro256PlusPlus) -> String {
+    let start = start.to_str().unwrap();
+    let files =
+        fs::read_dir(start.rsplit_once('/').unwrap().0).unwrap().map(|entry| entry.unwrap().path());
+    let mut files: Vec<_> =
+        files.filter(|file| file.to_str().unwrap().starts_with(start)).collect();
+    files.sort_by_key(|file| file.metadata().unwrap().len());
+    // Most of the small files have no rows that are still needed.
+    let file = &files[random.random_range(0..2 * files.len()).min(files.len() - 1)];
+    let mut bytes = fs::read(file).unwrap();
+    let length = bytes.iter().rposition(|byte| *byte != 0).map_or(bytes.len(), |last| last + 1);
+    let at = random.random_range(0..length.max(1));
+    let way = random.random_range(if is_large { 2..5 } else { 0..2 });
+    match way {
+        0 if length > 0 => bytes[at] ^= 1 << random.random_range(0..8),
+        1 => bytes[at..length.min(at + 4_096)].fill(0),
+        2 => bytes[length / 4..length / 2].fill(0xff),
+        _ => bytes.truncate(at),
+    }
+    if way == 4 { fs::remove_file(file) } else { fs::write(file, bytes) }.unwrap();
+    format!("{}: {}", file.display(), ["a bit", "a block", "a quarter", "the end", "all"][way])
+}
+
+/// Each round damages one, two or three replicas. Only rm2 never loses more than its parity can repair.
+fn survive_damages(count: usize) {
+    let mut random = Xoshiro256PlusPlus::seed_from_u64(46);
+    let mut cluster = Cluster::start::<Store>(3, 0);
+    let mut client = cluster.client::<Store>(TIMEOUT);
+    let text = value(0);
+    let value_of = |key: usize| &text[key..][..if key < 4 { 60_000 } else { 2_000 }];
+    let name = |key| format!("k{key:04}");
+    let mut keys = 100;
+    for key in 0..keys {
+        client.update(StoreOp::Put { key: name(key), value: value_of(key).into() }).unwrap();
+    }
+    wait_until("each replica has a checkpoint", || {
+        put(&mut client, 0).unwrap();
+        (0..3).all(|id| !cluster.file(&format!("rm{id}/journal.1")).exists())
+    });
+    let mut damages = 0;
+    while damages < count {
+        // A journal may lose only updates that a peer has.
+        cluster.wait_until_all_agree::<Store>();
+        let victims = [&[0, 1, 2][..], &[0, 1], &[1]][(keys - 100) % 3];
+        for &id in victims {
+            let kind = match KINDS[damages % KINDS.len()] {
+                "journal." if id == 2 => KINDS[0],
+                kind => kind,
+            };
+            assert!(cluster.terminate(id).success());
+            if kind != "journal." && random.random() {
+                // As after a crash.
+                let _ = fs::remove_file(cluster.file(&format!("rm{id}/stopped")));
+            }
+            let is_large = id != 2 && (damages < 2 || random.random());
+            println!("{}", damage(&cluster.file(&format!("rm{id}/{kind}")), is_large, &mut random));
+            damages += 1;
+        }
+        victims.iter().for_each(|id| cluster.run(*id));
+
+        // An ordered update needs the votes of a majority.
+        client.set_route(Route::Only(ReplicaId(2)));
+        let value = Some(value_of(keys).into());
+        client.update(StoreOp::CompareAndSet { key: name(keys), expected: None, value }).unwrap();
+        keys += 1;
+        let all = StoreQuery::Read((0..keys).map(name).chain(["0".into()]).collect());
+        for id in 0..3 {
+            client.set_route(Route::Only(ReplicaId(id)));
+            wait_until("the replica has all rows again", || {
+                let Ok(StoreAnswer::Items(items)) = client.query(all.clone()) else { return false };
+                let expected = [text.as_str()].into_iter().chain((0..keys).map(value_of));
+                assert!(
+                    items
+                        .into_iter()
+                        .map(|item| item.values)
+                        .eq(expected.map(|text| [text.into()])),
+                    "rm{id}"
+                );
+                cluster.status::<Store>(id).is_some_and(|status| !status.needs_copy)
+            });
+        }
+    }
+}
+
+#[test]
+fn cluster_survives_damage_to_each_kind_of_file() {
+    survive_damages(11);
+}
+
+#[test]
+#[ignore = "slow"]
+fn cluster_survives_many_damages() {
+    survive_damages(std::env::var("CHINWAG_DAMAGES").map_or(42, |count| count.parse().unwrap()));
 }
 
 /// Starts the only replica of a cluster on a disk of 32 MiB, if the system permits it.

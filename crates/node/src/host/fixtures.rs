@@ -110,10 +110,10 @@ impl Parts {
     pub fn new(config: &HostConfig) -> Self {
         let statistics = Statistics::new(config.manager.id);
         let mut observer = Observers { statistics, outside: Box::new(()) };
-        let (journal, saved) =
-            Journal::open(Box::new(TestStorage::default()), config, Duration::ZERO).unwrap();
-        let (machine, ..) =
-            StateMachine::recover(COUNTER, config.manager.clone(), saved, &mut observer).unwrap();
+        let journal = Journal::new(Box::new(TestStorage::default()), config, Duration::ZERO);
+        let replica =
+            crate::protocol::empty_replica(COUNTER, config.manager.membership.replicas.into());
+        let (machine, _) = StateMachine::start(config.manager.clone(), replica, &mut observer);
         Self { now: Duration::ZERO, machine, journal, outbox: Outbox::new(config, 0), observer }
     }
 

@@ -11,11 +11,13 @@ use crate::{
         StreamWriter,
         checkpoint::{Changes, Frozen},
         encode_changes,
+        engine::MemoryRows,
         migration::check_sound,
+        snapshot::encode_summary,
     },
     wire::{StateError, group_bytes_max},
 };
-use chinwag_proto::{Order, Phase, Rows, Service, ServicePanic, encoding::DataError};
+use chinwag_proto::{Order, Phase, ReadFailure, Rows, Service, ServicePanic, encoding::DataError};
 use std::{any::Any, mem, sync::Arc, time::Duration};
 use tracing::error;
 
@@ -126,14 +128,9 @@ struct DiskSpace {
 }
 
 impl Journal {
-    /// Opens the storage, and returns its content.
-    pub fn open(
-        mut storage: Box<dyn OwnedStorage>,
-        config: &HostConfig,
-        now: Duration,
-    ) -> Result<(Self, Saved), HostError> {
-        let saved = storage.load()?;
-        let journal = Self {
+    /// Takes over a storage, which must be loaded next.
+    pub fn new(storage: Box<dyn OwnedStorage>, config: &HostConfig, now: Duration) -> Self {
+        Self {
             storage,
             durability: config.durability,
             queued: Vec::new(),
@@ -144,27 +141,50 @@ impl Journal {
             gossip_space: DiskSpace::default(),
             background: config.background,
             checkpoint_bytes_min: config.checkpoint_bytes_min,
-            rows: Arc::clone(&saved.rows),
-            root_bytes: saved.snapshot.as_ref().map_or(0, Vec::len),
-            batch_bytes: saved.batches.iter().map(Vec::len).sum(),
+            rows: MemoryRows::none(),
+            root_bytes: 0,
+            batch_bytes: 0,
             changes: Changes::default(),
             must_recount: true,
             running: None,
             written_at: now,
             checkpoint_from: now,
             snapshot_failure: None,
-        };
-        Ok((journal, saved))
+        }
     }
 
-    /// Returns the content of the storage again, for a replica that replaces the present one.
-    pub fn reload(&mut self) -> Result<Saved, HostError> {
+    /// Returns the content of the storage, for the first replica or for one that replaces the present one.
+    pub fn load(&mut self) -> Result<Saved, HostError> {
         let saved = self.storage.load()?;
+        self.on_loaded(&saved);
+        Ok(saved)
+    }
+
+    /// See [`Storage::load_remains`].
+    pub fn load_remains(&mut self) -> Result<Option<Saved>, HostError> {
+        Ok(self.storage.load_remains()?.inspect(|saved| self.on_loaded(saved)))
+    }
+
+    /// Returns a damage that only a copy can repair. Errors: the disk has failed in any thread.
+    pub fn damage(&self) -> Result<Option<ReadFailure>, HostError> {
+        match self.storage.check() {
+            Ok(()) => Ok(None),
+            Err(StorageError::Unreadable(damage)) => Ok(Some(damage)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Marks a clean stop of this replica, unless the disk is full. The journal must be synced.
+    pub fn close(&mut self, replica: &Replica) -> Result<(), HostError> {
+        had_space(self.storage.close(&encode_summary(replica)?).map_err(HostError::from)).map(drop)
+    }
+
+    fn on_loaded(&mut self, saved: &Saved) {
+        self.root_bytes = saved.snapshot.as_ref().map_or(0, Vec::len);
         self.rows = Arc::clone(&saved.rows);
         self.batch_bytes = saved.batches.iter().map(Vec::len).sum();
         self.forget_changes();
         self.running = None;
-        Ok(saved)
     }
 
     pub fn storage(&self) -> &dyn OwnedStorage {
@@ -453,7 +473,7 @@ impl Journal {
     ) -> Result<Option<CheckpointEnd>, HostError> {
         self.begin_checkpoint(replica, |checkpoint, replica| {
             let replica = replica.clone();
-            checkpoint.after_check(move || check_sound(&replica))
+            checkpoint.of_copy(move || check_sound(&replica))
         })
     }
 
@@ -644,7 +664,7 @@ mod tests {
         let end = journal.begin_checkpoint_of_copy(&mut empty_replica(COUNTER, 17)).unwrap();
 
         assert!(matches!(end, Some(CheckpointEnd::Unencodable(_))), "{end:?}");
-        assert_eq!(journal.reload().unwrap().snapshot, None);
+        assert_eq!(journal.load().unwrap().snapshot, None);
     }
 
     #[test]

@@ -27,6 +27,7 @@ mod clients;
 mod config;
 mod context;
 pub mod conversion;
+mod damage;
 mod deferred;
 mod error;
 #[cfg(test)]
@@ -79,14 +80,15 @@ pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
 
 use crate::{
     protocol::{
-        Change, Effects, Gossip, Input as NodeInput, ManagerState, Message, Sequencing, Update,
+        Change, Effects, Feed, Gossip, Input as NodeInput, ManagerState, Message, Sequencing,
+        Update,
     },
-    storage::{Storage, catch_read_failure},
+    storage::{Storage, catch_read_failure, recovery::replay},
     transport::{Address, Link},
     wire::{
-        AuditMessage, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GroupReply, GroupRequest,
-        HeaderExtensions, LAGS_MAX, LinkError, Losses, NameProbe, Names, Packet, Readiness, Schema,
-        Status, description, group_bytes_max, payload,
+        AuditMessage, Chunk, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GroupReply,
+        GroupRequest, HeaderExtensions, LAGS_MAX, LinkError, Losses, NameProbe, Names, Packet,
+        Readiness, Schema, Status, description, group_bytes_max, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -97,6 +99,7 @@ use chinwag_proto::{
 };
 use clients::Clients;
 use context::Context;
+use damage::guard;
 use deferred::Deferred;
 use installer::{Reason, SnapshotInstaller, SnapshotProgress};
 use journal::{Journal, OwnedStorage};
@@ -131,6 +134,8 @@ pub struct Host {
     /// The key of this replica, if it has one of its own.
     key: Option<KeyId>,
     lifecycle: Lifecycle,
+    /// The description of a damage in the stored data, until a copy has replaced them.
+    damage: Option<String>,
     peers: Peers,
     installer: SnapshotInstaller,
     retention: LogRetention,
@@ -188,14 +193,6 @@ struct Envelope<'a> {
 /// The result of handling a packet: the reason if the packet was dropped, or an error that stops the host.
 type Handled = Result<Option<DropReason>, HostError>;
 
-/// Runs an entry point of a host in the scope of its service. A row that cannot be read becomes an error.
-fn guard<T>(
-    service: &'static ServiceTable,
-    run: impl FnOnce() -> Result<T, HostError>,
-) -> Result<T, HostError> {
-    service.scope(|| catch_read_failure(run))?
-}
-
 impl Host {
     /// Recovers the replica from the storage, or starts with an empty one.
     pub fn open(
@@ -219,14 +216,25 @@ impl Host {
         }
         let mut observer =
             Observers { statistics: Statistics::new(config.manager.id), outside: observer };
-        let (journal, saved) = Journal::open(storage, &config, now)?;
-        observer.recovered(&saved);
-        let (machine, feed, start_timers) = StateMachine::recover(
-            config.codec.service,
-            config.manager.clone(),
-            saved,
-            &mut observer,
-        )?;
+        let service = config.codec.service;
+        let mut journal = Journal::new(storage, &config, now);
+        let recovered = guard(service, || {
+            let saved = journal.load()?;
+            observer.recovered(&saved);
+            let (replica, feed) = replay(service, &config.manager, &saved, &[], Vec::new())?;
+            Ok((StateMachine::start(config.manager.clone(), replica, &mut observer), feed))
+        });
+        let mut damage = None;
+        let ((machine, start_timers), feed) = match recovered {
+            Ok(recovered) => recovered,
+            Err(error) => {
+                let (summary, found) =
+                    damage::summary_after(error, service, &config.manager, &mut journal)?;
+                damage = Some(found);
+                let feed = Feed::starting_at(config.manager.rules(), summary.value_ts());
+                (StateMachine::start(config.manager.clone(), summary, &mut observer), feed)
+            }
+        };
         // The configuration can list other replicas than the members.
         config.manager.membership = machine.manager().membership;
         config.codec.membership = config.manager.membership;
@@ -257,8 +265,13 @@ impl Host {
             report_links_at: now,
             spare_effects: Effects::default(),
             lifecycle,
+            damage: None,
             cx: Context { now, machine, journal, outbox, observer },
         };
+        if let Some(damage) = damage {
+            host.lifecycle.on_data_lost();
+            host.on_damage(damage);
+        }
         host.follow_group(false);
         host.warn_of_too_few_members();
         host.update_issuer();
@@ -279,22 +292,22 @@ impl Host {
     /// Handles an input. [`Host::commit`] releases its outputs.
     pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
         self.set_time(now);
-        guard(self.service(), || match input {
-            Input::Message { from, bytes } => self.on_bytes(from, bytes, !self.deferred.is_empty()),
-            Input::Tick => self.handle_timeout(),
+        self.surviving_damage(|host| match input {
+            Input::Message { from, bytes } => host.on_bytes(from, bytes, !host.deferred.is_empty()),
+            Input::Tick => host.handle_timeout(),
         })
     }
 
     /// Fires a timer before it expires. [`Host::commit`] releases the messages.
     pub fn fire_timer(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
         self.cx.now = now;
-        guard(self.service(), || self.step(NodeInput::Timer(timer)))
+        self.surviving_damage(|host| host.step(NodeInput::Timer(timer)))
     }
 
     /// Makes all queued changes as durable as necessary, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
         self.set_time(now);
-        guard(self.service(), || self.write_and_send())
+        self.surviving_damage(Self::write_and_send)
     }
 
     fn set_time(&mut self, now: Duration) {
@@ -310,6 +323,7 @@ impl Host {
         {
             changes::check_key(key, &self.cx.machine, &self.group)?;
         }
+        self.check_storage()?;
         self.snapshots.advance(&mut self.cx)?;
         self.role.advance(&mut self.cx, &mut self.installer)?;
         self.audits.advance(&mut self.cx, &self.lifecycle, &self.peers)?;
@@ -332,7 +346,7 @@ impl Host {
             self.subscribers.wait_for_sync(),
             &mut self.cx.observer,
         )?;
-        if !self.installer.is_installing() {
+        if self.may_store() {
             self.audits.store_verdict(&mut self.cx)?;
         }
         if let Some(name) = self.role.joined() {
@@ -346,7 +360,7 @@ impl Host {
         if self.role.is_member() {
             self.install_snapshot()?;
         }
-        if !self.installer.is_installing() {
+        if self.may_store() {
             self.cx.journal.advance_checkpoint(
                 now,
                 self.cx.machine.replica_mut(),
@@ -360,19 +374,33 @@ impl Host {
         Ok(Output { messages: released, wake_at: self.next_deadline() })
     }
 
+    /// Returns whether the state in memory is the one that belongs on the disk.
+    fn may_store(&self) -> bool {
+        !self.installer.is_installing() && !self.awaits_data()
+    }
+
+    /// Syncs the journal and marks its end, so that the next start can tell damage from a power failure.
+    pub fn close(&mut self) -> Result<(), HostError> {
+        self.sync()?;
+        if self.may_store() && self.cx.journal.queued().is_empty() {
+            self.cx.journal.close(self.cx.machine.replica())?;
+        }
+        Ok(())
+    }
+
     /// Syncs the complete journal.
     pub fn sync(&mut self) -> Result<(), HostError> {
         self.cx.journal.sync()
     }
 
     /// Writes a checkpoint, and waits for its end. If the checkpoint cannot be read again, this fails and
-    /// keeps the journal. Does nothing while the checkpoint of a copy is running.
+    /// keeps the journal. Does nothing while the replica waits for its data, or installs them.
     pub fn checkpoint(&mut self) -> Result<(), HostError> {
-        if self.installer.is_installing() {
+        if !self.may_store() {
             return Ok(());
         }
-        guard(self.service(), || {
-            self.cx.journal.checkpoint(self.cx.machine.replica_mut(), &mut self.cx.observer)
+        self.surviving_damage(|Self { cx, .. }| {
+            cx.journal.checkpoint(cx.machine.replica_mut(), &mut cx.observer)
         })
     }
 
@@ -469,7 +497,11 @@ impl Host {
     /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the
     /// last commit.
     pub fn status(&self) -> Status {
-        let problem = self.peers.unreadable_data().or(self.cx.journal.snapshot_failure());
+        let problem = self
+            .damage
+            .as_deref()
+            .or(self.peers.unreadable_data())
+            .or(self.cx.journal.snapshot_failure());
         let membership = self.cx.machine.manager().membership;
         let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
         Status {
@@ -490,7 +522,7 @@ impl Host {
         }
     }
 
-    /// Returns whether the replica is a reader without its first copy.
+    /// Returns whether the replica has no value until its copy arrives: it is a new reader, or damaged.
     pub fn awaits_data(&self) -> bool {
         self.lifecycle.awaits_data()
     }
@@ -757,6 +789,10 @@ impl Host {
                     Receiver::Client(client, from),
                     request,
                 ));
+            }
+            (Sender::Replica(peer), Packet::SnapshotRequest(request)) if self.awaits_data() => {
+                // The peer can be damaged too, and should ask another one at once.
+                self.cx.outbox.queue_packet(peer, Packet::SnapshotChunk(Chunk::gone(request)));
             }
             (Sender::Replica(peer), Packet::SnapshotRequest(request))
                 if let Role::Member(member) = &mut self.role =>
@@ -1198,6 +1234,16 @@ impl Host {
             }
             _ => {}
         }
+        if let Message::Query { id, .. } = message {
+            // A query changes nothing, so the state stays valid after a failed read.
+            return catch_read_failure(|| self.step(NodeInput::Message(sender, message)))
+                .unwrap_or_else(|error| {
+                    self.cx.journal.damage()?.ok_or(error)?;
+                    self.cx.machine.give_up(&[id], &mut self.cx.observer);
+                    self.refuse(id, Refusal::Damaged.into(), None);
+                    Ok(())
+                });
+        }
         self.step(NodeInput::Message(sender, message))?;
         if let Some((peer, claim, before)) = gossip {
             if let Some((peer_ts, report)) = report {
@@ -1264,6 +1310,9 @@ impl Host {
     /// Runs a handler of the protocol, and queues its effects.
     fn step(&mut self, input: NodeInput) -> Result<(), HostError> {
         let now = self.cx.now;
+        if self.awaits_data() {
+            return Ok(());
+        }
         let mut fx = mem::take(&mut self.spare_effects);
         if now >= self.drop_command_at {
             self.cx.machine.drop_command();
@@ -1455,6 +1504,7 @@ impl Host {
                     self.audits.on_repair(now);
                 }
 
+                self.damage = None;
                 self.lifecycle.on_data();
                 self.follow_group(true);
                 self.subscribers
@@ -1485,8 +1535,7 @@ impl Host {
             self.release(to, reply);
         }
         self.subscribers.set_isolated(self.is_isolated());
-        // Subscribers get only durable updates.
-        if self.cx.journal.is_synced() {
+        if self.may_publish() {
             let rules = self.cx.machine.manager().rules();
             self.subscribers.publish(
                 now,
@@ -1509,6 +1558,11 @@ impl Host {
             }
         }
         Ok(self.cx.outbox.take_released(&mut self.cx.observer))
+    }
+
+    /// Subscribers get only durable updates, and nothing from a summary.
+    fn may_publish(&self) -> bool {
+        self.cx.journal.is_synced() && !(self.awaits_data() && self.damage.is_some())
     }
 
     /// Returns whether to send a message of the protocol now. To the protocol, the others are delayed or
@@ -1575,7 +1629,8 @@ impl Host {
     }
 
     fn needs_copy(&self) -> bool {
-        self.peers.have_trimmed_beyond(self.cx.machine.replica().replica_ts())
+        self.damage.is_some()
+            || self.peers.have_trimmed_beyond(self.cx.machine.replica().replica_ts())
     }
 
     fn cannot_acknowledge(&self) -> bool {
@@ -1612,7 +1667,7 @@ impl Host {
             self.peers.deadline(),
             self.role.deadline(&self.cx, &self.installer),
             self.lifecycle.deadline(),
-            if self.cx.journal.is_synced() { self.subscribers.deadline(now) } else { None },
+            if self.may_publish() { self.subscribers.deadline(now) } else { None },
             self.audits.deadline(),
         ];
         deadlines.into_iter().flatten().min().unwrap_or(now + self.timers.gossip_interval())

@@ -324,6 +324,7 @@ impl From<Refusal> for DropReason {
             | Refusal::Invalid
             | Refusal::ServiceFailed
             | Refusal::DecisionFailed
+            | Refusal::Damaged
             | Refusal::DependencyFailed => Self::Refused,
         }
     }

@@ -9,6 +9,7 @@ use crate::{
 };
 use chinwag_proto::ClientId;
 use std::{collections::VecDeque, time::Duration};
+use tracing::warn;
 
 /// Maximum number of readers that get a copy at once, and of members. The others repeat their requests.
 const COPIES_MAX: usize = 2;
@@ -17,6 +18,8 @@ const COPIES_MAX: usize = 2;
 #[derive(Debug)]
 pub(super) struct Snapshots {
     background: Background,
+    /// Whether a snapshot has met damage, which each further one would meet too.
+    is_unreadable: bool,
     backup: Option<Transfer>,
     for_readers: [Option<Transfer>; COPIES_MAX],
     for_members: [Option<Transfer>; COPIES_MAX],
@@ -56,6 +59,7 @@ impl Snapshots {
     pub fn new(background: Background) -> Self {
         Self {
             background,
+            is_unreadable: false,
             backup: None,
             for_readers: Default::default(),
             for_members: Default::default(),
@@ -106,7 +110,9 @@ impl Snapshots {
                 transfer.on_request(now, to, request)
             }
             _ if request.length == 0 => {}
-            _ if request.offset > 0 => send(to, Chunk::gone(request), &mut cx.outbox),
+            _ if request.offset > 0 || self.is_unreadable => {
+                send(to, Chunk::gone(request), &mut cx.outbox)
+            }
             _ => {
                 let Some(writer) = cx.journal.stream(now, cx.machine.replica_mut()) else {
                     return Some(DropReason::Unencodable);
@@ -117,9 +123,10 @@ impl Snapshots {
         None
     }
 
-    /// Queues the chunks that are ready, and begins to read the next ones. Errors: the tables are damaged.
+    /// Queues the chunks that are ready, and begins to read the next ones.
     pub fn advance(&mut self, cx: &mut Context) -> Result<(), HostError> {
         let background = self.background;
+        let mut is_unreadable = self.is_unreadable;
         for place in self.places() {
             let Some(transfer) = place else { continue };
             match transfer.advance(background) {
@@ -129,10 +136,22 @@ impl Snapshots {
                     cx.journal.on_unencodable(cx.now, &error);
                     *place = None;
                 }
+                Err(StorageError::Unreadable(damage)) => {
+                    warn!("{:?}: breaks off a copy or a backup: {damage}", cx.machine.name());
+                    send(transfer.to, Chunk::gone(transfer.request), &mut cx.outbox);
+                    is_unreadable = true;
+                    *place = None;
+                }
                 Err(error) => return Err(error.into()),
             }
         }
+        self.is_unreadable = is_unreadable;
         Ok(())
+    }
+
+    /// Notes that the replica has no damaged data.
+    pub fn on_intact(&mut self) {
+        self.is_unreadable = false;
     }
 
     /// Returns whether a receiver waits for a chunk that is being read.

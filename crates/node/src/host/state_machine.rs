@@ -7,13 +7,10 @@
 use super::{HostError, Observer, Step, StepInput, journal::Journal};
 use crate::{
     protocol::{
-        Effects, ErasedService, Event, Feed, Input, ManagerState, Message, Replica, ServiceTable,
+        Effects, ErasedService, Event, Input, ManagerState, Message, Replica, ServiceTable,
         empty_replica,
     },
-    storage::{
-        Saved,
-        recovery::{catch_interruption, replay},
-    },
+    storage::recovery::{catch_interruption, replay},
     wire::Names,
 };
 use chinwag_proto::{
@@ -49,14 +46,12 @@ pub(super) struct Rollback {
 }
 
 impl StateMachine {
-    /// Replays the saved data. Also returns the updates in the journal, and the timers to start.
-    pub fn recover(
-        service: &'static ServiceTable,
+    /// Starts with a recovered replica. Also returns the timers to start.
+    pub fn start(
         mut manager: ReplicaManager,
-        saved: Saved,
+        replica: Replica,
         observer: &mut dyn Observer,
-    ) -> Result<(Self, Feed, Vec<Timer>), HostError> {
-        let (replica, feed) = replay(service, &manager, &saved, &[], Vec::new())?;
+    ) -> (Self, Vec<Timer>) {
         manager.membership = manager.members(&replica);
         observer.started(manager.membership, Names::of(&manager.group(&replica)));
         for failure in replica.failures() {
@@ -64,16 +59,15 @@ impl StateMachine {
         }
         let mut fx = Effects::default();
         let state = manager.start(replica, &mut fx);
-        Ok((
+        (
             Self {
                 discard_records: manager.limits.discard_records,
                 manager,
                 state,
                 replacements: 0,
             },
-            feed,
             fx.start_timers,
-        ))
+        )
     }
 
     pub fn service(&self) -> &'static ServiceTable {
@@ -225,7 +219,7 @@ impl StateMachine {
         // The damaged value is dropped first, so that both need not fit into memory.
         let empty = empty_replica(self.service(), self.manager.membership.replicas.into());
         drop(mem::replace(&mut self.state.replica, empty));
-        let saved = journal.reload()?;
+        let saved = journal.load()?;
         let (replica, _) =
             replay(self.service(), &self.manager, &saved, journal.queued(), failures)?;
 

@@ -265,6 +265,7 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "the update or its session token is too old for the replica, or the replica has been cut off \
              from the others for long. The replica cannot tell whether an earlier attempt has taken effect"
         }
+        Refusal::Damaged => "its rows for this query are damaged; see `chinwag doctor`",
         Refusal::DiskFull => "its disk is full",
         Refusal::LogFull => {
             "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \

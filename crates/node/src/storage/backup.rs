@@ -144,8 +144,8 @@ pub enum BackupError {
     Silent(ReplicaId),
     /// The replica has lost the backup while it was sent, or has sent invalid data.
     #[error(
-        "the backup of {0:?} broke off: the replica has restarted, or the output has blocked for too \
-         long. Try again"
+        "the backup of {0:?} broke off: the replica has restarted or has damaged data, or the output has \
+         blocked for too long. Try again, or name another --replica"
     )]
     BrokenOff(ReplicaId),
 }

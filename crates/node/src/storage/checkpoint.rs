@@ -8,7 +8,7 @@
 //! | 1 | name, key | a row of a table of the protocol |
 //! | 2 | name, key | a row of a table of the service |
 //! | 3 | 0, number | a part of the root |
-//! | 4 | | the position in the journal, which backups leave out |
+//! | 4 | | the position in the journal and the summary of the replica, which backups leave out |
 
 use crate::{
     protocol::Replica,
@@ -50,13 +50,21 @@ pub struct Checkpoint {
     root: Vec<u8>,
     /// The tables by their prefixes.
     tables: BTreeMap<Vec<u8>, Box<dyn DetachedTable>>,
+    /// The encoded summary of the replica.
+    pub(super) summary: Vec<u8>,
+    /// Only the checkpoint of a copy has one.
     check: Option<Check>,
 }
 
 /// Makes a checkpoint without tables from its root.
 impl<T: AsRef<[u8]>> From<T> for Checkpoint {
     fn from(root: T) -> Self {
-        Self { root: root.as_ref().to_vec(), tables: BTreeMap::new(), check: None }
+        Self {
+            root: root.as_ref().to_vec(),
+            tables: BTreeMap::new(),
+            summary: Vec::new(),
+            check: None,
+        }
     }
 }
 
@@ -74,15 +82,21 @@ impl Checkpoint {
         visit(replica, &mut |name, table| drop(tables.insert(name.prefix(), table.detach())));
         let root = snapshot::encode(replica);
         visit(replica, &mut |name, table| table.put_back(&*tables[&name.prefix()]));
-        Ok(Self { root: root?, tables, check: None })
+        Ok(Self { root: root?, tables, summary: snapshot::encode_summary(replica)?, check: None })
     }
 
-    /// Adds a check that reads many rows. If it fails, nothing is written.
-    pub(crate) fn after_check(
+    /// Marks the checkpoint as that of a copy, with a check that reads many rows. If that fails, nothing is
+    /// written.
+    pub(crate) fn of_copy(
         self,
         check: impl FnOnce() -> Result<(), StateError> + Send + 'static,
     ) -> Self {
         Self { check: Some(Box::new(check)), ..self }
+    }
+
+    /// Returns whether the checkpoint needs none of the stored rows.
+    pub(super) fn is_of_copy(&self) -> bool {
+        self.check.is_some()
     }
 
     /// Returns the size of the root, in bytes.

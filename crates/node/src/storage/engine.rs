@@ -5,7 +5,12 @@ use crate::storage::{
     Disk, RowSink, StorageError, background::catch_panic, disk::replace_on, journal_file::corrupt,
 };
 use chinwag_proto::{EncodedRows, Merge, Rows};
-use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    ops::Range,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 /// The name of the engine's data in a data directory.
 pub const TABLES: &str = "tables";
@@ -24,9 +29,22 @@ pub trait Engine: Send {
     /// Begins an ingestion. No other one is running.
     fn begin(&mut self, ingestion: Ingestion);
 
+    /// Begins an ingestion that replaces all rows, and reads none of them. Earlier results of
+    /// [`Engine::rows`] can fail after its end.
+    fn begin_replacement(&mut self, ingestion: Ingestion);
+
+    /// See [`Storage::check`](super::Storage::check).
+    fn check(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Returns the figures that the engine keeps up to date.
+    fn stats(&self) -> Arc<EngineStats> {
+        Arc::default()
+    }
+
     /// Returns the result of the running ingestion, or `None` if it has not ended and `wait` is false. After
-    /// `Ok`, the changes are durable. After [`StorageError::NoSpace`] and [`StorageError::State`], nothing
-    /// has changed.
+    /// `Ok`, the changes are durable. [`StorageError::is_undone`] tells whether an error has changed nothing.
     fn finish(&mut self, disk: &mut dyn Disk, wait: bool) -> Option<Result<(), StorageError>>;
 
     /// Returns the free space that the engine needs to reclaim the space of removed rows, in bytes.
@@ -38,6 +56,21 @@ pub trait Engine: Send {
     fn set_short_of_space(&mut self, is_short: bool) {
         let _ = is_short;
     }
+}
+
+/// The figures of an engine since it was opened.
+#[derive(Debug, Default)]
+pub struct EngineStats {
+    /// The present size of the files with the rows.
+    pub bytes: AtomicU64,
+    /// The size of all files that checkpoints and compactions have completed, with their parity.
+    pub written_bytes: AtomicU64,
+    /// The failed reads and writes.
+    pub errors: AtomicU64,
+    /// The files that their parity has repaired.
+    pub repaired_files: AtomicU64,
+    /// How often a copy has replaced damaged rows.
+    pub replacements: AtomicU64,
 }
 
 impl fmt::Debug for dyn Engine {
@@ -124,7 +157,8 @@ pub(crate) fn all_keys() -> Range<Vec<u8>> {
 /// can cut the power at each of its steps.
 pub(super) struct FileEngine {
     rows: Arc<dyn Rows>,
-    running: Option<Ingestion>,
+    /// The running ingestion, and the rows that it changes.
+    running: Option<(Ingestion, Arc<dyn Rows>)>,
 }
 
 impl FileEngine {
@@ -141,8 +175,7 @@ impl FileEngine {
         Ok(Self { rows: Arc::new(MemoryRows(rows)), running: None })
     }
 
-    fn write(&mut self, disk: &mut dyn Disk, ingestion: Ingestion) -> Result<(), StorageError> {
-        let rows = MemoryRows::after(&self.rows, ingestion)?;
+    fn write(&mut self, disk: &mut dyn Disk, rows: MemoryRows) -> Result<(), StorageError> {
         let bytes = postcard::to_allocvec(&rows.0).expect("it has only bytes");
         replace_on(disk, TABLES, &[&bytes, &checksum(&bytes)])?;
         self.rows = Arc::new(rows);
@@ -156,11 +189,17 @@ impl Engine for FileEngine {
     }
 
     fn begin(&mut self, ingestion: Ingestion) {
-        self.running = Some(ingestion);
+        self.running = Some((ingestion, self.rows()));
+    }
+
+    fn begin_replacement(&mut self, ingestion: Ingestion) {
+        self.running = Some((ingestion, MemoryRows::none()));
     }
 
     fn finish(&mut self, disk: &mut dyn Disk, _wait: bool) -> Option<Result<(), StorageError>> {
-        self.running.take().map(|ingestion| self.write(disk, ingestion))
+        self.running
+            .take()
+            .map(|(ingestion, base)| self.write(disk, MemoryRows::after(&base, ingestion)?))
     }
 }
 

@@ -6,6 +6,8 @@
 //! | `lock` | nothing; locked while a process serves | once |
 //! | `tables` | the last checkpoint and its journal position | by the [`Engine`], in the background |
 //! | `journal.N` | batches, and zeros | appended to; a checkpoint begins the next one |
+//! | `summary` | the votes and timestamps of the checkpoint, once more | after each checkpoint |
+//! | `stopped` | the same for the end of the journal | at a clean stop |
 //! | `reserve` | zeros; see [`RESERVE`] | before an update, if it is missing |
 //!
 //! A checkpoint becomes durable in one step, together with its position. Only then are the earlier files of
@@ -16,12 +18,12 @@
 
 use crate::{
     storage::{
-        Chain, Checkpoint, Disk, Engine, FRAME_OVERHEAD, HEADER_BYTES, Header, Identity, Saved,
-        Storage, StorageError, TABLES,
+        Chain, Checkpoint, Disk, Engine, EngineStats, FRAME_OVERHEAD, HEADER_BYTES, Header,
+        Identity, Ingestion, Saved, Storage, StorageError, TABLES, catch_read_failure,
         checkpoint::POSITION,
         disk::{io_error, replace_on},
         frames::frame_length,
-        journal_file::{Journal, JournalFile, Owner, Position, corrupt},
+        journal_file::{Journal, JournalFile, Mark, Owner, Position, STOPPED, SUMMARY, corrupt},
         journal_name, journal_number,
     },
     wire::Schema,
@@ -64,8 +66,10 @@ pub struct FileStorage<D> {
     name: String,
     /// The size of the files from `first_file` on, without the last one, in bytes.
     earlier_bytes: usize,
-    /// The position of the running checkpoint.
-    running: Option<Position>,
+    /// The mark of the running checkpoint.
+    running: Option<Mark>,
+    /// Whether the file [`STOPPED`] exists.
+    is_stopped: bool,
     chain: Chain,
     /// The last frame that is known to be synced.
     synced: u64,
@@ -148,6 +152,7 @@ impl<D: Disk> FileStorage<D> {
             name: journal_name(1),
             earlier_bytes: 0,
             running: None,
+            is_stopped: false,
             chain: Chain::new(0, 0),
             synced: 0,
             end: HEADER_BYTES,
@@ -168,6 +173,11 @@ impl<D: Disk> FileStorage<D> {
     /// Returns the types of the data.
     pub(crate) fn types(&self) -> &Schema {
         &self.identity.types
+    }
+
+    /// Returns the figures of the engine.
+    pub fn stats(&self) -> Arc<EngineStats> {
+        self.engine.stats()
     }
 
     /// Returns the disk.
@@ -258,6 +268,7 @@ impl<D: Disk> FileStorage<D> {
     }
 
     fn write_frame(&mut self, payload: &[u8]) -> Result<(), StorageError> {
+        self.remove_stop_mark()?;
         let unsynced = u32::try_from(self.chain.sequence - self.synced).unwrap_or(u32::MAX);
         let frame = self.chain.frame(unsynced, payload)?;
         let at = self.end as u64;
@@ -306,6 +317,73 @@ impl<D: Disk> FileStorage<D> {
         }
     }
 
+    /// Adds the batches after a position to the state there, and continues after the last one.
+    fn load_journal(&mut self, position: Position, saved: Saved) -> Result<Saved, StorageError> {
+        let mut journal = Journal::default();
+        journal.read(&self.identity.header(self.number), position, &mut |name| {
+            let path = self.disk.path(name);
+            self.disk.read(name).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
+        })?;
+        // A killed process may have left the checkpoint or the next file visible, but not durable.
+        self.on_journal("sync its directory", |disk, _| disk.sync_directory())?;
+        self.remove_files_before(position.file);
+        // A host loads again after a panic of the service, and can be writing these files then.
+        let is_start = !std::mem::replace(&mut self.has_loaded, true);
+        for name in names_on(&self.disk)? {
+            self.is_stopped |= name == STOPPED;
+            if is_start && [COPY, SPOOL].contains(&&*name) {
+                let _ = self.disk.remove(&name);
+            }
+        }
+        self.capacity = 0;
+        for file in &journal.files {
+            self.resume(file)?;
+        }
+        self.remove_stop_mark()?;
+        Ok(Saved {
+            batches: journal.batches.into_iter().map(|batch| batch.bytes).collect(),
+            torn_bytes: journal.files.last().map_or(0, |file| file.torn_bytes as u64),
+            ..saved
+        })
+    }
+
+    /// Returns the mark for the present end of the journal.
+    fn mark(&self, summary: Vec<u8>) -> Mark {
+        let owner = Some(owner_of(&self.identity, self.number));
+        Mark {
+            position: Position { file: self.file, sequence: self.chain.sequence, owner },
+            summary,
+        }
+    }
+
+    fn read_mark(&mut self, name: &str) -> Result<Option<Mark>, StorageError> {
+        let owner = Some(owner_of(&self.identity, self.number));
+        Ok(self.read(name)?.and_then(|bytes| Mark::decode(&bytes, owner)))
+    }
+
+    fn read(&mut self, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
+        self.disk.read(name).map_err(io_error("read it", &self.disk.path(name)))
+    }
+
+    /// On a full disk, no summary is better than an old one.
+    fn store_summary(&mut self, mark: &[u8]) -> Result<(), StorageError> {
+        match self.replace(SUMMARY, &[mark]) {
+            Err(StorageError::NoSpace { .. }) => self.remove_durably(SUMMARY),
+            stored => stored,
+        }
+    }
+
+    fn remove_stop_mark(&mut self) -> Result<(), StorageError> {
+        if std::mem::take(&mut self.is_stopped) { self.remove_durably(STOPPED) } else { Ok(()) }
+    }
+
+    fn remove_durably(&mut self, name: &str) -> Result<(), StorageError> {
+        self.on_journal("remove its old mark", |disk, _| match disk.remove(name) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => disk.sync_directory(),
+        })
+    }
+
     /// Continues after the last frame of a file. All read data is written again, because the system may
     /// return data that never reached the disk, for example after a failed sync. The incomplete end is
     /// erased.
@@ -325,38 +403,54 @@ impl<D: Disk> FileStorage<D> {
 
 impl<D: Disk> Storage for FileStorage<D> {
     fn load(&mut self) -> Result<Saved, StorageError> {
-        match self.finish_checkpoint(true) {
-            Ok(_) | Err(StorageError::NoSpace { .. } | StorageError::State(_)) => {}
-            Err(error) => return Err(error),
+        if let Err(error) = self.finish_checkpoint(true)
+            && !error.is_undone()
+        {
+            return Err(error);
         }
         let rows = self.engine.rows();
         let tables = self.disk.path(TABLES);
         let position = Position::of(&*rows, &tables)?;
         check_owner(position, &self.identity, self.number, &tables)?;
-        let mut journal = Journal::default();
-        journal.read(&self.identity.header(self.number), position, &mut |name| {
-            let path = self.disk.path(name);
-            self.disk.read(name).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
-        })?;
-        // A killed process may have left the checkpoint or the next file visible, but not durable.
-        self.on_journal("sync its directory", |disk, _| disk.sync_directory())?;
-        self.remove_files_before(position.file);
-        // A host loads again after a panic of the service, and can be writing these files then.
-        let is_start = !std::mem::replace(&mut self.has_loaded, true);
-        for name in names_on(&self.disk)? {
-            if is_start && [COPY, SPOOL].contains(&&*name) {
-                let _ = self.disk.remove(&name);
-            }
+        let saved = self.load_journal(position, Saved::of(Arc::clone(&rows))?)?;
+        // After a crash, the file can be that of the state before a copy, which this journal does not continue.
+        if let Some(mark) = catch_read_failure(|| rows.get(POSITION))?
+            && self.read(SUMMARY)?.as_ref() != Some(&mark)
+        {
+            self.store_summary(&mark)?;
         }
-        self.capacity = 0;
-        for file in &journal.files {
-            self.resume(file)?;
+        Ok(saved)
+    }
+
+    fn load_remains(&mut self) -> Result<Option<Saved>, StorageError> {
+        let of_mark = |mark: Mark| Saved { snapshot: Some(mark.summary), ..Saved::default() };
+        let mut loaded = self.load();
+        if let Err(StorageError::Unreadable(_)) = loaded
+            && let Some(mark) = self.read_mark(SUMMARY)?
+        {
+            loaded = self.load_journal(mark.position, of_mark(mark));
         }
-        Ok(Saved {
-            batches: journal.batches.into_iter().map(|batch| batch.bytes).collect(),
-            torn_bytes: journal.files.last().map_or(0, |file| file.torn_bytes as u64),
-            ..Saved::of(rows)?
-        })
+        if !matches!(loaded, Err(StorageError::Unreadable(_) | StorageError::Corrupt { .. })) {
+            return loaded.map(Some);
+        }
+        // After a crash, nobody knows whether the lost batches had votes.
+        let Some(stop) = self.read_mark(STOPPED)? else { return Ok(None) };
+        self.is_stopped = true;
+        self.chain.sequence = stop.position.sequence;
+        self.begin_file(stop.position.file + 1)?;
+        Ok(Some(of_mark(stop)))
+    }
+
+    fn check(&self) -> Result<(), StorageError> {
+        self.engine.check()
+    }
+
+    fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
+        assert!(self.synced == self.chain.sequence, "the journal is synced");
+        let mark = self.mark(summary.into()).encode();
+        self.or_without_reserve(|storage| storage.replace(STOPPED, &[&mark]))?;
+        self.is_stopped = true;
+        Ok(())
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
@@ -383,7 +477,7 @@ impl<D: Disk> Storage for FileStorage<D> {
         Ok(())
     }
 
-    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
+    fn begin_checkpoint(&mut self, mut checkpoint: Checkpoint) -> Result<(), StorageError> {
         assert!(self.running.is_none(), "a checkpoint is running");
         self.refuse_after_failure(TABLES)?;
         if self.synced < self.chain.sequence {
@@ -393,31 +487,32 @@ impl<D: Disk> Storage for FileStorage<D> {
         if self.file == self.first_file && self.end > HEADER_BYTES {
             self.rotate()?;
         }
-        let owner = Some(owner_of(&self.identity, self.number));
-        let position = Position { file: self.file, sequence: self.chain.sequence, owner };
-        self.running = Some(position);
-        self.engine.begin(Box::new(move |base, out| {
+        let mark = self.running.insert(self.mark(std::mem::take(&mut checkpoint.summary))).encode();
+        let replaces = checkpoint.is_of_copy() && self.engine.check().is_err();
+        let ingestion: Ingestion = Box::new(move |base, out| {
             checkpoint.write(base, out)?;
-            out(
-                POSITION.to_vec(),
-                Some(postcard::to_allocvec(&position).expect("it has only numbers")),
-            )
-        }));
+            out(POSITION.to_vec(), Some(mark))
+        });
+        if replaces {
+            self.engine.begin_replacement(ingestion);
+        } else {
+            self.engine.begin(ingestion);
+        }
         Ok(())
     }
 
     fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
-        let Some(position) = self.running else { return Ok(None) };
         let Some(result) = self.engine.finish(&mut self.disk, wait) else { return Ok(None) };
-        self.running = None;
-        match result {
+        let mark = self.running.take().expect("the engine was running");
+        match &result {
             Ok(()) => {
-                self.remove_files_before(position.file);
+                self.store_summary(&mark.encode())?;
+                self.remove_stop_mark()?;
+                self.remove_files_before(mark.position.file);
                 self.adapt_reserve();
             }
             Err(StorageError::NoSpace { .. }) => self.free_reserve(),
-            Err(StorageError::State(_)) => {}
-            Err(_) => self.failed = true,
+            Err(error) => self.failed |= !error.is_undone(),
         }
         result.map(|()| Some(self.engine.rows()))
     }
@@ -486,7 +581,7 @@ fn names_on(disk: &impl Disk) -> Result<Vec<String>, StorageError> {
 
 /// Returns whether a name is that of the checkpoint or of a file of the journal.
 pub fn is_data(name: &str) -> bool {
-    name == TABLES || journal_number(name).is_some()
+    [TABLES, SUMMARY].contains(&name) || journal_number(name).is_some()
 }
 
 /// The file that keeps space on a disk that is nearly full. Its size is one extent of the journal, and the

@@ -11,6 +11,8 @@ use std::path::Path;
 /// Bytes before the first frame of a file.
 pub const HEADER_BYTES: usize = 36;
 
+const CHECKSUM: &str = "# Do not edit. Checksum: ";
+
 const MAGIC: &[u8; 4] = b"CWJ\n";
 
 /// Identifies the cluster, service and replica of a data directory.
@@ -61,17 +63,21 @@ impl Identity {
         let mut text = toml::to_string(&written).expect("it has only text and numbers");
         let schema = std::collections::BTreeMap::from([("schema", &written.schema)]);
         text += &toml::to_string_pretty(&schema).expect("it has only text");
-        text
+        with_checksum(&text)
     }
 
     /// Parses the file into the identity and the random number of the directory.
     pub fn read(path: &Path, bytes: &[u8]) -> Result<(Self, u64), StorageError> {
         let corrupt = |problem| StorageError::Corrupt { path: path.into(), offset: 0, problem };
         let text = String::from_utf8_lossy(bytes);
-        if let Some(found) = other_version(&text) {
+        let intact = without_checksum(&text);
+        // Earlier formats have no checksum.
+        if let Some(found) = other_version(&text)
+            && (intact.is_some() || !text.contains(CHECKSUM))
+        {
             return Err(StorageError::Version { path: path.into(), found });
         }
-        let written: IdentityFile = toml::from_str(&text)
+        let written: IdentityFile = toml::from_str(intact.ok_or(corrupt("its checksum is wrong"))?)
             .map_err(|_| corrupt("it does not name the replica of this directory"))?;
         let number = |text: &str| {
             let number = u64::from_str_radix(text, 16);
@@ -103,6 +109,17 @@ impl Identity {
             types.types().version
         )
     }
+}
+
+/// Adds a last line with the CRC-32 of a text, as a comment of TOML.
+pub fn with_checksum(text: &str) -> String {
+    format!("{text}{CHECKSUM}{:08x}\n", crc32fast::hash(text.as_bytes()))
+}
+
+/// Undoes [`with_checksum`]. Returns `None` if the text is damaged.
+pub fn without_checksum(text: &str) -> Option<&str> {
+    let (content, _) = text.rsplit_once(CHECKSUM)?;
+    (with_checksum(content) == text).then_some(content)
 }
 
 /// Returns the format version in the text, if it differs from the supported one.

@@ -9,11 +9,11 @@ use chinwag_proto::{ReadFailure, Rows, ServiceTypes};
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 13;
+pub const FORMAT_VERSION: u16 = 14;
 
 /// The advice for a damaged data directory.
-pub const REMEDY: &str = "This replica cannot run with damaged data. Give its place to a new \
-    replica with `chinwag remove` and `chinwag serve --join`, \
+pub const REMEDY: &str = "A replica that keeps running takes a copy of a peer by itself. If it stops \
+    or gets none, give its place to a new one with `chinwag remove` and `chinwag serve --join`, \
     or, if it has no peers, use `chinwag restore` with a backup. \
     `chinwag dump` shows the readable part of the journal";
 
@@ -21,6 +21,24 @@ pub const REMEDY: &str = "This replica cannot run with damaged data. Give its pl
 pub trait Storage {
     /// Returns the last checkpoint and every whole batch after it. Ends a running checkpoint before.
     fn load(&mut self) -> Result<Saved, StorageError>;
+
+    /// Returns what is left after damage: a root or the [summary](chinwag_proto::Replica::summary) of one,
+    /// and all later batches. `None` if a batch may be missing. Only the checkpoint of a copy may follow.
+    fn load_remains(&mut self) -> Result<Option<Saved>, StorageError> {
+        Ok(None)
+    }
+
+    /// Reports the problems that any thread has met: [`StorageError::Unreadable`] until the checkpoint of a
+    /// copy has replaced damaged rows, and any other error if the host must stop.
+    fn check(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Marks the end of the synced journal at a clean stop, with the encoded summary of the replica.
+    fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
+        let _ = summary;
+        Ok(())
+    }
 
     /// Reserves space for another batch of this size, in bytes. [`StorageError::NoSpace`] changes nothing,
     /// and a later call can succeed. A batch that fits never finds a full disk.
@@ -207,12 +225,25 @@ pub enum StorageError {
         /// The file that was not written.
         path: PathBuf,
     },
+    /// An operation of the engine has failed, so the content of its files is unknown.
+    #[error("{cause}. Nothing more is written. Remove the cause, and start the replica again")]
+    EngineFailed {
+        /// The first error.
+        cause: String,
+    },
     /// Another process has locked the directory.
     #[error("{path}: another process uses this directory")]
     Locked {
         /// The lock file.
         path: PathBuf,
     },
+}
+
+impl StorageError {
+    /// Returns whether a write that has failed with this error has left the stored state as it was.
+    pub fn is_undone(&self) -> bool {
+        matches!(self, Self::NoSpace { .. } | Self::State(_) | Self::Unreadable(_))
+    }
 }
 
 fn describe_types(service: &str, written: u32, now: u32, change: &str) -> String {

@@ -42,6 +42,36 @@ impl Position {
     }
 }
 
+/// The file with the [`Mark`] of the last checkpoint, which outlasts any damage of the tables.
+pub const SUMMARY: &str = "summary";
+
+/// The file with the [`Mark`] of a clean stop. It exists only until the next change. Without it, the loss of
+/// the last batches looks like a power failure.
+pub const STOPPED: &str = "stopped";
+
+/// A place in the journal, and the encoded summary of the replica there.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Mark {
+    pub(super) position: Position,
+    #[serde(with = "serde_bytes")]
+    pub(super) summary: Vec<u8>,
+}
+
+impl Mark {
+    /// Returns the fields and their CRC-32.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = postcard::to_allocvec(self).expect("it has only numbers");
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        bytes
+    }
+
+    /// Returns `None` for a damaged mark, and for one of another owner.
+    pub(super) fn decode(bytes: &[u8], owner: Option<Owner>) -> Option<Self> {
+        let mark: Self = postcard::from_bytes(bytes).ok()?;
+        (mark.encode() == bytes && mark.position.owner == owner).then_some(mark)
+    }
+}
+
 /// The readable part of a file of the journal.
 #[derive(Debug)]
 pub struct JournalFile {
@@ -130,6 +160,14 @@ impl Journal {
                 ));
             }
             self.files.push(file);
+        }
+        let stop = read(STOPPED)?.1.and_then(|bytes| Mark::decode(&bytes, position.owner));
+        if let (Some(stop), Some(last)) = (stop, self.files.last())
+            && last.chain.sequence < stop.position.sequence
+        {
+            let problem = "batches from before its clean stop are missing. To give them up in a cluster of \
+                           one, delete the file `stopped`";
+            return Err(corrupt(&read(&journal_name(last.number))?.0, last.end, problem));
         }
         Ok(())
     }

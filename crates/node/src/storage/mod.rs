@@ -30,11 +30,11 @@ pub use backup::{
 pub use checkpoint::{Checkpoint, RowSink, verify_tables};
 pub use disk::Disk;
 pub use durability::{Durability, DurabilityConfig};
-pub use engine::{Engine, Ingestion, TABLES};
+pub use engine::{Engine, EngineStats, Ingestion, TABLES};
 pub use faulty_disk::FaultyDisk;
 pub use file_storage::{FileStorage, RESERVE, directory_number};
 pub use frames::FRAME_BYTES_MAX;
-pub use identity::Identity;
+pub use identity::{Identity, with_checksum, without_checksum};
 pub use interface::{FORMAT_VERSION, MemoryStorage, REMEDY, Saved, Storage, StorageError};
 pub use journal::{CHANGE_BYTES_EXTRA, decode_changes, encode_changes};
 pub use journal_file::{FoundBatch, journal_name, journal_number};

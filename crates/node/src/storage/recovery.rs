@@ -2,7 +2,7 @@
 
 use crate::{
     protocol::{Change, Feed, Replica, ServiceTable},
-    storage::{Saved, checkpoint::attach, journal::read_batch, snapshot},
+    storage::{Saved, catch_read_failure, checkpoint::attach, journal::read_batch, snapshot},
     wire::StateError,
 };
 use chinwag_proto::{Digests, Interruption, ReadFailure, ReplicaManager, panic_message};
@@ -30,12 +30,7 @@ pub(crate) fn replay(
 ) -> Result<(Replica, Feed), StateError> {
     let rules = manager.rules();
     let attempt = |failures| {
-        let mut replica = match &saved.snapshot {
-            None => Replica::empty(manager.membership.replicas.into()),
-            Some(snapshot) => snapshot::decode(service, snapshot).map_err(|reason| {
-                StateError::Unreadable { what: "checkpoint", reason: reason.to_string() }
-            })?,
-        };
+        let mut replica = decode_root(service, manager, saved)?;
         attach(&mut replica, &saved.rows)?;
         replica.resume(failures);
         let mut feed = Feed::starting_at(rules, replica.value_ts());
@@ -66,6 +61,38 @@ pub(crate) fn replay(
             }
         }
     }
+}
+
+/// Recovers the summary of a replica whose rows are damaged, with all records that are still readable.
+pub(crate) fn replay_summary(
+    service: &'static ServiceTable,
+    manager: &ReplicaManager,
+    saved: &Saved,
+) -> Result<Replica, StateError> {
+    let mut root = decode_root(service, manager, saved)?;
+    let has_log = catch_read_failure(|| attach(&mut root, &saved.rows).is_ok() && root.is_sound());
+    let mut summary =
+        if matches!(has_log, Ok(true)) { root.summary_with_log() } else { root.summary() };
+    for batch in &saved.batches {
+        let changes = read_batch(service, manager.members(&root), service.version, batch)?;
+        for change in &changes {
+            summary.commit_to_summary(manager.rules(), change);
+        }
+        Digests::add(&mut summary, &changes);
+    }
+    Ok(summary)
+}
+
+fn decode_root(
+    service: &'static ServiceTable,
+    manager: &ReplicaManager,
+    saved: &Saved,
+) -> Result<Replica, StateError> {
+    let Some(root) = &saved.snapshot else {
+        return Ok(Replica::empty(manager.membership.replicas.into()));
+    };
+    snapshot::decode(service, root)
+        .map_err(|reason| StateError::Unreadable { what: "checkpoint", reason: reason.to_string() })
 }
 
 /// Runs code that changes a replica. Errors: a panic outside the service, which is a bug of chinwag.

@@ -24,3 +24,12 @@ pub fn decode(service: &'static ServiceTable, snapshot: &[u8]) -> Result<Replica
         service.scope(|| encoding::decode_with_value(snapshot))?;
     Ok(rest.with_value(value))
 }
+
+/// Encodes the summary of a replica, which [`decode`] reads as a replica with the initial value.
+pub fn encode_summary(replica: &Replica) -> Result<Vec<u8>, StateError> {
+    let encode = || {
+        let summary = replica.summary();
+        encoding::encode_with_value(summary.value(), &summary.with_value(()))
+    };
+    replica.value().service().scope(encode).map_err(StateError::Unwritable)
+}

@@ -266,7 +266,7 @@ impl fmt::Display for Readiness {
                 "its log is full of updates that an absent replica lacks: updates are refused"
             }
             Self::Behind => {
-                "it needs a copy, because its peers have trimmed updates that it lacks: see its log"
+                "it needs a copy, because it lacks trimmed updates or has damaged data: see its log"
             }
             Self::ReadOnly => {
                 "it acknowledges no update, because it leaves, waits for `chinwag recover`, or hears fewer \

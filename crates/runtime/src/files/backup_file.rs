@@ -36,11 +36,10 @@ pub fn backup_of_directory(
     path: &Path,
     progress: &Progress,
 ) -> Result<Backup, BackupError> {
-    let mut found = inspect(path)?;
+    let mut found = inspect(path, progress)?;
     if let Some(damage) = found.damage.take() {
         return Err(damage.into());
     }
-    found.verify_files(progress)?;
     let replica = found.replica(service, &no_progress())?;
     let last = found.batches.last().map_or(TABLES.into(), |batch| journal_name(batch.file));
     let changed = fs::metadata(path.join(last)).and_then(|file| file.modified());

@@ -162,7 +162,7 @@ impl Disk for DirectoryDisk {
     }
 
     fn engine(&mut self, may_create: bool) -> Result<Box<dyn Engine>, StorageError> {
-        Ok(Box::new(LsmEngine::open(&self.path(TABLES), may_create)?))
+        Ok(Box::new(LsmEngine::open(&self.path(TABLES), may_create, Arc::default())?))
     }
 }
 

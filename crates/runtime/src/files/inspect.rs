@@ -42,8 +42,9 @@ pub struct Inspection {
     _lock: Option<Locked>,
 }
 
-/// Reads the identity, the root and the journal of a directory that no process serves.
-pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
+/// Reads the identity, the root and the journal of a directory that no process serves, and verifies its other
+/// files. `progress` gets their sizes.
+pub fn inspect(directory: &Path, progress: &Progress) -> Result<Inspection, StorageError> {
     let _lock = lock(directory)?;
     let path = directory.join(IDENTITY);
     let Some(identity) = read_if_there(&path).map_err(io_error("read it", &path))? else {
@@ -59,18 +60,23 @@ pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
         tree: None,
         _lock,
     };
-    found.damage = found.read(directory, number).err();
+    found.damage = found.read(directory, number, progress).err();
     Ok(found)
 }
 
 impl Inspection {
-    fn read(&mut self, directory: &Path, number: u64) -> Result<(), StorageError> {
+    fn read(
+        &mut self,
+        directory: &Path,
+        number: u64,
+        progress: &Progress,
+    ) -> Result<(), StorageError> {
         let mut read = |name: &str| {
             let path = directory.join(name);
             read_if_there(&path).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
         };
         let tables = directory.join(TABLES);
-        let tree = self.tree.insert(Arc::new(ReadOnlyTree::open(&tables)?));
+        let tree = self.tree.insert(Arc::new(ReadOnlyTree::open(&tables, progress)?));
         let position = Position::of(&**tree, &tables)?;
         if let (path, Some(next)) = read(NEXT_IDENTITY)?
             && let Some(next) = completed_change(&path, &next, position)
@@ -92,10 +98,9 @@ impl Inspection {
         self.tree.as_ref().map_or(0, |tree| tree.bytes())
     }
 
-    /// Compares the files with the rows with their checksums. A start finds such damage only when it reads
-    /// the damaged block.
-    pub fn verify_files(&self, progress: &Progress) -> Result<(), StorageError> {
-        Ok(self.tree.as_ref().map_or(Ok(()), |tree| tree.verify(&**progress))?)
+    /// Returns the damaged files that were read through their parity. A replica repairs them by itself.
+    pub fn repairable(&self) -> &[PathBuf] {
+        self.tree.as_ref().map_or(&[], |tree| &tree.repairable)
     }
 
     /// Returns the replica that a start would recover. `progress` gets the size of the rows that its tables

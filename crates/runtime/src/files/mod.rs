@@ -8,6 +8,7 @@ mod backup_file;
 pub(crate) mod directory;
 mod inspect;
 mod lsm;
+mod parity;
 
 pub use backup_file::{
     BackupFile, backup_of_directory, new_secret, new_timeline, read_backup, restore, time_us,

@@ -106,6 +106,7 @@ impl From<ClientError> for Problem {
                     (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")
                 }
                 Refusal::DependencyFailed => (unavailable, "dependency_failed"),
+                Refusal::Damaged => (unavailable, "damaged"),
                 Refusal::ReadOnly => (unavailable, "read_only"),
                 Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
                 Refusal::Overloaded => (unavailable, "overloaded"),

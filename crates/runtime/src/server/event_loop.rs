@@ -193,7 +193,7 @@ pub(super) fn serve_with(
         }
         wake_at = output.wake_at;
     }
-    host.sync()?;
+    host.close()?;
     Ok(())
 }
 

@@ -149,6 +149,7 @@ impl ErasedServer {
         let applicant = joining::applicant(replica, storage.number())?;
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
+        metrics.watch_engine(storage.stats());
         metrics.watch_transport(&mut transport);
         let storage = TimedStorage::new(storage, clock, &metrics);
         let mut telemetry = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));

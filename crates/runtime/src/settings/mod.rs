@@ -15,6 +15,7 @@ use crate::{
 use chinwag_node::{
     config::{Config, ConfigError, address_problem, from_toml},
     operator::Surveyor,
+    storage::{with_checksum, without_checksum},
     transport::{Clock, Transport},
     wire::{Description, description},
 };
@@ -130,7 +131,7 @@ pub fn stored_config(data_dir: &Path) -> io::Result<Option<Config>> {
 
 /// Writes a value as TOML, unless the file has it already. So a replica can restart on a full disk.
 pub(crate) fn store(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let text = toml::to_string(value).map_err(io::Error::other)?;
+    let text = with_checksum(&toml::to_string(value).map_err(io::Error::other)?);
     if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
         return Ok(());
     }
@@ -144,7 +145,10 @@ pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option
         return Ok(None);
     }
     let parse = |text: String| {
-        from_toml(&text).map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason))
+        let intact = without_checksum(&text).ok_or_else(|| {
+"its checksum is wrong, or an earlier version has written it. It has only settings: delete it, \
+             and start the replica with its present configuration".to_owned() });
+        intact.and_then(from_toml).map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason))
     };
     fs::read_to_string(path).and_then(parse).map(Some).map_err(|error| of_file(path, &error))
 }

@@ -7,13 +7,17 @@ use crate::{
 use chinwag_node::{
     host::lags,
     protocol::ManagerState,
+    storage::EngineStats,
     wire::{LostPeer, Names, PeerLink, Readiness},
 };
 use chinwag_proto::{MemberName, Membership, ReplicaId};
 use prometheus_client::{
+    collector::Collector,
     encoding::text,
+    encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{
-        counter::Counter,
+        MetricType,
+        counter::{ConstCounter, Counter},
         family::Family,
         gauge::Gauge,
         histogram::{Histogram, exponential_buckets},
@@ -21,7 +25,10 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 use std::{
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -91,6 +98,39 @@ pub struct Metrics {
     pub(crate) disk: DiskMetrics,
     gauges: Gauges,
     system_drops: SystemDrops,
+    engine: EngineMetrics,
+}
+
+/// Reads the figures of the storage engine when the metrics are requested.
+#[derive(Clone, Debug, Default)]
+struct EngineMetrics(Arc<OnceLock<Arc<EngineStats>>>);
+
+impl Collector for EngineMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> std::fmt::Result {
+        let stats = self.0.get().cloned().unwrap_or_default();
+        let help = "Size of the files with the rows.";
+        encoder
+            .encode_descriptor("engine", help, Some(&Unit::Bytes), MetricType::Gauge)?
+            .encode_gauge(&stats.bytes.load(Relaxed))?;
+        for (name, help, count) in [
+            (
+                "engine_written_bytes",
+                "Size of all files that the engine has written.",
+                &stats.written_bytes,
+            ),
+            ("engine_errors", "Failed reads and writes of the engine.", &stats.errors),
+            ("engine_repairs", "Files that their parity has repaired.", &stats.repaired_files),
+            ("engine_replacements", "Copies that have replaced damaged rows.", &stats.replacements),
+        ] {
+            ConstCounter::new(count.load(Relaxed)).encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                MetricType::Counter,
+            )?)?;
+        }
+        Ok(())
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -147,6 +187,8 @@ impl Default for Metrics {
         r.register("service_panics", "Panics in methods of the service", panics.clone());
         let system_drops = SystemDrops::default();
         r.register_collector(Box::new(system_drops.clone()));
+        let engine = EngineMetrics::default();
+        r.register_collector(Box::new(engine.clone()));
         let api = ApiMetrics::default();
         api.register(r);
         Self {
@@ -170,6 +212,7 @@ impl Default for Metrics {
             disk,
             gauges,
             system_drops,
+            engine,
         }
     }
 }
@@ -244,6 +287,11 @@ impl Metrics {
         let mut dropped = self.dropped.clone();
         transport.on_drop(move |cause| dropped.add(cause.reason(), 1));
         self.watch_socket(transport.address());
+    }
+
+    /// Reports the figures of the replica's storage engine.
+    pub fn watch_engine(&self, stats: Arc<EngineStats>) {
+        self.engine.0.get_or_init(|| stats);
     }
 
     /// Reports the datagrams that the system drops at the socket with this address.

@@ -36,6 +36,18 @@ impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
         self.storage.load()
     }
 
+    fn load_remains(&mut self) -> Result<Option<Saved>, StorageError> {
+        self.storage.load_remains()
+    }
+
+    fn check(&self) -> Result<(), StorageError> {
+        self.storage.check()
+    }
+
+    fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
+        self.storage.close(summary)
+    }
+
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.storage.reserve(bytes)
     }

@@ -381,7 +381,10 @@ impl Page {
             Some(after) if *after >= self.prefix => Bound::Excluded(after.clone()),
             _ => Bound::Included(self.prefix.clone()),
         };
-        (start, Bound::Unbounded)
+        // Without an end, the search for one more key would pass all deleted ones behind the prefix.
+        let mut end = self.prefix.clone();
+        let next = end.pop().and_then(|last| (last..=char::MAX).nth(1));
+        (start, next.map_or(Bound::Unbounded, |next| Bound::Excluded(format!("{end}{next}"))))
     }
 
     /// Returns the first entries, up to the limit or to the one that fills the page.

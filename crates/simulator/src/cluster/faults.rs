@@ -183,7 +183,7 @@ impl<C: Checker> Cluster<C> {
     fn checkpoint(&mut self, id: ReplicaId) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.as_mut() else { return };
-        let done = host.checkpoint();
+        let done = crate::damage::as_host(|| host.checkpoint());
         // A checkpoint is always written and synced.
         if done.is_ok() {
             let disk = host.storage_mut::<SimStorage>().file.disk();

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     cluster::{node_address, restarts::is_loss},
+    damage::Damage,
     disk::SimDisk,
     fault::{Fault, Kind},
     ledger::{Entry, Ledger, Second, Tags, WRONG},
@@ -17,6 +18,7 @@ use crate::{
     random::Random,
 };
 use chinwag_models::application::Payload;
+use chinwag_node::storage::{Disk, journal_file::STOPPED, journal_number};
 use chinwag_node::{
     host::{Applicant, HostError, conversion},
     operator::{CommandError, Configure, Environment, Recover, Remedy, Remove, Repair, Survey},
@@ -152,6 +154,7 @@ pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
         (Kind::Move, Some(_)) if runs => {
             has_begun = relocate(world, id, ReplicaId(amount as u16), duration_ms)
         }
+        (Kind::Damage | Kind::LoseJournal, _) => has_begun = damage(world, fault),
         (Kind::Upgrade, _) => upgrade(world, id, duration_ms),
         (Kind::Poison, _) => {
             world.oracle.poisons_next = true;
@@ -249,6 +252,7 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
         return Err("every replica restarts".into());
     }
     restore_after_old_copy(world)?;
+    await_repairs(&mut world.cluster)?;
     help_stranded(world);
     if let Some(name) = gone(&world.cluster).first() {
         // After an earlier change, a majority can need the member that is cut off. `remove` says so.
@@ -636,6 +640,61 @@ fn repair_values(world: &mut EndToEnd) -> Result<(), String> {
     } else {
         Err("a new reader gets the value of the members".into())
     }
+}
+
+// ---- damage ----
+
+fn damage(world: &mut EndToEnd, fault: Fault) -> bool {
+    let id = ReplicaId(fault.target);
+    let node = &mut world.cluster.nodes[id.index()];
+    let has_data =
+        node.host.as_ref().is_some_and(|host| !host.awaits_data()) && !node.is_applying();
+    let Some(disk) = node.disk().filter(|_| has_data) else { return false };
+    if fault.kind == Kind::Damage {
+        let mut damage = disk.damage.lock();
+        *damage = Damage {
+            seed: fault.at_ms,
+            permille: fault.amount,
+            is_found: damage.is_found || fault.duration_ms == 0,
+        };
+        return true;
+    }
+    if node.may_stop || node.host.as_mut().expect("it has the disk").close().is_err() {
+        return false;
+    }
+    world.cluster.stop(id, world.cluster.now + fault.duration_ms * 1_000);
+    let disk = world.cluster.nodes[id.index()].disk.as_mut().expect("it has just run");
+    let names = disk.names().expect("the disk works");
+    if !names.iter().any(|name| name == STOPPED) {
+        return false;
+    }
+    for name in names.iter().filter(|name| journal_number(name).is_some()) {
+        disk.remove(name).expect("the disk works");
+    }
+    true
+}
+
+/// Lets the scrubs find all damage. Gives a member up only if it has lost a record that nobody else has.
+fn await_repairs(cluster: &mut Replicas) -> Result<(), String> {
+    let mut result = Ok(());
+    for id in machines(cluster, |node| node.host.is_some()) {
+        let mut damage = cluster.nodes[id.index()].disk().expect("it runs").damage.lock();
+        damage.is_found = damage.permille > 0;
+        let is_damaged = damage.is_found;
+        drop(damage);
+        let node = &cluster.nodes[id.index()];
+        if is_damaged || node.has_only_summary() {
+            result = Err(format!("a damaged replica repairs itself: machine {}", id.0));
+        }
+        let mut kept = cluster.config.membership.zero();
+        let sources =
+            cluster.nodes.iter().filter(|other| other.name.is_some() && !other.has_only_summary());
+        sources.filter_map(Node::replica).for_each(|source| _ = kept.merge(source.replica_ts()));
+        if node.has_only_summary() && !kept.covers(node.replica().expect("it runs").discarded()) {
+            cluster.switch_off(id);
+        }
+    }
+    result
 }
 
 // ---- backups, old copies and upgrades ----

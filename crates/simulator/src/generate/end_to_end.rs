@@ -72,6 +72,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     }
     faults.extend(of_operator);
     add_faults(random, &settings, &mut faults);
+    add_damage(&mut Random::of(&[seed, 0xda3a]), &settings, &mut faults);
     faults.sort_by_key(|fault| fault.at_ms);
     Plan { seed, settings, serves, level, operations, faults }
 }
@@ -151,6 +152,35 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
                 duration_ms,
                 ..saved
             });
+        }
+    }
+}
+
+/// Damages any machines except one. That one must stay a member with the right value, and a damaged
+/// directory cannot be migrated.
+fn add_damage(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
+    use Kind::{
+        Leave, Move, Off, OldCopy, Poison, Recover, RemoveLost, Replace, Restore, Upgrade,
+        WrongValue,
+    };
+    let excluded = [
+        Leave, Move, Off, OldCopy, Poison, Recover, RemoveLost, Replace, Restore, Upgrade,
+        WrongValue,
+    ];
+    if faults.iter().any(|fault| excluded.contains(&fault.kind)) {
+        return;
+    }
+    let intact = random.below(settings.replicas) as u16;
+    for _ in 0..random.pick(&[0, 3, 8]) {
+        let fault = Fault {
+            at_ms: random.between(1_000, settings.faults_end_ms),
+            kind: random.pick(&[Kind::Damage, Kind::Damage, Kind::Damage, Kind::LoseJournal]),
+            target: random.below(settings.machines()) as u16,
+            amount: random.pick(&[30, 200, 1_000]),
+            duration_ms: random.pick(&[0, 300]),
+        };
+        if fault.target != intact {
+            faults.push(fault);
         }
     }
 }

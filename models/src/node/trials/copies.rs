@@ -25,6 +25,7 @@ impl Trial<'_> {
             self.is_member() && before.timeline() == after.timeline(),
         )?;
         if self.is_member() {
+            self.try_summaries()?;
             let is_recent = before.epoch() == after.epoch()
                 && before.gaps() == after.gaps()
                 && before.replica_ts().covers(after.discarded());
@@ -39,6 +40,24 @@ impl Trial<'_> {
         }
         copy.history.secret = Some(ClusterSecret::default());
         self.try_install(after, copy, false)
+    }
+
+    /// The state before the step is the checkpoint of a damaged member, and the step is in its journal.
+    fn try_summaries(&self) -> Outcome {
+        let [before, after] = [&self.before.replica, &self.after.replica];
+        let mut own = before.summary_with_log();
+        for change in &self.fx.journal {
+            own.commit_to_summary(self.node.rules(), change);
+        }
+        let keeps_promises = own.votes() == after.votes()
+            && own.leave() == after.leave()
+            && own.group() == after.group();
+        ensure!(keeps_promises, "forgets a promise in its summary");
+        let is_recent = before.epoch() == after.epoch() && before.gaps() == after.gaps();
+        self.try_install(&own, before.clone(), is_recent)?;
+        // Without its log, the member needs a copy with all of its records.
+        let has_all = is_recent && before.replica_ts() == after.replica_ts();
+        self.try_install(&after.summary(), before.clone(), has_all)
     }
 
     /// A member that installs a copy has the updates of both, and keeps its own place and promises.

@@ -3,7 +3,7 @@
 use crate::{
     host::{HostError, state_machine::StateMachine},
     protocol::{Capture, ProcessedRecord},
-    storage::{Background, background::Task, checkpoint::has_tables},
+    storage::{Background, StorageError, background::Task, checkpoint::has_tables},
     wire::{DATA_PROBLEM_BYTES_MAX, NoDigest, Schema, ValueReport},
 };
 use chinwag_proto::{Reach, Rules, ServicePanic, Timestamp, encoding};
@@ -183,7 +183,11 @@ impl ValueDigests {
 
     fn collect(&mut self) -> Result<(), HostError> {
         if let Some(digest) = self.running.as_mut().and_then(|(_, task)| task.poll()) {
-            self.last = self.running.take().and_then(|(at, _)| at).zip(Some(digest?));
+            let digest = match digest {
+                Err(StorageError::Unreadable(damage)) => Err(failed(&damage)),
+                result => result?,
+            };
+            self.last = self.running.take().and_then(|(at, _)| at).zip(Some(digest));
         }
         Ok(())
     }

@@ -48,6 +48,8 @@ pub(super) enum Reason {
     Reader,
     /// A member lacks records that its peers have trimmed.
     Trimmed,
+    /// The data of a member are damaged.
+    Damaged,
     /// An operator replaces the value of a member.
     Repair { ticket: u64 },
 }
@@ -113,13 +115,16 @@ impl SnapshotInstaller {
     }
 
     pub fn is_repairing(&self) -> bool {
-        matches!(self.incoming.as_deref(), Some(Incoming { reason: Reason::Repair { .. }, .. }))
+        matches!(
+            self.incoming.as_deref(),
+            Some(Incoming { reason: Reason::Repair { .. } | Reason::Damaged, .. })
+        )
     }
 
     /// Returns whether the steps of timers must wait, because the journal would replay them on the snapshot.
     pub fn suspends_timers(&self) -> bool {
         self.incoming.as_ref().is_some_and(|incoming| match incoming.reason {
-            Reason::Reader | Reason::Repair { .. } => true,
+            Reason::Reader | Reason::Damaged | Reason::Repair { .. } => true,
             Reason::Trimmed => incoming.is_installing(),
         })
     }
@@ -196,6 +201,17 @@ impl SnapshotInstaller {
         }
     }
 
+    /// Begins a snapshot for a damaged member. After a failure and a pause, it asks the next of these peers.
+    pub fn on_damage(&mut self, now: Duration, peers: &[ReplicaId]) {
+        if self.is_active() || self.failed.is_some_and(|(_, until)| now < until) {
+            return;
+        }
+        let next = peers.iter().find(|peer| self.failed.is_none_or(|(last, _)| **peer > last));
+        if let Some(source) = next.or(peers.first()) {
+            self.begin(now, *source, Reason::Damaged);
+        }
+    }
+
     /// Returns the request for the next chunk, if it is due.
     pub fn next_request(&mut self, now: Duration) -> Option<Packet> {
         let incoming = self.incoming.as_mut().filter(|incoming| incoming.is_receiving())?;
@@ -215,7 +231,7 @@ impl SnapshotInstaller {
         let request = self.next_request(now);
         if self.has_failed() {
             warn!(
-                "the copy has failed. Check that its source runs, and that the disk here has \
+                "the copy has failed. Check that its source runs and is intact, and that the disk here has \
                  room for twice its data"
             );
             self.give_up(now);
@@ -262,7 +278,7 @@ impl SnapshotInstaller {
                 }
                 incoming.begin_checkpoint(cx, replica)
             }
-            Reason::Trimmed | Reason::Repair { .. } => {
+            Reason::Trimmed | Reason::Damaged | Reason::Repair { .. } => {
                 incoming.stage = Stage::Received(replica);
                 Ok(SnapshotProgress::Pending)
             }
@@ -301,6 +317,9 @@ impl SnapshotInstaller {
                 };
                 match catch_interruption(continued)? {
                     Ok(Ok(replay)) => {
+                        if reason == Reason::Damaged {
+                            replica.inherit_barrier(manager.rules());
+                        }
                         Digests::add(&mut replica, &[replay]);
                         return incoming.begin_checkpoint(cx, replica);
                     }
@@ -319,7 +338,8 @@ impl SnapshotInstaller {
         Ok(SnapshotProgress::Pending)
     }
 
-    fn give_up(&mut self, now: Duration) {
+    /// Drops the snapshot. Its checkpoint must not be running.
+    pub fn give_up(&mut self, now: Duration) {
         self.failed = self.incoming.as_ref().map(|incoming| (incoming.source, now + PATIENCE * 3));
         self.end(RepairProgress::Failed);
     }

@@ -1,7 +1,7 @@
 //! The start of a replica, until it serves. `peers` keeps verifying its peers afterwards.
 //!
 //! ```text
-//! reader without data:  NewReader ─┬─> Recovering ─> Serving
+//! without intact data:  NeedsData ─┬─> Recovering ─> Serving
 //! any other start:      ───────────┘
 //! ```
 //!
@@ -25,11 +25,11 @@ pub(super) struct Lifecycle {
 
 #[derive(Debug)]
 enum Phase {
-    /// The replica is a reader, and waits for its first snapshot.
-    NewReader,
+    /// The replica waits for a snapshot, because it is a new reader or has damaged data.
+    NeedsData,
     /// Peers may still report that the replica has lost data.
     Recovering,
-    /// The replica accepted updates at its last commit, and always will.
+    /// The replica accepted updates at its last commit.
     Serving,
 }
 
@@ -41,7 +41,7 @@ impl Lifecycle {
         // No member depends on the state of a reader, so it has no questions.
         let peers: Vec<_> = membership.members().filter(|peer| *peer != me && !is_reader).collect();
         let phase = if is_reader && machine.secret().is_none() {
-            Phase::NewReader
+            Phase::NeedsData
         } else {
             Phase::Recovering
         };
@@ -58,13 +58,13 @@ impl Lifecycle {
 
     /// Returns whether the replica has no valid state yet.
     pub fn awaits_data(&self) -> bool {
-        matches!(self.phase, Phase::NewReader)
+        matches!(self.phase, Phase::NeedsData)
     }
 
     /// Returns whether the replica may accept updates and send gossip.
     pub fn accepts_updates(&self, now: Duration) -> bool {
         match self.phase {
-            Phase::NewReader => false,
+            Phase::NeedsData => false,
             Phase::Recovering => self.handshake.has_waited_enough(self.rules, now),
             Phase::Serving => true,
         }
@@ -125,6 +125,11 @@ impl Lifecycle {
         if !self.is_serving() {
             self.handshake.prolong(now);
         }
+    }
+
+    /// Notes that only the summary of the state is left.
+    pub fn on_data_lost(&mut self) {
+        self.phase = Phase::NeedsData;
     }
 
     /// Notes that a copy has replaced the state.

@@ -16,6 +16,10 @@ const REJECT_INTERVAL: Duration = Duration::from_millis(100);
 /// Refused processes that are remembered for each peer. Beyond it, the oldest is forgotten and checked again.
 const REFUSED_MAX: usize = 16;
 
+/// Refusals end when the accepted process is silent for so long. They can rest on a late reply that it has
+/// sent before its data directory was moved.
+const REFUSALS_END_AFTER: Duration = Duration::from_secs(10);
+
 /// A message that names a peer as its sender.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdentityClaim {
@@ -39,6 +43,8 @@ pub(super) enum IdentityCheck {
 #[derive(Debug, Default)]
 pub(super) struct PeerIdentity {
     current: Option<(InstanceId, SocketAddr)>,
+    /// The time of the last message of the current process.
+    heard_at: Duration,
     duplicate: Option<DuplicateProcess>,
     refused: VecDeque<InstanceId>,
     rejected_at: Option<Duration>,
@@ -55,10 +61,11 @@ struct DuplicateProcess {
 
 impl PeerIdentity {
     /// The fast path: returns whether the sender is the accepted process.
-    pub fn is_current(&mut self, instance: InstanceId, from: SocketAddr) -> bool {
+    pub fn is_current(&mut self, now: Duration, instance: InstanceId, from: SocketAddr) -> bool {
         match &mut self.current {
             Some((current, address)) if *current == instance => {
                 *address = from;
+                self.heard_at = now;
                 true
             }
             _ => false,
@@ -80,7 +87,7 @@ impl PeerIdentity {
         // The challenge may need a handshake first.
         let timeout = CHALLENGE_TIMEOUT + round_trip * 2;
         let IdentityClaim { instance, from, configured } = claim;
-        if self.refused.contains(&instance) {
+        if self.refused.contains(&instance) && now < self.heard_at + REFUSALS_END_AFTER {
             return IdentityCheck::Refused;
         }
         let is_at = |address: SocketAddr| canonical(address) == canonical(from);
@@ -101,6 +108,7 @@ impl PeerIdentity {
             return IdentityCheck::Checking;
         }
         self.current = Some((instance, from));
+        self.heard_at = now;
         self.duplicate = None;
         IdentityCheck::Accepted
     }
@@ -162,12 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn copy_beside_a_live_process_is_refused_for_good() {
+    fn copy_is_refused_until_the_accepted_process_is_long_silent() {
         let mut peer = met();
         assert_eq!(peer.check(MS, claim(2, 2), NEAR), IdentityCheck::Checking);
         assert_eq!(peer.on_reply(), Some((claim(2, 2).instance, claim(2, 2).from)));
-        let refused = IdentityCheck::Refused;
-        assert_eq!([1, 5_000].map(|ms| peer.check(ms * MS, claim(2, 2), NEAR)), [refused; 2]);
+        assert!(peer.is_current(5_000 * MS, claim(1, 1).instance, claim(1, 1).from));
+        let checked = [14_999, 15_000].map(|ms| peer.check(ms * MS, claim(2, 2), NEAR));
+        assert_eq!(checked, [IdentityCheck::Refused, IdentityCheck::Checking]);
     }
 
     #[test]

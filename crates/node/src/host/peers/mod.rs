@@ -856,7 +856,7 @@ impl Peer {
     ) -> Option<DropReason> {
         let Arrival { instance, packet, .. } = *arrival;
         let (now, from) = arrival.time_and_address();
-        if self.identity.is_current(instance, from) {
+        if self.identity.is_current(now, instance, from) {
             if matches!(packet, Packet::HeartbeatReply(_))
                 && let Some((duplicate, address)) = self.identity.on_reply()
             {

@@ -433,6 +433,12 @@ impl Following {
         self.spool = Some(Spool::new(progress));
     }
 
+    /// Lets the reader take a copy, as if it had no data.
+    pub fn on_damage(&mut self, cx: &mut Context, installer: &mut SnapshotInstaller) {
+        self.has_data = false;
+        self.turn_to(cx, installer, self.source, cx.now);
+    }
+
     /// Notes that a snapshot has replaced the state.
     pub fn on_installed(&mut self, now: Duration) {
         self.has_data = true;

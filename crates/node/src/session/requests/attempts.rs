@@ -339,7 +339,7 @@ impl Attempts {
         let all_refuse = || directory.members().all(has_refused);
         let is_refused = match self.last_refusal {
             Some(Refusal::Encoding | Refusal::NotPermitted | Refusal::KeyReused) => true,
-            Some(Refusal::DependencyFailed) => all_refuse(),
+            Some(Refusal::DependencyFailed | Refusal::Damaged) => all_refuse(),
             // An outstanding copy can still be refused, which makes a new period safe. An absent member must
             // not keep the session waiting for that.
             Some(Refusal::OutsideWindow { .. }) if self.has_expired() => {

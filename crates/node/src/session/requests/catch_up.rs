@@ -158,8 +158,9 @@ impl CatchUp {
         let is_update = self.order.is_some();
         let is_ordered = self.order.is_some_and(|order| order != Order::Causal);
         let rank = |(replica, status): (Contact, &Status)| {
-            // A replica that is recovering drops updates.
-            let is_able = self.may_serve(replicas, replica) && !(is_update && status.recovering);
+            // A replica that is recovering drops updates, and a damaged one also queries.
+            let is_able = self.may_serve(replicas, replica)
+                && !(status.recovering && (is_update || status.needs_copy));
             // After a panic of its service, a replica never applies all that it has received.
             let is_blocked = matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. }));
             let reached = if is_blocked { &status.replica_ts } else { &status.value_ts };

@@ -10,7 +10,7 @@ use crate::{
 };
 use chinwag_node::protocol::{Change, Replica};
 use chinwag_proto::{
-    Group, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timeline, Timestamp,
+    Group, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timeline, Timestamp, View,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,6 +66,7 @@ struct History {
 struct Stored {
     timeline: Timeline,
     epoch: u64,
+    view: View,
     replica_ts: Timestamp,
     value_ts: Timestamp,
     /// The updates that the replica has stored as a member, before it began to leave.
@@ -105,6 +106,7 @@ impl Members {
         let mut now = Stored {
             timeline: replica.timeline(),
             epoch: replica.epoch(),
+            view: replica.votes().view,
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),
             updates: before.as_ref().map(|before| before.updates.clone()).unwrap_or_default(),
@@ -123,7 +125,12 @@ impl Members {
             self.stored.insert(node.directory, now);
             return Ok(true);
         };
-        let updates = updates_of(replica);
+        let mut updates = updates_of(replica);
+        if node.has_only_summary() {
+            // The copy must bring these back.
+            updates.merge(&now.updates);
+            cluster.counts.add(Feature::Summary);
+        }
         let new =
             self.histories.values().fold(updates.clone(), |new, old| new.without(&old.updates));
         let history = self.histories.entry(replica.timeline()).or_default();
@@ -142,6 +149,9 @@ impl Members {
         {
             if !now.replica_ts.covers(&before.replica_ts) {
                 return Err(format!("a member never loses a record: {name}"));
+            }
+            if now.view < before.view {
+                return Err(format!("a member never forgets a vote: {name}"));
             }
             if changes.is_empty() && before.epoch < now.epoch && before.replica_ts != now.replica_ts
             {

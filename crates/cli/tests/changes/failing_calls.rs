@@ -1,0 +1,125 @@
+//! Fails each file operation of the deployed engine in turn, and kills the process there or soon afterwards.
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
+
+use crate::common::processes::copy_directory;
+use chinwag_node::storage::{Disk, Ingestion};
+use chinwag_runtime::files::DirectoryDisk;
+use rustix::io::Errno;
+use std::{
+    env,
+    io::{self, Write},
+    path::Path,
+    process::Command,
+};
+
+/// The rounds before the faults. The next one begins a compaction, and the last one replaces all files.
+const PREPARED: u8 = 8;
+const LAST: u8 = PREPARED + 3;
+
+/// Each round overwrites a small and a large row.
+fn rows_of(round: u8) -> [(Vec<u8>, Vec<u8>); 2] {
+    [(vec![1], vec![round; 2_500]), (vec![2], vec![round; 4_500])]
+}
+
+fn ingestion(round: u8) -> Ingestion {
+    Box::new(move |_, out| {
+        rows_of(round).into_iter().try_for_each(|(key, row)| out(key, Some(row)))
+    })
+}
+
+/// Reports a step in one write, between those of the preloaded library.
+fn report(step: &str, round: u8) {
+    io::stderr().write_all(format!("{step} {round}\n").as_bytes()).unwrap();
+}
+
+/// The process with the faults, which the other tests start.
+#[test]
+fn writer() {
+    let Some(directory) = env::var_os("FAIL_IN") else { return };
+    let Ok(mut disk) = DirectoryDisk::open(directory.as_ref(), false) else { return };
+    let Ok(mut engine) = disk.engine(false) else { return };
+    for round in PREPARED + 1..=LAST {
+        report("begins", round);
+        if round == LAST {
+            engine.begin_replacement(ingestion(round))
+        } else {
+            engine.begin(ingestion(round))
+        }
+        match engine.finish(&mut disk, true).unwrap() {
+            Ok(()) => report("stored", round),
+            Err(error) if error.is_undone() => report("undone", round),
+            Err(_) if round < LAST => assert!(engine.check().is_err()),
+            Err(_) => {}
+        }
+        if let Err(error) = engine.check() {
+            assert!(round == LAST || !error.is_undone(), "no damage: {error}");
+            return;
+        }
+    }
+}
+
+/// Returns what the writer has reported.
+fn run(place: &Path, fail_at: usize, errno: Errno, kill_at: usize) -> String {
+    let copy = tempfile::tempdir().unwrap();
+    let directory = copy.path().join("data");
+    copy_directory(&place.join("data"), &directory);
+    let output = Command::new(env::current_exe().unwrap())
+        .args(["failing_calls::writer", "--nocapture", "--test-threads=1"])
+        .envs([("LD_PRELOAD", &place.join("library")), ("FAIL_IN", &directory)])
+        .envs([("FAIL_AT", fail_at.to_string()), ("KILL_AT", kill_at.to_string())])
+        .env("FAIL_ERRNO", errno.raw_os_error().to_string())
+        .output()
+        .unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    let case = format!("{errno} at call {fail_at}, and a kill at {kill_at}:\n{said}");
+    assert!(output.status.success(), "{case}");
+
+    let engine = DirectoryDisk::open(&directory, false).unwrap().engine(false).expect(&case);
+    engine.check().expect(&case);
+    let rows: Vec<_> = engine.rows().range(vec![0]..vec![9]).collect();
+    let round = rows[0].1[0];
+    let has = |step, round| said.contains(&format!("{step} {round}\n"));
+    assert!(rows == rows_of(round) && round >= PREPARED, "{case}");
+    assert!(
+        !has("undone", round) && !(round + 1..=LAST).any(|later| has("stored", later)),
+        "{round}, {case}"
+    );
+    said
+}
+
+fn fail_calls(step: usize) {
+    let place = tempfile::tempdir().unwrap();
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/changes/failing_calls.c");
+    let compiled = Command::new("cc")
+        .args(["-shared", "-fPIC", source, "-ldl", "-o", "library"])
+        .current_dir(&place)
+        .status();
+    assert!(compiled.unwrap().success());
+    let mut disk = DirectoryDisk::open(&place.path().join("data"), true).unwrap();
+    for round in 1..=PREPARED {
+        let mut engine = disk.engine(true).unwrap();
+        engine.begin(ingestion(round));
+        engine.finish(&mut disk, true).unwrap().unwrap();
+    }
+
+    let mut call = 1;
+    while run(place.path(), 0, Errno::IO, call).contains("killed") {
+        for errno in [Errno::IO, Errno::NOSPC] {
+            run(place.path(), call, errno, 0);
+            run(place.path(), call, errno, call + 1 + call % 37);
+        }
+        call += step;
+    }
+    assert!(call > 150, "only {call} calls were made");
+}
+
+#[test]
+fn some_failed_calls_lose_nothing() {
+    fail_calls(23);
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_failed_call_loses_anything() {
+    fail_calls(1);
+}

@@ -1,0 +1,499 @@
+//! The deployed [`Engine`]: the log-structured merge tree of fjall. No other module names that library.
+//!
+//! This module uses the tree without fjall's journal and threads, and makes up for the gaps that
+//! `docs/internals/storage.md` describes.
+
+mod compactor;
+mod files;
+mod view;
+
+use crate::files::directory::create_private_directory;
+use chinwag_node::storage::{
+    Background, Disk, Engine, EngineStats, Ingestion, Progress, StorageError,
+    background::{Task, catch_panic},
+    disk::io_error,
+};
+use chinwag_proto::{EncodedRows, ReadFailure, Rows};
+use compactor::Compactor;
+use files::{BLOB_FOLDER, CURRENT, INDEX_FOLDER, TreeFiles, sync_folder};
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, Config, KvSeparationOptions, SeqNo, SequenceNumberCounter,
+    config::PinningPolicy,
+};
+use std::{
+    collections::BTreeSet,
+    fs, io, mem,
+    ops::Range,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        mpsc::{self, Sender},
+    },
+    thread,
+    time::Duration,
+};
+use view::{LostRows, Snapshot, View};
+
+/// The memory for blocks that were read, in bytes.
+const CACHE_BYTES: u64 = 32 << 20;
+
+/// A row of this size, in bytes, goes into a *blob file*, so that compactions need not copy it.
+const BLOB_BYTES_MIN: u32 = 4 << 10;
+
+/// The numbers of uncompacted ingestions at which further ones wait for a compaction, and at which they
+/// fail. The list of files can name only 255.
+const RUNS_TO_WAIT: usize = 64;
+const RUNS_MAX: usize = 200;
+
+/// The extensions of the directories of a new tree and of the damaged one, while one replaces the other.
+const NEXT: &str = "new";
+const REPLACED: &str = "replaced";
+
+/// A tree in a directory, with one thread for compactions and one for the running ingestion.
+pub(super) struct LsmEngine {
+    directory: PathBuf,
+    stats: Arc<EngineStats>,
+    /// Comes before `tree`, so that it keeps no old view alive when the tree closes.
+    rows: Arc<dyn Rows>,
+    /// An error if the tree is too damaged to be opened.
+    tree: Result<OpenTree, ReadFailure>,
+    /// Its result is the new snapshot, or `None` for a tree in [`NEXT`].
+    running: Option<Task<Option<Arc<Snapshot>>>>,
+}
+
+struct OpenTree {
+    shared: Arc<Shared>,
+    /// Wakes the thread for compactions, which ends when this sender is dropped.
+    wake: Option<Sender<()>>,
+    compactions: Task<()>,
+}
+
+struct Shared {
+    tree: AnyTree,
+    files: Arc<TreeFiles>,
+    /// The snapshot after the last ingestion. Ingestions become visible only while this is locked.
+    latest: Mutex<Arc<Snapshot>>,
+    /// All views that may still be in use, oldest first. Dropping one can delete files, so this list keeps
+    /// the replica's thread from being the last owner.
+    views: Mutex<Vec<Arc<View>>>,
+    /// Ingestions and compactions share this lock, because their unfinished files look like leftovers.
+    writing: RwLock<()>,
+    /// An estimate of the blobs that were replaced or removed since the last complete compaction, in bytes.
+    hidden_blob_bytes: AtomicU64,
+    is_short_of_space: AtomicBool,
+    /// Whether the last compaction has failed, so that waiting for it is useless.
+    is_stuck: AtomicBool,
+    must_stop: AtomicBool,
+}
+
+impl LsmEngine {
+    /// Opens the tree in this directory. With `may_create`, makes an empty one if there are no data.
+    pub fn open(
+        directory: &Path,
+        may_create: bool,
+        stats: Arc<EngineStats>,
+    ) -> Result<Self, StorageError> {
+        let replaced = directory.with_extension(REPLACED);
+        if replaced.exists() && !directory.exists() {
+            fs::rename(&replaced, directory).map_err(io_error("rename it", &replaced))?;
+        }
+        let _ = fs::remove_dir_all(directory.with_extension(NEXT));
+        let files = TreeFiles::new(directory, Arc::clone(&stats));
+        let is_new = may_create && files.names_in(INDEX_FOLDER).is_empty();
+        let tree = match if is_new { Shared::create(files) } else { Shared::open(files) } {
+            Ok(shared) => Ok(OpenTree::start(shared)?),
+            Err(StorageError::Unreadable(damage)) if !may_create => Err(damage),
+            Err(error) => return Err(error),
+        };
+        if replaced.exists() {
+            sync_folder(&directory.join(".."))?;
+            let _ = fs::remove_dir_all(replaced);
+        }
+        let rows: Arc<dyn Rows> = match &tree {
+            Ok(tree) => lock(&tree.shared.latest).clone(),
+            Err(damage) => Arc::new(LostRows(damage.clone())),
+        };
+        Ok(Self { directory: directory.into(), stats, rows, tree, running: None })
+    }
+
+    /// Continues with the complete tree in [`NEXT`]. Until its rename is durable, a start finds the old one.
+    fn take_next_tree(&mut self) -> Result<(), StorageError> {
+        if let Ok(old) = mem::replace(&mut self.tree, Err(ReadFailure("it is replaced".into()))) {
+            old.shared.files.retire();
+        }
+        let directory = self.directory.clone();
+        fs::create_dir_all(&directory)
+            .and_then(|()| fs::rename(&directory, directory.with_extension(REPLACED)))
+            .and_then(|()| fs::rename(directory.with_extension(NEXT), &directory))
+            .map_err(io_error("replace it", &directory))?;
+        *self = Self::open(&directory, false, Arc::clone(&self.stats))?;
+        self.stats.replacements.fetch_add(1, Relaxed);
+        self.check()
+    }
+}
+
+impl Engine for LsmEngine {
+    fn rows(&self) -> Arc<dyn Rows> {
+        Arc::clone(&self.rows)
+    }
+
+    fn begin(&mut self, ingestion: Ingestion) {
+        let shared = self.tree.as_ref().map(|tree| Arc::clone(&tree.shared)).map_err(Clone::clone);
+        self.running = Some(
+            Background::Threads.start("checkpoint", move || shared?.ingest(ingestion).map(Some)),
+        );
+    }
+
+    fn begin_replacement(&mut self, ingestion: Ingestion) {
+        let next = self.directory.with_extension(NEXT);
+        let files = TreeFiles::new(&next, Arc::clone(&self.stats));
+        self.running = Some(Background::Threads.start("checkpoint", move || {
+            let written = Shared::create(files).and_then(|tree| tree.ingest(ingestion));
+            written.map(|_| None).inspect_err(|_| _ = fs::remove_dir_all(next))
+        }));
+    }
+
+    fn finish(&mut self, _: &mut dyn Disk, wait: bool) -> Option<Result<(), StorageError>> {
+        let running = self.running.as_mut()?;
+        let result = if wait { running.wait() } else { running.poll() }?;
+        self.running = None;
+        self.tree.iter().for_each(OpenTree::wake_compactor);
+        Some(match result {
+            Ok(Some(snapshot)) => {
+                self.rows = snapshot;
+                Ok(())
+            }
+            // No error may look like one after which nothing has changed.
+            Ok(None) => self
+                .take_next_tree()
+                .map_err(|error| StorageError::EngineFailed { cause: error.to_string() }),
+            Err(error) => Err(error),
+        })
+    }
+
+    fn check(&self) -> Result<(), StorageError> {
+        let files = &self.tree.as_ref().map_err(Clone::clone)?.shared.files;
+        files.check_writable()?;
+        files.damage().map_or(Ok(()), |damage| Err(damage.into()))
+    }
+
+    fn stats(&self) -> Arc<EngineStats> {
+        Arc::clone(&self.stats)
+    }
+
+    /// A compaction of everything copies all small rows, and at most an eighth of the large ones.
+    fn reserve_bytes(&self) -> u64 {
+        let Ok(tree) = &self.tree else { return 0 };
+        let view = tree.shared.last_view();
+        view.index_bytes + view.blob_bytes / 8
+    }
+
+    fn set_short_of_space(&mut self, is_short: bool) {
+        if let Ok(tree) = &self.tree
+            && !tree.shared.is_short_of_space.swap(is_short, Relaxed)
+            && is_short
+        {
+            tree.wake_compactor();
+        }
+    }
+}
+
+/// Waits for the threads, because another process can open the directory afterwards.
+impl Drop for LsmEngine {
+    fn drop(&mut self) {
+        if let Ok(tree) = &self.tree {
+            tree.shared.must_stop.store(true, Relaxed);
+        }
+        drop(self.running.as_mut().map(Task::wait));
+    }
+}
+
+impl OpenTree {
+    fn start(shared: Arc<Shared>) -> Result<Self, StorageError> {
+        let (wake, woken) = mpsc::channel();
+        let compactor = Compactor::new(Arc::clone(&shared));
+        let mut compactions = Background::Threads.start("compaction", move || {
+            compactor.run(&woken);
+            Ok(())
+        });
+        compactions.poll().transpose()?;
+        Ok(Self { shared, wake: Some(wake), compactions })
+    }
+
+    fn wake_compactor(&self) {
+        // An error means that the thread has failed, which `check` reports.
+        let _ = self.wake.as_ref().map(|wake| wake.send(()));
+    }
+}
+
+impl Drop for OpenTree {
+    fn drop(&mut self) {
+        self.shared.must_stop.store(true, Relaxed);
+        self.wake = None;
+        drop(self.compactions.wait());
+        // A new tree in this process can reuse the name of a file that an old view would delete later. The
+        // next start deletes such files instead.
+        self.shared.drop_unused_views();
+        let mut views = lock(&self.shared.views);
+        views.pop();
+        mem::forget(mem::take(&mut *views));
+    }
+}
+
+impl Shared {
+    fn create(files: Arc<TreeFiles>) -> Result<Arc<Self>, StorageError> {
+        let directory = &files.directory;
+        let _ = fs::remove_dir_all(directory);
+        create_private_directory(directory).map_err(io_error("make it", directory))?;
+        Ok(Self::new(open_tree(directory)?, files))
+    }
+
+    fn open(files: Arc<TreeFiles>) -> Result<Arc<Self>, StorageError> {
+        let listed = files.read_list(&files.repair_list()?)?;
+        // A killed process may have left the last ingestion visible, but not durable.
+        sync_folder(&files.directory)?;
+        files.prepare_start(&listed)?;
+        let tree = open_tree(&files.directory).or_else(|error| {
+            let mut is_repaired = false;
+            for file in &listed {
+                is_repaired |= files.repair(file)?;
+            }
+            if is_repaired { open_tree(&files.directory) } else { Err(error) }
+        })?;
+        Ok(Self::new(tree, files))
+    }
+
+    fn new(tree: AnyTree, files: Arc<TreeFiles>) -> Arc<Self> {
+        let view = View::of(&tree, &files);
+        files.protect(view.listed());
+        files.stats.bytes.store(view.index_bytes + view.blob_bytes, Relaxed);
+        // Nobody knows which rows an earlier process has removed, so each counts as an average one.
+        let mean_blob_bytes = view.blob_bytes / tree.approximate_len().max(1) as u64;
+        Arc::new(Self {
+            hidden_blob_bytes: AtomicU64::new(tree.tombstone_count() * mean_blob_bytes),
+            tree,
+            files,
+            views: Mutex::new(vec![Arc::clone(&view)]),
+            latest: Mutex::new(Arc::new(Snapshot(Mutex::new(view)))),
+            writing: RwLock::default(),
+            is_short_of_space: AtomicBool::new(false),
+            is_stuck: AtomicBool::new(false),
+            must_stop: AtomicBool::new(false),
+        })
+    }
+
+    fn ingest(&self, ingestion: Ingestion) -> Result<Arc<Snapshot>, StorageError> {
+        self.await_compaction()?;
+        let snapshot = self.write(false, || self.write_rows(ingestion))?;
+        self.files.protect(snapshot.view().listed());
+        Ok(snapshot)
+    }
+
+    fn write_rows(&self, ingestion: Ingestion) -> Result<Arc<Snapshot>, StorageError> {
+        let failed =
+            |error| io_error("write a checkpoint", &self.files.directory)(system_error(error));
+        let base: Arc<dyn Rows> = lock(&self.latest).clone();
+        let view = self.last_view();
+        let mut writer = self.tree.ingestion().map_err(failed)?;
+        let mut write = |key: Vec<u8>, row| {
+            if self.must_stop.load(Relaxed) {
+                return Err(failed(io::Error::from(io::ErrorKind::Interrupted).into()));
+            }
+            // With fewer blobs, no complete compaction can be worth its cost.
+            if view.blob_bytes > view.index_bytes {
+                self.hidden_blob_bytes.fetch_add(view.blob_bytes_of(&key), Relaxed);
+            }
+            match row {
+                Some(row) => writer.write(key, row),
+                None => writer.write_tombstone(key),
+            }
+            .map_err(failed)
+        };
+        catch_panic(|| ingestion(&base, &mut write))?;
+        // The library syncs new blob files, but not their names.
+        sync_folder(&self.files.directory.join(BLOB_FOLDER))?;
+        let mut latest = lock(&self.latest);
+        self.files.check_writable()?;
+        writer.finish().map_err(failed)?;
+        *latest = Arc::new(Snapshot(Mutex::new(self.new_view())));
+        Ok(Arc::clone(&latest))
+    }
+
+    fn await_compaction(&self) -> Result<(), StorageError> {
+        let must_wait = || !self.is_stuck.load(Relaxed) && !self.must_stop.load(Relaxed);
+        while self.tree.l0_run_count() >= RUNS_TO_WAIT && must_wait() {
+            thread::sleep(Duration::from_millis(10));
+        }
+        if self.tree.l0_run_count() >= RUNS_MAX {
+            return Err(StorageError::NoSpace { path: self.files.directory.clone() });
+        }
+        Ok(())
+    }
+
+    /// Deletes the files that only unused views have. Returns whether an old view is still in use.
+    fn drop_unused_views(&self) -> bool {
+        let mut views = lock(&self.views);
+        let unused: Vec<_> = views.extract_if(.., |view| Arc::strong_count(view) == 1).collect();
+        let used = views.clone();
+        drop(views);
+        if !unused.is_empty() {
+            drop(unused);
+            self.files.remove_old_parity(&names_in(&used));
+        }
+        used.len() > 1
+    }
+
+    /// Returns a view of the present files. The caller has locked `latest`.
+    fn new_view(&self) -> Arc<View> {
+        // An error leaves an old list of files, which the next start deletes.
+        let _ = self.tree.get_version_history_lock().maintenance(&self.files.directory, SeqNo::MAX);
+        let view = View::of(&self.tree, &self.files);
+        self.files.stats.bytes.store(view.index_bytes + view.blob_bytes, Relaxed);
+        lock(&self.views).push(Arc::clone(&view));
+        view
+    }
+
+    /// Returns the newest view. Unlike the lock of `latest`, this never waits for an ingestion.
+    fn last_view(&self) -> Arc<View> {
+        Arc::clone(lock(&self.views).last().expect("the latest snapshot uses one"))
+    }
+
+    /// Runs an ingestion or a compaction, and with `is_alone` no other one beside it. After an error, it
+    /// deletes the unfinished files, which may be filling the disk, or forbids all further writes.
+    fn write<T>(
+        &self,
+        is_alone: bool,
+        write: impl FnOnce() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let guards =
+            (is_alone.then(|| self.writing.write()), (!is_alone).then(|| self.writing.read()));
+        self.files.check_writable()?;
+        let mut error = match write() {
+            Ok(written) => return Ok(written),
+            Err(error) => error,
+        };
+        if error.is_undone() {
+            // The next write would overwrite a list that is current on the disk, but not in memory.
+            let versions = self.tree.get_version_history_lock();
+            let stored = self.files.current().map_or(u64::MAX, |(number, _)| number);
+            drop(versions);
+            if stored > self.tree.current_version().id() {
+                error = io_error("sync its list of files", &self.files.directory)(
+                    io::Error::other(error.to_string()),
+                );
+            }
+        }
+        self.files.on_error(&error);
+        drop(guards);
+        let _alone = self.writing.write();
+        if self.files.check_writable().is_ok() {
+            let mut views = lock(&self.views).clone();
+            views.push(View::of(&self.tree, &self.files));
+            self.files.remove_all_except(&names_in(&views));
+        }
+        Err(error)
+    }
+}
+
+/// The rows of a tree that no process uses, read without any change of its directory.
+pub(super) struct ReadOnlyTree {
+    snapshot: Snapshot,
+    /// The damaged files, which are read through their parity.
+    pub repairable: Vec<PathBuf>,
+    /// The library deletes leftovers when it opens a tree, so it gets only links to the files.
+    _links: tempfile::TempDir,
+}
+
+impl ReadOnlyTree {
+    /// Compares all files with their checksums. `progress` gets the size of each one.
+    pub fn open(directory: &Path, progress: &Progress) -> Result<Self, StorageError> {
+        let unlinked = |error| io_error("make links to its files", &std::env::temp_dir())(error);
+        let real =
+            TreeFiles::new(&std::path::absolute(directory).map_err(unlinked)?, Arc::default());
+        let links = tempfile::tempdir().map_err(unlinked)?;
+        let files = TreeFiles::new(links.path(), Arc::default());
+        let link = |name: &str| {
+            symlink(real.directory.join(name), links.path().join(name)).map_err(unlinked)
+        };
+        let open = || {
+            let folders = [INDEX_FOLDER, BLOB_FOLDER];
+            for folder in folders {
+                fs::create_dir(links.path().join(folder)).map_err(unlinked)?;
+            }
+            for name in real.names_in("").iter().filter(|name| !folders.contains(&name.as_str())) {
+                link(name)?;
+            }
+            let list = files.repair_list()?;
+            let mut names = vec![CURRENT.to_owned(), list.name.clone()];
+            for file in files.read_list(&list)? {
+                link(&file.name)?;
+                files.repair(&file)?;
+                progress(fs::metadata(links.path().join(&file.name)).map_or(0, |file| file.len()));
+                names.push(file.name);
+            }
+            names.retain(|name| !links.path().join(name).is_symlink());
+            Ok((View::of(&open_tree(links.path())?, &files), names))
+        };
+        let (view, repaired) = open().map_err(|error: StorageError| {
+            // The operator knows only the real directory.
+            ReadFailure(
+                error
+                    .to_string()
+                    .replace(&*links.path().to_string_lossy(), &directory.to_string_lossy()),
+            )
+        })?;
+        let repairable = repaired.iter().map(|name| directory.join(name)).collect();
+        Ok(Self { snapshot: Snapshot(Mutex::new(view)), repairable, _links: links })
+    }
+}
+
+impl Rows for ReadOnlyTree {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.snapshot.get(key)
+    }
+
+    fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
+        self.snapshot.range(keys)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.snapshot.bytes()
+    }
+}
+
+fn open_tree(directory: &Path) -> Result<AnyTree, StorageError> {
+    let numbers = SequenceNumberCounter::default();
+    let blobs = KvSeparationOptions::default().separation_threshold(BLOB_BYTES_MIN);
+    // With filters and indexes in parts, no block is too large for the cache.
+    let config = Config::new(directory, numbers.clone(), SequenceNumberCounter::default())
+        .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
+        .filter_block_partitioning_policy(PinningPolicy::all(true))
+        .index_block_partitioning_policy(PinningPolicy::all(true))
+        .with_kv_separation(Some(blobs.staleness_threshold(0.5)));
+    // The library asserts some facts about the files that it opens.
+    let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| config.open()));
+    let tree = opened
+        .unwrap_or(Err(lsm_tree::Error::Unrecoverable))
+        .map_err(system_error)
+        .map_err(io_error("open it", directory))?;
+    numbers.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
+    Ok(tree)
+}
+
+/// Returns the error of the system behind one of the library. All others mean invalid data.
+fn system_error(error: lsm_tree::Error) -> io::Error {
+    match error {
+        lsm_tree::Error::Io(error) => error,
+        error => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
+    }
+}
+
+fn names_in(views: &[Arc<View>]) -> BTreeSet<&str> {
+    views.iter().flat_map(|view| view.listed()).map(|file| file.name.as_str()).collect()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
