@@ -197,7 +197,7 @@ fn power_loss_while_recovering_from_power_loss_changes_nothing() {
             }
         }
     }
-    assert_eq!(judged, 2344);
+    assert_eq!(judged, 3064);
 }
 
 fn call() -> impl Strategy<Value = Call> {

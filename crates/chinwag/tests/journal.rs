@@ -6,7 +6,7 @@ use chinwag_node::{
     host::{Host, HostError, Input},
     storage::{
         Checkpoint, Disk, FRAME_BYTES_MAX, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved,
-        Storage, StorageError,
+        Storage, StorageError, with_checksum, without_checksum,
     },
     wire::ClusterId,
 };
@@ -187,7 +187,7 @@ fn lost_identity_file_is_no_first_start() {
 
 /// After a change here, the directory needs a new version number.
 #[test]
-fn format_of_version_13_is_unchanged() {
+fn format_of_version_14_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
@@ -196,8 +196,8 @@ fn format_of_version_13_is_unchanged() {
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a0d0001000700000000000000090000000000000000000000000000005eeeb75d\
-         05000000010000000000000000000000571f98076261746368f9de8c86"
+        "43574a0a0e00010007000000000000000900000000000000000000000000000079e9695f\
+         05000000010000000000000000000000f157e0796261746368ec6f9bdd"
     );
     assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }
@@ -207,16 +207,54 @@ fn format_of_version_13_is_unchanged() {
 fn directory_of_a_later_version_is_rejected_unchanged() {
     let (directory, _) = directory_with(&[b"one"]);
     let identity = directory.path().join("identity");
-    let later = fs::read_to_string(&identity).unwrap().replace("format = 13", "format = 14");
+    let text = fs::read_to_string(&identity).unwrap();
+    let later =
+        with_checksum(&without_checksum(&text).unwrap().replace("format = 14", "format = 15"));
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 14, and this program reads format 13 only. Use the program that wrote";
+        "written in format 15, and this program reads format 14 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);
+}
+
+#[test]
+fn any_flipped_bit_of_the_identity_is_damage() {
+    let mut intact = FaultyDisk::default();
+    FileStorage::on(&mut intact, &identity(), Some(9)).unwrap();
+    for at in 0..intact.read("identity").unwrap().unwrap().len() {
+        let mut disk = intact.clone();
+        disk.damage("identity", at, 1);
+
+        let opened = FileStorage::on(disk, &identity(), None);
+
+        assert!(matches!(opened, Err(StorageError::Corrupt { .. })), "{at}: {opened:?}");
+    }
+}
+
+/// After a further start, the mark of the stop would lack the newest votes.
+#[test]
+fn lost_end_is_damage_only_directly_after_a_clean_stop() {
+    let remains = [false, true].map(|starts_again| {
+        let mut disk = FaultyDisk::default();
+        let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
+        storage.checkpoint(b"root".into()).unwrap();
+        storage.append(b"batch").and_then(|()| storage.sync()).unwrap();
+        storage.close(b"summary").unwrap();
+        if starts_again {
+            FileStorage::on(&mut disk, &identity(), None).unwrap().load().unwrap();
+        }
+        let mut disk = disk.lose_power(1, || false);
+        disk.damage("journal.1", FIRST, 1);
+
+        let mut storage = FileStorage::on(disk, &identity(), None).unwrap();
+        (storage.load().is_ok(), storage.load_remains().unwrap().unwrap().snapshot.unwrap())
+    });
+
+    assert_eq!(remains, [(false, b"summary".to_vec()), (true, b"root".to_vec())]);
 }
 
 // ---- storage with a host ----

@@ -161,7 +161,7 @@ fn damage_is_located_and_earlier_data_stay_readable() {
         fs::write(&table, [&intact[..at], &[!intact[at]], &intact[at + 1..]].concat()).unwrap();
         let (code, _, reason) = chinwag(&["verify"], directory.path());
         assert!(
-            code == 1 && reason.contains(&format!("{}: corrupt", table.display())),
+            code == 1 && reason.contains(&format!("{}: damaged", table.display())),
             "{at}: {reason}"
         );
     }

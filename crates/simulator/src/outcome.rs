@@ -75,7 +75,7 @@ features! {
     Trim: "steps that trim a log",
     Copy: "returns by a copy",
     Period: "periods that have ended",
-    Summary: "steps of damaged members that have only their summary",
+    Summary: "damaged members that were left with their summary",
     Outvoted: "wrong values that an audit has outvoted",
     Repair: "repairs of a wrong value",
     Panic: "panics of the service",

@@ -72,7 +72,8 @@ fn copy_without_one_of_its_files_is_refused() {
             let loaded =
                 FileStorage::on(copy, &identity(), None).and_then(|mut storage| storage.load());
 
-            assert!(loaded.is_err(), "without {name} at moment {moment}");
+            // The tables have the summary too.
+            assert_eq!(loaded.is_ok(), name == "summary", "without {name} at moment {moment}");
         }
     }
 }

@@ -115,7 +115,7 @@ fn fail_calls(step: usize) {
 
 #[test]
 fn some_failed_calls_lose_nothing() {
-    fail_calls(23);
+    fail_calls(41);
 }
 
 #[test]

@@ -15,10 +15,10 @@ const STALLED_AFTER: Duration = Duration::from_secs(3);
 /// reader that still has further ones.
 pub(super) fn from_readers(
     env: &mut dyn Environment,
-    survey: &Survey,
+    before: &Survey,
     member: MemberName,
 ) -> Result<(), CommandError> {
-    let mut survey = survey.clone();
+    let mut survey = before.clone();
     let deadline = env.now() + PROBE_MEMBERS_INTERVAL;
     if awaits_readers(&survey) {
         env.tell("waits for readers, which can have further updates");
@@ -26,6 +26,16 @@ pub(super) fn from_readers(
     while env.now() < deadline && awaits_readers(&survey) {
         env.sleep(CHECK_INTERVAL);
         survey.refresh(env);
+    }
+    // The operator must not give members up because of an old survey.
+    if survey.group.changes != before.group.changes
+        || survey.has_majority() && !before.has_majority()
+    {
+        let reason = format!(
+            "nothing is removed, because the members are {} by now. Repeat the command",
+            survey.listed()
+        );
+        return Err(CommandError::new(1, reason));
     }
 
     let mut kept = survey.kept_records();

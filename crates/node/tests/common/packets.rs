@@ -187,6 +187,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         Refusal::MissingDependency,
         Refusal::Overloaded,
         Refusal::DiskFull,
+        Refusal::Damaged,
         Refusal::Restored,
         Refusal::UnknownSession,
         Refusal::OtherVersion { client: TYPES, replica: TYPES },

@@ -1,11 +1,17 @@
 //! The thread that compacts a tree, deletes its old files, and reads all others now and then: the *scrub*.
 
-use super::{Shared, lock, system_error};
+use super::{
+    Shared,
+    files::{BLOB_FOLDER, TreeFiles, sync_folder},
+    lock, system_error,
+};
 use chinwag_node::storage::{StorageError, background::catch_panic, disk::io_error};
 use chinwag_proto::ReadFailure;
 use lsm_tree::{
     AbstractTree, SeqNo,
-    compaction::{Leveled, PullDown},
+    compaction::{
+        CompactionFilter, Factory, ItemAccessor, Leveled, PullDown, Verdict, filter::Context,
+    },
 };
 use std::{
     io::{self, ErrorKind},
@@ -68,8 +74,6 @@ impl Compactor {
         let result = catch_panic(|| self.keep_compacting(woken));
         self.shared.is_stuck.store(true, Relaxed);
         if let Err(StorageError::State(panic)) = result {
-            // The library trusts some bytes without a checksum. Its locks are useless until the next start.
-            let _ = self.repair_all();
             let files = &self.shared.files;
             files.on_error(&io_error("compact it", &files.directory)(io::Error::other(
                 panic.to_string(),
@@ -134,6 +138,7 @@ impl Compactor {
         // that has ended meanwhile.
         let is_alone = !is_complete && self.has_many_small_files();
         shared.write(is_alone, || {
+            shared.files.begin_commit()?;
             let done = if is_complete {
                 self.rewrite()
             } else if is_alone {
@@ -148,7 +153,7 @@ impl Compactor {
                 error.kind(),
                 ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound
             );
-            if may_be_damage && self.repair_all()? {
+            if may_be_damage && shared.repair_all()? {
                 self.smallest = None;
                 return Err(ReadFailure(error.to_string()).into());
             }
@@ -208,14 +213,36 @@ impl Compactor {
         version.l0().table_count() >= FILES_TO_COMPACT.into()
             && version.l0().size() < (next_bytes / NEXT_LEVEL_RATIO).min(FILE_BYTES / 2)
     }
+}
 
-    /// Returns whether any file was repaired since the start, here or by a read.
-    fn repair_all(&self) -> Result<bool, StorageError> {
-        let files = &self.shared.files;
-        for file in self.shared.last_view().listed() {
-            files.repair(file)?;
+/// Lets checkpoints commit while a compaction merges its files. It filters nothing, but the library calls no
+/// other code at the beginning and the end of a merge.
+pub struct MergeHooks(pub Arc<TreeFiles>);
+
+impl Factory for MergeHooks {
+    fn name(&self) -> &str {
+        "hooks"
+    }
+
+    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        self.0.end_commit();
+        Box::new(Self(Arc::clone(&self.0)))
+    }
+}
+
+impl CompactionFilter for MergeHooks {
+    fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
+        Ok(Verdict::Keep)
+    }
+
+    fn finish(self: Box<Self>) {
+        // The library syncs the blob files that it has moved, but not their names.
+        let synced = sync_folder(&self.0.directory.join(BLOB_FOLDER));
+        if let Err(error) = synced.and_then(|()| self.0.begin_commit()) {
+            self.0.on_error(&error);
+            // This method cannot return an error.
+            ReadFailure(error.to_string()).unwind();
         }
-        Ok(files.stats.repaired_files.load(Relaxed) > 0)
     }
 }
 

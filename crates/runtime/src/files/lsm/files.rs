@@ -18,12 +18,13 @@ use std::{
     io::{self, ErrorKind, Read, Write},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc, Condvar, Mutex, PoisonError,
         atomic::{
             AtomicBool,
             Ordering::{Relaxed, SeqCst},
         },
     },
+    thread::{self, ThreadId},
 };
 use tracing::warn;
 use xxhash_rust::xxh3::Xxh3;
@@ -58,6 +59,9 @@ pub struct TreeFiles {
     /// The names of the files that have parity, or get it at the moment.
     protected: Mutex<BTreeSet<String>>,
     repairing: Mutex<()>,
+    /// The thread that may write the next list of files.
+    committer: Mutex<Option<ThreadId>>,
+    commit_ended: Condvar,
     /// Whether the files in the directory are those of another tree by now.
     is_replaced: AtomicBool,
 }
@@ -81,6 +85,8 @@ impl TreeFiles {
             damage: Mutex::default(),
             protected: Mutex::default(),
             repairing: Mutex::default(),
+            committer: Mutex::default(),
+            commit_ended: Condvar::new(),
             is_replaced: AtomicBool::new(false),
         })
     }
@@ -123,6 +129,23 @@ impl TreeFiles {
     }
 
     // ---- the list ----
+
+    /// Waits until this thread alone may write a list. After a failed sync, the last list can be current on the
+    /// disk but not in memory, and the library would let a waiting thread overwrite it at once.
+    pub fn begin_commit(&self) -> Result<(), StorageError> {
+        let me = thread::current().id();
+        let free = self
+            .commit_ended
+            .wait_while(lock(&self.committer), |owner| owner.is_some_and(|owner| owner != me));
+        *free.unwrap_or_else(PoisonError::into_inner) = Some(me);
+        self.check_writable()
+    }
+
+    /// Undoes [`TreeFiles::begin_commit`], if this thread has called it. Any error must be recorded before.
+    pub fn end_commit(&self) {
+        lock(&self.committer).take_if(|owner| *owner == thread::current().id());
+        self.commit_ended.notify_all();
+    }
 
     /// Returns the number of the list of files and that file, as [`CURRENT`] names them.
     pub fn current(&self) -> Result<(u64, Listed), StorageError> {

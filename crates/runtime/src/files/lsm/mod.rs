@@ -14,7 +14,7 @@ use chinwag_node::storage::{
     disk::io_error,
 };
 use chinwag_proto::{EncodedRows, ReadFailure, Rows};
-use compactor::Compactor;
+use compactor::{Compactor, MergeHooks};
 use files::{BLOB_FOLDER, CURRENT, INDEX_FOLDER, TreeFiles, sync_folder};
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, Config, KvSeparationOptions, SeqNo, SequenceNumberCounter,
@@ -247,7 +247,7 @@ impl Shared {
         let directory = &files.directory;
         let _ = fs::remove_dir_all(directory);
         create_private_directory(directory).map_err(io_error("make it", directory))?;
-        Ok(Self::new(open_tree(directory)?, files))
+        Ok(Self::new(open_tree(&files)?, files))
     }
 
     fn open(files: Arc<TreeFiles>) -> Result<Arc<Self>, StorageError> {
@@ -255,12 +255,12 @@ impl Shared {
         // A killed process may have left the last ingestion visible, but not durable.
         sync_folder(&files.directory)?;
         files.prepare_start(&listed)?;
-        let tree = open_tree(&files.directory).or_else(|error| {
+        let tree = open_tree(&files).or_else(|error| {
             let mut is_repaired = false;
             for file in &listed {
                 is_repaired |= files.repair(file)?;
             }
-            if is_repaired { open_tree(&files.directory) } else { Err(error) }
+            if is_repaired { open_tree(&files) } else { Err(error) }
         })?;
         Ok(Self::new(tree, files))
     }
@@ -314,8 +314,8 @@ impl Shared {
         catch_panic(|| ingestion(&base, &mut write))?;
         // The library syncs new blob files, but not their names.
         sync_folder(&self.files.directory.join(BLOB_FOLDER))?;
+        self.files.begin_commit()?;
         let mut latest = lock(&self.latest);
-        self.files.check_writable()?;
         writer.finish().map_err(failed)?;
         *latest = Arc::new(Snapshot(Mutex::new(self.new_view())));
         Ok(Arc::clone(&latest))
@@ -355,6 +355,15 @@ impl Shared {
         view
     }
 
+    /// Returns whether any file was repaired since the start, here or by a read.
+    fn repair_all(&self) -> Result<bool, StorageError> {
+        self.files.check_writable()?;
+        for file in self.last_view().listed() {
+            self.files.repair(file)?;
+        }
+        Ok(self.files.stats.repaired_files.load(Relaxed) > 0)
+    }
+
     /// Returns the newest view. Unlike the lock of `latest`, this never waits for an ingestion.
     fn last_view(&self) -> Arc<View> {
         Arc::clone(lock(&self.views).last().expect("the latest snapshot uses one"))
@@ -370,22 +379,30 @@ impl Shared {
         let guards =
             (is_alone.then(|| self.writing.write()), (!is_alone).then(|| self.writing.read()));
         self.files.check_writable()?;
-        let mut error = match write() {
-            Ok(written) => return Ok(written),
-            Err(error) => error,
+        let failed = |doing, reason: String| {
+            io_error(doing, &self.files.directory)(io::Error::other(reason))
         };
-        if error.is_undone() {
-            // The next write would overwrite a list that is current on the disk, but not in memory.
-            let versions = self.tree.get_version_history_lock();
-            let stored = self.files.current().map_or(u64::MAX, |(number, _)| number);
-            drop(versions);
-            if stored > self.tree.current_version().id() {
-                error = io_error("sync its list of files", &self.files.directory)(
-                    io::Error::other(error.to_string()),
-                );
-            }
+        let result = catch_panic(|| Ok(write())).unwrap_or_else(|panic| {
+            // The library trusts some bytes without a checksum. Its locks are useless until the next start.
+            let _ = self.repair_all();
+            Err(failed("write it", panic.to_string()))
+        });
+        let Err(mut error) = result else {
+            self.files.end_commit();
+            return result;
+        };
+        // A sync can report a full disk too.
+        if error.is_undone()
+            && self.files.begin_commit().is_ok()
+            && !self
+                .files
+                .current()
+                .is_ok_and(|(stored, _)| stored == self.tree.current_version().id())
+        {
+            error = failed("sync its list of files", error.to_string());
         }
         self.files.on_error(&error);
+        self.files.end_commit();
         drop(guards);
         let _alone = self.writing.write();
         if self.files.check_writable().is_ok() {
@@ -434,7 +451,7 @@ impl ReadOnlyTree {
                 names.push(file.name);
             }
             names.retain(|name| !links.path().join(name).is_symlink());
-            Ok((View::of(&open_tree(links.path())?, &files), names))
+            Ok((View::of(&open_tree(&files)?, &files), names))
         };
         let (view, repaired) = open().map_err(|error: StorageError| {
             // The operator knows only the real directory.
@@ -463,7 +480,8 @@ impl Rows for ReadOnlyTree {
     }
 }
 
-fn open_tree(directory: &Path) -> Result<AnyTree, StorageError> {
+fn open_tree(files: &Arc<TreeFiles>) -> Result<AnyTree, StorageError> {
+    let directory = &files.directory;
     let numbers = SequenceNumberCounter::default();
     let blobs = KvSeparationOptions::default().separation_threshold(BLOB_BYTES_MIN);
     // With filters and indexes in parts, no block is too large for the cache.
@@ -471,6 +489,7 @@ fn open_tree(directory: &Path) -> Result<AnyTree, StorageError> {
         .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
         .filter_block_partitioning_policy(PinningPolicy::all(true))
         .index_block_partitioning_policy(PinningPolicy::all(true))
+        .with_compaction_filter_factory(Some(Arc::new(MergeHooks(Arc::clone(files)))))
         .with_kv_separation(Some(blobs.staleness_threshold(0.5)));
     // The library asserts some facts about the files that it opens.
     let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| config.open()));
