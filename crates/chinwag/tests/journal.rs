@@ -257,6 +257,23 @@ fn lost_end_is_damage_only_directly_after_a_clean_stop() {
     assert_eq!(remains, [(false, b"summary".to_vec()), (true, b"root".to_vec())]);
 }
 
+#[test]
+fn journal_outlasts_the_tables_of_another_directory() {
+    let [mut own, mut other] = [8, 9].map(|number| {
+        let mut disk = FaultyDisk::default();
+        let mut storage = FileStorage::on(&mut disk, &identity(), Some(number)).unwrap();
+        storage.checkpoint(b"root".into()).unwrap();
+        storage.append(b"batch").unwrap();
+        disk
+    });
+    own.write_at("tables", 0, &other.read("tables").unwrap().unwrap()).unwrap();
+
+    let mut storage = FileStorage::on(own, &identity(), None).unwrap();
+
+    assert!(storage.load().is_err());
+    assert_eq!(storage.load_remains().unwrap().unwrap().batches, [b"batch"]);
+}
+
 // ---- storage with a host ----
 
 const GROUP: Membership = Membership::of(3);

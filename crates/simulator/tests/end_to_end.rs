@@ -41,6 +41,15 @@ fn small_campaign_exercises_every_feature() {
     assert_eq!(summary.pairs.len(), Feature::PAIRED.len().pow(2), "two features have not met");
 }
 
+/// A member moves back while a replica joins, and a majority returns while `recover` waits for readers.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn seeds_that_once_failed_pass() {
+    for seed in [204_255, 202_209] {
+        assert_eq!(run(&generate::end_to_end(seed), None, false).end, End::Passed, "{seed}");
+    }
+}
+
 /// The bug, the seed at which the search begins, and the consequence.
 const BUGS: &[(&str, u64, &str)] = &[
     ("pool: numbers requests by loans", 9, "a client gets the result of its own request"),

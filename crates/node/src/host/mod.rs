@@ -1152,6 +1152,7 @@ impl Host {
             replica_ts: replica.replica_ts().clone(),
             heard: manager.membership.members().filter(is_heard).collect(),
             is_outvoted: self.audits.is_outvoted(),
+            awaits_data: self.awaits_data(),
             is_new_to_readers: self.cx.now < self.started_at + PROBE_MEMBERS_INTERVAL,
             readers: match &self.role {
                 Role::Member(member) => member.readers.addresses(self.cx.now),

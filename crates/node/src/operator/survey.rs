@@ -88,6 +88,11 @@ impl Survey {
                     one.replica_ts, other.replica_ts
                 )
             }
+            Some(_) if let Some(own) = self.of_members().find(|own| own.awaits_data) => format!(
+                "{} has damaged data, and cannot vote. Wait for its copy, or stop it if it gets none. Then \
+                 repeat the command",
+                own.group.name_of(own.replica).expect("it has answered as a member")
+            ),
             Some(_) => return Ok(()),
         };
         Err(CommandError::new(1, reason))

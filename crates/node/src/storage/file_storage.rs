@@ -356,6 +356,14 @@ impl<D: Disk> FileStorage<D> {
         }
     }
 
+    /// Returns whether the tables are known to be the own ones, and newer than a position. The journal of a
+    /// copy does not continue the summary from before it.
+    fn has_tables_after(&self, position: Position) -> bool {
+        Position::of(&*self.engine.rows(), Path::new(TABLES)).is_ok_and(|stored| {
+            stored.owner == position.owner && stored.sequence > position.sequence
+        })
+    }
+
     fn read_mark(&mut self, name: &str) -> Result<Option<Mark>, StorageError> {
         let owner = Some(owner_of(&self.identity, self.number));
         Ok(self.read(name)?.and_then(|bytes| Mark::decode(&bytes, owner)))
@@ -425,8 +433,9 @@ impl<D: Disk> Storage for FileStorage<D> {
     fn load_remains(&mut self) -> Result<Option<Saved>, StorageError> {
         let of_mark = |mark: Mark| Saved { snapshot: Some(mark.summary), ..Saved::default() };
         let mut loaded = self.load();
-        if let Err(StorageError::Unreadable(_)) = loaded
+        if let Err(StorageError::Unreadable(_) | StorageError::Corrupt { .. }) = loaded
             && let Some(mark) = self.read_mark(SUMMARY)?
+            && !self.has_tables_after(mark.position)
         {
             loaded = self.load_journal(mark.position, of_mark(mark));
         }

@@ -38,6 +38,8 @@ pub struct Description {
     pub readers: Vec<SocketAddr>,
     /// Whether the replica has started so lately that readers may not have reached it yet.
     pub is_new_to_readers: bool,
+    /// Whether the replica has no value until its copy arrives. A member cannot vote then.
+    pub awaits_data: bool,
 }
 
 /// Encodes the request of a client.

@@ -26,6 +26,9 @@ use tracing::{error, info, warn};
 /// pause after a snapshot that has failed.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// After a useless copy, a damaged member spares its peers for this multiple of the time that it took.
+const REST_FACTOR: u32 = 3;
+
 /// The snapshot that a replica needs or receives. There is at most one.
 #[derive(Debug)]
 pub(super) struct SnapshotInstaller {
@@ -33,6 +36,8 @@ pub(super) struct SnapshotInstaller {
     stalled: Option<Stall>,
     /// The source of the last snapshot that has failed, and the time until which other sources come first.
     failed: Option<(ReplicaId, Duration)>,
+    /// The further pause of a damaged member after a complete copy that it could not use.
+    rest: Duration,
     /// The panics of the service on own records in earlier snapshots, which the next one does not repeat.
     failures: Vec<Interruption>,
     /// The ticket and the progress of the last repair of this member.
@@ -70,6 +75,7 @@ pub(super) enum SnapshotProgress {
 struct Incoming {
     reason: Reason,
     source: ReplicaId,
+    began_at: Duration,
     download: Download,
     stage: Stage,
 }
@@ -98,6 +104,7 @@ impl SnapshotInstaller {
             incoming: None,
             stalled: None,
             failed: None,
+            rest: Duration::ZERO,
             failures: Vec::new(),
             last_repair: None,
             next_download: u64::from(process_id) << 32,
@@ -145,8 +152,13 @@ impl SnapshotInstaller {
     pub fn begin(&mut self, now: Duration, source: ReplicaId, reason: Reason) {
         self.next_download += 1;
         let download = Download::new(now, self.next_download);
-        self.incoming =
-            Some(Box::new(Incoming { reason, source, download, stage: Stage::Receiving }));
+        self.incoming = Some(Box::new(Incoming {
+            reason,
+            source,
+            began_at: now,
+            download,
+            stage: Stage::Receiving,
+        }));
         if let Reason::Repair { ticket } = reason {
             self.last_repair = Some((ticket, RepairProgress::Copying));
         }
@@ -203,9 +215,10 @@ impl SnapshotInstaller {
 
     /// Begins a snapshot for a damaged member. After a failure and a pause, it asks the next of these peers.
     pub fn on_damage(&mut self, now: Duration, peers: &[ReplicaId]) {
-        if self.is_active() || self.failed.is_some_and(|(_, until)| now < until) {
+        if self.is_active() || self.failed.is_some_and(|(_, until)| now < until + self.rest) {
             return;
         }
+        self.rest = Duration::ZERO;
         let next = peers.iter().find(|peer| self.failed.is_none_or(|(last, _)| **peer > last));
         if let Some(source) = next.or(peers.first()) {
             self.begin(now, *source, Reason::Damaged);
@@ -325,6 +338,7 @@ impl SnapshotInstaller {
                     }
                     Ok(Err(error)) => {
                         warn!("{me:?}: drops the copy, because {error}");
+                        self.rest = (cx.now - incoming.began_at) * REST_FACTOR;
                     }
                     Err(interruption) => {
                         error!("{me:?}: drops the copy: {}", interruption.panic);

@@ -62,7 +62,11 @@ pub(in crate::host) struct Following {
 struct Member {
     id: ReplicaId,
     generation: u32,
+    /// The address in use, which is one of the next two.
     address: Option<SocketAddr>,
+    /// The address in the group record, and the last one from which the member has spoken to a lost reader.
+    recorded: Option<SocketAddr>,
+    heard: Option<SocketAddr>,
     link: Link,
     error: Option<LinkError>,
     /// The records of the member according to its answer to the last probe, and those of the reader then.
@@ -132,6 +136,8 @@ impl Following {
     pub fn set_address(&mut self, id: ReplicaId, address: SocketAddr) {
         for member in self.members.iter_mut().filter(|member| member.id == id) {
             member.address = Some(address);
+            member.recorded = member.address;
+            member.heard = None;
         }
     }
 
@@ -142,8 +148,10 @@ impl Following {
             return;
         }
         let generation = cx.outbox.codec().extensions_in(envelope.bytes).member_epoch.generation;
-        if self.members.iter().any(|member| member.name() == MemberName { id, generation }) {
-            self.set_address(id, envelope.from.socket);
+        let name = MemberName { id, generation };
+        if let Some(member) = self.members.iter_mut().find(|member| member.name() == name) {
+            member.address = Some(envelope.from.socket);
+            member.heard = member.address;
         }
     }
 
@@ -212,6 +220,7 @@ impl Following {
             self.turn_to_next(cx, installer, now + PAUSE);
         }
         if self.answer_due_at().is_some_and(|at| now >= at) {
+            self.members[self.source].try_other_address();
             self.turn_to_next(cx, installer, now);
             // The source can be lost with updates that only this reader has, so the others must know it.
             self.probe_at = now;
@@ -472,7 +481,22 @@ impl Following {
 
 impl Member {
     fn new(MemberName { id, generation }: MemberName) -> Self {
-        Self { id, generation, address: None, link: Link::default(), error: None, probed: None }
+        Self {
+            id,
+            generation,
+            address: None,
+            recorded: None,
+            heard: None,
+            link: Link::default(),
+            error: None,
+            probed: None,
+        }
+    }
+
+    /// A member that has moved can have moved back.
+    fn try_other_address(&mut self) {
+        let other = if self.address == self.recorded { self.heard } else { self.recorded };
+        self.address = other.or(self.address);
     }
 
     fn name(&self) -> MemberName {

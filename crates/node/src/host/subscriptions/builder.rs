@@ -94,13 +94,17 @@ impl<'a> NotificationBuilder<'a> {
     /// Returns the notification for a subscriber.
     pub fn due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {
         // The service only reads its value here, mostly in `answer`.
-        ServicePanic::catch("answer", query, || self.find_due(query, from)).unwrap_or_else(
-            |panic| {
-                self.answers += 1;
+        let find = || ServicePanic::catch("answer", query, || self.find_due(query, from));
+        let reason = match crate::storage::catch_read_failure(find) {
+            Ok(Ok(due)) => return due,
+            Ok(Err(panic)) => {
                 self.panics.push(panic);
-                Due::Failed(Refusal::ServiceFailed)
-            },
-        )
+                Refusal::ServiceFailed
+            }
+            Err(_) => Refusal::Damaged,
+        };
+        self.answers += 1;
+        Due::Failed(reason)
     }
 
     fn find_due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {

@@ -117,6 +117,7 @@ impl Cluster {
                 cluster: None,
                 is_outvoted: false,
                 readers: Vec::new(),
+                awaits_data: false,
                 is_new_to_readers: false,
             };
             return ("group", Some(description::reply(&description)));

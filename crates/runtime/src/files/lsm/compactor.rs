@@ -118,7 +118,11 @@ impl Compactor {
         }
         let next = self.unscrubbed.pop();
         if let Some(file) = view.listed().find(|file| Some(&file.name) == next.as_ref()) {
-            files.scrub(file).unwrap_or_else(|error| files.on_error(&error));
+            // The next scrub tries again after a read that has failed, for example for lack of descriptors.
+            if let Err(error) = files.scrub(file) {
+                files.stats.errors.fetch_add(1, Relaxed);
+                tracing::warn!("the scrub has failed: {error}");
+            }
             let bytes = files.directory.join(&file.name).metadata().map_or(0, |file| file.len());
             self.scrub_at = now + Duration::from_secs_f64(bytes as f64 / SCRUB_BYTES_PER_SECOND);
         }

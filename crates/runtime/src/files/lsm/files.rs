@@ -324,8 +324,10 @@ impl TreeFiles {
             change(&file)?;
             file.sync_all()
         };
-        rewrite().map_err(io_error("repair it", &path))?;
-        sync_folder(path.parent().expect("it is in the directory"))
+        rewrite()
+            .map_err(io_error("repair it", &path))
+            .and_then(|()| sync_folder(path.parent().expect("it is in the directory")))
+            .inspect_err(|error| self.on_error(error))
     }
 
     fn on_repaired(&self, name: &str) {
