@@ -91,8 +91,8 @@ impl<S: Service> Value<S> {
     }
 
     /// Returns whether the value timestamp would cover a failed record after it has merged `ts`. Queries
-    /// would then take the failed record for applied. With a failed record, `ts` must not release an update that
-    /// waits for a lost record either, because the failed one can be a second record of that dependency.
+    /// would then take the failed record for applied. With a failed record, `ts` must not release an update
+    /// that waits for a lost record either, because the failed one can be a second record of that dependency.
     pub(crate) fn holds_back(
         &self,
         ts: &Timestamp,
