@@ -187,8 +187,9 @@ fn absent_member_returns_although_only_an_outvoted_one_is_left() {
 #[test]
 fn damaged_members_keep_their_names_and_the_updates_that_only_they_have() {
     let plan = plan(
-        "seed 1\nordered 1\nfaults_end_ms 12000\nfault 2000 isolate 2 0 4000\ndo 2010 0 update\ndo 2010 1 update\n\
-         fault 3000 damage 2 1000 1\nfault 3000 kill 2 0 100\nfault 5000 lose-journal 0 0 100",
+        "seed 1\nordered 1\nfaults_end_ms 12000\nfault 2000 isolate 2 0 4000\ndo 2010 0 update\n\
+         do 2010 1 update\nfault 3000 damage 2 1000 1\nfault 3000 kill 2 0 100\n\
+         fault 5000 lose-journal 0 0 100",
     );
 
     let result = run(&plan, None, true);

@@ -421,7 +421,7 @@ impl<D: Disk> Storage for FileStorage<D> {
         let position = Position::of(&*rows, &tables)?;
         check_owner(position, &self.identity, self.number, &tables)?;
         let saved = self.load_journal(position, Saved::of(Arc::clone(&rows))?)?;
-        // After a crash, the file can be that of the state before a copy, which this journal does not continue.
+        // After a crash, the file can be from before a copy, which this journal does not continue.
         if let Some(mark) = catch_read_failure(|| rows.get(POSITION))?
             && self.read(SUMMARY)?.as_ref() != Some(&mark)
         {

@@ -689,7 +689,7 @@ fn await_repairs(cluster: &mut Replicas) -> Result<(), String> {
         let mut kept = cluster.config.membership.zero();
         let sources =
             cluster.nodes.iter().filter(|other| other.name.is_some() && !other.has_only_summary());
-        sources.filter_map(Node::replica).for_each(|source| _ = kept.merge(source.replica_ts()));
+        sources.filter_map(Node::replica).for_each(|source| kept.merge(source.replica_ts()));
         if node.has_only_summary() && !kept.covers(node.replica().expect("it runs").discarded()) {
             cluster.switch_off(id);
         }

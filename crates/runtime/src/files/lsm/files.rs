@@ -130,8 +130,8 @@ impl TreeFiles {
 
     // ---- the list ----
 
-    /// Waits until this thread alone may write a list. After a failed sync, the last list can be current on the
-    /// disk but not in memory, and the library would let a waiting thread overwrite it at once.
+    /// Waits until this thread alone may write a list. After a failed sync, the last list can be current on
+    /// the disk but not in memory, and the library would let a waiting thread overwrite it at once.
     pub fn begin_commit(&self) -> Result<(), StorageError> {
         let me = thread::current().id();
         let free = self
