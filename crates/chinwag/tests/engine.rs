@@ -235,6 +235,8 @@ fn old_rows_never_read_the_files_of_a_replacement() {
     let (_directory, mut disk) = directory_with(rows(0..2, LARGE));
     let mut engine = disk.engine(false).unwrap();
     let old = engine.rows();
+    // With the place of the row in the cache, only the name of its file can go wrong.
+    assert!(old.get(&[1, 0]).is_some());
 
     engine.begin_replacement(Box::new(|_, out| out(vec![1, 0], Some(vec![9; LARGE]))));
     engine.finish(&mut disk, true).unwrap().unwrap();

@@ -53,13 +53,14 @@ pub(super) fn join(
     let Some(mut replica) = config.replica.clone().filter(|own| own.follow.is_none()) else {
         return Ok(config);
     };
+    // This comes first, because it tells another format from damage.
+    let found = files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
     let invitation = settings::read_stored::<Invitation>(&replica.data_dir.join(JOIN_FILE))?;
     let may_join = invitation.is_some() || replica.join.is_some();
     let moved = EarlierStarts::read(&replica)?.new_address(&config, &replica);
     replica.advertise = replica.advertise.or(moved);
     replica.advertise = replica.address(&config).map(String::from);
     replica.listen = replica.listen.or(replica.advertise.clone());
-    let found = files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
     let id = match found.map(|found| found.replica) {
         // The storage refuses this directory.
         None | Some(ReplicaId::READER) if !may_join => return Ok(config),
