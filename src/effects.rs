@@ -2,7 +2,7 @@
 
 use super::{
     Change, ClientId, Message, ProcessedRecord, Refusal, ReplicaId, RequestId, Service,
-    ServicePanic, Timestamp,
+    ServicePanic, Timestamp, Unanswered,
 };
 use crate::Hashable;
 use derive_where::derive_where;
@@ -166,10 +166,15 @@ impl<S: Service> Effects<S> {
         self.send_to_front_end(id, Message::UpdateReply { id, ts, decided: None });
     }
 
-    /// Refuses a request on which the service has panicked, and reports the panic.
-    pub(super) fn fail(&mut self, id: RequestId, panic: ServicePanic) {
-        self.events.push(Event::Panicked(panic));
-        self.refuse(id, Refusal::ServiceFailed);
+    /// Refuses a query that has no answer, and reports a panic of the service.
+    pub(super) fn fail(&mut self, id: RequestId, failure: Unanswered) {
+        match failure {
+            Unanswered::Panicked(panic) => {
+                self.events.push(Event::Panicked(panic));
+                self.refuse(id, Refusal::ServiceFailed);
+            }
+            Unanswered::Unreadable => self.refuse(id, Refusal::Damaged),
+        }
     }
 
     /// Returns the size of the answer in the last message, in bytes, or zero if that is no answer.

@@ -8,7 +8,7 @@
 
 use super::{
     Ballot, GAP_NUMBERS, MemberState, Membership, Period, Promises, ReaderProgress, RecordKey,
-    Relation, ReplicaId, TICK_MS_MAX, Timeline, Timestamp, View,
+    Relation, ReplicaId, Timeline, Timestamp, View,
 };
 
 /// Knowledge of a replica about the identifier of an arriving update.
@@ -320,7 +320,7 @@ rules! {
     fn measured_ms(elapsed_ms: u64, is_running: bool) -> u64 { if is_running { elapsed_ms } else { 0 } }
 
     /// The time in one tick is limited, so that holders can renew their leases after an outage.
-    fn tick_ms(measured_ms: u64) -> u64 { measured_ms.min(TICK_MS_MAX) }
+    fn tick_ms(measured_ms: u64, limit_ms: u64) -> u64 { measured_ms.min(limit_ms) }
 
     /// The first proposal of a view can be that of an earlier leader.
     fn is_own_proposal(count: u64) -> bool { count > 1 }

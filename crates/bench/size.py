@@ -27,9 +27,9 @@ from data_size import kills, measurements, report
 from data_size.servers import Bench, Chinwag, Etcd, Failure, Valkey
 
 SYSTEMS = {kind.system: kind for kind in [Chinwag, Valkey, Etcd]}
-PARTS = {part.__name__: part for part in [measurements.keys, measurements.large, measurements.limit, measurements.backlog,
-                                          measurements.watches, measurements.counter, measurements.collections,
-                                          measurements.rates, kills.kills]}
+PARTS = {part.__name__: part for part in [measurements.keys, measurements.large, measurements.limit, measurements.churn,
+                                          measurements.backlog, measurements.watches, measurements.counter,
+                                          measurements.collections, measurements.rates, kills.kills]}
 PEERS = {"keys": ["valkey", "etcd"], "large": ["etcd"]}
 PROGRAMS = {"chinwag": ["prlimit"], "valkey": ["valkey-server"], "etcd": ["etcd", "etcdctl"]}
 BEGUN = time.monotonic()
@@ -59,6 +59,8 @@ def read_arguments():
     option("--large-mib", "1024", "large: the size of the data")
     option("--limit-data-mib", "10240", "limit: the size of the data")
     option("--limit-mib", "512", "limit: RLIMIT_DATA of each process")
+    option("--churn-keys", "1e6", "churn: the number of keys")
+    option("--idle-s", "40", "churn: the duration of each idle phase")
     option("--backlog", "1e7", "backlog: the number of updates")
     option("--watches", "1e4", "watches: their number")
     option("--additions", "1e6", "counter: the number of additions")

@@ -61,7 +61,7 @@ fi
 CLIENTS=1 REDIS_REQUESTS=1000 run compare.sh 1 1
 run size.py --no-aims --systems "$systems" --baseline "$CHINWAG" --dir "$work" --json "$work/size.json" \
   --keys 2000 --large-mib 4 --limit-data-mib 4 --backlog 2000 --watches 20 --additions 1000 --elements 1000 \
-  --kills 2 --fill-clients 8 --sample-ms 200
+  --churn-keys 2000 --idle-s 0 --kills 2 --fill-clients 8 --sample-ms 200
 SOAK_DIR=$work run soak.py --no-aims 3000 1000 2000
 run expiry.py --keys 200 --ttl 2 --afterwards 1
 run subscribers.py --subscribers 100 --updates 5

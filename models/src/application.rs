@@ -5,7 +5,9 @@
 //! timestamps.
 
 use crate::store::{self, FIRST_TICK, StoreBug, StoreUpdate};
-use chinwag_proto::{AppliedUpdate, ClientId, Encoding, Order, RequestId, Service, Timestamp};
+use chinwag_proto::{
+    AppliedUpdate, ClientId, Encoding, Order, RequestId, Service, TICK_INTERVAL_MS, Timestamp,
+};
 use chinwag_reflect::ValueDigest;
 use chinwag_services::{
     BankAccount, BankOp, BulletinBoard, Counter, NaiveAccount, NaiveOp, OrSet, OrSetOp, Post,
@@ -338,8 +340,9 @@ impl Service for Application {
         Some(Op { tag, payload: Payload::Store(update) })
     }
 
-    fn is_tick_urgent(&self) -> bool {
-        matches!(&self.value, Value::Store(store) if store.is_tick_urgent())
+    fn tick_interval_ms(&self) -> u64 {
+        let Value::Store(store) = &self.value else { return TICK_INTERVAL_MS };
+        store.tick_interval_ms()
     }
 
     fn declined(op: &Op) -> Option<Op> {

@@ -386,7 +386,7 @@ pub const BUGS: &[Bug] = bugs! {
     "drops the duration of a write", "a write is a put",
         {} on Store(StoreBug::DropsDuration) => killed("expiry", "every deadline eventually passes");
     "puts a whole outage into one tick", "the time has really passed",
-        { tick_ms: |measured_ms| measured_ms } => killed("expiry", "a tick reports at most two seconds");
+        { tick_ms: |measured_ms, _| measured_ms } => killed("expiry", "a tick reports at most two seconds");
     "keeps its measured time after its own tick", "the stopwatch runs on",
         {} on Replica(ReplicaBug::KeepsMeasuredTime) => killed("lease-crash", "nothing expires early");
     "takes a completed tick for its own", "this replica has proposed it",

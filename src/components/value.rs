@@ -6,9 +6,15 @@
 //! failed one.
 
 use super::{UpdateLog, pending::NEVER};
-use crate::{AppliedUpdate, Interruption, LogRecord, RecordKey, Service, ServicePanic, Timestamp};
+use crate::{
+    AppliedUpdate, Interruption, LogRecord, RecordKey, Service, ServicePanic, Timestamp, Unanswered,
+};
 use serde::{Deserialize, Serialize};
-use std::{panic::resume_unwind, sync::Arc};
+use std::{
+    fmt::Debug,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::Arc,
+};
 
 /// The value of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -58,24 +64,37 @@ impl<S: Service> Value<S> {
         }
     }
 
-    /// Answers a query.
-    ///
-    /// # Errors
-    ///
-    /// If the service panics.
-    pub fn answer(&self, query: &S::Query) -> Result<S::Answer, ServicePanic> {
-        ServicePanic::catch("answer", query, || self.data.answer(query))
+    /// Answers a query. This changes nothing, so the value stays valid after an error.
+    pub fn answer(&self, query: &S::Query) -> Result<S::Answer, Unanswered> {
+        let answer = || ServicePanic::catch("answer", query, || self.data.answer(query));
+        // Only a failed read unwinds this far.
+        let read = catch_unwind(AssertUnwindSafe(answer)).map_err(|_| Unanswered::Unreadable)?;
+        read.map_err(Unanswered::Panicked)
     }
 
     /// Tells the service of the updates that have left the log and are applied here. Panics as
     /// [`Value::apply`] does.
     pub fn settle(&mut self, settled: &Timestamp) {
-        if self.failed_settling().is_none()
-            && let Err(panic) =
-                ServicePanic::catch("settled", settled, || self.data.settled(settled))
-        {
-            resume_unwind(Box::new(Interruption { record: None, panic }));
+        self.tidy("settled", settled, |data| data.settled(settled));
+    }
+
+    /// Calls [`Service::collect_garbage`]. Panics as [`Value::apply`] does.
+    pub fn collect_garbage(&mut self) -> bool {
+        self.tidy("collect_garbage", &(), S::collect_garbage)
+    }
+
+    /// Calls a method that changes no answer, unless such a method has panicked before.
+    fn tidy<T: Default>(
+        &mut self,
+        name: &str,
+        input: &impl Debug,
+        method: impl FnOnce(&mut S) -> T,
+    ) -> T {
+        if self.failed_settling().is_some() {
+            return T::default();
         }
+        ServicePanic::catch(name, input, || method(&mut self.data))
+            .unwrap_or_else(|panic| resume_unwind(Box::new(Interruption { record: None, panic })))
     }
 
     /// Returns the record for which a stable one must still wait: an immediate update for which its origin
@@ -119,8 +138,8 @@ impl<S: Service> Value<S> {
         })
     }
 
-    /// Returns the panic after which [`Service::settled`] is no longer called. This is safe, because that
-    /// method changes no answer.
+    /// Returns the panic after which [`Service::settled`] and [`Service::collect_garbage`] are no longer
+    /// called. This is safe, because they change no answer.
     pub(crate) fn failed_settling(&self) -> Option<&ServicePanic> {
         let failure = self.failures.iter().find(|failure| failure.record.is_none())?;
         Some(&failure.panic)

@@ -132,7 +132,7 @@ fn stored<V: Datum>(
             Encoding::SelfDescribing => decode::<Format<false>, V>(bytes),
         });
         row.unwrap_or_else(|reason| {
-            ReadFailure(format!(
+            ReadFailure::new(format!(
                 "a stored row is intact, but this service cannot decode it: {reason}. If a type was changed, \
                  undo the change, or increase `Service::VERSION` and write a migration"
             ))

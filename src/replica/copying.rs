@@ -5,7 +5,7 @@
 //! to the copy as if it were gossip, so each update that it has acknowledged takes effect once.
 
 use super::{Change, Replica};
-use crate::{MemberName, ReplicaId, Rules, Service};
+use crate::{Digests, MemberName, ReplicaId, Rules, Service};
 
 /// The reason why a member cannot continue with a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,9 +33,8 @@ impl<S: Service> Replica<S> {
         if self.history.secret != own.history.secret || self.timeline() != own.timeline() {
             return Err(CopyRefusal::OtherHistory);
         }
-        let has_gaps = own.gaps().iter().all(|gap| gap.end <= self.replica_ts().get(gap.origin));
         if self.epoch() < own.epoch()
-            || !has_gaps
+            || !self.has_gaps_of(own)
             || !rules.may_install(self.replica_ts(), own.discarded())
         {
             return Err(CopyRefusal::Older);
@@ -48,18 +47,36 @@ impl<S: Service> Replica<S> {
         self.membership_state.take_place_of(&own.membership_state);
         // A member keeps its own promises in the vote, and never takes over those in a copy.
         self.votes = own.votes.clone();
-        let mut replica_ts = self.replica_ts().clone();
-        let mut records = Vec::new();
-        for (origin, _) in own.replica_ts().entries() {
-            records.extend(own.records_after(origin, replica_ts.get(origin)));
-        }
-        records.sort_unstable_by_key(|record| record.key());
-        replica_ts.merge(own.replica_ts());
-        let replay = Change::Log { replica_ts, records };
-        self.commit(rules, &replay);
+        let replay = self.add_records_of(rules, own);
         if let Some(group) = self.group().filter(|group| group.epoch > own.epoch()).cloned() {
             self.enter(rules, &group, true);
         }
         Ok(replay)
+    }
+
+    /// Adds the records that only another replica of this timeline has, if its log still has all of them.
+    /// The runtime needs this to combine the rows of two damaged replicas.
+    pub fn catch_up_with(&mut self, rules: &Rules, other: &Self) {
+        if self.has_gaps_of(other) && rules.may_install(self.replica_ts(), other.discarded()) {
+            let replay = self.add_records_of(rules, other);
+            Digests::add(self, &[replay]);
+        }
+    }
+
+    fn has_gaps_of(&self, other: &Self) -> bool {
+        other.gaps().iter().all(|gap| gap.end <= self.replica_ts().get(gap.origin))
+    }
+
+    fn add_records_of(&mut self, rules: &Rules, other: &Self) -> Change<S> {
+        let mut replica_ts = self.replica_ts().clone();
+        let mut records = Vec::new();
+        for (origin, _) in other.replica_ts().entries() {
+            records.extend(other.records_after(origin, replica_ts.get(origin)));
+        }
+        records.sort_unstable_by_key(|record| record.key());
+        replica_ts.merge(other.replica_ts());
+        let replay = Change::Log { replica_ts, records };
+        self.commit(rules, &replay);
+        replay
     }
 }

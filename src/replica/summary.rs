@@ -31,6 +31,14 @@ impl<S: Service> Replica<S> {
         summary
     }
 
+    /// Returns the summary together with the value, for a salvage. All received records count as applied.
+    pub fn without_log(self) -> Self {
+        let mut summary = self.summary();
+        summary.causal.value_ts = self.causal.replica_ts;
+        summary.causal.value = self.causal.value;
+        summary
+    }
+
     /// Makes a change of the journal in a summary. It applies no record, and discards none.
     pub fn commit_to_summary(&mut self, rules: &Rules, change: &Change<S>) {
         match change {

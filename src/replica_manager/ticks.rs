@@ -8,10 +8,11 @@
 use super::{ManagerState, ReplicaManager};
 use crate::{Effects, Event, Phase, Proposal, Replica, Service, ServicePanic, Stopwatch, Timer};
 
-/// The time between two ticks, in milliseconds.
+/// The usual time between two ticks, in milliseconds.
 pub const TICK_INTERVAL_MS: u64 = 1_000;
 
-/// Maximum time in one tick, in milliseconds. Otherwise an outage would end all leases at once.
+/// Maximum time in a tick at the usual interval, in milliseconds. Otherwise an outage would end all leases at
+/// once. A longer interval raises this limit by as much.
 pub const TICK_MS_MAX: u64 = 2_000;
 
 impl ReplicaManager {
@@ -37,9 +38,19 @@ impl ReplicaManager {
         let mut stopwatch =
             state.sequencer.stopwatch.filter(is_current).unwrap_or(Stopwatch::at(applied));
         let measured_ms = self.rules.measured_ms(elapsed_ms, stopwatch.is_running);
-        stopwatch.elapsed_ms = self.rules.tick_ms(stopwatch.elapsed_ms.saturating_add(measured_ms));
+        let wanted_ms = interval_of(&state.replica);
+        let interval_ms = wanted_ms.max(TICK_INTERVAL_MS);
+        let limit_ms = interval_ms.saturating_add(TICK_MS_MAX - TICK_INTERVAL_MS);
+        if stopwatch.elapsed_ms > limit_ms && state.sequencer.phase == Phase::Follower {
+            // An update has shortened the interval. The leader needs time to get it.
+            stopwatch.elapsed_ms = 0;
+        }
+        stopwatch.elapsed_ms = self.rules.tick_ms(
+            stopwatch.elapsed_ms.saturating_add(measured_ms),
+            limit_ms.max(stopwatch.elapsed_ms),
+        );
         let becomes_due = !stopwatch.is_due
-            && (stopwatch.elapsed_ms >= TICK_INTERVAL_MS || is_urgent_for_leader(state));
+            && (stopwatch.elapsed_ms >= interval_ms || wanted_ms == 0 && may_hurry(state));
         state.sequencer.stopwatch = Some(stopwatch);
         if becomes_due && self.next_tick(state, fx).is_some() {
             state.sequencer.stopwatch = Some(Stopwatch { is_due: true, ..stopwatch });
@@ -131,10 +142,13 @@ fn tick_of<S: Service>(
     })
 }
 
-fn is_urgent_for_leader<S: Service>(state: &ManagerState<S>) -> bool {
+fn interval_of<S: Service>(replica: &Replica<S>) -> u64 {
+    ServicePanic::catch("tick_interval_ms", &(), || replica.value().tick_interval_ms())
+        .unwrap_or(TICK_INTERVAL_MS)
+}
+
+/// Returns whether the replica leads, and has no open tick that may do the remaining work.
+fn may_hurry<S: Service>(state: &ManagerState<S>) -> bool {
     let Phase::Leader { proposal, .. } = &state.sequencer.phase else { return false };
-    let is_urgent = || state.replica.value().is_tick_urgent();
-    // An open tick may do the remaining work.
     !proposal.as_deref().is_some_and(Proposal::is_made_by_leader)
-        && ServicePanic::catch("is_tick_urgent", &(), is_urgent).unwrap_or_default()
 }

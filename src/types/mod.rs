@@ -14,13 +14,18 @@ pub use keys::Keys;
 pub use migration::MigrateFrom;
 pub use panics::panic_message;
 pub use panics::validate;
-pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic};
+pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic, Unanswered};
 pub use request_id::{ClientId, RecordKey, RequestId, Serial};
 pub use samples::{Completed, Model, Property, Samples, model};
 pub use service::reason_to_decline;
 pub use service::{
     AppliedUpdate, Datum, Encoding, Hashable, Migrations, Order, Request, Service, ServiceTypes,
 };
-pub use table::{AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Merge, Stored, keys_with};
-pub use table::{EncodedKeys, EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Rows, Table, Tables};
+pub use table::{
+    AnyTable, DetachedTable, EmptyRanges, EncodedChanges, FrozenLayer, Jump, Merge, Stored,
+    keys_with,
+};
+pub use table::{
+    EncodedKeys, EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Remains, Rows, Table, Tables,
+};
 pub use timestamp::{ReplicaId, Timestamp};

@@ -44,11 +44,21 @@ impl fmt::Display for ServicePanic {
     }
 }
 
+/// The reason why a service has no answer to a query.
+#[derive(Debug)]
+pub enum Unanswered {
+    /// The service has panicked.
+    Panicked(ServicePanic),
+    /// A row cannot be read here. Another replica can have it.
+    Unreadable,
+}
+
 /// The payload with which a change of a replica unwinds, because the service panicked while it changed its
 /// value. The replica is incomplete afterwards, and must be recovered from its journal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Interruption {
-    /// The record that was being applied, with its update. `None` for a panic in [`Service::settled`].
+    /// The record that was being applied, with its update. `None` for a panic in [`Service::settled`] or
+    /// [`Service::collect_garbage`].
     pub record: Option<(RecordKey, RequestId)>,
     /// The panic of the service.
     pub panic: ServicePanic,

@@ -231,6 +231,19 @@ pub trait Service: Datum + Default {
         let _ = everywhere;
     }
 
+    /// Frees a part of the data that earlier updates have only marked as deleted. Returns whether it has
+    /// found any, so that the replica calls it again after other requests.
+    ///
+    /// A call should take a few milliseconds at most. Replicas call this method at different times, so it
+    /// must change no answer, now or later, and [`Service::comparable`] must not show its progress.
+    fn collect_garbage(&mut self) -> bool {
+        false
+    }
+
+    /// Makes the value consistent after `chinwag salvage` has lost some rows of its tables, for example by
+    /// building an index again. Only a service whose rows refer to each other needs this method.
+    fn reindex(&mut self) {}
+
     /// Returns the data that `doctor` compares between replicas that have applied the updates in `applied`.
     ///
     /// The default is a copy of the value after `settled(applied)`. The order in sets and maps never counts.
@@ -310,7 +323,7 @@ pub trait Service: Datum + Default {
     /// deadlines.
     ///
     /// This is the only clock of a service. While the method returns an operation, the leader of the ordered
-    /// updates proposes one each second, without [`Service::decide`]. The sum of all `elapsed_ms` never runs
+    /// updates proposes one [each second](Service::tick_interval_ms), without [`Service::decide`]. The sum of all `elapsed_ms` never runs
     /// ahead of the true time, and it stops without a majority. The operation must be
     /// [forced](Order::Forced), and a [decision](Service::is_decision), so that no client can send it.
     /// `Expiring` has an example.
@@ -319,10 +332,12 @@ pub trait Service: Datum + Default {
         None
     }
 
-    /// Returns whether the last [tick](Service::tick) has left work for the next one. The leader then does
-    /// not wait for a second.
-    fn is_tick_urgent(&self) -> bool {
-        false
+    /// Returns the time from the last [tick](Service::tick) to the next one, in milliseconds.
+    ///
+    /// Zero means that the last tick has left work, so the leader does not wait. Any other time counts as
+    /// at least one second. A longer one saves writes, but a restart or a new leader can lose as much time.
+    fn tick_interval_ms(&self) -> u64 {
+        crate::TICK_INTERVAL_MS
     }
 
     /// Answers a query.

@@ -75,6 +75,33 @@ def limit(bench, _, options):
     yield size, "read", figures
 
 
+def churn(bench, _, options):
+    """bytes written for values of 100 bytes: busy, nearly idle, and with one lease; then one deletion of all"""
+    size = options.churn_keys
+    bench.limit_mib = 256
+    server = Chinwag.started(bench)
+
+    def written(work, seconds=0, **load):
+        before_mib = server.written_mib()
+        server.load(work, **load)
+        time.sleep(seconds)
+        server.wait_until_idle()
+        written_bytes = (server.written_mib() - before_mib) * MIB
+        return {"bytes": written_bytes, "per_byte": written_bytes / (100 * load["count"])}
+
+    yield size, "fill", written("fill", count=size, **Chinwag.FILL)
+    yield size, "busy", written("put", keys=size, count=size // 2, **Chinwag.FILL)
+    time.sleep(options.idle_s)
+    yield size, "one put", written("put", options.idle_s, keys=size, count=1)
+    yield size, "lease", written("lease", options.idle_s, count=1)
+    with server.observed() as figures:
+        deletion = server.load("delete-all", count=1)
+        # The listings run while the rows are freed.
+        listing = server.load("list", ms=10 * options.sample_ms)
+    slowest_ms = max(figures["stall_ms"], deletion["slowest_ms"], listing["slowest_ms"] or 0)
+    yield size, "delete", figures | {"stall_ms": slowest_ms}
+
+
 def backlog(bench, _, options):
     """one of three replicas misses updates of 1,024 keys, and returns"""
     size = options.backlog

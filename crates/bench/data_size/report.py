@@ -140,6 +140,16 @@ def limit_rows(figures, results):
         yield Row(f"stall in {step}, {name}", figures.get(step, "stall_ms"), "ms", f"etcd, {int(size):,} MiB", theirs, 1)
 
 
+def churn_rows(figures, _):
+    name = f"{figures.size:,} keys"
+    yield figures.row(f"bytes written for each byte, new keys, {name}", "fill", "per_byte", "")
+    yield figures.row(f"bytes written for each byte, random keys, {name}", "busy", "per_byte", "")
+    yield figures.row(f"bytes written for one put while idle, {name}", "one put", "bytes", "B", at_most=1 << 20)
+    yield figures.row(f"bytes written with one lease while idle, {name}", "lease", "bytes", "B", at_most=1 << 20)
+    yield figures.row(f"peak RSS in the deletion of {name}", "delete", "peak_mib", "MiB", at_most=256)
+    yield figures.row(f"stall in the deletion of {name}", "delete", "stall_ms", "ms", at_most=50)
+
+
 def backlog_rows(figures, _):
     name = f"backlog of {figures.size:,} updates"
     for step in ["absence", "return"]:
@@ -166,7 +176,7 @@ def collections_rows(figures, _):
 def rates_rows(figures, _):
     for work in ["update", "query"]:
         yield Row(f"`bench {work}`, {figures.size} clients", figures.get(work, "present"), "per s",
-                  "baseline", figures.get(work, "baseline"), at_least=0.9)
+                  "baseline", figures.get(work, "baseline"), at_least=0.95)
 
 
 def kills_rows(figures, _):
@@ -176,7 +186,7 @@ def kills_rows(figures, _):
         yield figures.row(f"updates acknowledged between the {step}", step, "acknowledged", "")
 
 
-ROWS = {"keys": keys_rows, "large": large_rows, "limit": limit_rows, "backlog": backlog_rows,
+ROWS = {"keys": keys_rows, "large": large_rows, "limit": limit_rows, "churn": churn_rows, "backlog": backlog_rows,
         "watches": watches_rows, "counter": counter_rows, "collections": collections_rows,
         "rates": rates_rows, "kills": kills_rows, "power": kills_rows}
 

@@ -10,6 +10,8 @@
 //! | `fill`, `delete` | request `n` writes or deletes key `n % keys` |
 //! | `put`, `get`, `add` | write, read or increment a random key |
 //! | `insert`, `set-field`, `push` | add a random element to one set, map or list |
+//! | `delete-all`, `list` | delete all keys by their prefix, or list the first of them |
+//! | `lease` | write a key with a time to live of a day |
 //! | `page` | read 100 elements of the set, after a random one |
 //! | `check` | read a random key, and compare it with the value of `fill` |
 //! | `probe` | print `ready`, and read every 5 ms until the input ends |
@@ -18,7 +20,7 @@
 
 use chinwag::{
     AsyncClient, Config, ReplicaId, Route,
-    services::{ElementPage, Store, StoreOp, StoreQuery},
+    services::{Blob, ElementPage, Page, Store, StoreOp, StoreQuery},
 };
 use std::{
     collections::BTreeMap,
@@ -151,6 +153,16 @@ impl Load {
             }
             "delete" => {
                 client.update(StoreOp::Delete(key)).await?;
+            }
+            "delete-all" => {
+                client.update(StoreOp::DeletePrefix(String::new())).await?;
+            }
+            "list" => {
+                client.query(StoreQuery::Keys(Page { limit: Some(1), ..Page::default() })).await?;
+            }
+            "lease" => {
+                let value = Blob::Text(value_of(n, self.bytes));
+                client.update(StoreOp::Write { key, value, ttl_ms: Some(86_400_000) }).await?;
             }
             "add" => {
                 client.update(StoreOp::Add { key, amount: 1 }).await?;

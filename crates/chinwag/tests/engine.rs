@@ -2,7 +2,7 @@
 //! with damaged files.
 
 use chinwag_node::storage::{Disk, Engine, FaultyDisk, StorageError, catch_read_failure};
-use chinwag_proto::Rows;
+use chinwag_proto::{Remains, Rows};
 use chinwag_runtime::files::DirectoryDisk;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
@@ -229,6 +229,35 @@ fn file_of_another_tree_is_damage_but_a_stray_file_is_not() {
     assert!(disk.path("tables/stray/tables.0.bak").exists());
 }
 
+/// A damaged block can have had a newer row or a removal, so the older rows in its range count as lost too.
+#[test]
+fn remains_name_each_row_that_can_be_wrong() {
+    let (_directory, mut disk) = directory_with(rows(0..200, 3_000));
+    let mut engine = disk.engine(false).unwrap();
+    let mut newer: Changes =
+        rows(20..180, 2_000).into_iter().chain(rows(180..200, LARGE)).collect();
+    newer.extend([(vec![1, 30], None), (vec![1, 90], None)]);
+    ingest(&mut *engine, &mut disk, newer, false);
+    let expected = content(&*engine.rows());
+    drop(engine);
+    for (name, part) in [("tables/tables/1", 100_000..200_000), ("tables/blobs/1", 0..60_000)] {
+        let mut bytes = fs::read(disk.path(name)).unwrap();
+        bytes[part].fill(0);
+        fs::write(disk.path(name), bytes).unwrap();
+    }
+    let engine = disk.engine(false).unwrap();
+    assert!(catch_read_failure(|| content(&*engine.rows())).is_err());
+
+    let Remains { rows, lost } = engine.rows().remains().unwrap();
+
+    let is_lost = |key: &Vec<u8>| lost.iter().any(|range| range.contains(key));
+    let [found, expected] = [content(&*rows), expected].map(|mut rows| {
+        rows.retain(|key, _| !is_lost(key));
+        rows
+    });
+    assert!(found == expected && lost.len() == 2 && found.len() > 125, "{lost:?}");
+}
+
 /// The new tree has files of the same names.
 #[test]
 fn old_rows_never_read_the_files_of_a_replacement() {
@@ -284,4 +313,6 @@ fn scans_agree_after_many_removals() {
             "{start}"
         );
     }
+    ingest(&mut *engine, &mut disk, [(key(700), Some(Vec::new()))].into(), false);
+    assert!(engine.rows().keys(key(1)..key(1_001)).eq([700, 1_000].map(key)));
 }

@@ -179,7 +179,9 @@ fn empty_directory_is_created_only_on_request() {
 #[test]
 fn lost_identity_file_is_no_first_start() {
     let (directory, _) = directory_with(&[b"one"]);
-    fs::remove_file(directory.path().join("identity")).unwrap();
+    for name in ["identity", "identity.copy"] {
+        fs::remove_file(directory.path().join(name)).unwrap();
+    }
     for init in [false, true] {
         assert!(files::open_storage(directory.path(), &identity(), init).is_err());
     }
@@ -187,7 +189,7 @@ fn lost_identity_file_is_no_first_start() {
 
 /// After a change here, the directory needs a new version number.
 #[test]
-fn format_of_version_14_is_unchanged() {
+fn format_of_version_15_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
@@ -209,25 +211,29 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
     let identity = directory.path().join("identity");
     let text = fs::read_to_string(&identity).unwrap();
     let later =
-        with_checksum(&without_checksum(&text).unwrap().replace("format = 14", "format = 15"));
+        with_checksum(&without_checksum(&text).unwrap().replace("format = 15", "format = 16"));
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 15, and this program reads format 14 only. Use the program that wrote";
+        "written in format 16, and this program reads format 15 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);
 }
 
 #[test]
-fn any_flipped_bit_of_the_identity_is_damage() {
+fn any_flipped_bit_of_the_identity_is_repaired_or_reported() {
     let mut intact = FaultyDisk::default();
     FileStorage::on(&mut intact, &identity(), Some(9)).unwrap();
     for at in 0..intact.read("identity").unwrap().unwrap().len() {
         let mut disk = intact.clone();
         disk.damage("identity", at, 1);
+        FileStorage::on(&mut disk, &identity(), None).unwrap();
+        assert_eq!(disk.read("identity").unwrap(), intact.read("identity").unwrap());
+        disk.damage("identity", at, 1);
+        disk.damage("identity.copy", at, 1);
 
         let opened = FileStorage::on(disk, &identity(), None);
 
@@ -255,6 +261,33 @@ fn lost_end_is_damage_only_directly_after_a_clean_stop() {
     });
 
     assert_eq!(remains, [(false, b"summary".to_vec()), (true, b"root".to_vec())]);
+}
+
+/// The batches after the last summary can have votes.
+#[test]
+fn damage_after_a_crash_leaves_the_first_later_summary() {
+    let mut intact = FaultyDisk::default();
+    let mut storage = FileStorage::on(&mut intact, &identity(), Some(9)).unwrap();
+    storage.checkpoint(b"root".into()).unwrap();
+    for frame in [b"1", b"s", b"2", b"t", b"3", b"4"] {
+        if frame[0].is_ascii_digit() {
+            storage.append(frame)
+        } else {
+            storage.append_summary(frame)
+        }
+        .unwrap();
+        storage.sync().unwrap();
+    }
+    let payload = |frame: usize| FIRST + frame * (OVERHEAD + 1) + 20;
+
+    let remains = [0, payload(0), payload(1), payload(2), payload(3), payload(4)].map(|at| {
+        let mut disk = intact.clone();
+        disk.damage("journal.1", at, 1);
+        let saved = FileStorage::on(disk, &identity(), None).unwrap().load_remains().unwrap();
+        saved.map_or(Vec::new(), |saved| [saved.snapshot.unwrap(), saved.batches.concat()].concat())
+    });
+
+    assert_eq!(remains, ["s234", "s234", "t34", "t34", "", ""].map(Vec::from));
 }
 
 #[test]

@@ -208,7 +208,7 @@ fn tick_leaves_the_further_overdue_keys_for_the_next() {
     let progress = [(1, 1), (2, 1), (3, 90), (4, 0)].map(|(number, elapsed_ms)| {
         let tick = store.tick(elapsed_ms).unwrap();
         apply(&mut store, &tick, [number, 0], [number + 1, 0]);
-        (keys(&store).len(), store.is_tick_urgent())
+        (keys(&store).len(), store.tick_interval_ms() == 0)
     });
 
     assert_eq!(progress, [(270, false), (270, false), (70, true), (0, false)]);
@@ -221,7 +221,7 @@ fn long_keys_make_small_and_urgent_ticks() {
     let store = after(&writes);
 
     let Some(StoreOp::Tick(tick)) = store.tick(0) else { panic!() };
-    assert_eq!((tick.started.len(), store.is_tick_urgent()), (17, true));
+    assert_eq!((tick.started.len(), store.tick_interval_ms() == 0), (17, true));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
-    members, output, recover, repair, serve, services, set, status, store, top,
+    members, output, recover, repair, salvage, serve, services, set, status, store, top,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -94,6 +94,9 @@ commands! {
     /// Print the content of a data directory or a backup.
     #[command(after_help = directory::EXIT_CODES)]
     Dump(directory::DirectoryArgs) => directory::dump;
+    /// Make a backup from the readable rows of damaged data directories.
+    #[command(after_help = salvage::ABOUT)]
+    Salvage(salvage::SalvageArgs) => salvage::salvage;
     /// Replace the wrong value of a member with a copy of another member.
     #[command(after_help = repair::ABOUT)]
     Repair(repair::RepairArgs) => repair::repair;

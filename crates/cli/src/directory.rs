@@ -63,14 +63,14 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     let replica =
         found.replica(service, &bar.progress()).map_err(|error| CliError::new(1, error))?;
     verify_and_print(replica, &bar, found.table_bytes(), json, all)?;
-    let files: Vec<_> = found.repairable().iter().map(|file| file.display().to_string()).collect();
+    let files: Vec<_> = found.repairable.iter().map(|file| file.display().to_string()).collect();
     if files.is_empty() {
         return Ok(());
     }
     let files = files.join(", ");
     Err(CliError::new(
         1,
-        format!("{files}: damaged, but nothing is lost: the replica repairs this from its parity"),
+        format!("{files}: damaged, but nothing is lost: the replica repairs this by itself"),
     ))
 }
 

@@ -42,6 +42,7 @@ mod recover;
 #[doc(hidden)]
 pub mod relay;
 mod repair;
+mod salvage;
 mod serve;
 mod services;
 mod set;

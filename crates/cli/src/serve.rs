@@ -232,6 +232,7 @@ fn exit_code(error: &HostError) -> u8 {
             | StorageError::NoSpace { .. }
             | StorageError::TooLarge { .. }
             | StorageError::Uninitialised { .. } => 1,
+            StorageError::Unreadable(failure) if failure.is_transient => 4,
             StorageError::Corrupt { .. }
             | StorageError::Unreadable(_)
             | StorageError::State(_)

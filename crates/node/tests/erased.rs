@@ -107,6 +107,15 @@ impl Service for Notes {
         self.calls.push(format!("settled at {everywhere:?}"));
     }
 
+    fn collect_garbage(&mut self) -> bool {
+        self.calls.push("collected".into());
+        true
+    }
+
+    fn reindex(&mut self) {
+        self.calls.push("reindexed".into());
+    }
+
     fn declined(op: &NoteOp) -> Option<NoteOp> {
         Some(op.clone())
     }
@@ -131,8 +140,8 @@ impl Service for Notes {
         Some(NoteOp::Panic)
     }
 
-    fn is_tick_urgent(&self) -> bool {
-        true
+    fn tick_interval_ms(&self) -> u64 {
+        7
     }
 
     fn migrations() -> Migrations<Self> {
@@ -203,7 +212,7 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
         note_data!(op, S::Op);
         note!(*op == ops[0], validate::<S>(op), S::order(op), S::refusal(op), S::declined(op));
         note!(S::keys_of_update(op), S::keys_of_condition(op), S::narrow(op, &queries[0]));
-        note!(replica.value().tick(7), replica.value().is_tick_urgent());
+        note!(replica.value().tick(7), replica.value().tick_interval_ms());
         note!(replica.value().decide(&[], op), replica.value().decide(ops, op));
         let update =
             AppliedUpdate { op, id: RequestId::in_model(1, 0), prev: &ts, ts: &ts, time_ms: 0 };
@@ -211,6 +220,8 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
         let result = ServicePanic::catch("apply", op, || copy.apply(update));
         copy.merge_duplicate(update);
         copy.settled(&ts);
+        copy.reindex();
+        note!(copy.collect_garbage());
         note!(result, copy, replica.value());
         if result.is_ok() && S::order(op) == Order::Causal {
             applied += 1;

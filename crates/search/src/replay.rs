@@ -119,7 +119,10 @@ impl Subject {
                 };
                 if form == Form::Old { self.in_old_version(call)? } else { call()? }
             }
-            Event::Settle(ts) => ServicePanic::catch("settled", ts, || value.settled(ts))?,
+            Event::Settle(ts) => {
+                ServicePanic::catch("settled", ts, || value.settled(ts))?;
+                ServicePanic::catch("collect_garbage", &(), || value.collect_garbage())?;
+            }
             Event::Restart => {
                 let bytes = encoding::encode::<ErasedService, _>(&value)?;
                 value = encoding::decode::<ErasedService, _>(&bytes)?;

@@ -47,6 +47,17 @@ impl Stamps {
     pub fn seen_by(&self, prev: &Timestamp) -> bool {
         self.0.iter().any(|ts| prev.covers(ts))
     }
+
+    pub(crate) fn first(&self) -> &Timestamp {
+        &self.0[0]
+    }
+
+    /// Returns the least count of each entry, which every client that had seen the update has.
+    pub(crate) fn least(&self) -> Timestamp {
+        let mut least = self.first().clone();
+        self.0.iter().for_each(|ts| least.meet(ts));
+        least
+    }
 }
 
 /// An arbitrary total order, for sorting only: [`Timestamp::total_cmp`] of the first that differ.

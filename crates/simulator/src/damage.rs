@@ -1,8 +1,8 @@
 //! Rows that a host cannot read any more. The checks still see them, so they know what must not be lost.
 
 use crate::{disk::SharedCell, random::Random};
-use chinwag_node::storage::{Disk, Engine, Ingestion, StorageError};
-use chinwag_proto::{EncodedRows, ReadFailure, Rows};
+use chinwag_node::storage::{Disk, Engine, Ingestion, StorageError, engine::MemoryRows};
+use chinwag_proto::{EncodedRows, ReadFailure, Remains, Rows};
 use std::{cell::Cell, ops::Range, sync::Arc};
 
 thread_local! {
@@ -87,14 +87,18 @@ impl Engine for DamagedEngine {
 impl DamagedRows {
     fn read(&self, key: &[u8]) {
         let mut damage = self.damage.lock();
-        if damage.permille == 0 || !IS_HOST.get() {
-            return;
-        }
-        let hash = key.iter().fold(0, |hash: u64, byte| hash.wrapping_mul(257) ^ u64::from(*byte));
-        if Random::of(&[damage.seed, hash]).chance(damage.permille) {
+        if IS_HOST.get() && damage.hits(key) {
             damage.is_found = true;
             failure().unwind();
         }
+    }
+}
+
+impl Damage {
+    fn hits(&self, key: &[u8]) -> bool {
+        let hash =
+            || key.iter().fold(0, |hash: u64, byte| hash.wrapping_mul(257) ^ u64::from(*byte));
+        self.permille > 0 && Random::of(&[self.seed, hash()]).chance(self.permille)
     }
 }
 
@@ -110,8 +114,19 @@ impl Rows for DamagedRows {
     fn bytes(&self) -> u64 {
         self.rows.bytes()
     }
+
+    fn remains(&self) -> Option<Remains> {
+        let damage = Some(*self.damage.lock()).filter(|damage| damage.is_found)?;
+        let hits = self.rows.keys(vec![0]..vec![u8::MAX]).filter(|key| damage.hits(key));
+        let lost: Vec<_> = hits.map(|key| key.clone()..[key, vec![0]].concat()).collect();
+        let keys: Vec<_> = lost.iter().map(|range| range.start.clone()).collect();
+        let remove: Ingestion =
+            Box::new(|_, out| keys.into_iter().try_for_each(|key| out(key, None)));
+        let rows = MemoryRows::after(&self.rows, remove).expect("it only removes rows");
+        Some(Remains { rows: Arc::new(rows), lost })
+    }
 }
 
 fn failure() -> ReadFailure {
-    ReadFailure("a row is damaged".into())
+    ReadFailure::new("a row is damaged")
 }

@@ -244,6 +244,10 @@ impl Storage for SimStorage {
         self.file.check()
     }
 
+    fn append_summary(&mut self, summary: &[u8]) -> Result<(), StorageError> {
+        self.file.append_summary(summary)
+    }
+
     fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
         self.file.close(summary)
     }

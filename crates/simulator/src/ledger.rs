@@ -296,8 +296,8 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
         Some(Entry { op: self.0.value.tick(elapsed_ms)?, ..Self::fence()? })
     }
 
-    fn is_tick_urgent(&self) -> bool {
-        self.0.value.is_tick_urgent()
+    fn tick_interval_ms(&self) -> u64 {
+        self.0.value.tick_interval_ms()
     }
 
     fn refusal(decided: &Entry) -> Option<String> {

@@ -98,6 +98,15 @@ impl PlainStore {
 
     /// Compares the values, the versions and the next tick of the real store with those of this one.
     pub fn check(&mut self, store: &Store) -> Result<(), String> {
+        self.check_values(store)?;
+        let is_urgent = store.tick_interval_ms() == 0;
+        let is_behind = !self.overdue(self.now_ms).is_empty() || self.waiting().len() >= TICK_KEYS;
+        ensure!(is_urgent == is_behind, "says {is_urgent} when asked whether a tick is urgent");
+        self.check_tick(1_000, store.tick(1_000).as_ref())
+    }
+
+    /// Compares only the values and the versions.
+    pub fn check_values(&mut self, store: &Store) -> Result<(), String> {
         let StoreAnswer::Items(items) = store.answer(&StoreQuery::Scan(Page::default())) else {
             return Err("answers a scan without items".into());
         };
@@ -118,10 +127,7 @@ impl PlainStore {
                 self.versions.push((version, writes));
             }
         }
-        let is_urgent = store.is_tick_urgent();
-        let is_behind = !self.overdue(self.now_ms).is_empty() || self.waiting().len() >= TICK_KEYS;
-        ensure!(is_urgent == is_behind, "says {is_urgent} when asked whether a tick is urgent");
-        self.check_tick(1_000, store.tick(1_000).as_ref())
+        Ok(())
     }
 
     /// Checks that a tick has exactly this time and the keys that are due, as far as they fit.
@@ -159,7 +165,7 @@ impl PlainStore {
         is_seen: &dyn Fn(&Write) -> bool,
     ) {
         match update.op {
-            StoreOp::Unexpected(_) => {}
+            StoreOp::Unexpected(_) | StoreOp::Fold(_) => {}
             StoreOp::Batch { changes, .. } => {
                 for change in changes {
                     self.apply_seeing(update.with_op(change), is_seen);

@@ -11,8 +11,9 @@ use super::{
 use chinwag_proto::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Tables, Timestamp, validate,
 };
+use chinwag_reflect::ValueDigest;
 use chinwag_services::{
-    Blob, Condition, Store, StoreOp, Version,
+    Blob, Condition, ElementPage, FOLD_AFTER_MS, Page, Store, StoreOp, StoreQuery, Version,
     data::{Data, Expiring, Place, Tick},
 };
 
@@ -30,6 +31,11 @@ enum Step {
     Tick(u64),
     /// A tick whose leader has not seen this update, which is applied before the tick.
     TickPast(StoreOp),
+    /// The store frees some deleted rows.
+    Collect,
+    /// All updates become old, and the leader folds counters. It has not seen this update, which has seen all
+    /// others, and is applied before the last fold.
+    FoldPast(StoreOp),
 }
 
 /// Both stores after some steps.
@@ -40,6 +46,8 @@ struct Run {
     /// The map that shares its deadlines with the store, while it has all operations of the steps.
     map: Option<Expiring<Blob>>,
     bug: Option<StoreBug>,
+    /// Whether the store takes the smallest steps. Its ticks then differ from those of the plain store.
+    is_stepwise: bool,
     seen: Timestamp,
     /// The number of records so far. Each has an origin of its own.
     records: u16,
@@ -53,6 +61,7 @@ pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
         plain: PlainStore::default(),
         map: Some(Expiring::default()),
         bug,
+        is_stepwise: false,
         seen,
         records: 0,
     };
@@ -93,6 +102,8 @@ pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
         &Run::check_leftovers,
     )?;
 
+    check_small_steps(&start, &causal)?;
+
     let conditional =
         StoreOp::Batch { conditions: vec![Condition::Absent(KEY.into())], changes: causal };
     ensure!(validate::<Store>(&conditional).is_ok(), "refuses {conditional:?}");
@@ -106,6 +117,28 @@ pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
         );
     }
     Ok(())
+}
+
+/// Deletes a few keys with all kinds of values, and frees or folds their rows between any later steps.
+fn check_small_steps(start: &Run, causal: &[StoreOp]) -> Result<(), String> {
+    let mut start =
+        Run { store: Store::with_smallest_steps(), map: None, is_stepwise: true, ..start.clone() };
+    let add = StoreOp::Add { key: KEY.into(), amount: 1 };
+    let mut counter = start.clone();
+    for step in [Step::Next, Step::Concurrent, Step::RecordedTwice] {
+        counter.take(&step(add.clone()));
+    }
+    for op in causal {
+        start.take(&Step::Concurrent(op.clone()));
+    }
+    let whole = [StoreOp::Delete(KEY.into()), StoreOp::DeletePrefix(KEY.into())];
+    let everything = StoreOp::DeletePrefix(String::new());
+    let deletions = [&whole[..], &[everything, add]].concat();
+    let mut first = steps(&deletions, &[Step::Next, Step::Concurrent, Step::FoldPast]);
+    first.push(Step::Collect);
+    let later = [&steps(causal, &[Step::Next])[..], &first].concat();
+    counter.search(&[&first, &first], &Run::check_collection)?;
+    start.search(&[&first[..5], &later], &Run::check_collection)
 }
 
 /// Returns a batch with more keys that expire than fit into two ticks.
@@ -132,6 +165,9 @@ impl Run {
     }
 
     fn compare(&mut self) -> Result<(), String> {
+        if self.is_stepwise {
+            return self.plain.check_values(&self.store);
+        }
         self.plain.check(&self.store)?;
         let Some(map) = &self.map else { return Ok(()) };
         let is_alike = map.tick(1_000).map(StoreOp::Tick) == self.store.tick(1_000)
@@ -146,14 +182,25 @@ impl Run {
         let later_ms = 100 + u64::from(self.records);
         match step {
             Step::Next(op) => self.apply(op, &seen, later_ms, 1),
-            Step::Concurrent(op) => {
-                self.apply(op, &Timestamp::zero(1), 50 - 4 * u64::from(self.records), 1)
-            }
+            Step::Concurrent(op) => self.apply(
+                op,
+                &Timestamp::zero(1),
+                50_u64.saturating_sub(4 * u64::from(self.records)),
+                1,
+            ),
             Step::RecordedTwice(op) => self.apply(op, &seen, later_ms, 2),
             Step::Tick(elapsed_ms) => {
                 if let Some(tick) = self.store.tick(*elapsed_ms) {
                     self.apply(&tick, &seen, 0, 1);
                 }
+            }
+            Step::Collect => _ = self.store.collect_garbage(),
+            Step::FoldPast(op) => {
+                self.store.settled(&seen);
+                for elapsed_ms in [0, FOLD_AFTER_MS, FOLD_AFTER_MS, 0] {
+                    self.take(&Step::Tick(elapsed_ms));
+                }
+                self.take(&Step::TickPast(op.clone()));
             }
             Step::TickPast(op) => {
                 let tick = self.store.tick(1_000);
@@ -221,10 +268,32 @@ impl Run {
         Ok(())
     }
 
+    /// Frees all deleted rows, step by step. No answer may change, nor the digest for audits.
+    fn check_collection(&self) -> Result<(), String> {
+        let queries = [
+            StoreQuery::Keys(Page::default()),
+            StoreQuery::Entries(Page::default()),
+            StoreQuery::Read(vec![KEY.into(), "ab".into()]),
+            StoreQuery::Elements(ElementPage { key: KEY.into(), ..ElementPage::default() }),
+            StoreQuery::Element { key: KEY.into(), name: "e".into() },
+        ];
+        let observe = |store: &Store| queries.each_ref().map(|query| store.answer(query));
+        let digest = |store: &Store| ValueDigest::of(store, &self.seen).ok();
+        let before = observe(&self.store);
+        let mut store = self.store.clone();
+        while store.collect_garbage() {
+            ensure!(observe(&store) == before, "changes an answer while it frees rows: {store:?}");
+        }
+        ensure!(digest(&store) == digest(&self.store), "changes its digest while it frees rows");
+        self.check_decisions(&[])?;
+        self.check_leftovers()
+    }
+
     /// Deletes all keys, after which no table may have a row.
     fn check_leftovers(&self) -> Result<(), String> {
         let mut run = self.clone();
         run.take(&Step::Next(StoreOp::DeletePrefix(String::new())));
+        while run.store.collect_garbage() {}
         let mut filled = Vec::new();
         run.store.tables(&mut Tables {
             scope: None,

@@ -4,13 +4,15 @@
 //! A table has up to three layers: the recent changes, the changes that a running checkpoint writes, and a
 //! snapshot on disk. The lower two never change, so a table is an ordinary value.
 
+mod empty_ranges;
 mod key;
 mod merge;
 mod stored;
 
+pub use empty_ranges::{EmptyRanges, Jump};
 pub use key::{KEY_BYTES_MAX, Key};
 pub use merge::Merge;
-pub use stored::{EncodedKeys, EncodedRows, ReadFailure, Rows};
+pub use stored::{EncodedKeys, EncodedRows, ReadFailure, Remains, Rows};
 pub use stored::{Stored, keys_with};
 
 use super::Encoding;
@@ -29,6 +31,12 @@ use std::{
 
 /// Maximum number of [gaps](Base::gaps) that a table remembers.
 const GAPS_MAX: usize = 1_024;
+
+/// A search that passes so many removed rows in a row remembers their range.
+const REMOVED_ROWS_TO_NOTE: usize = 16;
+
+/// Maximum number of such ranges that one search leaves out, because it looks them up before it begins.
+const JUMPS_MAX: usize = 16;
 
 /// The number of rows from which a table estimates the size of its changes.
 const SAMPLED_ROWS: usize = 16;
@@ -120,6 +128,9 @@ struct Base<K, V> {
     /// The starts and the excluded ends of ranges in which slots hide all rows of `layer`. Removed rows
     /// occupy the disk until a compaction, and each search in such a range would pass all of them.
     gaps: BTreeMap<K, K>,
+    /// Ranges in which the whole table has no rows. Unlike a gap, such a range ends at a new row, and at a
+    /// checkpoint: the engine has its own.
+    empty_ranges: EmptyRanges<K>,
 }
 
 enum Layer<K, V> {
@@ -266,7 +277,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         };
         let recent = self.recent.into_iter().map(slot).collect();
         let base = self.base.map(|base| {
-            let Base { layer, visible, filled, loaded_bytes, gaps } = *base;
+            let Base { layer, visible, filled, loaded_bytes, gaps, empty_ranges } = *base;
             let layer = match &*layer {
                 Layer::Frozen(table) => Layer::Frozen(table.clone().converted(convert)),
                 Layer::Stored(Stored { rows, prefix, decode, .. }) => {
@@ -279,7 +290,8 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
                     })
                 }
             };
-            Box::new(Base { layer: Arc::new(layer), visible, filled, loaded_bytes, gaps })
+            let layer = Arc::new(layer);
+            Box::new(Base { layer, visible, filled, loaded_bytes, gaps, empty_ranges })
         });
         Table { recent, base }
     }
@@ -358,6 +370,9 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
 
     /// Returns the place of a row. The caller leaves a row in it.
     fn fill(&mut self, key: K) -> &mut Option<V> {
+        if let Some(base) = &mut self.base {
+            base.empty_ranges.fill(&key);
+        }
         match self.recent.entry(key) {
             Entry::Occupied(entry) => {
                 let row = &mut entry.into_mut().row;
@@ -386,37 +401,144 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         &self,
         keys: (Bound<&K>, Bound<&K>),
     ) -> Box<dyn DoubleEndedIterator<Item = Cow<'_, K>> + '_> {
+        Box::new(self.search(keys, Self::key_slots).map(|(key, ())| key))
+    }
+
+    fn between<'a>(
+        &'a self,
+        keys: (Bound<&K>, Bound<&K>),
+    ) -> impl DoubleEndedIterator<Item = Row<'a, K, V>> + use<'a, K, V> {
+        self.search(keys, |table: &'a Self, keys| table.row_slots(keys))
+    }
+
+    /// Returns the rows in a range. `slots` reads a part of it, with `None` for each removed row.
+    fn search<'a, T, I, F>(
+        &'a self,
+        (start, end): (Bound<&K>, Bound<&K>),
+        slots: F,
+    ) -> impl DoubleEndedIterator<Item = (Cow<'a, K>, T)> + use<'a, K, V, T, I, F>
+    where
+        I: DoubleEndedIterator<Item = (Cow<'a, K>, Option<T>)>,
+        F: Fn(&'a Self, (Bound<&K>, Bound<&K>)) -> I,
+    {
+        let empty_ranges = self.base.as_ref().map(|base| &base.empty_ranges);
+        let jump_from = |start: Bound<&K>| empty_ranges?.first_in((start, end));
+        let mut later_parts = Vec::new();
+        let mut jump = jump_from(start);
+        let first_end = jump.as_ref().map_or(end, |jump| jump.from.as_ref());
+        let first_part = slots(self, (start, first_end));
+        while let Some(Jump { to, .. }) = jump {
+            jump = jump_from(Bound::Included(&to)).filter(|_| later_parts.len() < JUMPS_MAX);
+            later_parts.push((to, jump.as_ref().map_or(end, |jump| jump.from.as_ref()).cloned()));
+        }
+        let later = later_parts
+            .into_iter()
+            .flat_map(move |(start, end)| slots(self, (Bound::Included(&start), end.as_ref())));
+        Present { slots: first_part.chain(later), empty_ranges }
+    }
+
+    fn key_slots<'a>(&'a self, keys: (Bound<&K>, Bound<&K>)) -> KeySlots<'a, K> {
         if is_empty(keys) {
             return Box::new(std::iter::empty());
         }
         let recent = self.recent.range(keys);
-        let recent = recent.map(|(key, slot)| (Cow::Borrowed(key), slot.row.is_some()));
+        let recent = recent.map(|(key, slot)| (Cow::Borrowed(key), slot.row.as_ref().map(drop)));
         let base = self.base.as_ref().filter(|base| base.visible > 0);
         let older = base.map(|base| match &*base.layer {
             Layer::Frozen(table) => table.keys_between(keys),
             Layer::Stored(stored) => Box::new(stored.keys(keys).map(Cow::Owned)),
         });
-        let all = Merge::new(recent, older.into_iter().flatten().map(|key| (key, true)));
-        Box::new(all.filter_map(|(key, has_row)| has_row.then_some(key)))
+        Box::new(Merge::new(recent, older.into_iter().flatten().map(|key| (key, Some(())))))
     }
 
-    fn between(
-        &self,
+    fn row_slots<'a>(
+        &'a self,
         keys: (Bound<&K>, Bound<&K>),
-    ) -> impl DoubleEndedIterator<Item = Row<'_, K, V>> + use<'_, K, V> {
+    ) -> impl DoubleEndedIterator<Item = (Cow<'a, K>, Option<Cow<'a, V>>)> + use<'a, K, V> {
         let recent = if is_empty(keys) { Default::default() } else { self.recent.range(keys) };
         let recent =
             recent.map(|(key, slot)| (Cow::Borrowed(key), slot.row.as_ref().map(Cow::Borrowed)));
         let older = self.base.as_ref().and_then(|base| base.range(keys)).into_iter().flatten();
-        let rows = Merge::new(recent, older.map(|(key, row)| (key, Some(row))));
-        rows.filter_map(|(key, row)| Some((key, row?)))
+        Merge::new(recent, older.map(|(key, row)| (key, Some(row))))
+    }
+}
+
+type KeySlots<'a, K> = Box<dyn DoubleEndedIterator<Item = (Cow<'a, K>, Option<()>)> + 'a>;
+
+/// Leaves the removed rows out of a search, and notes where it has passed many of them.
+struct Present<'a, K, I> {
+    slots: I,
+    empty_ranges: Option<&'a EmptyRanges<K>>,
+}
+
+impl<'a, K: Ord + Clone, T, I> Iterator for Present<'a, K, I>
+where
+    I: Iterator<Item = (Cow<'a, K>, Option<T>)>,
+{
+    type Item = (Cow<'a, K>, T);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (first, mut row) = self.slots.next()?;
+        if let Some(row) = row {
+            return Some((first, row));
+        }
+        let mut last = None;
+        let mut passed = 0;
+        while row.is_none()
+            && let Some(next) = self.slots.next()
+        {
+            last = Some(next.0);
+            row = next.1;
+            passed += 1;
+        }
+        let last = last?;
+        if passed >= REMOVED_ROWS_TO_NOTE
+            && let Some(empty_ranges) = self.empty_ranges
+        {
+            empty_ranges.add(first.into_owned(), K::clone(&last));
+        }
+        Some((last, row?))
+    }
+}
+
+impl<'a, K: Ord + Clone, T, I> DoubleEndedIterator for Present<'a, K, I>
+where
+    I: DoubleEndedIterator<Item = (Cow<'a, K>, Option<T>)>,
+{
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let (last, row) = self.slots.next_back()?;
+        if let Some(row) = row {
+            return Some((last, row));
+        }
+        let mut first = None;
+        let mut passed = 0;
+        let found = self.slots.by_ref().rev().find_map(|(key, row)| match row {
+            Some(row) => Some((key, row)),
+            None => {
+                first = Some(key);
+                passed += 1;
+                None
+            }
+        });
+        if passed >= REMOVED_ROWS_TO_NOTE
+            && let Some((empty_ranges, first)) = self.empty_ranges.zip(first)
+        {
+            empty_ranges.add(first.into_owned(), last.into_owned());
+        }
+        found
     }
 }
 
 impl<K: Key + Clone, V: Clone> Base<K, V> {
     fn new(layer: Layer<K, V>, len: usize) -> Box<Self> {
-        let layer = Arc::new(layer);
-        Box::new(Self { layer, visible: len, filled: 0, loaded_bytes: 0, gaps: BTreeMap::new() })
+        Box::new(Self {
+            layer: Arc::new(layer),
+            visible: len,
+            filled: 0,
+            loaded_bytes: 0,
+            gaps: BTreeMap::new(),
+            empty_ranges: EmptyRanges::default(),
+        })
     }
 
     fn find<Q: Key + ?Sized>(&self, key: &Q) -> Option<(Cow<'_, V>, usize)>

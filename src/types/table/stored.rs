@@ -21,7 +21,9 @@ pub type EncodedKeys<'a> = Box<dyn DoubleEndedIterator<Item = Vec<u8>> + 'a>;
 /// A read that fails unwinds with a [`ReadFailure`], so that it cannot look like a missing row.
 pub trait Rows: Send + Sync {
     /// Returns the row with this key.
-    fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.range(key.to_vec()..[key, &[0]].concat()).next().map(|(_, row)| row)
+    }
 
     /// Returns the rows with these keys. The range is not empty.
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_>;
@@ -33,6 +35,11 @@ pub trait Rows: Send + Sync {
 
     /// Returns an estimate of the size of all keys and rows, in bytes.
     fn bytes(&self) -> u64;
+
+    /// Returns the readable rows, if some are known to be damaged. This can read all of them.
+    fn remains(&self) -> Option<Remains> {
+        None
+    }
 }
 
 impl fmt::Debug for dyn Rows {
@@ -41,12 +48,36 @@ impl fmt::Debug for dyn Rows {
     }
 }
 
-/// The payload with which a read of a table unwinds. The text names the file, the problem and the remedy.
+/// The readable part of damaged rows.
+#[derive(Clone, Debug)]
+pub struct Remains {
+    /// The rows. No read of them fails because of the known damage.
+    pub rows: Arc<dyn Rows>,
+    /// The ranges in which rows can be missing or out of date, in ascending order and without overlaps.
+    pub lost: Vec<Range<Vec<u8>>>,
+}
+
+/// The payload with which a read of a table unwinds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct ReadFailure(pub String);
+#[error("{text}")]
+pub struct ReadFailure {
+    /// Names the file, the problem and the remedy.
+    text: String,
+    /// Whether the rows are intact, so that a later read can succeed.
+    pub is_transient: bool,
+}
 
 impl ReadFailure {
+    /// Returns the failure for a row that is damaged, or that cannot be decoded.
+    pub fn new(text: impl Into<String>) -> Self {
+        Self { text: text.into(), is_transient: false }
+    }
+
+    /// Returns the failure for an error of the system, such as a lack of descriptors.
+    pub fn transient(text: String) -> Self {
+        Self { text, is_transient: true }
+    }
+
     /// Unwinds to the code that runs the replica, past all code of the service.
     pub fn unwind(self) -> ! {
         resume_unwind(Box::new(self))
@@ -131,7 +162,7 @@ impl<V> Stored<V> {
             return key;
         }
         let name = std::any::type_name::<K>();
-        ReadFailure(format!("a stored key is no `{name}`. Undo the change of its encoding"))
+        ReadFailure::new(format!("a stored key is no `{name}`. Undo the change of its encoding"))
             .unwind()
     }
 }

@@ -9,7 +9,7 @@ use crate::{
 use chinwag_node::session::{ClientError, Route};
 use chinwag_proto::{Refusal, ReplicaId};
 use chinwag_runtime::client::Client;
-use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
+use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
     fs,
@@ -133,7 +133,7 @@ fn single_replica_refuses_only_the_queries_for_lost_rows() {
 }
 
 /// The kinds of files in a data directory, by the beginnings of their paths.
-const KINDS: [&str; 7] = [
+const KINDS: [&str; 10] = [
     "tables/tables/",
     "tables/blobs/",
     "journal.",
@@ -141,6 +141,9 @@ const KINDS: [&str; 7] = [
     "tables/v",
     "tables/parity/",
     "summary",
+    "identity",
+    "starts.toml",
+    "stopped",
 ];
 
 /// Damages one of the files whose paths begin with `start`, and returns a description.
@@ -194,8 +197,8 @@ fn survive_damages(count: usize) {
                 kind => kind,
             };
             assert!(cluster.terminate(id).success());
-            if kind != "journal." && random.random() {
-                // As after a crash.
+            if !["journal.", "stopped"].contains(&kind) && random.random() {
+                // As after a crash under load.
                 let _ = fs::remove_file(cluster.file(&format!("rm{id}/stopped")));
             }
             let is_large = id != 2 && (damages < 2 || random.random());
@@ -230,13 +233,168 @@ fn survive_damages(count: usize) {
 
 #[test]
 fn cluster_survives_damage_to_each_kind_of_file() {
-    survive_damages(11);
+    survive_damages(12);
 }
 
 #[test]
 #[ignore = "slow"]
 fn cluster_survives_many_damages() {
-    survive_damages(std::env::var("CHINWAG_DAMAGES").map_or(42, |count| count.parse().unwrap()));
+    survive_damages(damages_to_try());
+}
+
+fn damages_to_try() -> usize {
+    std::env::var("CHINWAG_DAMAGES").map_or(42, |count| count.parse().unwrap())
+}
+
+/// Returns three members whose tables have this number of keys, and all keys with their values.
+fn with_small_rows(keys: usize) -> (Cluster, Vec<(String, Vec<StoreValue>)>) {
+    let cluster = Cluster::start::<Store>(3, 0);
+    let text = value(0);
+    let rows: Vec<_> = (0..keys).map(|key| (format!("k{key:04}"), &text[key..][..1_000])).collect();
+    let mut client = cluster.client::<Store>(TIMEOUT);
+    for part in rows.chunks(300) {
+        let puts = part
+            .iter()
+            .map(|(key, value)| StoreOp::Put { key: key.clone(), value: (*value).into() });
+        client.update(StoreOp::Batch { conditions: Vec::new(), changes: puts.collect() }).unwrap();
+    }
+    wait_until("each replica has a checkpoint", || {
+        put(&mut client, 0).unwrap();
+        (0..3).all(|id| !cluster.file(&format!("rm{id}/journal.1")).exists())
+    });
+    cluster.wait_until_all_agree::<Store>();
+    (cluster, rows.into_iter().map(|(key, value)| (key, vec![value.into()])).collect())
+}
+
+/// Destroys far more than the parity can repair, from the row with this value on.
+fn destroy_rows(cluster: &Cluster, id: u16, value: &StoreValue) {
+    let StoreValue::Text(value) = value else { panic!("{value:?}") };
+    for entry in fs::read_dir(cluster.file(&format!("rm{id}/tables/tables"))).unwrap() {
+        let file = entry.unwrap().path();
+        let mut bytes = fs::read(&file).unwrap();
+        if let Some(at) = bytes.windows(value.len()).position(|part| part == value.as_bytes()) {
+            bytes[at..][..100_000].fill(0);
+            return fs::write(file, bytes).unwrap();
+        }
+    }
+    panic!("rm{id} has no file with this row");
+}
+
+/// Returns the keys of [`with_small_rows`], if the replica can read all of them.
+fn read_small_rows(cluster: &Cluster, id: u16) -> Option<Vec<(String, Vec<StoreValue>)>> {
+    let mut client = client_of(cluster, id, TIMEOUT);
+    let mut all = Vec::new();
+    let mut next = Some(StoreQuery::Entries(Page { prefix: "k".into(), ..Page::default() }));
+    while let Some(query) = next {
+        let answer = client.query(query.clone()).ok()?;
+        next = query.next_page(&answer);
+        let StoreAnswer::Entries(entries) = answer else { panic!("{answer:?}") };
+        all.extend(entries);
+    }
+    Some(all)
+}
+
+/// In each round, every member loses other rows, while updates of further keys continue.
+fn heal_each_other(rounds: usize) {
+    let mut random = Xoshiro256PlusPlus::seed_from_u64(46);
+    let (mut cluster, rows) = with_small_rows(900);
+    let mut client = cluster.client::<Store>(TIMEOUT);
+    for round in 0..rounds {
+        cluster.wait_until_all_agree::<Store>();
+        for id in 0..3 {
+            assert!(cluster.terminate(id).success());
+            let key = (usize::from(id) + round) % 3 * 270 + random.random_range(20..140);
+            destroy_rows(&cluster, id, &rows[key].1[0]);
+        }
+        (0..3).for_each(|id| cluster.run(id));
+
+        wait_until("all members have all rows again", || {
+            client.update(StoreOp::Add { key: "other".into(), amount: 1 }).unwrap();
+            let found = [0, 1, 2].map(|id| read_small_rows(&cluster, id));
+            assert!(found.iter().flatten().all(|found| *found == rows));
+            found.iter().all(Option::is_some)
+        });
+    }
+}
+
+#[test]
+fn members_that_are_all_damaged_heal_each_other() {
+    heal_each_other(1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn members_heal_many_damages() {
+    heal_each_other(damages_to_try() / 30);
+}
+
+#[test]
+fn salvage_names_the_lost_rows_or_takes_them_from_another_directory() {
+    let (mut cluster, rows) = with_small_rows(900);
+    for id in 0..3 {
+        assert!(cluster.terminate(id).success());
+    }
+    destroy_rows(&cluster, 0, &rows[100].1[0]);
+    destroy_rows(&cluster, 1, &rows[500].1[0]);
+    fs::remove_dir_all(cluster.file("rm2/tables")).unwrap();
+
+    let part = said(&run(&cluster, &["salvage", "rm0", "--to", "part"]));
+    let whole = said(&run(&cluster, &["salvage", "rm0", "rm1", "rm2", "--to", "whole"]));
+
+    assert_eq!((part.0, whole.0), (Some(1), Some(0)), "{part:?} {whole:?}");
+    let bounds: Vec<_> = part.1.split('"').skip(1).step_by(2).collect();
+    let is_kept = |(key, _): &&(String, _)| **key <= *bounds[0] || **key >= *bounds[1];
+    let kept: Vec<_> = rows.iter().filter(is_kept).cloned().collect();
+    assert!(kept.len() > 780, "{part:?}");
+    for (backup, expected) in [("part", kept), ("whole", rows)] {
+        fs::remove_dir_all(cluster.file("rm0")).unwrap();
+        text(&run(&cluster, &["restore", backup, "--config", "rm0.toml"]));
+        cluster.run(0);
+        cluster.wait_until_ready::<Store>(0);
+        assert!(read_small_rows(&cluster, 0) == Some(expected), "{backup}");
+        cluster.kill(0);
+    }
+}
+
+#[test]
+fn salvage_keeps_the_updates_after_damage_in_the_journal() {
+    let mut cluster = Cluster::start::<Store>(1, 0);
+    let mut client = client_of(&cluster, 0, TIMEOUT);
+    let values = ["first", "second", "third"];
+    for (key, value) in values.iter().enumerate() {
+        client.update(StoreOp::Put { key: format!("k{key}"), value: (*value).into() }).unwrap();
+    }
+    cluster.kill(0);
+    let journal = cluster.file("rm0/journal.1");
+    let mut bytes = fs::read(&journal).unwrap();
+    let at = bytes.windows(6).position(|part| part == b"second").unwrap();
+    bytes[at] ^= 1;
+    fs::write(journal, bytes).unwrap();
+
+    let (code, report) = said(&run(&cluster, &["salvage", "rm0", "--to", "rest"]));
+
+    assert!(code == Some(1) && report.contains("the updates 2 to 2 of rm0 are lost"), "{report}");
+    fs::remove_dir_all(cluster.file("rm0")).unwrap();
+    text(&run(&cluster, &["restore", "rest", "--config", "rm0.toml"]));
+    cluster.run(0);
+    cluster.wait_until_ready::<Store>(0);
+    let kept = [0, 2].map(|key| (format!("k{key}"), vec![values[key].into()]));
+    assert_eq!(read_small_rows(&cluster, 0).unwrap(), kept);
+}
+
+#[test]
+fn member_that_was_killed_in_a_pause_survives_the_loss_of_its_journal() {
+    let mut cluster = filled(2);
+    wait_until("the log is empty, and the end of the journal is marked", || {
+        cluster.status::<Store>(0).is_some_and(|status| status.log == 0)
+            && cluster.file("rm0/stopped").exists()
+    });
+    cluster.kill(0);
+    fs::remove_file(cluster.file("rm0/journal.2")).unwrap();
+
+    cluster.run(0);
+
+    assert_complete(&cluster, 0);
 }
 
 /// Starts the only replica of a cluster on a disk of 32 MiB, if the system permits it.

@@ -31,7 +31,9 @@ pub(super) fn summary_after(
     let is_damage = match &error {
         HostError::Storage(StorageError::Corrupt { .. }) => true,
         // A row is also unreadable if the service cannot decode it.
-        HostError::Storage(StorageError::Unreadable(_)) => journal.damage()?.is_some(),
+        HostError::Storage(StorageError::Unreadable(failure)) => {
+            !failure.is_transient && journal.damage()?.is_some()
+        }
         _ => false,
     };
     if is_damage && let Some(saved) = journal.load_remains()? {
@@ -89,7 +91,7 @@ impl Host {
             let manager = self.cx.machine.manager();
             let mut peers: Vec<_> = manager.membership.members().collect();
             peers.retain(|peer| *peer != manager.id && self.peers.answers(*peer, now));
-            self.installer.on_damage(now, &peers);
+            self.installer.on_damage(now, &peers, !self.lifecycle.awaits_data());
         }
         Ok(())
     }

@@ -33,6 +33,17 @@ const CHANGED_BYTES_MAX: usize = 32 << 20;
 /// A checkpoint also begins after this time without a batch, so that removed rows free their space.
 pub const CHECKPOINT_WHEN_IDLE_FOR: Duration = Duration::from_secs(20);
 
+/// After this time without a batch, the end of the journal is marked as at a clean stop. So the replica knows
+/// all of its votes if the journal is damaged then. The next batch needs one more sync.
+const MARK_END_AFTER: Duration = Duration::from_millis(1_500);
+
+/// The journal gets a summary when the batches since the last one have this multiple of its size. After a
+/// crash, the replica survives damage to all batches before the last summary.
+const BATCH_BYTES_PER_SUMMARY_BYTE: usize = 16;
+
+/// The size of a small summary, in bytes.
+const SUMMARY_BYTES_MIN: usize = 256;
+
 /// After a checkpoint found no space, how long to wait before another one is tried.
 pub const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -84,6 +95,10 @@ pub(super) struct Journal {
     running: Option<Running>,
     /// The time of the last batch.
     written_at: Duration,
+    /// Whether nothing has changed since the end was marked.
+    is_end_marked: bool,
+    /// The size of the further batches after which the journal gets a summary, in bytes.
+    bytes_until_summary: usize,
     /// When the next checkpoint may be tried.
     checkpoint_from: Duration,
     /// Why the last snapshot could not be encoded.
@@ -148,6 +163,8 @@ impl Journal {
             must_recount: true,
             running: None,
             written_at: now,
+            is_end_marked: false,
+            bytes_until_summary: SUMMARY_BYTES_MIN * BATCH_BYTES_PER_SUMMARY_BYTE,
             checkpoint_from: now,
             snapshot_failure: None,
         }
@@ -174,9 +191,45 @@ impl Journal {
         }
     }
 
-    /// Marks a clean stop of this replica, unless the disk is full. The journal must be synced.
+    /// Marks the end of the journal, unless the disk is full. The journal must be synced, and have all changes
+    /// of this replica.
     pub fn close(&mut self, replica: &Replica) -> Result<(), HostError> {
+        self.is_end_marked = true;
         had_space(self.storage.close(&encode_summary(replica)?).map_err(HostError::from)).map(drop)
+    }
+
+    /// Stores the summary of a replica that has no queued changes, if that is due.
+    pub fn store_summary(&mut self, now: Duration, replica: &Replica) -> Result<(), HostError> {
+        if self.bytes_until_summary == 0 {
+            let summary = encode_summary(replica)?;
+            self.bytes_until_summary =
+                summary.len().max(SUMMARY_BYTES_MIN) * BATCH_BYTES_PER_SUMMARY_BYTE;
+            had_space(self.storage.append_summary(&summary).map_err(HostError::from))?;
+        }
+        let is_idle = now >= self.written_at + MARK_END_AFTER && self.running.is_none();
+        if is_idle && self.is_synced() && !self.is_end_marked {
+            self.close(replica)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the rows on which the tables of the replica rest.
+    pub fn rows(&self) -> &Arc<dyn Rows> {
+        &self.rows
+    }
+
+    pub fn background(&self) -> Background {
+        self.background
+    }
+
+    /// Returns whether changed rows that no batch causes have room in memory, and delay no update.
+    pub fn has_room_for_garbage(&self) -> bool {
+        self.running.is_none() && !self.has_many_changes()
+    }
+
+    /// Notes that the service has freed some rows.
+    pub fn on_garbage(&mut self) {
+        self.must_recount = true;
     }
 
     fn on_loaded(&mut self, saved: &Saved) {
@@ -184,6 +237,7 @@ impl Journal {
         self.rows = Arc::clone(&saved.rows);
         self.batch_bytes = saved.batches.iter().map(Vec::len).sum();
         self.forget_changes();
+        self.is_end_marked = false;
         self.running = None;
     }
 
@@ -233,6 +287,8 @@ impl Journal {
             self.batch_bytes += batch.len();
             self.must_recount = true;
             self.written_at = now;
+            self.is_end_marked = false;
+            self.bytes_until_summary = self.bytes_until_summary.saturating_sub(batch.len());
             observer.journalled(&changes, batch.len());
             if self.sync == SyncState::Clean {
                 self.sync = SyncState::Dirty { deadline: self.durability.sync_at(now) };
@@ -514,6 +570,7 @@ impl Journal {
     ) -> Result<Option<CheckpointEnd>, HostError> {
         assert!(self.queued.is_empty(), "a checkpoint would be ahead of its journal");
         self.sync()?;
+        self.is_end_marked = false;
         let batch_bytes = mem::take(&mut self.batch_bytes);
         let frozen = Frozen::of(replica);
         let checkpoint = Checkpoint::of(replica);

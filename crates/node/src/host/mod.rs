@@ -83,7 +83,7 @@ use crate::{
         Change, Effects, Feed, Gossip, Input as NodeInput, ManagerState, Message, Sequencing,
         Update,
     },
-    storage::{Storage, catch_read_failure, recovery::replay},
+    storage::{Storage, recovery::replay},
     transport::{Address, Link},
     wire::{
         AuditMessage, Chunk, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GroupReply,
@@ -136,6 +136,8 @@ pub struct Host {
     lifecycle: Lifecycle,
     /// The description of a damage in the stored data, until a copy has replaced them.
     damage: Option<String>,
+    /// Whether the service has found garbage at the last tick of the host, and so can have more.
+    has_garbage: bool,
     peers: Peers,
     installer: SnapshotInstaller,
     retention: LogRetention,
@@ -266,6 +268,7 @@ impl Host {
             spare_effects: Effects::default(),
             lifecycle,
             damage: None,
+            has_garbage: false,
             cx: Context { now, machine, journal, outbox, observer },
         };
         if let Some(damage) = damage {
@@ -361,6 +364,7 @@ impl Host {
             self.install_snapshot()?;
         }
         if self.may_store() {
+            self.cx.journal.store_summary(now, self.cx.machine.replica())?;
             self.cx.journal.advance_checkpoint(
                 now,
                 self.cx.machine.replica_mut(),
@@ -1235,16 +1239,6 @@ impl Host {
             }
             _ => {}
         }
-        if let Message::Query { id, .. } = message {
-            // A query changes nothing, so the state stays valid after a failed read.
-            return catch_read_failure(|| self.step(NodeInput::Message(sender, message)))
-                .unwrap_or_else(|error| {
-                    self.cx.journal.damage()?.ok_or(error)?;
-                    self.cx.machine.give_up(&[id], &mut self.cx.observer);
-                    self.refuse(id, Refusal::Damaged.into(), None);
-                    Ok(())
-                });
-        }
         self.step(NodeInput::Message(sender, message))?;
         if let Some((peer, claim, before)) = gossip {
             if let Some((peer_ts, report)) = report {
@@ -1440,11 +1434,29 @@ impl Host {
         } else {
             self.keep_up()?;
         }
+        self.collect_garbage()?;
         self.clients.expire_blocked(&mut self.cx);
         self.peers.expire_problems(now);
         self.cx.journal.retry_full_disk(now)?;
         self.snapshots.expire(now);
         self.ask_peers();
+        Ok(())
+    }
+
+    /// Lets the service free some deleted rows. The journal need not know of this: after a crash, the service
+    /// does it again.
+    fn collect_garbage(&mut self) -> Result<(), HostError> {
+        self.has_garbage = false;
+        if !self.may_store() || !self.cx.journal.has_room_for_garbage() {
+            return Ok(());
+        }
+        match self.cx.machine.collect_garbage(&mut self.cx.observer)? {
+            Ok(has_found) => self.has_garbage = has_found,
+            Err(interrupted) => return self.roll_back(interrupted),
+        }
+        if self.has_garbage {
+            self.cx.journal.on_garbage();
+        }
         Ok(())
     }
 
@@ -1656,10 +1668,12 @@ impl Host {
         let now = self.cx.now;
         let is_busy = self.cx.journal.is_checkpoint_running()
             || self.snapshots.is_busy()
+            || self.installer.is_combining()
             || self.audits.is_busy();
         let deadlines = [
             is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),
             (!self.deferred.is_empty() && !self.cx.journal.is_behind()).then_some(now),
+            self.has_garbage.then_some(now),
             self.retention.deadline().map(|at| at.max(now)),
             self.installer.deadline(),
             self.timers.deadline(),

@@ -175,6 +175,18 @@ impl StateMachine {
         Ok(None)
     }
 
+    /// Calls [`Service::collect_garbage`](chinwag_proto::Service::collect_garbage).
+    pub fn collect_garbage(
+        &mut self,
+        observer: &mut dyn Observer,
+    ) -> Result<Result<bool, InterruptedStep>, HostError> {
+        let collected = catch_interruption(|| self.state.replica.causal.value.collect_garbage())?;
+        Ok(collected.map_err(|interruption| {
+            observer.event(&Event::Panicked(interruption.panic.clone()));
+            InterruptedStep { interruption, update: None }
+        }))
+    }
+
     /// Reports a step with these effects, which has led to the current state.
     pub fn trace(&self, input: StepInput<'_>, fx: &Effects, observer: &mut dyn Observer) {
         observer.stepped(&Step {

@@ -12,7 +12,11 @@
 
 use crate::{
     protocol::Replica,
-    storage::{Ingestion, StorageError, snapshot},
+    storage::{
+        Ingestion, StorageError,
+        remains::{KeyRanges, intersection, union},
+        snapshot,
+    },
     wire::StateError,
 };
 use chinwag_proto::{
@@ -21,7 +25,9 @@ use chinwag_proto::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, iter, ptr,
+    fmt, iter,
+    ops::Range,
+    ptr,
     sync::Arc,
 };
 
@@ -278,13 +284,64 @@ pub(crate) fn attach(replica: &mut Replica, rows: &Arc<dyn Rows>) -> Result<(), 
     Err(StateError::Unreadable { what: "checkpoint", reason })
 }
 
+/// Gives the tables of a decoded root the rows that are left, and counts those with a `lost` range again.
+/// Returns the parts of these ranges in which a table can have had rows.
+pub(crate) fn attach_remains(
+    replica: &mut Replica,
+    rows: &Arc<dyn Rows>,
+    lost: &[Range<Vec<u8>>],
+) -> KeyRanges {
+    let has_catalogue = !lost.iter().any(|range| range.contains(&CATALOGUE.to_vec()));
+    let catalogue = catalogue_of(&**rows).ok().filter(|_| has_catalogue);
+    let mut parts = Vec::new();
+    visit(replica, &mut |name, table| {
+        let prefix = name.prefix();
+        let stated = catalogue.as_ref().map(|all| all.get(&prefix).copied().unwrap_or(0));
+        let own = intersection(&[keys_with(&prefix)], lost);
+        let len = match stated {
+            Some(len) if len == 0 || own.is_empty() => len,
+            _ => rows.keys(keys_with(&prefix)).count(),
+        };
+        parts.extend(own.into_iter().filter(|_| stated != Some(0)));
+        if len > 0 || stated != Some(0) {
+            table.attach(rows, &prefix, len);
+        }
+    });
+    union(parts)
+}
+
+/// Returns the keys of the rows of all tables.
+pub fn table_keys() -> Range<Vec<u8>> {
+    vec![PROTOCOL]..vec![SERVICE + 1]
+}
+
+pub(super) fn service_keys() -> Range<Vec<u8>> {
+    vec![SERVICE]..vec![SERVICE + 1]
+}
+
+pub(super) fn root_keys() -> [Range<Vec<u8>>; 1] {
+    [keys_with(ROOT)]
+}
+
+/// Describes a bound of a range in a table: `"users/ann" in the table keys`.
+pub(super) fn describe_key(key: &[u8]) -> String {
+    let mut rest = key.get(1..).unwrap_or_default();
+    let Some(table) = String::decode(&mut rest) else { return "the end of that table".into() };
+    let end = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    match (rest.is_empty(), str::from_utf8(&rest[..end])) {
+        (true, _) => format!("the beginning of the table `{table}`"),
+        (false, Ok(text)) => format!("{text:?} in the table `{table}`"),
+        (false, Err(_)) => format!("\"{}\" in the table `{table}`", rest.escape_ascii()),
+    }
+}
+
 /// Reads and decodes every row of a replica.
 pub fn verify_tables(replica: &mut Replica) -> Result<(), StorageError> {
     super::catch_read_failure(|| {
         let mut is_complete = true;
         visit(replica, &mut |_, table| is_complete &= table.verify());
         if !is_complete {
-            ReadFailure(miscounted().to_string()).unwind();
+            ReadFailure::new(miscounted().to_string()).unwind();
         }
     })
 }

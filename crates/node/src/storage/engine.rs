@@ -4,7 +4,7 @@
 use crate::storage::{
     Disk, RowSink, StorageError, background::catch_panic, disk::replace_on, journal_file::corrupt,
 };
-use chinwag_proto::{EncodedRows, Merge, Rows};
+use chinwag_proto::{EncodedRows, Merge, ReadFailure, Rows};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -109,6 +109,19 @@ impl Rows for MemoryRows {
     }
 }
 
+/// Rows that are lost. Each read fails.
+pub struct LostRows(pub ReadFailure);
+
+impl Rows for LostRows {
+    fn range(&self, _: Range<Vec<u8>>) -> EncodedRows<'_> {
+        self.0.clone().unwind()
+    }
+
+    fn bytes(&self) -> u64 {
+        0
+    }
+}
+
 /// The rows that an ingestion would leave. Only its changes are in memory.
 pub(crate) struct Overlay {
     changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -129,6 +142,10 @@ impl Overlay {
             })
         })?;
         Ok(Self { changes, base: Arc::clone(base) })
+    }
+
+    pub fn with_base(self, base: Arc<dyn Rows>) -> Self {
+        Self { base, ..self }
     }
 }
 

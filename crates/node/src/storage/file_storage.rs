@@ -3,11 +3,12 @@
 //! | file | holds | written |
 //! |---|---|---|
 //! | `identity` | whose directory this is, as text | last of all at its creation |
+//! | `identity.copy` | the same | at a start, if the two differ |
 //! | `lock` | nothing; locked while a process serves | once |
 //! | `tables` | the last checkpoint and its journal position | by the [`Engine`], in the background |
-//! | `journal.N` | batches, and zeros | appended to; a checkpoint begins the next one |
+//! | `journal.N` | batches, summaries, and zeros | appended to; a checkpoint begins the next one |
 //! | `summary` | the votes and timestamps of the checkpoint, once more | after each checkpoint |
-//! | `stopped` | the same for the end of the journal | at a clean stop |
+//! | `stopped` | the same for the end of the journal | at a clean stop, and in a pause |
 //! | `reserve` | zeros; see [`RESERVE`] | before an update, if it is missing |
 //!
 //! A checkpoint becomes durable in one step, together with its position. Only then are the earlier files of
@@ -21,15 +22,21 @@ use crate::{
         Chain, Checkpoint, Disk, Engine, EngineStats, FRAME_OVERHEAD, HEADER_BYTES, Header,
         Identity, Ingestion, Saved, Storage, StorageError, TABLES, catch_read_failure,
         checkpoint::POSITION,
+        copy_name,
         disk::{io_error, replace_on},
-        frames::frame_length,
+        frames::{IS_SUMMARY, frame_length},
         journal_file::{Journal, JournalFile, Mark, Owner, Position, STOPPED, SUMMARY, corrupt},
-        journal_name, journal_number,
+        journal_name, journal_number, read_either,
     },
     wire::Schema,
 };
 use chinwag_proto::{ReplicaId, Rows};
-use std::{io, path::Path, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tracing::warn;
 
 /// The name of the file with the identity of a data directory.
 pub const IDENTITY: &str = "identity";
@@ -94,7 +101,8 @@ impl<D: Disk> FileStorage<D> {
     pub fn on(mut disk: D, identity: &Identity, first: Option<u64>) -> Result<Self, StorageError> {
         finish_identity_change(&mut disk)?;
         let path = disk.path(IDENTITY);
-        let found = disk.read(IDENTITY).map_err(io_error("read it", &path))?;
+        let found =
+            read_either(IDENTITY, |name| disk.read(name)).map_err(io_error("read it", &path))?;
         let directory = || path.parent().unwrap_or(Path::new(".")).into();
         let Some(bytes) = found else {
             let first = first.ok_or(StorageError::Uninitialised { path: directory() })?;
@@ -118,6 +126,7 @@ impl<D: Disk> FileStorage<D> {
                 change: found.types.change_to(&identity.types),
             });
         }
+        store_twice(&mut disk, IDENTITY, &bytes)?;
         let engine = disk.engine(false)?;
         Ok(Self::new(engine, disk, identity, number))
     }
@@ -207,6 +216,7 @@ impl<D: Disk> FileStorage<D> {
         let mut storage = Self::new(engine, disk, identity, number);
         storage.begin_file(1)?;
         storage.replace(IDENTITY, &[text.as_bytes()])?;
+        store_twice(&mut storage.disk, IDENTITY, text.as_bytes())?;
         Ok(storage)
     }
 
@@ -261,16 +271,16 @@ impl<D: Disk> FileStorage<D> {
         // On a full disk, a whole extent would take the reserve away from the checkpoint.
         let room = FRAME_OVERHEAD.max(self.extent / SMALL_EXTENT_ONE_IN);
         let header = self.or_without_reserve(|storage| storage.create_file(next, seal, room))?;
-        self.write_frame(&[])?;
+        self.write_frame(&[], 0)?;
         self.sync()?;
         self.continue_in(next, &header, room);
         Ok(())
     }
 
-    fn write_frame(&mut self, payload: &[u8]) -> Result<(), StorageError> {
+    fn write_frame(&mut self, payload: &[u8], flags: u32) -> Result<(), StorageError> {
         self.remove_stop_mark()?;
         let unsynced = u32::try_from(self.chain.sequence - self.synced).unwrap_or(u32::MAX);
-        let frame = self.chain.frame(unsynced, payload)?;
+        let frame = self.chain.frame(unsynced.min(!IS_SUMMARY) | flags, payload)?;
         let at = self.end as u64;
         self.on_journal("append to it", |disk, name| disk.write_at(name, at, &frame))?;
         self.end += frame.len();
@@ -321,9 +331,17 @@ impl<D: Disk> FileStorage<D> {
     fn load_journal(&mut self, position: Position, saved: Saved) -> Result<Saved, StorageError> {
         let mut journal = Journal::default();
         journal.read(&self.identity.header(self.number), position, &mut |name| {
-            let path = self.disk.path(name);
-            self.disk.read(name).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
+            read_with_path(&mut self.disk, name)
         })?;
+        self.continue_after(journal, position, saved)
+    }
+
+    fn continue_after(
+        &mut self,
+        journal: Journal,
+        position: Position,
+        saved: Saved,
+    ) -> Result<Saved, StorageError> {
         // A killed process may have left the checkpoint or the next file visible, but not durable.
         self.on_journal("sync its directory", |disk, _| disk.sync_directory())?;
         self.remove_files_before(position.file);
@@ -370,7 +388,7 @@ impl<D: Disk> FileStorage<D> {
     }
 
     fn read(&mut self, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
-        self.disk.read(name).map_err(io_error("read it", &self.disk.path(name)))
+        read_with_path(&mut self.disk, name).map(|(_, bytes)| bytes)
     }
 
     /// On a full disk, no summary is better than an old one.
@@ -431,23 +449,35 @@ impl<D: Disk> Storage for FileStorage<D> {
     }
 
     fn load_remains(&mut self) -> Result<Option<Saved>, StorageError> {
-        let of_mark = |mark: Mark| Saved { snapshot: Some(mark.summary), ..Saved::default() };
+        let of_summary = |summary| Saved { snapshot: Some(summary), ..Saved::default() };
+        let is_damage = |loaded: &Result<_, _>| {
+            matches!(loaded, Err(StorageError::Unreadable(_) | StorageError::Corrupt { .. }))
+        };
         let mut loaded = self.load();
-        if let Err(StorageError::Unreadable(_) | StorageError::Corrupt { .. }) = loaded
-            && let Some(mark) = self.read_mark(SUMMARY)?
-            && !self.has_tables_after(mark.position)
+        if is_damage(&loaded)
+            && let Some(Mark { position, summary }) = self.read_mark(SUMMARY)?
+            && !self.has_tables_after(position)
         {
-            loaded = self.load_journal(mark.position, of_mark(mark));
+            loaded = self.load_journal(position, of_summary(summary));
+            let owner = self.identity.header(self.number);
+            if is_damage(&loaded)
+                && let Some((journal, summary)) =
+                    Journal::after_damage(&owner, position, &mut |name| {
+                        read_with_path(&mut self.disk, name)
+                    })?
+            {
+                loaded = self.continue_after(journal, position, of_summary(summary));
+            }
         }
-        if !matches!(loaded, Err(StorageError::Unreadable(_) | StorageError::Corrupt { .. })) {
+        if !is_damage(&loaded) {
             return loaded.map(Some);
         }
-        // After a crash, nobody knows whether the lost batches had votes.
+        // Without this mark, nobody knows whether the lost batches had votes.
         let Some(stop) = self.read_mark(STOPPED)? else { return Ok(None) };
         self.is_stopped = true;
         self.chain.sequence = stop.position.sequence;
         self.begin_file(stop.position.file + 1)?;
-        Ok(Some(of_mark(stop)))
+        Ok(Some(of_summary(stop.summary)))
     }
 
     fn check(&self) -> Result<(), StorageError> {
@@ -455,9 +485,11 @@ impl<D: Disk> Storage for FileStorage<D> {
     }
 
     fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
-        assert!(self.synced == self.chain.sequence, "the journal is synced");
+        if self.synced < self.chain.sequence {
+            self.sync()?;
+        }
         let mark = self.mark(summary.into()).encode();
-        self.or_without_reserve(|storage| storage.replace(STOPPED, &[&mark]))?;
+        self.replace(STOPPED, &[&mark])?;
         self.is_stopped = true;
         Ok(())
     }
@@ -477,7 +509,12 @@ impl<D: Disk> Storage for FileStorage<D> {
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
         assert!(frame_length(batch)? > 0, "an empty frame would seal the file");
         self.reserve(batch.len())?;
-        self.write_frame(batch)
+        self.write_frame(batch, 0)
+    }
+
+    fn append_summary(&mut self, summary: &[u8]) -> Result<(), StorageError> {
+        self.lengthen(summary.len())?;
+        self.write_frame(summary, IS_SUMMARY)
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -531,6 +568,26 @@ impl<D: Disk> Storage for FileStorage<D> {
     }
 }
 
+/// Writes a file and its copy, as far as they differ from this content. On a full disk, a later start does it.
+fn store_twice(disk: &mut dyn Disk, name: &str, content: &[u8]) -> Result<(), StorageError> {
+    for file in [name.to_owned(), copy_name(name)] {
+        if disk.read(&file).is_ok_and(|stored| stored.as_deref() == Some(content)) {
+            continue;
+        }
+        match replace_on(disk, &file, &[content]) {
+            Ok(()) if file == name => {
+                warn!(
+                    "{}: was damaged, and is repaired. Check the disk",
+                    disk.path(name).display()
+                );
+            }
+            Ok(()) | Err(StorageError::NoSpace { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
 /// Completes or abandons a change of the identity that was interrupted.
 pub fn finish_identity_change(disk: &mut impl Disk) -> Result<(), StorageError> {
     let names = names_on(disk)?;
@@ -582,6 +639,14 @@ fn owner_of(identity: &Identity, directory: u64) -> Owner {
     // the member, or an interrupted promotion would count as complete.
     let directory = if identity.replica == ReplicaId::READER { !directory } else { directory };
     Owner { directory, cluster: identity.cluster_id.0, service_version }
+}
+
+fn read_with_path(
+    disk: &mut impl Disk,
+    name: &str,
+) -> Result<(PathBuf, Option<Vec<u8>>), StorageError> {
+    let path = disk.path(name);
+    disk.read(name).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
 }
 
 fn names_on(disk: &impl Disk) -> Result<Vec<String>, StorageError> {

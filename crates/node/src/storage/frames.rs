@@ -9,12 +9,15 @@
 //!
 //! `unsynced` counts the frames just before this one that were not known to be synced when it was written. If
 //! a later frame shows that a broken frame was synced, the file was damaged afterwards. Otherwise, power was
-//! lost while the broken frame was written.
+//! lost while the broken frame was written. The highest bit of this field marks the frame of a summary.
 
 use crate::storage::StorageError;
 
 /// Maximum size of a batch, in bytes.
 pub const FRAME_BYTES_MAX: usize = u32::MAX as usize;
+
+/// Marks a frame whose payload is the summary of the replica, and no batch.
+pub(crate) const IS_SUMMARY: u32 = 1 << 31;
 
 /// Bytes before a frame's payload.
 const FRAME_HEADER: usize = 20;
@@ -53,8 +56,9 @@ impl Chain {
         Ok(bytes)
     }
 
-    /// The frame at the start of `bytes`, if the next one is there.
-    fn next<'a>(&mut self, bytes: &'a [u8]) -> Option<&'a [u8]> {
+    /// The frame at this offset, if the next one is there.
+    fn next<'a>(&mut self, bytes: &'a [u8], offset: usize) -> Option<Frame<'a>> {
+        let bytes = &bytes[offset..];
         let header = FrameHeader::read(self.seed, bytes)?;
         let (payload, rest) = bytes.get(FRAME_HEADER..)?.split_at_checked(header.length)?;
         let found = rest.first_chunk::<4>()?;
@@ -62,9 +66,8 @@ impl Chain {
         if crc.to_le_bytes() != *found || header.sequence != self.sequence + 1 {
             return None;
         }
-        self.crc = crc;
-        self.sequence = header.sequence;
-        Some(payload)
+        let before = std::mem::replace(self, Self { crc, sequence: header.sequence, ..*self });
+        Some(Frame { offset, before, payload, is_summary: header.is_summary })
     }
 }
 
@@ -73,11 +76,31 @@ pub(crate) fn frame_length(payload: &[u8]) -> Result<u32, StorageError> {
     u32::try_from(payload.len()).map_err(|_| StorageError::TooLarge { bytes: payload.len() })
 }
 
+/// An intact frame.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Frame<'a> {
+    pub offset: usize,
+    /// The state that the frame continues.
+    pub before: Chain,
+    pub payload: &'a [u8],
+    pub is_summary: bool,
+}
+
+impl Frame<'_> {
+    pub fn sequence(&self) -> u64 {
+        self.before.sequence + 1
+    }
+
+    pub fn is_batch(&self) -> bool {
+        !self.is_summary && !self.payload.is_empty()
+    }
+}
+
 /// The result of reading frames.
 #[derive(Debug)]
 pub(crate) struct Frames<'a> {
-    /// The whole frames' payloads with their sequence numbers, in order, and where they start.
-    pub frames: Vec<(u64, usize, &'a [u8])>,
+    /// The whole frames, in order.
+    pub frames: Vec<Frame<'a>>,
     /// Where the last whole frame ends.
     pub end: usize,
     /// The state from which the next frame continues.
@@ -88,14 +111,34 @@ pub(crate) struct Frames<'a> {
     pub lacks_room: bool,
 }
 
-/// Reads frames up to the end or a torn last one. On corruption, says at which offset.
-pub(crate) fn read_frames(bytes: &[u8], mut chain: Chain) -> Result<Frames<'_>, usize> {
+/// Returns all intact frames, also those after damage, except for the first one after a damaged checksum.
+pub(crate) fn intact_frames(bytes: &[u8], seed: u32) -> Vec<Frame<'_>> {
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let mut frames = Vec::new();
-    let mut end = 0;
-    while let Some(payload) = chain.next(&bytes[end..]) {
-        frames.push((chain.sequence, end, payload));
-        end += payload.len() + FRAME_OVERHEAD;
+    let mut at = 0;
+    while at < used {
+        let frame = FrameHeader::read(seed, &bytes[at..]).and_then(|header| {
+            let crc = bytes[..at].last_chunk().map_or(seed, |crc| u32::from_le_bytes(*crc));
+            Chain { seed, crc, sequence: header.sequence - 1 }.next(bytes, at)
+        });
+        at += frame.map_or(1, |frame| frame.payload.len() + FRAME_OVERHEAD);
+        frames.extend(frame);
+    }
+    frames
+}
+
+/// Reads frames from `start` up to the end or a torn last one. On corruption, says at which offset.
+pub(crate) fn read_frames(
+    bytes: &[u8],
+    start: usize,
+    mut chain: Chain,
+) -> Result<Frames<'_>, usize> {
+    let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let mut frames = Vec::new();
+    let mut end = start;
+    while let Some(frame) = chain.next(bytes, end) {
+        end += frame.payload.len() + FRAME_OVERHEAD;
+        frames.push(frame);
     }
     // The last frame's last bytes may be zeros themselves.
     let torn = used.saturating_sub(end);
@@ -129,6 +172,7 @@ struct FrameHeader {
     length: usize,
     sequence: u64,
     unsynced: u32,
+    is_summary: bool,
 }
 
 impl FrameHeader {
@@ -145,7 +189,8 @@ impl FrameHeader {
         (sequence > 0).then_some(Self {
             length: u32::from_le_bytes(*length) as usize,
             sequence,
-            unsynced,
+            unsynced: unsynced & !IS_SUMMARY,
+            is_summary: unsynced & IS_SUMMARY != 0,
         })
     }
 }

@@ -6,7 +6,7 @@ use crate::{
 };
 use chinwag_proto::ReplicaId;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use std::{io, path::Path};
 
 /// Bytes before the first frame of a file.
 pub const HEADER_BYTES: usize = 36;
@@ -120,6 +120,26 @@ pub fn with_checksum(text: &str) -> String {
 pub fn without_checksum(text: &str) -> Option<&str> {
     let (content, _) = text.rsplit_once(CHECKSUM)?;
     (with_checksum(content) == text).then_some(content)
+}
+
+/// Returns the name of the second copy of a small file.
+pub fn copy_name(name: &str) -> String {
+    format!("{name}.copy")
+}
+
+/// Reads a file of [`with_checksum`], or its copy if only that is intact. `read` returns `None` for a missing
+/// file.
+pub fn read_either(
+    name: &str,
+    mut read: impl FnMut(&str) -> io::Result<Option<Vec<u8>>>,
+) -> io::Result<Option<Vec<u8>>> {
+    let is_intact = |found: &io::Result<Option<Vec<u8>>>| matches!(found, Ok(Some(bytes)) if str::from_utf8(bytes).ok().and_then(without_checksum).is_some());
+    let original = read(name);
+    if is_intact(&original) {
+        return original;
+    }
+    let copy = read(&copy_name(name));
+    if is_intact(&copy) { copy } else { original }
 }
 
 /// Returns the format version in the text, if it differs from the supported one.

@@ -9,13 +9,12 @@ use chinwag_proto::{ReadFailure, Rows, ServiceTypes};
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 14;
+pub const FORMAT_VERSION: u16 = 15;
 
 /// The advice for a damaged data directory.
-pub const REMEDY: &str = "A replica that keeps running takes a copy of a peer by itself. If it stops \
-    or gets none, give its place to a new one with `chinwag remove` and `chinwag serve --join`, \
-    or, if it has no peers, use `chinwag restore` with a backup. \
-    `chinwag dump` shows the readable part of the journal";
+pub const REMEDY: &str = "A replica that keeps running repairs itself from its peers. If it stops \
+    or stays damaged, give its place to a new one with `chinwag remove` and `chinwag serve --join`. \
+    Without an intact peer, use `chinwag restore` with a backup, or with the result of `chinwag salvage`";
 
 /// Durable storage of one replica.
 pub trait Storage {
@@ -34,7 +33,15 @@ pub trait Storage {
         Ok(())
     }
 
-    /// Marks the end of the synced journal at a clean stop, with the encoded summary of the replica.
+    /// Adds the encoded summary of the replica after all batches, so that damage to these loses no vote. It
+    /// becomes durable with the next batch. Errors are the same as for [`Storage::append`].
+    fn append_summary(&mut self, summary: &[u8]) -> Result<(), StorageError> {
+        let _ = summary;
+        Ok(())
+    }
+
+    /// Syncs the journal, and marks its end in another file, with the encoded summary of the replica. The next
+    /// change removes this mark first.
     fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
         let _ = summary;
         Ok(())

@@ -4,9 +4,11 @@
 //! is durable, and is durable before the successor gets a batch. So a start notices each missing file.
 
 use crate::storage::{
-    Chain, Frames, HEADER_BYTES, Header, StorageError, checkpoint::POSITION, frames::read_frames,
+    Chain, Frames, HEADER_BYTES, Header, StorageError,
+    checkpoint::POSITION,
+    frames::{Frame, intact_frames, read_frames},
 };
-use chinwag_proto::Rows;
+use chinwag_proto::{Remains, Rows};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -40,12 +42,18 @@ impl Position {
         };
         postcard::from_bytes(&bytes).map_err(|_| corrupt(path, 0, "its position is invalid"))
     }
+
+    /// Returns the position in damaged rows, unless it can be an old one.
+    pub fn of_remains(remains: &Remains, path: &Path) -> Result<Option<Self>, StorageError> {
+        let is_lost = remains.lost.iter().any(|lost| lost.contains(&POSITION.to_vec()));
+        (!is_lost).then(|| Self::of(&*remains.rows, path)).transpose()
+    }
 }
 
 /// The file with the [`Mark`] of the last checkpoint, which outlasts any damage of the tables.
 pub const SUMMARY: &str = "summary";
 
-/// The file with the [`Mark`] of a clean stop. It exists only until the next change. Without it, the loss of
+/// The file with the [`Mark`] of a clean stop or of a pause. It exists only until the next change. Without it, the loss of
 /// the last batches looks like a power failure.
 pub const STOPPED: &str = "stopped";
 
@@ -53,8 +61,9 @@ pub const STOPPED: &str = "stopped";
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Mark {
     pub(super) position: Position,
+    /// The encoded summary.
     #[serde(with = "serde_bytes")]
-    pub(super) summary: Vec<u8>,
+    pub summary: Vec<u8>,
 }
 
 impl Mark {
@@ -67,8 +76,12 @@ impl Mark {
 
     /// Returns `None` for a damaged mark, and for one of another owner.
     pub(super) fn decode(bytes: &[u8], owner: Option<Owner>) -> Option<Self> {
-        let mark: Self = postcard::from_bytes(bytes).ok()?;
-        (mark.encode() == bytes && mark.position.owner == owner).then_some(mark)
+        Self::decode_any(bytes).filter(|mark| mark.position.owner == owner)
+    }
+
+    /// Returns `None` for a damaged mark.
+    pub fn decode_any(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok().filter(|mark: &Self| mark.encode() == bytes)
     }
 }
 
@@ -112,6 +125,17 @@ pub struct Journal {
     pub batches: Vec<FoundBatch>,
 }
 
+/// The readable part of a journal with damage.
+#[derive(Debug, Default)]
+pub struct JournalRemains {
+    /// The content of the file [`SUMMARY`].
+    pub mark: Option<Mark>,
+    /// All intact batches after the checkpoint.
+    pub batches: Vec<Vec<u8>>,
+    /// The first damage.
+    pub damage: Option<StorageError>,
+}
+
 /// Returns the path and the content of a file, or no content if the file does not exist.
 pub(super) type ReadFile<'a> =
     dyn FnMut(&str) -> Result<(PathBuf, Option<Vec<u8>>), StorageError> + 'a;
@@ -124,7 +148,7 @@ impl Journal {
         position: Position,
         read: &mut ReadFile<'_>,
     ) -> Result<(), StorageError> {
-        for number in position.file.. {
+        for number in self.files.last().map_or(position.file, |last| last.number + 1).. {
             let (path, bytes) = read(&journal_name(number))?;
             let before = self.files.last();
             if before.is_some_and(|before| !before.is_sealed) {
@@ -151,7 +175,8 @@ impl Journal {
             if !continues {
                 return Err(corrupt(&path, 0, "the batches before it are missing"));
             }
-            let file = self.read_file(&path, number, header, bytes, position.sequence)?;
+            let start = (0, Chain::new(header.seed(), header.base));
+            let file = self.read_file(&path, number, header, bytes, start, position.sequence)?;
             if file.chain.sequence < position.sequence {
                 return Err(corrupt(
                     &path,
@@ -165,39 +190,90 @@ impl Journal {
         if let (Some(stop), Some(last)) = (stop, self.files.last())
             && last.chain.sequence < stop.position.sequence
         {
-            let problem = "batches from before its clean stop are missing. To give them up in a cluster of \
-                           one, delete the file `stopped`";
+            let problem = "its last batches are missing, although they were synced";
             return Err(corrupt(&read(&journal_name(last.number))?.0, last.end, problem));
         }
         Ok(())
     }
 
+    /// Reads a damaged journal from the first summary on that only intact frames follow. Returns this summary,
+    /// or `None` if there is none.
+    pub(super) fn after_damage(
+        owner: &Header,
+        position: Position,
+        read: &mut ReadFile<'_>,
+    ) -> Result<Option<(Self, Vec<u8>)>, StorageError> {
+        // A journal has at most two files with batches.
+        for number in [position.file, position.file + 1] {
+            let (path, Some(bytes)) = read(&journal_name(number))? else { continue };
+            let (header, frames) = salvage_file(owner, position, &bytes);
+            let is_adjacent =
+                |one: &Frame<'_>, next: &Frame<'_>| one.sequence() + 1 == next.sequence();
+            let last_ones = frames.chunk_by(is_adjacent).next_back().unwrap_or_default();
+            let Some(summary) = last_ones.iter().find(|frame| frame.is_summary) else { continue };
+            let mut journal = Self::default();
+            let start = (summary.offset, summary.before);
+            let rest = journal.read_file(&path, number, header, bytes.clone(), start, 0).and_then(
+                |file| {
+                    journal.files.push(file);
+                    journal.read(owner, position, read)
+                },
+            );
+            match rest {
+                Ok(()) => return Ok(Some((journal, summary.payload.to_vec()))),
+                Err(StorageError::Corrupt { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns all that is readable. `stored` is the position in the tables, if they still have it.
+    pub fn remains(
+        owner: &Header,
+        stored: Option<Position>,
+        read: &mut ReadFile<'_>,
+    ) -> Result<JournalRemains, StorageError> {
+        let mark = read(SUMMARY)?.1.and_then(|bytes| Mark::decode_any(&bytes));
+        let mark = mark
+            .filter(|mark| mark.position.owner.is_some_and(|own| own.cluster == owner.cluster.0));
+        let Some(position) = stored.or(mark.as_ref().map(|mark| mark.position)) else {
+            return Ok(JournalRemains::default());
+        };
+        let damage = Self::default().read(owner, position, read).err();
+        let mut batches = Vec::new();
+        for number in [position.file, position.file + 1] {
+            let bytes = read(&journal_name(number))?.1.unwrap_or_default();
+            let frames = salvage_file(owner, position, &bytes).1.into_iter();
+            batches.extend(frames.filter(Frame::is_batch).map(|frame| frame.payload.to_vec()));
+        }
+        Ok(JournalRemains { mark, batches, damage })
+    }
+
+    /// `start` is the offset of the first frame to read, and the state that it continues.
     fn read_file(
         &mut self,
         path: &Path,
         number: u64,
         header: Header,
         bytes: Vec<u8>,
+        (start, chain): (usize, Chain),
         after: u64,
     ) -> Result<JournalFile, StorageError> {
-        let chain = Chain::new(header.seed(), header.base);
         let body = &bytes[HEADER_BYTES..];
-        let whole = read_frames(body, chain);
+        let whole = read_frames(body, start, chain);
         let damage = whole.as_ref().err().copied();
         let Frames { frames, end, chain, torn, lacks_room } = whole
-            .or_else(|at| read_frames(&body[..at], chain))
+            .or_else(|at| read_frames(&body[..at], start, chain))
             .expect("the first damage is at this byte");
-        let is_sealed = frames.last().is_some_and(|(_, _, batch)| batch.is_empty());
-        for (sequence, offset, batch) in frames {
-            if sequence > after && !batch.is_empty() {
-                let offset = (HEADER_BYTES + offset) as u64;
-                self.batches.push(FoundBatch {
-                    sequence,
-                    file: number,
-                    offset,
-                    bytes: batch.to_vec(),
-                });
-            }
+        let is_sealed = frames.last().is_some_and(|frame| frame.payload.is_empty());
+        for frame in frames.iter().filter(|frame| frame.sequence() > after && frame.is_batch()) {
+            self.batches.push(FoundBatch {
+                sequence: frame.sequence(),
+                file: number,
+                offset: (HEADER_BYTES + frame.offset) as u64,
+                bytes: frame.payload.to_vec(),
+            });
         }
         if let Some(at) = damage {
             return Err(corrupt(
@@ -213,6 +289,19 @@ impl Journal {
         }
         Ok(JournalFile { number, header, bytes, end, chain, torn_bytes: torn, is_sealed })
     }
+}
+
+/// Returns the header of a damaged file, and its intact frames after a position.
+fn salvage_file<'a>(
+    owner: &Header,
+    position: Position,
+    bytes: &'a [u8],
+) -> (Header, Vec<Frame<'a>>) {
+    // A file usually begins at its checkpoint. With a wrong guess, no frame has the right checksum.
+    let header = Header::read(owner, bytes).unwrap_or(Header { base: position.sequence, ..*owner });
+    let mut frames = intact_frames(bytes.get(HEADER_BYTES..).unwrap_or_default(), header.seed());
+    frames.retain(|frame| frame.sequence() > position.sequence);
+    (header, frames)
 }
 
 /// Returns the name of the file of the journal with this number.

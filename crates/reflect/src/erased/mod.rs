@@ -209,6 +209,14 @@ impl Service for ErasedService {
         (self.service().settled)(self, everywhere);
     }
 
+    fn collect_garbage(&mut self) -> bool {
+        (self.service().collect_garbage)(self)
+    }
+
+    fn reindex(&mut self) {
+        (self.service().reindex)(self);
+    }
+
     fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
         self.digest(applied).ok().flatten()
     }
@@ -249,8 +257,8 @@ impl Service for ErasedService {
         (self.service().tick)(self, elapsed_ms)
     }
 
-    fn is_tick_urgent(&self) -> bool {
-        (self.service().is_tick_urgent)(self)
+    fn tick_interval_ms(&self) -> u64 {
+        (self.service().tick_interval_ms)(self)
     }
 
     fn answer(&self, query: &ErasedQuery) -> ErasedAnswer {

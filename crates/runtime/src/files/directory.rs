@@ -5,6 +5,7 @@ use chinwag_node::storage::{
     Disk, Engine, FileStorage, Identity, ReadAt, StorageError, TABLES,
     disk::{io_error, write_zeros},
     file_storage::{IDENTITY, NEXT_IDENTITY, finish_identity_change, is_data},
+    read_either,
 };
 use std::{
     collections::BTreeMap,
@@ -33,7 +34,8 @@ pub(crate) fn identity_in(directory: &Path) -> Result<Option<Identity>, StorageE
         finish_identity_change(&mut DirectoryDisk::open(directory, false)?)?;
     }
     let path = directory.join(IDENTITY);
-    let found = read_if_there(&path).map_err(io_error("read it", &path))?;
+    let found = read_either(IDENTITY, |name| read_if_there(&directory.join(name)))
+        .map_err(io_error("read it", &path))?;
     found.map(|bytes| Identity::read(&path, &bytes).map(|(identity, _)| identity)).transpose()
 }
 

@@ -1,19 +1,28 @@
-//! Reads a data directory without changing it, for `chinwag verify`, `dump` and `restore`.
+//! Reads a data directory without changing it, for `chinwag verify`, `dump`, `restore` and `salvage`.
 
-use crate::files::{Locked, directory::read_if_there, lsm::ReadOnlyTree};
+use crate::files::{
+    Locked,
+    directory::{names_in, read_if_there},
+    lsm::{self, ReadOnlyTree},
+};
 use chinwag_node::{
     protocol::{Change, Replica, ServiceTable},
     storage::{
-        FoundBatch, Identity, Progress, Saved, StorageError, StoredReplica, TABLES,
+        FoundBatch, Identity, Progress, RESERVE, Saved, StorageError, StoredReplica, TABLES,
         catch_read_failure,
         checkpoint::root_of,
+        copy_name,
         disk::io_error,
         engine::MemoryRows,
         file_storage::{IDENTITY, NEXT_IDENTITY, check_owner, completed_change},
         journal::read_batch,
-        journal_file::{Journal, Position},
+        journal_file::{Journal, Mark, Position, STOPPED, SUMMARY},
+        journal_number,
         migration::{conversion, recover_from},
         progress::counted,
+        read_either,
+        salvage::DirectoryRemains,
+        without_checksum,
     },
     wire::StateError,
 };
@@ -38,6 +47,8 @@ pub struct Inspection {
     pub torn_bytes: u64,
     /// The first damage. Data after it was not read.
     pub damage: Option<StorageError>,
+    /// The damaged files that a replica repairs or replaces by itself.
+    pub repairable: Vec<PathBuf>,
     tree: Option<Arc<ReadOnlyTree>>,
     _lock: Option<Locked>,
 }
@@ -46,11 +57,7 @@ pub struct Inspection {
 /// files. `progress` gets their sizes.
 pub fn inspect(directory: &Path, progress: &Progress) -> Result<Inspection, StorageError> {
     let _lock = lock(directory)?;
-    let path = directory.join(IDENTITY);
-    let Some(identity) = read_if_there(&path).map_err(io_error("read it", &path))? else {
-        return Err(StorageError::NoReplica { path: directory.into() });
-    };
-    let (identity, number) = Identity::read(&path, &identity)?;
+    let (identity, number) = read_identity(directory)?;
     let mut found = Inspection {
         identity,
         snapshot: None,
@@ -58,10 +65,70 @@ pub fn inspect(directory: &Path, progress: &Progress) -> Result<Inspection, Stor
         torn_bytes: 0,
         damage: None,
         tree: None,
+        repairable: redundant_damage(directory),
         _lock,
     };
     found.damage = found.read(directory, number, progress).err();
     Ok(found)
+}
+
+/// Reads all that is left in a directory that no process serves. The result needs the second value.
+pub fn read_remains(
+    directory: &Path,
+    progress: &Progress,
+) -> Result<(DirectoryRemains, impl Sized + use<>), StorageError> {
+    let lock = lock(directory)?;
+    let (identity, number) = read_identity(directory)?;
+    let path = directory.join(TABLES);
+    let (tables, links) = lsm::read_remains(&path, progress)?;
+    let position = Position::of_remains(&tables, &path)?;
+    let journal =
+        Journal::remains(&identity.header(number), position, &mut |name| read_in(directory, name))?;
+    let journal_damage = journal.damage.map(|damage| match damage {
+        StorageError::Corrupt { path, offset, problem } => {
+            format!("{}, byte {offset}: {problem}", path.display())
+        }
+        other => other.to_string(),
+    });
+    let summary = journal.mark.map(|mark| mark.summary);
+    let remains = DirectoryRemains {
+        path: directory.into(),
+        identity,
+        tables,
+        summary,
+        batches: journal.batches,
+        journal_damage,
+    };
+    Ok((remains, (lock, links)))
+}
+
+fn read_identity(directory: &Path) -> Result<(Identity, u64), StorageError> {
+    let path = directory.join(IDENTITY);
+    let found = read_either(IDENTITY, |name| read_if_there(&directory.join(name)));
+    match found.map_err(io_error("read it", &path))? {
+        Some(bytes) => Identity::read(&path, &bytes),
+        None => Err(StorageError::NoReplica { path: directory.into() }),
+    }
+}
+
+fn read_in(directory: &Path, name: &str) -> Result<(PathBuf, Option<Vec<u8>>), StorageError> {
+    let path = directory.join(name);
+    read_if_there(&path).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
+}
+
+/// Returns the damaged files whose content stands in a second place.
+fn redundant_damage(directory: &Path) -> Vec<PathBuf> {
+    let is_damaged = |name: &String, bytes: Vec<u8>| {
+        let has_copy = name.ends_with(&copy_name("")) || directory.join(copy_name(name)).exists();
+        has_copy && str::from_utf8(&bytes).ok().and_then(without_checksum).is_none()
+            || [SUMMARY, STOPPED].contains(&name.as_str()) && Mark::decode_any(&bytes).is_none()
+    };
+    let names = names_in(directory).unwrap_or_default().into_iter();
+    let small = names.filter(|name| name != RESERVE && journal_number(name).is_none());
+    let damaged = small.filter(|name| {
+        std::fs::read(directory.join(name)).is_ok_and(|bytes| is_damaged(name, bytes))
+    });
+    damaged.map(|name| directory.join(name)).collect()
 }
 
 impl Inspection {
@@ -71,12 +138,10 @@ impl Inspection {
         number: u64,
         progress: &Progress,
     ) -> Result<(), StorageError> {
-        let mut read = |name: &str| {
-            let path = directory.join(name);
-            read_if_there(&path).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
-        };
+        let mut read = |name: &str| read_in(directory, name);
         let tables = directory.join(TABLES);
         let tree = self.tree.insert(Arc::new(ReadOnlyTree::open(&tables, progress)?));
+        self.repairable.extend_from_slice(&tree.repairable);
         let position = Position::of(&**tree, &tables)?;
         if let (path, Some(next)) = read(NEXT_IDENTITY)?
             && let Some(next) = completed_change(&path, &next, position)
@@ -96,11 +161,6 @@ impl Inspection {
     /// Returns the size of the files with the rows, in bytes.
     pub fn table_bytes(&self) -> u64 {
         self.tree.as_ref().map_or(0, |tree| tree.bytes())
-    }
-
-    /// Returns the damaged files that were read through their parity. A replica repairs them by itself.
-    pub fn repairable(&self) -> &[PathBuf] {
-        self.tree.as_ref().map_or(&[], |tree| &tree.repairable)
     }
 
     /// Returns the replica that a start would recover. `progress` gets the size of the rows that its tables

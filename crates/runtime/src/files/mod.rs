@@ -17,4 +17,4 @@ pub use directory::{
     DirectoryDisk, DirectoryStorage, create_private_directory, is_empty, open_storage, replace_file,
 };
 pub(crate) use directory::{Locked, identity_in};
-pub use inspect::{Inspection, inspect};
+pub use inspect::{Inspection, inspect, read_remains};

@@ -106,8 +106,9 @@ impl Parity {
             .all(|stripe| self.blocks(&stripe, data).iter().all(Option::is_some))
     }
 
-    /// Writes the damaged blocks of the protected file again, up to the first stripe that has too many.
+    /// Writes the damaged blocks of the protected file again, except in the stripes that have too many.
     pub fn repair(&self, data: &File) -> io::Result<()> {
+        let mut is_whole = true;
         for stripe in stripes(self.header.length) {
             let blocks = self.blocks(&stripe, data);
             let (own, parity) = blocks.split_at(stripe.data_blocks);
@@ -120,14 +121,15 @@ impl Parity {
             let Ok(restored) =
                 reed_solomon_simd::decode(stripe.data_blocks, stripe.parity_blocks, own, parity)
             else {
-                return Ok(());
+                is_whole = false;
+                continue;
             };
             for (place, block) in restored {
                 let (offset, bytes) = stripe.data_block(place);
                 data.write_all_at(&block[..bytes], offset)?;
             }
         }
-        data.set_len(self.header.length)
+        if is_whole { data.set_len(self.header.length) } else { Ok(()) }
     }
 
     /// Returns the data blocks and then the parity blocks of a stripe, with `None` for each damaged one.

@@ -9,13 +9,14 @@ pub(crate) use transport::lookups;
 pub use transport::{client_options, key_file, replica_options};
 
 use crate::{
+    files::directory::read_if_there,
     files::replace_file,
     net::{ClientOptions, ClientTransport, SystemClock, lookup},
 };
 use chinwag_node::{
     config::{Config, ConfigError, address_problem, from_toml},
     operator::Surveyor,
-    storage::{with_checksum, without_checksum},
+    storage::{copy_name, read_either, with_checksum, without_checksum},
     transport::{Clock, Transport},
     wire::{Description, description},
 };
@@ -129,28 +130,42 @@ pub fn stored_config(data_dir: &Path) -> io::Result<Option<Config>> {
     Ok(Some(config))
 }
 
-/// Writes a value as TOML, unless the file has it already. So a replica can restart on a full disk.
+/// Writes a value as TOML to a file and to its copy, unless they have it already. So a replica can restart on
+/// a full disk.
 pub(crate) fn store(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let text = with_checksum(&toml::to_string(value).map_err(io::Error::other)?);
-    if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
-        return Ok(());
-    }
-    replace_file(path, text.as_bytes()).map_err(|error| of_file(path, &error))
+    store_text(path, with_checksum(&toml::to_string(value).map_err(io::Error::other)?).as_bytes())
 }
 
-/// Reads the value of [`store`], if there is one.
+fn store_text(path: &Path, text: &[u8]) -> io::Result<()> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    for file in [&path.with_file_name(copy_name(&name)), path] {
+        if !fs::read(file).is_ok_and(|stored| stored == text) {
+            replace_file(file, text).map_err(|error| of_file(file, &error))?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads the value of [`store`], if there is one. It repairs the file from its copy, or the copy from the file.
 pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     // The storage reports an unusable directory.
-    if !path.exists() {
+    if !path.parent().is_some_and(Path::is_dir) {
         return Ok(None);
     }
-    let parse = |text: String| {
-        let intact = without_checksum(&text).ok_or_else(|| {
-"its checksum is wrong, or an earlier version has written it. It has only settings: delete it, \
-             and start the replica with its present configuration".to_owned() });
-        intact.and_then(from_toml).map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason))
-    };
-    fs::read_to_string(path).and_then(parse).map(Some).map_err(|error| of_file(path, &error))
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let found = read_either(&name, |name| read_if_there(&path.with_file_name(name)));
+    let Some(bytes) = found.map_err(|error| of_file(path, &error))? else { return Ok(None) };
+    let intact = str::from_utf8(&bytes).ok().and_then(without_checksum).ok_or_else(|| {
+        let problem = "it and its copy are damaged, or an earlier version has written it. Use that \
+                       version, or start with an empty directory and --join";
+        problem.to_owned()
+    });
+    let value =
+        intact.and_then(from_toml).map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason));
+    let value = value.map_err(|error| of_file(path, &error))?;
+    // The next start tries again.
+    let _ = store_text(path, &bytes);
+    Ok(Some(value))
 }
 
 pub(crate) fn of_file(path: &Path, error: &io::Error) -> io::Error {

@@ -44,6 +44,10 @@ impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
         self.storage.check()
     }
 
+    fn append_summary(&mut self, summary: &[u8]) -> Result<(), StorageError> {
+        self.storage.append_summary(summary)
+    }
+
     fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
         self.storage.close(summary)
     }

@@ -2,7 +2,9 @@
 //! contains.
 
 use super::{Data, Register};
-use chinwag_proto::{AppliedUpdate, Datum, Key, RequestId, Table, Tables, Timestamp};
+use chinwag_proto::{
+    AppliedUpdate, Datum, Key, RequestId, TICK_INTERVAL_MS, Table, Tables, Timestamp,
+};
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -16,6 +18,11 @@ const TICK_KEYS_MAX: usize = 200;
 
 /// A list of a [`Tick`] ends with the key that reaches this size, in bytes.
 const TICK_KEY_BYTES: usize = 256 << 10;
+
+/// The time until the next tick is this part of the time until the next deadline, up to a minute. So a long
+/// time to live costs few writes, and a new leader, which measures that time again, delays it only a little.
+const TICKS_UNTIL_DEADLINE: u64 = 8;
+const TICK_INTERVAL_MS_MAX: u64 = 60_000;
 
 /// A map whose entries can expire. Each entry is a [`Register`].
 ///
@@ -60,6 +67,10 @@ const TICK_KEY_BYTES: usize = 256 << 10;
 ///
 ///     fn tick(&self, elapsed_ms: u64) -> Option<Op> {
 ///         self.0.tick(elapsed_ms).map(Op::Tick)
+///     }
+///
+///     fn tick_interval_ms(&self) -> u64 {
+///         self.0.tick_interval_ms()
 ///     }
 ///
 ///     fn is_decision(op: &Op) -> bool {
@@ -129,13 +140,13 @@ impl<T: Datum, K: Key + Datum + Default> Expiring<T, K> {
     /// Returns the content for [`Service::tick`](chinwag_proto::Service::tick), or `None` if no entry can
     /// expire.
     pub fn tick(&self, elapsed_ms: u64) -> Option<Tick<K>> {
-        self.deadlines.tick(elapsed_ms)
+        (!self.deadlines.is_empty()).then(|| self.deadlines.tick(elapsed_ms))
     }
 
-    /// Returns the result for [`Service::is_tick_urgent`](chinwag_proto::Service::is_tick_urgent). Without
-    /// that method, at most 200 entries expire in a second.
-    pub fn is_tick_urgent(&self) -> bool {
-        self.deadlines.is_urgent()
+    /// Returns the result for [`Service::tick_interval_ms`](chinwag_proto::Service::tick_interval_ms).
+    /// Without that method, there is a tick in each second, which removes at most 200 entries.
+    pub fn tick_interval_ms(&self) -> u64 {
+        self.deadlines.tick_interval_ms().unwrap_or(TICK_INTERVAL_MS)
     }
 
     /// Applies a tick: starts the time of new entries, and removes the expired ones.
@@ -254,6 +265,7 @@ impl<T> Timed<T> {
 }
 
 /// The rows of one key in [`Deadlines`].
+#[derive(Default)]
 pub(crate) struct Lifetimes(BTreeSet<Row>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -344,21 +356,47 @@ impl<K: Key + Datum + Default> Deadlines<K> {
         }
     }
 
-    pub fn tick(&self, elapsed_ms: u64) -> Option<Tick<K>> {
-        if self.waiting.is_empty() && self.running.is_empty() {
-            return None;
-        }
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Removes all rows, and keeps the time.
+    pub fn clear(&mut self) {
+        *self = Self { now_ms: self.now_ms, ..Self::default() };
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.running.is_empty()
+    }
+
+    pub fn tick(&self, elapsed_ms: u64) -> Tick<K> {
         let now_ms = self.now_ms.saturating_add(elapsed_ms);
         let mut overdue = self.overdue(now_ms);
         let expired = take_keys(overdue.by_ref().map(|row| row.into_owned().1));
         let swept_ms = overdue.next().map_or(now_ms, |row| row.0);
-        Some(Tick { now_ms, swept_ms, started: self.next_to_start(), expired })
+        Tick { now_ms, swept_ms, started: self.next_to_start(), expired }
     }
 
-    pub fn is_urgent(&self) -> bool {
-        self.waiting.len() >= TICK_KEYS_MAX
-            || self.next_to_start().len() < self.waiting.len()
-            || self.overdue(self.now_ms).next().is_some()
+    /// Returns `None` if no value can expire.
+    pub fn tick_interval_ms(&self) -> Option<u64> {
+        if self.waiting.len() >= TICK_KEYS_MAX || self.next_to_start().len() < self.waiting.len() {
+            return Some(0);
+        }
+        let until_deadline_ms =
+            self.overdue(u64::MAX).next().map(|row| row.0.saturating_sub(self.now_ms));
+        match until_deadline_ms {
+            Some(0) => Some(0),
+            _ if !self.waiting.is_empty() => Some(TICK_INTERVAL_MS),
+            _ => Some(
+                (until_deadline_ms? / TICKS_UNTIL_DEADLINE)
+                    .clamp(TICK_INTERVAL_MS, TICK_INTERVAL_MS_MAX),
+            ),
+        }
+    }
+
+    /// Sets the clock without a tick. The next tick finds the deadlines that pass.
+    pub fn set_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
     }
 
     /// Sets the clock, after the values have followed the tick.

@@ -274,9 +274,39 @@ impl<T: Datum> Register<T> {
         self.0.has_change_of(id)
     }
 
-    /// Returns whether [`Data::clear`] would delete a value.
-    pub(super) fn has_change_seen_by<Op>(&self, update: AppliedUpdate<'_, Op>) -> bool {
-        self.0.0.iter().any(|change| change.is_seen_by(update))
+    /// Returns whether [`Data::forget`] would delete a value.
+    pub(super) fn has_change_seen_by(&self, seen: &Timestamp) -> bool {
+        self.0.0.iter().any(|change| change.stamps.seen_by(seen))
+    }
+
+    /// Returns a timestamp that has seen all values.
+    pub(super) fn written(&self) -> Timestamp {
+        let mut all = Timestamp::zero(1);
+        self.0.0.iter().for_each(|change| all.merge(change.stamps.first()));
+        all
+    }
+
+    /// Adds the values of another register, as concurrent ones.
+    pub(super) fn append(&mut self, other: Self) {
+        self.0.0.extend(other.0.0);
+    }
+
+    /// Keeps the values of some updates, and puts them in their order.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(RequestId) -> bool) {
+        self.0.0.retain(|change| is_kept(change.id));
+        self.0.0.sort_by_key(|change| (change.time_ms, change.weight, change.id));
+    }
+
+    /// Returns, for each entry of the timestamps, the update of a value with the highest count there.
+    pub(super) fn latest_in_each_entry(&self) -> Vec<RequestId> {
+        let mut latest = BTreeMap::new();
+        for change in &self.0.0 {
+            for (entry, count) in change.stamps.least().entries() {
+                let highest = latest.entry(entry).or_insert((count, change.id));
+                *highest = (count, change.id).max(*highest);
+            }
+        }
+        latest.into_values().map(|(_, id)| id).collect()
     }
 }
 

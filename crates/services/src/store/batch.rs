@@ -37,6 +37,7 @@ impl Kind {
             | StoreOp::DeletePrefix(_)
             | StoreOp::Batch { .. }
             | StoreOp::Tick(_)
+            | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => None,
         }
     }
@@ -48,7 +49,15 @@ impl Kind {
 pub(super) fn reduce(changes: &[StoreOp]) -> Vec<(Cow<'_, StoreOp>, Option<Kind>)> {
     let mut later_kinds = BTreeMap::new();
     let mut kept = Vec::new();
+    let mut later_prefixes = Vec::new();
     for change in changes.iter().rev() {
+        // A deletion removes only the changes of earlier updates, so none of this update may precede it.
+        if later_prefixes.iter().any(|prefix| change.key().starts_with(prefix)) {
+            continue;
+        }
+        if let StoreOp::DeletePrefix(prefix) = change {
+            later_prefixes.push(prefix.as_str());
+        }
         let Some(kind) = Kind::of(change) else {
             kept.push((Cow::Borrowed(change), change.key()));
             continue;

@@ -1,20 +1,36 @@
 //! The additions or elements of all keys of the store, each in its own row. `data::Register` merges the
 //! changes of one row.
 
-use super::{Version, requests::PLACE_BYTES};
+use super::{
+    Version,
+    deletions::Budget,
+    requests::PLACE_BYTES,
+    zones::{Deleted, ZonedTable},
+};
 use crate::data::{Data, Place, Register};
-use chinwag_proto::{AppliedUpdate, ClientId, Datum, Key, RequestId, Serial, Table, Tables};
-use serde::{Deserialize, Serialize};
-use std::{borrow::Cow, num::Wrapping, ops::Bound};
+use chinwag_proto::{AppliedUpdate, ClientId, Datum, Key, RequestId, Serial, Tables, Timestamp};
+use serde::{Deserialize, Serialize, Serializer};
+use std::{
+    borrow::Cow,
+    num::Wrapping,
+    ops::{Bound, RangeInclusive},
+};
 
 /// The rows of one kind, by the key of the store and a name within that key.
 ///
-/// Invariant: no register is empty, and the [`Tally`] of each key describes its rows.
+/// Invariant: no register is empty, and the [`Tally`] of each key describes its rows. Both include the changes
+/// that a mark hides. So each read gets the dependencies of the marked deletions, as `hidden`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent, bound = "N: Name, T: Datum")]
-pub(super) struct Collection<N: Name, T: Clone>(
-    #[serde(with = "crate::data::rows")] Table<(String, N), Register<T>>,
-);
+pub(super) struct Collection<N: Name, T: Clone>(ZonedTable<(String, N), Register<T>>);
+
+/// The visible rows of one key, which are read while they are written.
+struct Serialized<'a, N: Name, T: Clone> {
+    collection: &'a Collection<N, T>,
+    key: String,
+    tally: Tally,
+    hidden: Vec<&'a Timestamp>,
+}
 
 /// Describes the rows of one key in a [`Collection`], so that nobody has to read them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -36,16 +52,21 @@ pub(super) trait Name: Key + Datum {
 pub(super) trait Measured<N>: Datum {
     /// Returns the amount of an addition, or the size of an element in bytes.
     fn measure(&self, name: &N) -> i128;
+
+    /// Returns the size of the row in bytes, roughly.
+    fn bytes(&self, name: &N) -> usize {
+        usize::try_from(self.measure(name)).unwrap_or(0)
+    }
 }
 
 impl<N: Name, T: Measured<N>> Collection<N, T> {
     pub fn add_to(&mut self, tables: &mut Tables<'_>, name: &str) {
-        tables.add(name, &mut self.0);
+        tables.add(name, &mut self.0.rows);
     }
 
     /// Returns the latest value of a row.
-    pub fn get(&self, key: &str, name: &N) -> Option<T> {
-        self.0.get(&(key.to_owned(), name.clone()))?.latest().cloned()
+    pub fn get(&self, key: &str, name: &N, hidden: &[&Timestamp]) -> Option<T> {
+        visible(self.0.rows.get(&(key.to_owned(), name.clone()))?, hidden)?.latest().cloned()
     }
 
     /// Returns the names and latest values of a key's rows, in ascending order.
@@ -54,21 +75,59 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         key: &str,
         tally: &Tally,
         after: Option<&N>,
+        hidden: Vec<&'a Timestamp>,
     ) -> impl Iterator<Item = (N, T)> + use<'a, N, T> {
-        let rows = self.rows(key, tally, after);
-        rows.filter_map(|(key, row)| Some((key.1.clone(), row.latest()?.clone())))
+        let start = after.map_or(Bound::Included(N::least()), |name| Bound::Excluded(name.clone()));
+        let rows = self.rows(key, tally, start, hidden);
+        rows.filter_map(|(name, row)| Some((name, row.latest()?.clone())))
+    }
+
+    /// Returns the rows of a key from `start` on. It reads nothing if the tally is zero.
+    pub fn rows<'a>(
+        &'a self,
+        key: &str,
+        tally: &Tally,
+        start: Bound<N>,
+        hidden: Vec<&'a Timestamp>,
+    ) -> impl Iterator<Item = (N, Cow<'a, Register<T>>)> + use<'a, N, T> {
+        let rows = (tally.rows > 0).then(|| {
+            let marks = hidden.clone();
+            let deleted = move |(key, _): &(String, N)| {
+                marks.iter().map(|seen| Deleted { seen, end: Some(end_of_key(key)) }).collect()
+            };
+            self.0.search(range_of(key, start), deleted, move |_, row| visible(row, &hidden))
+        });
+        rows.into_iter().flatten().map(|((_, name), row)| (name, row))
+    }
+
+    /// Returns the rows of a key for a digest.
+    pub fn serialized<'a>(
+        &'a self,
+        key: &str,
+        tally: &Tally,
+        hidden: Vec<&'a Timestamp>,
+    ) -> impl Serialize + use<'a, N, T> {
+        Serialized { collection: self, key: key.into(), tally: tally.clone(), hidden }
+    }
+
+    /// Lets a copy of a tally describe only the visible rows.
+    pub fn recount(&self, key: &str, tally: &mut Tally, hidden: Vec<&Timestamp>) {
+        if !hidden.is_empty() {
+            let rows = self.rows(key, &std::mem::take(tally), Bound::Included(N::least()), hidden);
+            rows.for_each(|(name, row)| tally.count(&name, &row));
+        }
     }
 
     /// Writes a row. `value` gets the latest value before the write.
     pub fn write<Op>(
         &mut self,
         update: AppliedUpdate<'_, Op>,
-        key: &str,
+        (key, name): (&str, &N),
         tally: &mut Tally,
-        name: &N,
+        zone_rows_max: usize,
         value: impl FnOnce(Option<&T>) -> T,
     ) {
-        let row = self.0.or_default((key.to_owned(), name.clone()));
+        let row = self.0.write((key.to_owned(), name.clone()), update.ts, zone_rows_max);
         tally.follow(name, row, |row| row.set(update, value(row.latest())));
     }
 
@@ -80,47 +139,127 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         tally: &mut Tally,
         name: &N,
     ) {
-        let key = (key.to_owned(), name.clone());
-        let Some(row) = self.0.get_mut(&key) else { return };
-        tally.follow(name, row, |row| row.clear(update));
-        if row.is_empty() {
-            self.0.remove(&key);
-        }
+        self.reduce(key, tally, name, |row| row.clear(update));
     }
 
-    /// Removes all rows of a key, as far as the client had seen them.
-    pub fn clear<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &str, tally: &mut Tally) {
-        let seen = self.rows(key, tally, None).filter(|(_, row)| row.has_change_seen_by(update));
-        let names: Vec<_> = seen.map(|(key, _)| key.1.clone()).collect();
-        for name in names {
-            self.remove(update, key, tally, &name);
+    /// Deletes the changes that `seen` covers, in the rows of a key from `next` on. Returns the row at which
+    /// the budget has ended.
+    pub fn free(
+        &mut self,
+        key: &str,
+        tally: &mut Tally,
+        seen: &Timestamp,
+        next: Option<N>,
+        budget: &mut Budget,
+    ) -> Option<N> {
+        let start = Bound::Included(next?);
+        let mut names = Vec::new();
+        let mut rest = None;
+        for (name, row) in self.rows(key, tally, start.clone(), Vec::new()) {
+            if !budget
+                .take_row(key.len() + row.values().map(|value| value.bytes(&name)).sum::<usize>())
+            {
+                rest = Some(name);
+                break;
+            }
+            names.extend(row.has_change_seen_by(seen).then_some(name));
         }
+        for name in names {
+            self.reduce(key, tally, &name, |row| row.forget(seen));
+        }
+        // This search lets the table note the freed range, which each page would pass otherwise.
+        rest.inspect(|_| drop(self.0.rows.range_keys(range_of(key, start)).next()))
+    }
+
+    /// Removes and returns the rows in a range that `seen` covers.
+    pub fn take(
+        &mut self,
+        key: &str,
+        tally: &mut Tally,
+        names: RangeInclusive<N>,
+        seen: &Timestamp,
+    ) -> Vec<Register<T>> {
+        let (first, last) = names.into_inner();
+        let rows = self.0.rows.range((key.to_owned(), first)..=(key.to_owned(), last));
+        let rows = rows.filter(|(_, row)| row.has_change_seen_by(seen));
+        let mut taken = Vec::new();
+        for name in rows.map(|(key, _)| key.1.clone()).collect::<Vec<_>>() {
+            self.reduce(key, tally, &name, |row| taken.push(std::mem::take(row)));
+        }
+        taken
     }
 
     pub fn merge_duplicate<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &str, name: &N) {
         // The row is missing if an update that covers the first timestamp has removed it.
-        if let Some(row) = self.0.get_mut(&(key.to_owned(), name.clone())) {
+        if let Some(row) = self.0.rows.get_mut(&(key.to_owned(), name.clone())) {
             row.merge_duplicate(update.id, update.ts);
         }
     }
 
-    fn rows<'a>(
-        &'a self,
-        key: &str,
-        tally: &Tally,
-        after: Option<&N>,
-    ) -> impl Iterator<Item = (Cow<'a, (String, N)>, Cow<'a, Register<T>>)> + use<'a, N, T> {
-        let rows = (tally.rows > 0).then(|| {
-            let start = match after {
-                Some(name) => Bound::Excluded((key.to_owned(), name.clone())),
-                None => Bound::Included((key.to_owned(), N::least())),
-            };
-            // No text lies between a key and this one.
-            let end = Bound::Excluded((format!("{key}\0"), N::least()));
-            self.0.range((start, end))
-        });
-        rows.into_iter().flatten()
+    /// Makes the zones again. Returns each key with its true tally, and a timestamp that has seen its rows.
+    pub fn reindex(&mut self, zone_rows_max: usize) -> Vec<(String, Tally, Timestamp)> {
+        self.0.reindex(Register::written, zone_rows_max);
+        let mut keys: Vec<(String, Tally, Timestamp)> = Vec::new();
+        for (key, row) in self.0.rows.iter() {
+            if keys.last().is_none_or(|(last, ..)| *last != key.0) {
+                keys.push((key.0.clone(), Tally::default(), row.written()));
+            }
+            let (_, tally, written) = keys.last_mut().expect("see above");
+            tally.count(&key.1, &row);
+            written.merge(&row.written());
+        }
+        keys
     }
+
+    /// Deletes changes of a row, and the row if none is left.
+    fn reduce(
+        &mut self,
+        key: &str,
+        tally: &mut Tally,
+        name: &N,
+        reduce: impl FnOnce(&mut Register<T>),
+    ) {
+        let key = (key.to_owned(), name.clone());
+        let Some(row) = self.0.rows.get_mut(&key) else { return };
+        tally.follow(name, row, reduce);
+        if row.is_empty() {
+            self.0.remove(&key);
+        }
+    }
+}
+
+impl<N: Name, T: Measured<N>> Serialize for Serialized<'_, N, T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { collection, key, tally, hidden } = self;
+        serializer.collect_map(collection.rows(
+            key,
+            tally,
+            Bound::Included(N::least()),
+            hidden.clone(),
+        ))
+    }
+}
+
+/// Returns a row without the changes that one of these timestamps covers, if any is left.
+fn visible<'a, T: Datum>(
+    mut row: Cow<'a, Register<T>>,
+    hidden: &[&Timestamp],
+) -> Option<Cow<'a, Register<T>>> {
+    for seen in hidden {
+        row.to_mut().forget(seen);
+    }
+    (!row.is_empty()).then_some(row)
+}
+
+type RowKey<N> = (String, N);
+
+fn range_of<N: Name>(key: &str, start: Bound<N>) -> (Bound<RowKey<N>>, Bound<RowKey<N>>) {
+    (start.map(|name| (key.to_owned(), name)), Bound::Excluded(end_of_key(key)))
+}
+
+/// No text lies between a key and this one.
+fn end_of_key<N: Name>(key: &str) -> RowKey<N> {
+    (format!("{key}\0"), N::least())
 }
 
 impl Collection<Place, String> {
@@ -137,7 +276,7 @@ impl Collection<Place, String> {
         let start = (key.to_owned(), first.clone());
         let end = (key.to_owned(), first.search_end(next, id));
         let end = if start < end { Bound::Excluded(end) } else { Bound::Included(end) };
-        let rows = self.0.range((Bound::Included(start), end));
+        let rows = self.0.rows.range((Bound::Included(start), end));
         rows.filter(move |(_, row)| row.has_change_of(id)).map(|(key, _)| key.1.clone())
     }
 }
@@ -156,6 +295,11 @@ impl Tally {
         }
         self.version -= Version::sum(name, row.ids());
         change(row);
+        self.count(name, row);
+    }
+
+    /// Adds a row.
+    pub fn count<N: Name, T: Measured<N>>(&mut self, name: &N, row: &Register<T>) {
         self.version += Version::sum(name, row.ids());
         if let Some(value) = row.latest() {
             self.rows += 1;
@@ -186,6 +330,10 @@ impl Measured<RequestId> for i128 {
     fn measure(&self, _: &RequestId) -> i128 {
         *self
     }
+
+    fn bytes(&self, _: &RequestId) -> usize {
+        0
+    }
 }
 
 impl Measured<String> for () {
@@ -208,6 +356,6 @@ impl Measured<Place> for String {
 
 impl<N: Name, T: Clone> Default for Collection<N, T> {
     fn default() -> Self {
-        Self(Table::new())
+        Self(ZonedTable::default())
     }
 }

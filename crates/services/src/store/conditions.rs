@@ -114,6 +114,8 @@ impl Content {
         let tallies =
             self.tallies.iter().flat_map(|all| [&all.counter, &all.set, &all.map, &all.list]);
         let rows: Wrapping<u64> = tallies.map(|tally| tally.version).sum();
+        let folded = self.tallies.as_ref().and_then(|all| all.folded.latest());
+        let rows = rows + folded.map_or(Wrapping(0), |folded| folded.version);
         Version((rows + Version::sum("", self.text.ids())).0)
     }
 }
@@ -125,7 +127,7 @@ impl Store {
         let mut changes = so_far.iter().flat_map(StoreOp::changes).rev();
         let facts = match changes.find(|change| change.changed_keys().contains(key)) {
             Some(last) => Facts::after(last),
-            None => Some(self.keys.get(key).map_or_else(Facts::default, |row| Facts::of(&row))),
+            None => Some(self.content(key).map_or_else(Facts::default, |row| Facts::of(&row))),
         };
         facts.is_some_and(|facts| condition.holds_for(&facts))
     }
@@ -164,6 +166,7 @@ impl Facts {
             | StoreOp::Pull { .. }
             | StoreOp::Batch { .. }
             | StoreOp::Tick(_)
+            | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => None,
         }
     }

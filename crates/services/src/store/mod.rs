@@ -4,12 +4,16 @@
 mod batch;
 mod collection;
 mod conditions;
+mod counters;
+mod deletions;
 mod elements;
 mod requests;
 #[cfg(test)]
 mod tests;
+mod zones;
 
 pub use conditions::{Condition, NoVersion, Version};
+pub use counters::{FOLD_AFTER_MS, Fold};
 pub use elements::{Cursor, ElementPage, Elements, NoCursor};
 pub use requests::{
     BATCH_LEN_MAX, Blob, Item, PAGE_BYTES, Page, StoreAnswer, StoreOp, StoreQuery, StoreValue,
@@ -19,19 +23,27 @@ pub use requests::{
 use super::data::{Data, Deadlines, Lifetimes, Place, Register, Tick, Timed};
 use batch::Kind;
 use chinwag_proto::{
-    AppliedUpdate, Encoding, KEY_BYTES_MAX, Keys, Order, RequestId, Service, Table, Tables,
-    Timestamp,
+    AppliedUpdate, Encoding, KEY_BYTES_MAX, Keys, Order, RequestId, Service, TICK_INTERVAL_MS,
+    Table, Tables, Timestamp,
 };
 use collection::{Collection, Tally};
+use counters::{Folded, Folding};
+use deletions::{Budget, Marks, Visible, end_of_prefix};
+use derive_where::derive_where;
 use elements::Position;
 use requests::entry_bytes;
 use serde::{Deserialize, Serialize};
-use std::{borrow::Cow, collections::BTreeSet, ops::Bound};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
+use zones::ZonedTable;
 
 /// Maximum size of a key, an element of a set or the name of a field, in bytes.
 const NAME_BYTES_MAX: usize = 16 << 10;
 
-/// Maximum number of deletions by prefix in a batch, because each can read all keys.
+/// Maximum number of deletions by prefix in a batch, because each change is compared with all of them.
 const BATCH_PREFIXES_MAX: usize = 16;
 
 /// Maximum number of steps in a place of a list.
@@ -54,8 +66,8 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 /// key whose last element or text is deleted takes no memory.
 ///
 /// Each addition and each element has its own row in a [`Table`], so an operation does not read the other
-/// elements of its key, unless it deletes or replaces them. Keys, elements of sets and names of fields can
-/// have 16 KiB.
+/// elements of its key. A deletion of any size takes effect at once, and [frees](Service::collect_garbage) its
+/// rows later. Keys, elements of sets and names of fields can have 16 KiB.
 ///
 /// ```
 /// # mod chinwag {
@@ -77,12 +89,39 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 /// store.apply(AppliedUpdate { op: &put("ajar"), id: id(3), prev: &both, ts: &ts3, time_ms: 0 });
 /// assert_eq!(store.answer(&get), values(&["ajar"]));
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive_where(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Store {
-    /// Invariant: no content is empty.
-    keys: Table<String, Content>,
+    /// Invariant: no content is empty. Reads use [`Store::content`], which leaves out the deleted changes.
+    keys: ZonedTable<String, Content>,
     collections: Collections,
     deadlines: Deadlines<String>,
+    marks: Marks,
+    /// Invariant: the keys whose counters have more than [`Limits::counter_rows`] rows.
+    long_counters: Table<String, ()>,
+    #[serde(skip)]
+    #[derive_where(skip)]
+    folding: Folding,
+    #[serde(skip)]
+    #[derive_where(skip)]
+    limits: Limits,
+}
+
+/// The sizes at which the store divides its work. They change no answer.
+#[derive(Clone, Copy)]
+struct Limits {
+    /// The number of rows that one step frees or folds.
+    step_rows: usize,
+    /// Maximum number of rows in a zone. A search can read so many deleted ones for each row that it finds.
+    zone_rows: usize,
+    /// The number of additions beyond which a counter is folded.
+    counter_rows: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { step_rows: 1_024, zone_rows: 2_048, counter_rows: 128 }
+    }
 }
 
 /// The row of a key.
@@ -98,6 +137,8 @@ struct Content {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Tallies {
     counter: Tally,
+    /// The earlier additions, which have no rows any more.
+    folded: Register<Folded>,
     set: Tally,
     map: Tally,
     list: Tally,
@@ -114,7 +155,7 @@ struct Collections {
 
 impl Service for Store {
     const NAME: &str = "kv";
-    const VERSION: u32 = 4;
+    const VERSION: u32 = 5;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = StoreOp;
     type Query = StoreQuery;
@@ -156,10 +197,69 @@ impl Service for Store {
                 self.change(key, |content, _| tick.start(update, &mut content.text));
             }
             self.deadlines.advance(tick);
+            self.end_finished_pass();
+            self.folding.on_tick(tick.now_ms);
         }
-        for (change, kind) in batch::reduce(update.op.changes()) {
-            self.apply_change(update.with_op(&change), kind);
+        if let StoreOp::Fold(fold) = update.op {
+            self.apply_fold(fold);
         }
+        let changes = batch::reduce(update.op.changes());
+        for (change, kind) in &changes {
+            self.apply_change(update.with_op(change), *kind, &mut self.budget(changes.len()));
+        }
+    }
+
+    fn settled(&mut self, everywhere: &Timestamp) {
+        self.folding.on_settled(everywhere);
+    }
+
+    fn collect_garbage(&mut self) -> bool {
+        self.free_some_rows()
+    }
+
+    fn reindex(&mut self) {
+        let zone_rows = self.limits.zone_rows;
+        let Collections { counters, sets, maps, lists } = &mut self.collections;
+        let mut found = BTreeMap::<String, Tallies>::new();
+        let mut written = Timestamp::zero(1);
+        let mut note = |keys: Vec<(String, Tally, Timestamp)>,
+                        place: fn(&mut Tallies) -> &mut Tally| {
+            for (key, tally, ts) in keys {
+                *place(found.entry(key).or_default()) = tally;
+                written.merge(&ts);
+            }
+        };
+        note(counters.reindex(zone_rows), |tallies| &mut tallies.counter);
+        note(sets.reindex(zone_rows), |tallies| &mut tallies.set);
+        note(maps.reindex(zone_rows), |tallies| &mut tallies.map);
+        note(lists.reindex(zone_rows), |tallies| &mut tallies.list);
+
+        self.deadlines.clear();
+        for (key, content) in self.keys.rows.iter() {
+            self.deadlines.replace(&*key, &Lifetimes::default(), &Lifetimes::of(&content.text));
+            if let Some(stored) = &content.tallies {
+                written.merge(&stored.folded.written());
+                found.entry(key.into_owned()).or_default().folded = stored.folded.clone();
+            }
+        }
+        self.long_counters.clear();
+        for (key, tallies) in found {
+            if tallies.counter.rows > self.limits.counter_rows {
+                self.long_counters.insert(key.clone(), ());
+            }
+            let content = self.keys.rows.or_default(key.clone());
+            content.tallies = Some(Box::new(tallies));
+            content.drop_empty_tallies();
+            if content.is_empty() {
+                self.keys.rows.remove(&key);
+            }
+        }
+        let written = |content: &Content| {
+            let mut all = content.text.written();
+            all.merge(&written);
+            all
+        };
+        self.keys.reindex(written, zone_rows);
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, StoreOp>) {
@@ -176,7 +276,8 @@ impl Service for Store {
 
     fn tables(&mut self, tables: &mut Tables<'_>) {
         let Collections { counters, sets, maps, lists } = &mut self.collections;
-        tables.add("keys", &mut self.keys);
+        tables.add("keys", &mut self.keys.rows);
+        tables.add("long_counters", &mut self.long_counters);
         counters.add_to(tables, "counters");
         sets.add_to(tables, "sets");
         maps.add_to(tables, "maps");
@@ -198,16 +299,21 @@ impl Service for Store {
         Self::order(op) == Order::Causal && !changes.is_empty() && changes.iter().all(frees_space)
     }
 
-    /// The store has no tombstones for `settled`, so it needs no copy.
+    /// Replicas free deleted rows at different times.
     fn comparable(&self, _: &Timestamp) -> Option<impl Serialize> {
-        Some(self)
+        Some((self.deadlines.now_ms(), Visible(self)))
     }
 
     /// Comparing answers would miss the keys after the first page.
     fn concerns(op: &StoreOp, query: &StoreQuery) -> Option<bool> {
         let is_read = |keys| !query.part_of(keys).is_empty();
-        let is_refusal = matches!(op, StoreOp::Unexpected(_));
-        Some(!is_refusal && Self::keys_of_update(op).into_iter().any(is_read))
+        let is_concerned = Self::keys_of_update(op).into_iter().any(is_read);
+        match op {
+            StoreOp::Unexpected(_) => Some(false),
+            // A fold changes the sum only after a concurrent deletion of a part of it.
+            StoreOp::Fold(_) if is_concerned => None,
+            _ => Some(is_concerned),
+        }
     }
 
     fn narrow(op: &StoreOp, query: &StoreQuery) -> Option<StoreOp> {
@@ -296,9 +402,10 @@ impl Service for Store {
     fn order(op: &StoreOp) -> Order {
         match op {
             StoreOp::Batch { conditions, .. } if !conditions.is_empty() => Order::Forced,
-            StoreOp::CompareAndSet { .. } | StoreOp::Unexpected(_) | StoreOp::Tick(_) => {
-                Order::Forced
-            }
+            StoreOp::CompareAndSet { .. }
+            | StoreOp::Unexpected(_)
+            | StoreOp::Tick(_)
+            | StoreOp::Fold(_) => Order::Forced,
             _ => Order::Causal,
         }
     }
@@ -317,15 +424,30 @@ impl Service for Store {
     }
 
     fn is_decision(op: &StoreOp) -> bool {
-        matches!(op, StoreOp::Unexpected(_) | StoreOp::Tick(_))
+        matches!(op, StoreOp::Unexpected(_) | StoreOp::Tick(_) | StoreOp::Fold(_))
     }
 
     fn tick(&self, elapsed_ms: u64) -> Option<StoreOp> {
-        self.deadlines.tick(elapsed_ms).map(StoreOp::Tick)
+        if self.deadlines.is_empty() && self.long_counters.is_empty() {
+            return None;
+        }
+        let tick = self.deadlines.tick(elapsed_ms);
+        let has_keys = !tick.started.is_empty() || !tick.expired.is_empty();
+        let fold =
+            if has_keys && self.folding.was_last { None } else { self.next_fold(tick.now_ms) };
+        Some(fold.map_or(StoreOp::Tick(tick), |fold| StoreOp::Fold(Box::new(fold))))
     }
 
-    fn is_tick_urgent(&self) -> bool {
-        self.deadlines.is_urgent()
+    fn tick_interval_ms(&self) -> u64 {
+        if self.next_to_fold().is_some() {
+            return 0;
+        }
+        let for_deadlines = self.deadlines.tick_interval_ms().unwrap_or(TICK_INTERVAL_MS);
+        if self.long_counters.is_empty() {
+            for_deadlines
+        } else {
+            for_deadlines.min(TICK_INTERVAL_MS)
+        }
     }
 
     fn refusal(decided: &StoreOp) -> Option<String> {
@@ -340,34 +462,36 @@ impl Service for Store {
     fn answer(&self, query: &StoreQuery) -> StoreAnswer {
         match query {
             StoreQuery::Get(key) => {
-                let values = self.keys.get(key).map(|content| self.values(key, &content));
+                let values = self.content(key).map(|content| self.values(key, &content));
                 StoreAnswer::Values(values.unwrap_or_default())
             }
+            // Without marks, no value has to be read.
+            StoreQuery::Keys(page) if self.marks.is_empty() => {
+                let keys = self.keys.rows.range_keys(page.keys()).map(Cow::into_owned);
+                StoreAnswer::Keys(page.take(keys, String::len))
+            }
             StoreQuery::Keys(page) => {
-                let keys = self.keys.range_keys(page.keys()).map(Cow::into_owned);
-                let keys = keys.take_while(|key| key.starts_with(&page.prefix));
+                let keys = self.contents(page.keys()).map(|(key, _)| key);
                 StoreAnswer::Keys(page.take(keys, String::len))
             }
             StoreQuery::Entries(page) => {
-                let rows = self.keys.range(page.keys());
-                let rows = rows.take_while(|(key, _)| key.starts_with(&page.prefix));
-                let entries = rows.map(|(key, row)| (key.to_string(), self.values(&key, &row)));
+                let rows = self.contents(page.keys());
+                let entries = rows.map(|(key, row)| (key.clone(), self.values(&key, &row)));
                 StoreAnswer::Entries(page.take(entries, entry_bytes))
             }
             StoreQuery::Scan(page) => {
-                let rows = self.keys.range(page.keys());
-                let rows = rows.take_while(|(key, _)| key.starts_with(&page.prefix));
-                StoreAnswer::Items(
-                    page.take(rows.map(|(key, row)| self.item(&key, &row)), Item::bytes),
-                )
+                let items = self.contents(page.keys()).map(|(key, row)| self.item(&key, &row));
+                StoreAnswer::Items(page.take(items, Item::bytes))
             }
             StoreQuery::Read(keys) => StoreAnswer::Items(self.read(keys)),
             StoreQuery::Changes(_) => StoreAnswer::Keys(Vec::new()),
             StoreQuery::Elements(page) => StoreAnswer::Elements(self.elements(page)),
             StoreQuery::Element { key, name } => {
                 let Collections { sets, maps, .. } = &self.collections;
-                let element = sets.get(key, name).map(|()| StoreValue::Set(vec![name.clone()]));
-                let field = maps.get(key, name).map(|text| [(name.clone(), text)].into());
+                let element = sets.get(key, name, &self.marks.of(key, Kind::Set));
+                let element = element.map(|()| StoreValue::Set(vec![name.clone()]));
+                let field = maps.get(key, name, &self.marks.of(key, Kind::Map));
+                let field = field.map(|text| [(name.clone(), text)].into());
                 StoreAnswer::Values(element.into_iter().chain(field.map(StoreValue::Map)).collect())
             }
         }
@@ -375,16 +499,13 @@ impl Service for Store {
 }
 
 impl Page {
-    /// Returns the range in which the page begins. It ignores `after` if that is before the prefix.
+    /// Returns the range of the page. It ignores `after` if that is before the prefix.
     fn keys(&self) -> (Bound<String>, Bound<String>) {
         let start = match &self.after {
             Some(after) if *after >= self.prefix => Bound::Excluded(after.clone()),
             _ => Bound::Included(self.prefix.clone()),
         };
-        // Without an end, the search for one more key would pass all deleted ones behind the prefix.
-        let mut end = self.prefix.clone();
-        let next = end.pop().and_then(|last| (last..=char::MAX).nth(1));
-        (start, next.map_or(Bound::Unbounded, |next| Bound::Excluded(format!("{end}{next}"))))
+        (start, end_of_prefix(&self.prefix).map_or(Bound::Unbounded, Bound::Excluded))
     }
 
     /// Returns the first entries, up to the limit or to the one that fills the page.
@@ -432,36 +553,59 @@ impl StoreQuery {
 }
 
 impl Store {
-    /// With a `kind`, the change first clears the collections of all other kinds.
-    fn apply_change(&mut self, update: AppliedUpdate<'_, StoreOp>, kind: Option<Kind>) {
+    /// Returns a store that divides all work into the smallest steps, so that short tests meet marks, zones
+    /// and folds.
+    #[doc(hidden)]
+    pub fn with_smallest_steps() -> Self {
+        Self { limits: Limits { step_rows: 0, zone_rows: 1, counter_rows: 0 }, ..Self::default() }
+    }
+
+    /// With a `kind`, the change also clears the collections of all other kinds.
+    fn apply_change(
+        &mut self,
+        update: AppliedUpdate<'_, StoreOp>,
+        kind: Option<Kind>,
+        budget: &mut Budget,
+    ) {
         let key = update.op.key();
         if let StoreOp::DeletePrefix(prefix) = update.op {
-            let keys = self.keys.range_keys(prefix.clone()..).map(Cow::into_owned);
-            let keys: Vec<_> = keys.take_while(|key| key.starts_with(prefix)).collect();
-            for key in keys {
-                self.apply_change(update.with_op(&StoreOp::Delete(key)), Some(Kind::Whole));
-            }
-            return;
+            return self.delete_prefix(prefix, update.prev, budget);
         }
+        let zone_rows = self.limits.zone_rows;
         if !update.op.is_removal() {
-            self.keys.or_default(key.to_owned());
+            self.keys.write(key.to_owned(), update.ts, zone_rows);
         }
+        let mut has_collections = false;
         self.change(key, |content, collections| {
-            if let Some(kind) = kind {
-                content.clear_collections(update, kind, collections);
-            }
-            content.apply(update, collections);
+            content.apply(update, collections, zone_rows);
+            has_collections = content.tallies.is_some();
         });
+        if let Some(kept) = kind.filter(|_| has_collections) {
+            self.delete_collections(key, update.prev, kept, budget);
+        }
     }
 
     /// Changes the row of a key, if there is one, and keeps the invariants.
     fn change(&mut self, key: &str, change: impl FnOnce(&mut Content, &mut Collections)) {
-        let Some(content) = self.keys.get_mut(key) else { return };
+        let Some(content) = self.keys.rows.get_mut(key) else { return };
+        let counter_rows = self.limits.counter_rows;
+        let is_long = |content: &Content| {
+            content.tallies.as_ref().is_some_and(|tallies| tallies.counter.rows > counter_rows)
+        };
+        let was_long = is_long(content);
         let before = Lifetimes::of(&content.text);
         change(content, &mut self.collections);
+        content.drop_empty_tallies();
         self.deadlines.replace(key, &before, &Lifetimes::of(&content.text));
-        if content.text.is_empty() && content.tallies.is_none() {
-            self.keys.remove(key);
+        if is_long(content) != was_long {
+            if was_long {
+                self.long_counters.remove(key);
+            } else {
+                self.long_counters.insert(key.into(), ());
+            }
+        }
+        if content.is_empty() {
+            self.keys.remove(&key.into());
         }
     }
 
@@ -472,11 +616,17 @@ impl Store {
             | StoreOp::Write { key, .. }
             | StoreOp::CompareAndSet { key, .. } => {
                 // The key is missing if an update that covers the first timestamp has deleted it.
-                if let Some(content) = self.keys.get_mut(key) {
+                if let Some(content) = self.keys.rows.get_mut(key) {
                     content.text.merge_duplicate(update.id, update.ts);
                 }
             }
-            StoreOp::Add { key, .. } => counters.merge_duplicate(update, key, &update.id),
+            StoreOp::Add { key, .. } => {
+                counters.merge_duplicate(update, key, &update.id);
+                let content = self.keys.rows.get_mut(key);
+                if let Some(tallies) = content.and_then(|content| content.tallies.as_mut()) {
+                    tallies.folded.merge_duplicate(update.id, update.ts);
+                }
+            }
             StoreOp::Insert { key, element } => sets.merge_duplicate(update, key, element),
             StoreOp::SetField { key, field, .. } => maps.merge_duplicate(update, key, field),
             StoreOp::Push { key, .. } | StoreOp::PushBetween { key, .. } => {
@@ -493,6 +643,7 @@ impl Store {
             | StoreOp::Pull { .. }
             | StoreOp::Batch { .. }
             | StoreOp::Tick(_)
+            | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => {}
         }
     }
@@ -502,7 +653,7 @@ impl Store {
         let mut items = Vec::new();
         let mut bytes = 0;
         for key in BTreeSet::from_iter(keys) {
-            let Some(content) = self.keys.get(key) else { continue };
+            let Some(content) = self.content(key) else { continue };
             let item = self.item(key, &content);
             let is_full = bytes > WHOLE_BYTES_MAX;
             bytes += item.bytes() as i128;
@@ -524,20 +675,25 @@ impl Store {
     fn values(&self, key: &str, content: &Content) -> Vec<StoreValue> {
         let texts = content.text.values().map(|timed| timed.value.clone().into());
         let Some(tallies) = &content.tallies else { return texts.collect() };
-        let Tallies { counter, set, map, list } = &**tallies;
+        let Tallies { counter, folded, set, map, list } = &**tallies;
         let Collections { sets, maps, lists, .. } = &self.collections;
-        let elements = || sets.after(key, set, None).map(|(element, ())| element);
+        let hidden = |kind| self.marks.of(key, kind);
+        let elements =
+            || sets.after(key, set, None, hidden(Kind::Set)).map(|(element, ())| element);
+        let sum = counter.total + folded.latest().map_or(0, |folded| folded.total);
         let kinds = [
-            (counter.rows > 0).then_some(StoreValue::Counter(counter.total)),
+            (counter.rows > 0 || !folded.is_empty()).then_some(StoreValue::Counter(sum)),
             whole(set, || StoreValue::Set(elements().collect())),
-            whole(map, || StoreValue::Map(maps.after(key, map, None).collect())),
-            whole(list, || StoreValue::List(lists.after(key, list, None).collect())),
+            whole(map, || StoreValue::Map(maps.after(key, map, None, hidden(Kind::Map)).collect())),
+            whole(list, || {
+                StoreValue::List(lists.after(key, list, None, hidden(Kind::List)).collect())
+            }),
         ];
         kinds.into_iter().flatten().chain(texts).collect()
     }
 
     fn elements(&self, ElementPage { key, after, limit }: &ElementPage) -> Elements {
-        let tallies = self.keys.get(key).and_then(|content| content.tallies.clone());
+        let tallies = self.content(key).and_then(|content| content.tallies.clone());
         let Tallies { set, map, list, .. } = &*tallies.unwrap_or_default();
         let Collections { sets, maps, lists, .. } = &self.collections;
         // `None` skips a kind, and `Some(None)` reads it from its beginning.
@@ -547,9 +703,12 @@ impl Store {
             Some(Position::Map(field)) => (None, Some(Some(field)), None),
             Some(Position::List(place)) => (None, None, Some(place)),
         };
-        let elements = in_set.into_iter().flat_map(|after| sets.after(key, set, after));
-        let fields = in_map.into_iter().flat_map(|after| maps.after(key, map, after));
-        let items = lists.after(key, list, in_list);
+        let hidden = |kind| self.marks.of(key, kind);
+        let elements =
+            in_set.into_iter().flat_map(|after| sets.after(key, set, after, hidden(Kind::Set)));
+        let fields =
+            in_map.into_iter().flat_map(|after| maps.after(key, map, after, hidden(Kind::Map)));
+        let items = lists.after(key, list, in_list, hidden(Kind::List));
         let all = elements
             .map(|(element, ())| (Position::Set(element), String::new()))
             .chain(fields.map(|(field, text)| (Position::Map(field), text)))
@@ -559,7 +718,12 @@ impl Store {
 }
 
 impl Content {
-    fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>, collections: &mut Collections) {
+    fn apply(
+        &mut self,
+        update: AppliedUpdate<'_, StoreOp>,
+        collections: &mut Collections,
+        zone_rows: usize,
+    ) {
         match update.op {
             StoreOp::Put { value, .. } | StoreOp::CompareAndSet { value: Some(value), .. } => {
                 self.text.set(update, Timed::new(Blob::Text(value.clone()), None));
@@ -573,26 +737,27 @@ impl Content {
             StoreOp::DeletePrefix(_)
             | StoreOp::Batch { .. }
             | StoreOp::Tick(_)
+            | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => {}
             StoreOp::Add { key, amount } => {
                 let tally = &mut self.without_text(update).counter;
                 let sum = |earlier: Option<&i128>| earlier.unwrap_or(&0) + i128::from(*amount);
-                collections.counters.write(update, key, tally, &update.id, sum);
+                collections.counters.write(update, (key, &update.id), tally, zone_rows, sum);
             }
             StoreOp::Insert { key, element } => {
                 let tally = &mut self.without_text(update).set;
-                collections.sets.write(update, key, tally, element, |_| ());
+                collections.sets.write(update, (key, element), tally, zone_rows, |_| ());
             }
             StoreOp::SetField { key, field, value } => {
                 let tally = &mut self.without_text(update).map;
-                collections.maps.write(update, key, tally, field, |_| value.clone());
+                collections.maps.write(update, (key, field), tally, zone_rows, |_| value.clone());
             }
             StoreOp::Push { key, value } | StoreOp::PushBetween { key, value, .. } => {
                 let tally = &mut self.without_text(update).list;
                 let (first, next) = first_place(update);
                 let last = collections.lists.run(key, &first, next, update.id).next_back();
                 let place = last.map_or(first, |last| Place::between(Some(&last), next, update.id));
-                collections.lists.write(update, key, tally, &place, |_| value.clone());
+                collections.lists.write(update, (key, &place), tally, zone_rows, |_| value.clone());
             }
             StoreOp::Remove { key, element } => {
                 let Some(tallies) = &mut self.tallies else { return };
@@ -607,30 +772,14 @@ impl Content {
                 collections.lists.remove(update, key, &mut tallies.list, place);
             }
         }
-        self.tallies.take_if(|tallies| **tallies == Tallies::default());
     }
 
-    /// Removes the rows of other kinds that the client had seen. It reads no collection whose tally is zero.
-    fn clear_collections(
-        &mut self,
-        update: AppliedUpdate<'_, StoreOp>,
-        kept: Kind,
-        collections: &mut Collections,
-    ) {
-        let Some(tallies) = &mut self.tallies else { return };
-        let key = update.op.key();
-        if kept != Kind::Counter {
-            collections.counters.clear(update, key, &mut tallies.counter);
-        }
-        if kept != Kind::Set {
-            collections.sets.clear(update, key, &mut tallies.set);
-        }
-        if kept != Kind::Map {
-            collections.maps.clear(update, key, &mut tallies.map);
-        }
-        if kept != Kind::List {
-            collections.lists.clear(update, key, &mut tallies.list);
-        }
+    fn is_empty(&self) -> bool {
+        self.text.is_empty() && self.tallies.is_none()
+    }
+
+    fn drop_empty_tallies(&mut self) {
+        self.tallies.take_if(|tallies| **tallies == Tallies::default());
     }
 
     /// Removes the texts and bytes that the client had seen, and returns the tallies for writing.

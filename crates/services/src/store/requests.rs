@@ -1,6 +1,6 @@
 //! The operations, queries and answers of the store.
 
-use super::{Condition, ElementPage, Elements, Version};
+use super::{Condition, ElementPage, Elements, Fold, Version};
 use crate::data::{Place, Tick};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeMap;
@@ -122,6 +122,8 @@ pub enum StoreOp {
     },
     /// Lets time pass, and removes expired values. Only the leader of the ordered updates makes it.
     Tick(Tick),
+    /// Replaces old additions to a counter by their sum. Only the leader of the ordered updates makes it.
+    Fold(Box<Fold>),
 }
 
 /// Maximum number of changes in a [`StoreOp::Batch`], of its conditions, and of the keys in a
@@ -139,6 +141,15 @@ pub enum Blob {
     Text(String),
     /// Any bytes. In JSON, they are Base64 with padding.
     Bytes(#[serde(with = "binary")] Vec<u8>),
+}
+
+impl Blob {
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Bytes(bytes) => bytes.len(),
+        }
+    }
 }
 
 impl From<Blob> for StoreValue {
@@ -174,11 +185,11 @@ pub mod binary {
 }
 
 impl StoreOp {
-    /// Returns the changes of a batch, nothing for a tick or a refusal, and otherwise the operation itself.
+    /// Returns the changes of a batch, nothing for a decision of the leader, and otherwise the operation.
     pub fn changes(&self) -> &[Self] {
         match self {
             Self::Batch { changes, .. } => changes,
-            Self::Tick(_) | Self::Unexpected(_) => &[],
+            Self::Tick(_) | Self::Fold(_) | Self::Unexpected(_) => &[],
             _ => std::slice::from_ref(self),
         }
     }
@@ -188,6 +199,7 @@ impl StoreOp {
     pub fn key(&self) -> &str {
         match self {
             Self::Batch { .. } | Self::Tick(_) => "",
+            Self::Fold(fold) => fold.key(),
             Self::DeletePrefix(key)
             | Self::Write { key, .. }
             | Self::Delete(key)

@@ -98,8 +98,143 @@ fn batch_reads_an_unseen_collection_once() {
             store.apply(update)
         });
 
+        while store.collect_garbage() {}
+
         assert!((200..400).contains(&disk.reads.load(Relaxed)));
     }
+}
+
+#[test]
+fn large_deletion_reads_few_rows_and_frees_the_rest_in_steps() {
+    let put = |number| StoreOp::Put { key: format!("{}{}", key(), name(number)), value: key() };
+    let cases: [(fn(u64) -> StoreOp, _); 3] = [
+        (put, StoreOp::DeletePrefix(key())),
+        (insert, StoreOp::DeletePrefix(key())),
+        (insert, StoreOp::Delete(key())),
+    ];
+    for (fill, deletion) in cases {
+        let mut store = filled(10_000, fill);
+        let mut expected = Store::default();
+        for store in [&mut store, &mut expected] {
+            with_update(10_001, 0, &fill(7_000), |update| store.apply(update));
+        }
+        let (mut store, disk) = on_disk(&store);
+        let list = |store: &Store| store.answer(&StoreQuery::Scan(Page::default()));
+
+        with_update(10_002, 10_000, &deletion, |update| store.apply(update));
+
+        let mut reads = vec![disk.reads.swap(0, Relaxed)];
+        while {
+            assert_eq!(list(&store), list(&expected));
+            reads.push(disk.reads.swap(0, Relaxed));
+            store.collect_garbage()
+        } {
+            reads.push(disk.reads.swap(0, Relaxed));
+        }
+        assert!(reads.iter().all(|reads| *reads < 4_200), "{reads:?}");
+        assert_eq!((store, reads.last() < Some(&30)), (expected, true), "{reads:?}");
+    }
+}
+
+#[test]
+fn head_of_a_queue_does_not_pass_its_removed_rows() {
+    let put = |number| StoreOp::Put { key: name(number), value: key() };
+    let (mut store, disk) = on_disk(&filled(500, put));
+
+    for number in 1..400 {
+        with_update(500 + number, 500, &StoreOp::Delete(name(number)), |update| {
+            store.apply(update)
+        });
+        disk.reads.store(0, Relaxed);
+        let head = store.answer(&StoreQuery::Keys(Page { limit: Some(1), ..Page::default() }));
+
+        assert_eq!(head, StoreAnswer::Keys(vec![name(number + 1)]));
+        assert!(disk.reads.load(Relaxed) < 20);
+    }
+}
+
+/// Applies ticks up to the first fold, and returns it. All additions so far are settled.
+fn first_fold(store: &mut Store, additions: u64) -> StoreOp {
+    store.settled(&Timestamp::from_iter([additions, additions]));
+    for _ in 0..2 {
+        let tick = store.tick(FOLD_AFTER_MS).unwrap();
+        assert!(matches!(tick, StoreOp::Tick(_)), "the additions are young");
+        with_update(0, 0, &tick, |update| store.apply(update));
+    }
+    store.tick(0).unwrap()
+}
+
+#[test]
+fn counter_keeps_only_its_recent_additions() {
+    let mut store = filled(3_000, add);
+    let read = |store: &Store| store.answer(&StoreQuery::Read(vec![key()]));
+    let before = read(&store);
+
+    let mut next = Some(first_fold(&mut store, 2_990));
+    while let Some(fold) = next {
+        assert_eq!(store.tick_interval_ms(), 0);
+        with_update(0, 0, &fold, |update| store.apply(update));
+        next = store.tick(0);
+    }
+
+    let rows = store.keys.rows.get(&key()).unwrap().tallies.as_ref().unwrap().counter.rows;
+    assert_eq!((read(&store), rows), (before, 10));
+}
+
+#[test]
+fn deletion_commutes_with_a_fold_and_removes_nothing_unseen() {
+    let mut start = filled(200, add);
+    let other = Timestamp::from_iter([0, 1]);
+    with_update(201, 0, &add(0), |update| start.apply(AppliedUpdate { ts: &other, ..update }));
+    let fold = first_fold(&mut start, 200);
+
+    let sums = [[200, 1], [200, 0], [199, 1]].map(|seen| {
+        let prev = &Timestamp::from_iter(seen);
+        let [one, other] = [[&fold, &StoreOp::Delete(key())], [&StoreOp::Delete(key()), &fold]]
+            .map(|ops| {
+                let mut store = start.clone();
+                for op in ops {
+                    with_update(202, 0, op, |update| store.apply(AppliedUpdate { prev, ..update }));
+                }
+                store
+            });
+        assert_eq!(one, other);
+        one.answer(&StoreQuery::Get(key()))
+    });
+
+    let whole = StoreAnswer::Values(vec![StoreValue::Counter(201)]);
+    assert_eq!(sums, [StoreAnswer::Values(Vec::new()), whole.clone(), whole]);
+}
+
+#[test]
+fn ticks_are_rare_while_each_deadline_is_far() {
+    let op = StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: Some(3_600_000) };
+    let mut store = Store::default();
+    with_update(1, 0, &op, |update| store.apply(update));
+
+    let mut ticks = 0;
+    while let Some(tick) = store.tick(store.tick_interval_ms()) {
+        with_update(2, 1, &tick, |update| store.apply(update));
+        ticks += 1;
+    }
+
+    assert!(ticks < 100 && store.deadlines.now_ms() < 3_602_000, "{ticks}");
+}
+
+#[test]
+fn store_is_consistent_after_a_loss_of_rows() {
+    let mut store = filled(300, add);
+    let lease = StoreOp::Write { key: name(0), value: Blob::Text(key()), ttl_ms: Some(1) };
+    with_update(301, 0, &lease, |update| store.apply(update));
+    with_update(302, 0, &insert(0), |update| store.apply(update));
+    let whole = store.clone();
+
+    store.keys.rows.remove(&key());
+    store.deadlines.clear();
+    store.long_counters.clear();
+    store.reindex();
+
+    assert_eq!(store, whole);
 }
 
 #[test]

@@ -138,7 +138,7 @@ impl Trial<'_> {
             let restarted = Stopwatch { is_running: is_clock, ..Stopwatch::at(last) };
             ensure!(kept == Some(restarted), "keeps {kept:?} after its tick");
             let is_needed = measured_ms >= TICK_INTERVAL_MS
-                || value.is_tick_urgent()
+                || value.tick_interval_ms() == 0
                 || valid.is_some_and(|old| old.is_due);
             ensure!(is_needed && !must_yield, "ticks too early, or twice while a client waits");
         } else if value.tick(0).is_some() {
@@ -147,7 +147,8 @@ impl Trial<'_> {
                 kept_ms == measured_ms,
                 "has measured {measured_ms} ms, and keeps {kept_ms} ms"
             );
-            let is_due = measured_ms >= TICK_INTERVAL_MS || is_clock && value.is_tick_urgent();
+            let is_due =
+                measured_ms >= TICK_INTERVAL_MS || is_clock && value.tick_interval_ms() == 0;
             let is_idle = matches!(after.sequencer.phase, Phase::Leader { barrier: None, .. })
                 && open(after).is_none();
             let had_turn =

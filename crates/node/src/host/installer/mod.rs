@@ -4,6 +4,9 @@
 //! A replica serves from its old state during the transfer. At a member, `ReplicaManager::continue_with_copy`
 //! then adds the own log. While the result is written to disk, the member answers only queries, because any
 //! change of the old state would be lost.
+//!
+//! If all members are damaged, one takes a snapshot with holes. It brings this snapshot and a clone of its own
+//! state to the same updates, and fills the holes with its own rows. The others then copy it.
 
 mod download;
 
@@ -12,14 +15,21 @@ use super::{
 };
 use crate::{
     protocol::Replica,
-    storage::recovery::catch_interruption,
-    wire::{Chunk, Packet, RepairProgress, StateError},
+    storage::{
+        StorageError,
+        background::Task,
+        catch_read_failure,
+        recovery::catch_interruption,
+        remains::{Image, combine},
+    },
+    wire::{Chunk, ChunkRequest, Packet, RepairProgress, StateError},
 };
 use chinwag_proto::{
-    Digests, GOSSIP_LOG_MAX, GroupReport, Interruption, ReplicaId, Timer, Timestamp,
+    Digests, GOSSIP_LOG_MAX, GroupReport, Interruption, ReadFailure, ReplicaId, Rows, Timer,
+    Timestamp,
 };
 use download::Download;
-use std::{mem, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 use tracing::{error, info, warn};
 
 /// How long a member waits for trimmed records from any other peer, beside four round trips. It is also the
@@ -38,6 +48,8 @@ pub(super) struct SnapshotInstaller {
     failed: Option<(ReplicaId, Duration)>,
     /// The further pause of a damaged member after a complete copy that it could not use.
     rest: Duration,
+    /// The number of snapshots that a damaged member has begun since it last had intact data.
+    attempts: usize,
     /// The panics of the service on own records in earlier snapshots, which the next one does not repeat.
     failures: Vec<Interruption>,
     /// The ticket and the progress of the last repair of this member.
@@ -76,6 +88,7 @@ struct Incoming {
     reason: Reason,
     source: ReplicaId,
     began_at: Duration,
+    allows_holes: bool,
     download: Download,
     stage: Stage,
 }
@@ -85,6 +98,8 @@ enum Stage {
     Receiving,
     /// The snapshot for a member is complete, and waits until the journal has all changes of the old state.
     Received(Replica),
+    /// The holes of the snapshot are being filled. It then counts as received again.
+    Combining(Task<Replica>),
     /// The checkpoint of the snapshot is being written.
     Installing(Replica),
 }
@@ -105,6 +120,7 @@ impl SnapshotInstaller {
             stalled: None,
             failed: None,
             rest: Duration::ZERO,
+            attempts: 0,
             failures: Vec::new(),
             last_repair: None,
             next_download: u64::from(process_id) << 32,
@@ -119,6 +135,11 @@ impl SnapshotInstaller {
     /// Returns whether the running checkpoint is that of a snapshot, which has not replaced the state yet.
     pub fn is_installing(&self) -> bool {
         self.incoming.as_ref().is_some_and(|incoming| incoming.is_installing())
+    }
+
+    /// Returns whether another thread is filling the holes of a snapshot.
+    pub fn is_combining(&self) -> bool {
+        matches!(self.incoming.as_deref(), Some(Incoming { stage: Stage::Combining(_), .. }))
     }
 
     pub fn is_repairing(&self) -> bool {
@@ -145,7 +166,7 @@ impl SnapshotInstaller {
     /// Returns when the next request for a chunk is due.
     pub fn deadline(&self) -> Option<Duration> {
         let incoming = self.incoming.as_ref()?;
-        (!incoming.is_installing()).then(|| incoming.download.deadline())
+        (!incoming.is_installing() && !self.is_combining()).then(|| incoming.download.deadline())
     }
 
     /// Begins to fetch a snapshot.
@@ -156,6 +177,7 @@ impl SnapshotInstaller {
             reason,
             source,
             began_at: now,
+            allows_holes: false,
             download,
             stage: Stage::Receiving,
         }));
@@ -214,7 +236,8 @@ impl SnapshotInstaller {
     }
 
     /// Begins a snapshot for a damaged member. After a failure and a pause, it asks the next of these peers.
-    pub fn on_damage(&mut self, now: Duration, peers: &[ReplicaId]) {
+    /// After all have failed, it accepts holes, if it still has a value to fill them.
+    pub fn on_damage(&mut self, now: Duration, peers: &[ReplicaId], has_value: bool) {
         if self.is_active() || self.failed.is_some_and(|(_, until)| now < until + self.rest) {
             return;
         }
@@ -222,13 +245,20 @@ impl SnapshotInstaller {
         let next = peers.iter().find(|peer| self.failed.is_none_or(|(last, _)| **peer > last));
         if let Some(source) = next.or(peers.first()) {
             self.begin(now, *source, Reason::Damaged);
+            self.attempts += 1;
+            let incoming = self.incoming.as_mut().expect("it has just begun");
+            incoming.allows_holes = has_value && self.attempts > peers.len();
         }
     }
 
     /// Returns the request for the next chunk, if it is due.
     pub fn next_request(&mut self, now: Duration) -> Option<Packet> {
         let incoming = self.incoming.as_mut().filter(|incoming| incoming.is_receiving())?;
-        incoming.download.ask(now, &[incoming.source]).map(Packet::SnapshotRequest)
+        let request = incoming.download.ask(now, &[incoming.source])?;
+        Some(Packet::SnapshotRequest(ChunkRequest {
+            allows_holes: incoming.allows_holes,
+            ..request
+        }))
     }
 
     /// Returns whether the source has failed to deliver a snapshot that can be installed.
@@ -304,6 +334,13 @@ impl SnapshotInstaller {
         let Some(incoming) = &mut self.incoming else { return Ok(SnapshotProgress::Pending) };
         let me = cx.machine.name();
         let Incoming { reason, .. } = **incoming;
+        if let Stage::Combining(task) = &mut incoming.stage {
+            match task.poll() {
+                None => return Ok(SnapshotProgress::Pending),
+                Some(Ok(replica)) => incoming.stage = Stage::Received(replica),
+                Some(Err(error)) => return Ok(self.drop_useless(cx, &error)),
+            }
+        }
         let mut end = None;
         if let Stage::Installing(replica) = &mut incoming.stage {
             end = cx.journal.finish_checkpoint(replica, false, &mut cx.observer)?;
@@ -316,6 +353,7 @@ impl SnapshotInstaller {
                 let timers = cx.machine.restart(replica);
                 let replica_ts = cx.machine.replica().replica_ts();
                 info!("{me:?}: has its copy, with timestamp {replica_ts:?}");
+                self.attempts = 0;
                 self.end(RepairProgress::Installed);
                 return Ok(SnapshotProgress::Installed { reason, timers });
             }
@@ -328,28 +366,48 @@ impl SnapshotInstaller {
                     replica.resume(failures);
                     manager.continue_with_copy(&mut replica, own)
                 };
-                match catch_interruption(continued)? {
+                let holes = incoming.download.with_holes.take();
+                let continued = match catch_read_failure(|| catch_interruption(continued)) {
+                    // The failure can be in the own log, unless the snapshot has holes.
+                    Err(error) if holes.is_some() => return Ok(self.drop_useless(cx, &error)),
+                    continued => continued??,
+                };
+                match continued {
                     Ok(Ok(replay)) => {
                         if reason == Reason::Damaged {
                             replica.inherit_barrier(manager.rules());
                         }
                         Digests::add(&mut replica, &[replay]);
-                        return incoming.begin_checkpoint(cx, replica);
+                        let Some(rows) = holes else {
+                            return incoming.begin_checkpoint(cx, replica);
+                        };
+                        match begin_combining(cx, replica, &rows) {
+                            Ok(task) => incoming.stage = Stage::Combining(task),
+                            Err(error) => return Ok(self.drop_useless(cx, &error)),
+                        }
                     }
-                    Ok(Err(error)) => {
-                        warn!("{me:?}: drops the copy, because {error}");
-                        self.rest = (cx.now - incoming.began_at) * REST_FACTOR;
-                    }
+                    Ok(Err(error)) => return Ok(self.drop_useless(cx, &error)),
                     Err(interruption) => {
                         error!("{me:?}: drops the copy: {}", interruption.panic);
                         self.failures.push(interruption);
+                        self.give_up(cx.now);
                     }
                 }
-                self.give_up(cx.now);
             }
-            (Stage::Receiving | Stage::Installing(_), None) => {}
+            (Stage::Receiving | Stage::Combining(_) | Stage::Installing(_), None) => {}
         }
         Ok(SnapshotProgress::Pending)
+    }
+
+    /// Drops a complete snapshot that the member cannot use.
+    fn drop_useless(&mut self, cx: &Context, reason: &dyn std::fmt::Display) -> SnapshotProgress {
+        warn!("{:?}: drops the copy, because {reason}", cx.machine.name());
+        self.rest = self
+            .incoming
+            .as_ref()
+            .map_or(Duration::ZERO, |incoming| (cx.now - incoming.began_at) * REST_FACTOR);
+        self.give_up(cx.now);
+        SnapshotProgress::Pending
     }
 
     /// Drops the snapshot. Its checkpoint must not be running.
@@ -401,6 +459,33 @@ impl Incoming {
             CheckpointEnd::Durable | CheckpointEnd::NoSpace(_) => SnapshotProgress::Pending,
         }
     }
+}
+
+/// Begins to fill the holes of a snapshot, which rests on `rows` and has all records of this member.
+fn begin_combining(
+    cx: &mut Context,
+    mut copy: Replica,
+    rows: &Arc<dyn Rows>,
+) -> Result<Task<Replica>, StorageError> {
+    let mut own = cx.machine.replica().clone();
+    // Replicas free their garbage at different times, so their rows differ until both have none.
+    let is_alike = catch_read_failure(|| {
+        catch_interruption(|| {
+            own.catch_up_with(cx.machine.manager().rules(), &copy);
+            own.replica_ts() == copy.replica_ts()
+                && own.value_ts() == copy.value_ts()
+                && own.failures().is_empty()
+                && !own.causal.value.collect_garbage()
+                && !copy.causal.value.collect_garbage()
+        })
+    })??;
+    if is_alike != Ok(true) {
+        return Err(ReadFailure::new("it has holes, and other updates than this replica").into());
+    }
+    info!("{:?}: fills the holes of a damaged copy with its own rows", cx.machine.name());
+    let images = [Image::of(&mut copy, rows)?, Image::of(&mut own, cx.journal.rows())?];
+    let service = cx.machine.service();
+    Ok(cx.journal.background().start("combine", move || service.scope(|| combine(service, images))))
 }
 
 #[cfg(test)]

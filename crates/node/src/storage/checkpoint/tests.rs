@@ -7,6 +7,7 @@
 use super::*;
 use crate::storage::engine::MemoryRows;
 use chinwag_proto::{Encoding, Table};
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{collections::VecDeque, ops::Bound};
 
 const KEYS: [u8; 3] = [0, 1, 2];
@@ -54,6 +55,17 @@ fn with<T>(table: &mut Table<u8, u32>, call: impl FnOnce(&mut dyn AnyTable) -> T
 }
 
 impl State {
+    fn empty() -> Self {
+        Self {
+            table: Table::new(),
+            expected: Map::new(),
+            running: None,
+            disk: MemoryRows::none(),
+            durable: Map::new(),
+            path: Vec::new(),
+        }
+    }
+
     /// Returns the next state, or `None` if the step is not possible.
     fn after(&self, step: Step) -> Option<Self> {
         let mut next = self.clone();
@@ -162,14 +174,7 @@ fn search(keys: &[u8]) -> usize {
     let others =
         [Extract(false), Extract(true), Clear, Freeze, Finish, FinishAndAssign, Fail, Crash];
     let steps: Vec<_> = of_keys.chain(others).collect();
-    let first = State {
-        table: Table::new(),
-        expected: Map::new(),
-        running: None,
-        disk: MemoryRows::none(),
-        durable: Map::new(),
-        path: Vec::new(),
-    };
+    let first = State::empty();
     let mut seen = BTreeSet::from([first.shape()]);
     let mut open = VecDeque::from([first]);
 
@@ -189,6 +194,36 @@ fn search(keys: &[u8]) -> usize {
 #[test]
 fn table_behaves_like_a_map_whenever_checkpoints_happen() {
     assert_eq!(search(&KEYS[..2]), 8_659);
+}
+
+/// The search above has too few keys for that.
+#[test]
+fn searches_that_jump_over_removed_rows_miss_no_row() {
+    let mut random = Xoshiro256PlusPlus::seed_from_u64(1);
+    let mut state = State::empty();
+    for round in 0..400 {
+        let first = random.random_range(0..100);
+        let steps: Vec<_> = match random.random_range(0..6) {
+            _ if round % 40 == 0 => (0..140).map(Step::Write).chain([Step::Freeze]).collect(),
+            0 | 1 => (first..first + 30).map(Step::Remove).collect(),
+            2 | 3 => vec![Step::Write(first)],
+            _ => vec![[Step::Freeze, Step::Finish, Step::Fail][usize::from(first) % 3]],
+        };
+        for step in steps {
+            state = state.after(step).unwrap_or(state);
+            state.path.clear();
+        }
+
+        state.check();
+        let part = (Bound::Excluded(first), Bound::Included(first + 20));
+        assert!(
+            state
+                .table
+                .range_keys(part)
+                .map(|key| *key)
+                .eq(state.expected.range(part).map(|row| *row.0))
+        );
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{
     Shared,
-    files::{BLOB_FOLDER, TreeFiles, sync_folder},
+    files::{BLOB_FOLDER, TreeFiles, is_damage, sync_folder},
     lock, system_error,
 };
 use chinwag_node::storage::{StorageError, background::catch_panic, disk::io_error};
@@ -14,7 +14,7 @@ use lsm_tree::{
     },
 };
 use std::{
-    io::{self, ErrorKind},
+    io,
     sync::{
         Arc,
         atomic::Ordering::Relaxed,
@@ -83,16 +83,22 @@ impl Compactor {
 
     fn keep_compacting(&mut self, woken: &Receiver<()>) -> Result<(), StorageError> {
         let mut ingested_at = Instant::now();
+        let mut has_met_damage = false;
         loop {
             self.scrub(Instant::now());
-            let result = self.compact(ingested_at.elapsed() >= IDLE_AFTER);
+            // Each further compaction would meet the same damage, until a copy replaces the tree.
+            let result = match self.shared.files.damage().filter(|_| has_met_damage) {
+                Some(damage) => Err(damage.into()),
+                None => self.compact(ingested_at.elapsed() >= IDLE_AFTER),
+            };
             self.shared.is_stuck.store(result.is_err(), Relaxed);
             let has_old_views = self.shared.drop_unused_views();
             match result {
                 Ok(true) if !self.shared.must_stop.load(Relaxed) => continue,
                 Ok(_) | Err(StorageError::NoSpace { .. }) => {}
-                // The file is repaired, so the next attempt can read it.
-                Err(StorageError::Unreadable(_)) if self.shared.files.damage().is_none() => {}
+                Err(StorageError::Unreadable(_)) => {
+                    has_met_damage = self.shared.files.damage().is_some()
+                }
                 Err(error) => return Err(error),
             }
             let pause = if has_old_views { OLD_VIEWS_INTERVAL } else { IDLE_AFTER };
@@ -141,6 +147,7 @@ impl Compactor {
         // The library would take the result of a merge inside the first level for newer than an ingestion
         // that has ended meanwhile.
         let is_alone = !is_complete && self.has_many_small_files();
+        let damages_before = shared.files.damages_found();
         shared.write(is_alone, || {
             shared.files.begin_commit()?;
             let done = if is_complete {
@@ -152,14 +159,17 @@ impl Compactor {
                 tree.compact(Arc::new(levels.with_table_target_size(FILE_BYTES)), KEEPS_FROM)
             };
             let Err(error) = done.map_err(system_error) else { return Ok(()) };
-            // Any other error can be that of a sync.
-            let may_be_damage = matches!(
-                error.kind(),
-                ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound
-            );
-            if may_be_damage && shared.repair_all()? {
+            // An error of the disk can be that of a sync, unless it repeats in a read.
+            let known = if rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::IO) {
+                damages_before
+            } else {
+                0
+            };
+            if is_damage(&error)
+                && shared.repair_all().map(|()| shared.files.damages_found() > known)?
+            {
                 self.smallest = None;
-                return Err(ReadFailure(error.to_string()).into());
+                return Err(ReadFailure::new(error.to_string()).into());
             }
             Err(io_error("compact it", &shared.files.directory)(error))
         })?;
@@ -167,7 +177,7 @@ impl Compactor {
             return Ok(false);
         }
         let latest = lock(&shared.latest);
-        let view = shared.new_view();
+        let view = shared.new_view(shared.last_view().empty_ranges.clone());
         *lock(&latest.0) = Arc::clone(&view);
         drop(latest);
         shared.files.protect(view.listed());
@@ -245,7 +255,7 @@ impl CompactionFilter for MergeHooks {
         if let Err(error) = synced.and_then(|()| self.0.begin_commit()) {
             self.0.on_error(&error);
             // This method cannot return an error.
-            ReadFailure(error.to_string()).unwind();
+            ReadFailure::new(error.to_string()).unwind();
         }
     }
 }

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | the disk is full | the write is undone, and repeated later |
 //! | damage | the parity repairs the file; otherwise the replica takes a copy |
-//! | any other, such as a failed sync | nothing more is written, and the replica stops |
+//! | any other in a read | only this read fails |
+//! | any other in a write or a sync | nothing more is written, and the replica stops |
 
 use super::lock;
 use crate::files::{directory::private_file, parity::Parity};
@@ -46,6 +47,21 @@ pub struct Listed {
     /// The path inside the directory of the tree.
     pub name: String,
     pub checksum: u128,
+}
+
+/// The content of a list of files.
+#[derive(Default)]
+pub struct List {
+    /// The files with the keys and the small rows. Each run is in the order of its keys, and the first is the
+    /// newest.
+    pub runs: Vec<Vec<Listed>>,
+    pub blobs: Vec<Listed>,
+}
+
+impl List {
+    pub fn into_files(self) -> Vec<Listed> {
+        self.runs.into_iter().flatten().chain(self.blobs).collect()
+    }
 }
 
 /// The directory of a tree, which all of its threads share.
@@ -106,6 +122,15 @@ impl TreeFiles {
         lock(&self.damage).values().next().cloned()
     }
 
+    pub fn has_damaged_blobs(&self) -> bool {
+        lock(&self.damage).keys().any(|name| name.starts_with(BLOB_FOLDER))
+    }
+
+    /// Returns how many damaged files were found, whether or not their parity has repaired them.
+    pub fn damages_found(&self) -> u64 {
+        self.stats.repaired_files.load(Relaxed) + lock(&self.damage).len() as u64
+    }
+
     /// Counts an error. Unless it is known to have changed nothing, it forbids further writes.
     pub fn on_error(&self, error: &StorageError) {
         self.stats.errors.fetch_add(1, Relaxed);
@@ -123,7 +148,7 @@ impl TreeFiles {
     /// Fails if an earlier read can have used the file of another tree.
     pub fn check_current(&self) -> Result<(), ReadFailure> {
         if self.is_replaced.load(SeqCst) {
-            return Err(ReadFailure("a copy has replaced the damaged data. Try again".into()));
+            return Err(ReadFailure::new("a copy has replaced the damaged data. Try again"));
         }
         Ok(())
     }
@@ -172,7 +197,7 @@ impl TreeFiles {
         let Some((number, parity)) = newest.and_then(|number| {
             Some((number, Parity::open(&self.parity_path(&format!("v{number}")))?))
         }) else {
-            return Err(ReadFailure(format!(
+            return Err(ReadFailure::new(format!(
                 "{} names a list of files: {failure}",
                 path.display()
             ))
@@ -187,7 +212,7 @@ impl TreeFiles {
     }
 
     /// Returns the files in a verified list, without opening the tree.
-    pub fn read_list(&self, list: &Listed) -> Result<Vec<Listed>, StorageError> {
+    pub fn read_list(&self, list: &Listed) -> Result<List, StorageError> {
         let path = self.directory.join(&list.name);
         parse_list(&path).ok_or_else(|| io_error("read it", &path)(ErrorKind::Interrupted.into()))
     }
@@ -285,6 +310,17 @@ impl TreeFiles {
         result
     }
 
+    /// Repairs files as far as possible. [`TreeFiles::damage`] reports the others.
+    pub fn repair_each<'a>(
+        &self,
+        files: impl IntoIterator<Item = &'a Listed>,
+    ) -> Result<(), StorageError> {
+        files.into_iter().try_for_each(|file| match self.repair(file) {
+            Ok(_) | Err(StorageError::Unreadable(_)) => Ok(()),
+            Err(error) => Err(error),
+        })
+    }
+
     fn try_repair(&self, file: &Listed) -> Result<bool, StorageError> {
         let _repairing = lock(&self.repairing);
         self.check_current()?;
@@ -377,28 +413,28 @@ impl TreeFiles {
     }
 }
 
-fn parse_list(path: &Path) -> Option<Vec<Listed>> {
+fn parse_list(path: &Path) -> Option<List> {
     let reader = sfa::Reader::new(path).ok()?;
     let section = |name: &[u8]| reader.toc().section(name)?.buf_reader(path).ok();
-    let mut files = Vec::new();
     // Each entry has a number, the kind of its checksum, the checksum, and some further bytes.
-    let mut read = |mut from: &mut dyn Read, folder, further| {
+    let read = |mut from: &mut dyn Read, folder, further| {
+        let mut files = Vec::new();
         for _ in 0..u32::from_le_bytes(take(&mut from)?) {
             let number = u64::from_le_bytes(take(&mut from)?);
             take::<1>(&mut from)?;
             files.push(Listed::new(folder, number, u128::from_le_bytes(take(&mut from)?)));
             from.read_exact(&mut vec![0; further]).ok()?;
         }
-        Some(())
+        Some(files)
     };
     let mut levels = section(b"tables")?;
+    let mut runs = Vec::new();
     for _ in 0..take::<1>(&mut levels)?[0] {
         for _ in 0..take::<1>(&mut levels)?[0] {
-            read(&mut levels, INDEX_FOLDER, size_of::<SeqNo>())?;
+            runs.push(read(&mut levels, INDEX_FOLDER, size_of::<SeqNo>())?);
         }
     }
-    read(&mut section(b"blob_files")?, BLOB_FOLDER, 0)?;
-    Some(files)
+    Some(List { runs, blobs: read(&mut section(b"blob_files")?, BLOB_FOLDER, 0)? })
 }
 
 fn take<const N: usize>(from: &mut impl Read) -> Option<[u8; N]> {
@@ -415,14 +451,24 @@ pub fn sync_folder(path: &Path) -> Result<(), StorageError> {
 }
 
 /// Tells damage from the errors of a read that can pass, such as a lack of descriptors or of rights.
+pub fn is_damage(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
+        || matches!(
+            error.kind(),
+            ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound
+        )
+}
+
 fn unreadable(path: &Path, error: io::Error) -> StorageError {
-    match Errno::from_io_error(&error) {
-        Some(Errno::NOENT) => damaged(path, "the file is missing, as in an incomplete copy").into(),
-        Some(Errno::IO | Errno::BADMSG) => damaged(path, error).into(),
+    match error.kind() {
+        ErrorKind::NotFound => {
+            damaged(path, "the file is missing, as in an incomplete copy").into()
+        }
+        _ if is_damage(&error) => damaged(path, error).into(),
         _ => StorageError::Io { doing: "read it", path: path.into(), error },
     }
 }
 
 fn damaged(path: &Path, problem: impl std::fmt::Display) -> ReadFailure {
-    ReadFailure(format!("{}: corrupt: {problem}. {REMEDY}", path.display()))
+    ReadFailure::new(format!("{}: corrupt: {problem}. {REMEDY}", path.display()))
 }

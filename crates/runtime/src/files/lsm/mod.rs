@@ -5,6 +5,7 @@
 
 mod compactor;
 mod files;
+mod remains;
 mod view;
 
 use crate::files::directory::create_private_directory;
@@ -12,10 +13,11 @@ use chinwag_node::storage::{
     Background, Disk, Engine, EngineStats, Ingestion, Progress, StorageError,
     background::{Task, catch_panic},
     disk::io_error,
+    engine::{LostRows, MemoryRows},
 };
-use chinwag_proto::{EncodedRows, ReadFailure, Rows};
+use chinwag_proto::{EmptyRanges, EncodedRows, ReadFailure, Remains, Rows};
 use compactor::{Compactor, MergeHooks};
-use files::{BLOB_FOLDER, CURRENT, INDEX_FOLDER, TreeFiles, sync_folder};
+use files::{BLOB_FOLDER, CURRENT, INDEX_FOLDER, List, TreeFiles, sync_folder};
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, Config, KvSeparationOptions, SeqNo, SequenceNumberCounter,
     config::PinningPolicy,
@@ -34,7 +36,7 @@ use std::{
     thread,
     time::Duration,
 };
-use view::{LostRows, Snapshot, View};
+use view::{Snapshot, View};
 
 /// The memory for blocks that were read, in bytes.
 const CACHE_BYTES: u64 = 32 << 20;
@@ -46,6 +48,10 @@ const BLOB_BYTES_MIN: u32 = 4 << 10;
 /// fail. The list of files can name only 255.
 const RUNS_TO_WAIT: usize = 64;
 const RUNS_MAX: usize = 200;
+
+/// After an ingestion with so many removals in a row, its thread searches their range once, so that no query
+/// has to pass them.
+const REMOVALS_TO_NOTE: usize = 256;
 
 /// The extensions of the directories of a new tree and of the damaged one, while one replaces the other.
 const NEXT: &str = "new";
@@ -120,7 +126,7 @@ impl LsmEngine {
 
     /// Continues with the complete tree in [`NEXT`]. Until its rename is durable, a start finds the old one.
     fn take_next_tree(&mut self) -> Result<(), StorageError> {
-        if let Ok(old) = mem::replace(&mut self.tree, Err(ReadFailure("it is replaced".into()))) {
+        if let Ok(old) = mem::replace(&mut self.tree, Err(ReadFailure::new("it is replaced"))) {
             old.shared.files.retire();
         }
         let directory = self.directory.clone();
@@ -251,7 +257,7 @@ impl Shared {
     }
 
     fn open(files: Arc<TreeFiles>) -> Result<Arc<Self>, StorageError> {
-        let listed = files.read_list(&files.repair_list()?)?;
+        let listed = files.read_list(&files.repair_list()?)?.into_files();
         // A killed process may have left the last ingestion visible, but not durable.
         sync_folder(&files.directory)?;
         files.prepare_start(&listed)?;
@@ -266,7 +272,7 @@ impl Shared {
     }
 
     fn new(tree: AnyTree, files: Arc<TreeFiles>) -> Arc<Self> {
-        let view = View::of(&tree, &files);
+        let view = View::of(&tree, &files, EmptyRanges::default());
         files.protect(view.listed());
         files.stats.bytes.store(view.index_bytes + view.blob_bytes, Relaxed);
         // Nobody knows which rows an earlier process has removed, so each counts as an average one.
@@ -286,24 +292,44 @@ impl Shared {
 
     fn ingest(&self, ingestion: Ingestion) -> Result<Arc<Snapshot>, StorageError> {
         self.await_compaction()?;
-        let snapshot = self.write(false, || self.write_rows(ingestion))?;
+        let mut removals = Vec::new();
+        let snapshot = self.write(false, || self.write_rows(ingestion, &mut removals))?;
         self.files.protect(snapshot.view().listed());
+        for first in removals {
+            // The next query meets a failure again.
+            let _ = catch_panic(|| Ok(snapshot.keys(first..vec![u8::MAX]).next()));
+        }
         Ok(snapshot)
     }
 
-    fn write_rows(&self, ingestion: Ingestion) -> Result<Arc<Snapshot>, StorageError> {
+    /// Adds the first key of each long series of removals to `removals`.
+    fn write_rows(
+        &self,
+        ingestion: Ingestion,
+        removals: &mut Vec<Vec<u8>>,
+    ) -> Result<Arc<Snapshot>, StorageError> {
         let failed =
             |error| io_error("write a checkpoint", &self.files.directory)(system_error(error));
         let base: Arc<dyn Rows> = lock(&self.latest).clone();
         let view = self.last_view();
         let mut writer = self.tree.ingestion().map_err(failed)?;
-        let mut write = |key: Vec<u8>, row| {
+        let mut empty_ranges = view.empty_ranges.clone();
+        let mut series = (Vec::new(), 0);
+        let mut write = |key: Vec<u8>, row: Option<Vec<u8>>| {
             if self.must_stop.load(Relaxed) {
                 return Err(failed(io::Error::from(io::ErrorKind::Interrupted).into()));
             }
             // With fewer blobs, no complete compaction can be worth its cost.
             if view.blob_bytes > view.index_bytes {
                 self.hidden_blob_bytes.fetch_add(view.blob_bytes_of(&key), Relaxed);
+            }
+            let (first, length) = &mut series;
+            *length = if row.is_some() { 0 } else { *length + 1 };
+            match *length {
+                0 => empty_ranges.fill(&key),
+                1 => first.clone_from(&key),
+                REMOVALS_TO_NOTE => removals.push(mem::take(first)),
+                _ => {}
             }
             match row {
                 Some(row) => writer.write(key, row),
@@ -317,7 +343,7 @@ impl Shared {
         self.files.begin_commit()?;
         let mut latest = lock(&self.latest);
         writer.finish().map_err(failed)?;
-        *latest = Arc::new(Snapshot(Mutex::new(self.new_view())));
+        *latest = Arc::new(Snapshot(Mutex::new(self.new_view(empty_ranges))));
         Ok(Arc::clone(&latest))
     }
 
@@ -346,22 +372,24 @@ impl Shared {
     }
 
     /// Returns a view of the present files. The caller has locked `latest`.
-    fn new_view(&self) -> Arc<View> {
+    fn new_view(&self, empty_ranges: EmptyRanges<Vec<u8>>) -> Arc<View> {
         // An error leaves an old list of files, which the next start deletes.
         let _ = self.tree.get_version_history_lock().maintenance(&self.files.directory, SeqNo::MAX);
-        let view = View::of(&self.tree, &self.files);
+        let has_removals = self.tree.tombstone_count() > 0;
+        let view = View::of(
+            &self.tree,
+            &self.files,
+            if has_removals { empty_ranges } else { EmptyRanges::default() },
+        );
         self.files.stats.bytes.store(view.index_bytes + view.blob_bytes, Relaxed);
         lock(&self.views).push(Arc::clone(&view));
         view
     }
 
-    /// Returns whether any file was repaired since the start, here or by a read.
-    fn repair_all(&self) -> Result<bool, StorageError> {
+    /// Compares all files with their checksums, and repairs them as far as possible.
+    fn repair_all(&self) -> Result<(), StorageError> {
         self.files.check_writable()?;
-        for file in self.last_view().listed() {
-            self.files.repair(file)?;
-        }
-        Ok(self.files.stats.repaired_files.load(Relaxed) > 0)
+        self.files.repair_each(self.last_view().listed())
     }
 
     /// Returns the newest view. Unlike the lock of `latest`, this never waits for an ingestion.
@@ -407,7 +435,7 @@ impl Shared {
         let _alone = self.writing.write();
         if self.files.check_writable().is_ok() {
             let mut views = lock(&self.views).clone();
-            views.push(View::of(&self.tree, &self.files));
+            views.push(View::of(&self.tree, &self.files, EmptyRanges::default()));
             self.files.remove_all_except(&names_in(&views));
         }
         Err(error)
@@ -426,44 +454,74 @@ pub(super) struct ReadOnlyTree {
 impl ReadOnlyTree {
     /// Compares all files with their checksums. `progress` gets the size of each one.
     pub fn open(directory: &Path, progress: &Progress) -> Result<Self, StorageError> {
-        let unlinked = |error| io_error("make links to its files", &std::env::temp_dir())(error);
-        let real =
-            TreeFiles::new(&std::path::absolute(directory).map_err(unlinked)?, Arc::default());
-        let links = tempfile::tempdir().map_err(unlinked)?;
-        let files = TreeFiles::new(links.path(), Arc::default());
-        let link = |name: &str| {
-            symlink(real.directory.join(name), links.path().join(name)).map_err(unlinked)
-        };
+        let links = temporary_directory()?;
         let open = || {
-            let folders = [INDEX_FOLDER, BLOB_FOLDER];
-            for folder in folders {
-                fs::create_dir(links.path().join(folder)).map_err(unlinked)?;
-            }
-            for name in real.names_in("").iter().filter(|name| !folders.contains(&name.as_str())) {
-                link(name)?;
-            }
-            let list = files.repair_list()?;
-            let mut names = vec![CURRENT.to_owned(), list.name.clone()];
-            for file in files.read_list(&list)? {
-                link(&file.name)?;
-                files.repair(&file)?;
-                progress(fs::metadata(links.path().join(&file.name)).map_or(0, |file| file.len()));
-                names.push(file.name);
-            }
+            let (files, list) = link_and_repair(directory, links.path(), progress)?;
+            files.damage().map_or(Ok(()), Err)?;
+            let mut names = vec![CURRENT.to_owned(), files.current()?.1.name];
+            names.extend(list.into_files().into_iter().map(|file| file.name));
             names.retain(|name| !links.path().join(name).is_symlink());
-            Ok((View::of(&open_tree(&files)?, &files), names))
+            Ok((View::of(&open_tree(&files)?, &files, EmptyRanges::default()), names))
         };
-        let (view, repaired) = open().map_err(|error: StorageError| {
-            // The operator knows only the real directory.
-            ReadFailure(
-                error
-                    .to_string()
-                    .replace(&*links.path().to_string_lossy(), &directory.to_string_lossy()),
-            )
-        })?;
+        let (view, repaired) =
+            open().map_err(|error| with_real_path(&error, links.path(), directory))?;
         let repairable = repaired.iter().map(|name| directory.join(name)).collect();
         Ok(Self { snapshot: Snapshot(Mutex::new(view)), repairable, _links: links })
     }
+}
+
+/// Returns the readable rows of a tree that no process uses, and a directory that they need.
+pub(super) fn read_remains(
+    directory: &Path,
+    progress: &Progress,
+) -> Result<(Remains, tempfile::TempDir), StorageError> {
+    let links = temporary_directory()?;
+    let remains = match link_and_repair(directory, links.path(), progress) {
+        Ok((files, list)) => catch_panic(|| Ok(remains::of(&files, &list.runs, None))),
+        // Without the list, nobody knows the order of the files.
+        Err(StorageError::Unreadable(_)) => {
+            Ok(Remains { rows: MemoryRows::none(), lost: vec![vec![0]..vec![u8::MAX]] })
+        }
+        Err(error) => Err(error),
+    };
+    Ok((remains.map_err(|error| with_real_path(&error, links.path(), directory))?, links))
+}
+
+fn temporary_directory() -> Result<tempfile::TempDir, StorageError> {
+    tempfile::tempdir().map_err(io_error("make links to its files", &std::env::temp_dir()))
+}
+
+/// Fills `links` with a link to each file of a tree, or with a copy that its parity has repaired.
+fn link_and_repair(
+    directory: &Path,
+    links: &Path,
+    progress: &Progress,
+) -> Result<(Arc<TreeFiles>, List), StorageError> {
+    let unlinked = |error| io_error("make links to its files", links)(error);
+    let real = TreeFiles::new(&std::path::absolute(directory).map_err(unlinked)?, Arc::default());
+    let files = TreeFiles::new(links, Arc::default());
+    let link = |name: &str| symlink(real.directory.join(name), links.join(name)).map_err(unlinked);
+    let folders = [INDEX_FOLDER, BLOB_FOLDER];
+    for folder in folders {
+        fs::create_dir(links.join(folder)).map_err(unlinked)?;
+    }
+    for name in real.names_in("").iter().filter(|name| !folders.contains(&name.as_str())) {
+        link(name)?;
+    }
+    let list = files.read_list(&files.repair_list()?)?;
+    for file in list.runs.iter().flatten().chain(&list.blobs) {
+        link(&file.name)?;
+        files.repair_each([file])?;
+        progress(fs::metadata(links.join(&file.name)).map_or(0, |file| file.len()));
+    }
+    Ok((files, list))
+}
+
+/// The operator knows only the real directory.
+fn with_real_path(error: &StorageError, links: &Path, directory: &Path) -> ReadFailure {
+    ReadFailure::new(
+        error.to_string().replace(&*links.to_string_lossy(), &directory.to_string_lossy()),
+    )
 }
 
 impl Rows for ReadOnlyTree {

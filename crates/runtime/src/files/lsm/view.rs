@@ -2,20 +2,22 @@
 
 use super::{
     files::{BLOB_FOLDER, INDEX_FOLDER, Listed, TreeFiles},
-    lock, system_error,
+    lock, remains, system_error,
 };
 use chinwag_node::storage::StorageError;
-use chinwag_proto::{EncodedKeys, EncodedRows, ReadFailure, Rows};
+use chinwag_proto::{EmptyRanges, EncodedKeys, EncodedRows, Jump, ReadFailure, Remains, Rows};
 use lsm_tree::{
-    AbstractTree, AnyTree, InternalValue, KeyRange, SeqNo, Tree, ValueType,
+    AbstractTree, AnyTree, InternalValue, KeyRange, SeqNo, Table, Tree, ValueType,
     table::filter::standard_bloom,
 };
 use std::{
     collections::BTreeMap,
     fs::File,
+    io,
     ops::{Bound, Range},
     os::unix::fs::FileExt,
-    sync::{Arc, Mutex},
+    path::Path,
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 use xxhash_rust::xxh3::xxh3_128;
@@ -27,9 +29,6 @@ const BLOB_CHECKSUM: Range<usize> = 4..20;
 /// A search for the next row that takes so long has probably passed many removed ones, which the library
 /// does not count.
 const SLOW_SEARCH: Duration = Duration::from_micros(500);
-
-/// Maximum number of [`View::empty_ranges`].
-const EMPTY_RANGES_MAX: usize = 256;
 
 /// The rows after one ingestion. A compaction gives the latest snapshot another view of the same rows, so
 /// that the old files can be deleted.
@@ -46,11 +45,13 @@ pub struct View {
     files: Arc<TreeFiles>,
     /// The files with the keys and the small rows, in the order of their first keys.
     index: Vec<(KeyRange, Listed)>,
+    /// The same files as in a [`List`](super::files::List).
+    runs: Vec<Vec<Listed>>,
     blobs: BTreeMap<u64, Listed>,
     pub index_bytes: u64,
     pub blob_bytes: u64,
-    /// The starts of ranges without rows, by their ends. Each was slow to pass, and later scans jump over it.
-    empty_ranges: Mutex<BTreeMap<Vec<u8>, Vec<u8>>>,
+    /// Each of these was slow to pass, and later scans jump over it.
+    pub empty_ranges: EmptyRanges<Vec<u8>>,
 }
 
 /// The items of a range, without those of removed rows.
@@ -64,7 +65,11 @@ struct Scan {
 }
 
 impl View {
-    pub fn of(tree: &AnyTree, files: &Arc<TreeFiles>) -> Arc<Self> {
+    pub fn of(
+        tree: &AnyTree,
+        files: &Arc<TreeFiles>,
+        empty_ranges: EmptyRanges<Vec<u8>>,
+    ) -> Arc<Self> {
         // A compaction in between would give the two closures different files.
         let (version, whole) = loop {
             let version = tree.current_version();
@@ -73,11 +78,14 @@ impl View {
                 break (version, whole);
             }
         };
-        let mut index = Vec::new();
-        for file in version.iter_tables() {
-            let listed = Listed::new(INDEX_FOLDER, file.id(), file.checksum().into_u128());
-            index.push((file.metadata.key_range.clone(), listed));
-        }
+        let listed =
+            |file: &Table| Listed::new(INDEX_FOLDER, file.id(), file.checksum().into_u128());
+        let runs = version.iter_levels().flat_map(|level| level.iter());
+        let runs = runs.map(|run| run.iter().map(listed).collect()).collect();
+        let mut index: Vec<_> = version
+            .iter_tables()
+            .map(|file| (file.metadata.key_range.clone(), listed(file)))
+            .collect();
         index.sort_by_key(|(keys, _)| keys.min().clone());
         let blobs = version.blob_files.iter().map(|file| {
             (file.id(), Listed::new(BLOB_FOLDER, file.id(), file.checksum().into_u128()))
@@ -85,10 +93,11 @@ impl View {
         Arc::new(Self {
             files: Arc::clone(files),
             index,
+            runs,
             blobs: blobs.collect(),
             index_bytes: version.iter_tables().map(|table| table.metadata.file_size).sum(),
             blob_bytes: version.blob_files.on_disk_size(),
-            empty_ranges: Mutex::default(),
+            empty_ranges,
             range: Box::new(move |keys| {
                 Box::new(Tree::create_internal_range(whole.clone(), &keys, SeqNo::MAX, None))
             }),
@@ -134,8 +143,11 @@ impl View {
                 }
             }
         };
-        self.files.on_error(&error);
-        ReadFailure(error.to_string()).unwind()
+        self.files.stats.errors.fetch_add(1, Relaxed);
+        match error {
+            StorageError::Unreadable(damage) => damage.unwind(),
+            error => ReadFailure::transient(error.to_string()).unwind(),
+        }
     }
 
     /// Returns the files that can have keys from `first` to `last`.
@@ -147,54 +159,48 @@ impl View {
     /// Returns the row of an item. For a large one, the library would wait for a lock that compactions hold.
     fn row(&self, item: &InternalValue) -> Vec<u8> {
         let Some(place) = place_of(item) else { return item.value.to_vec() };
-        let path = self.files.directory.join(BLOB_FOLDER).join(place.file.to_string());
-        let start = BLOB_HEADER_BYTES + item.key.user_key.len();
-        self.read(self.blobs.get(&place.file).into_iter(), || {
-            let mut bytes = vec![0; start + place.bytes];
-            File::open(&path)?.read_exact_at(&mut bytes, place.offset)?;
-            let is_intact = bytes[BLOB_CHECKSUM]
-                == xxh3_128(&bytes[BLOB_HEADER_BYTES..]).to_le_bytes()
-                && bytes[BLOB_HEADER_BYTES..start] == *item.key.user_key;
-            if !is_intact {
-                return Err(lsm_tree::Error::InvalidHeader("Blob"));
-            }
-            bytes.drain(..start);
-            Ok(bytes)
-        })
+        let read = || Ok(read_blob(&self.files.directory, item, &place)?);
+        self.read(self.blobs.get(&place.file).into_iter(), read)
     }
 
     /// Returns the items of a range up to the first empty range in it, and the key after that one.
     fn first_part(&self, keys: &Range<Vec<u8>>) -> (Items, Vec<u8>) {
-        let empty_ranges = lock(&self.empty_ranges);
-        let mut later =
-            empty_ranges.range::<Vec<u8>, _>((Bound::Excluded(&keys.start), Bound::Unbounded));
-        let (next, end) =
-            later.next().filter(|(_, start)| **start < keys.end).unwrap_or((&keys.end, &keys.end));
-        let (part, next) = (keys.start.clone()..end.clone(), next.clone());
-        drop(empty_ranges);
+        let jump =
+            self.empty_ranges.first_in((Bound::Included(&keys.start), Bound::Excluded(&keys.end)));
+        let (end, next) = match jump {
+            Some(Jump { from: Bound::Included(last), to }) => ([last, vec![0]].concat(), to),
+            Some(Jump { from: Bound::Excluded(end), to }) => (end, to),
+            _ => (keys.end.clone(), keys.end.clone()),
+        };
+        let part = keys.start.clone()..end;
         (if part.is_empty() { Box::new(std::iter::empty()) } else { (self.range)(part) }, next)
-    }
-
-    fn note_empty(&self, start: &[u8], end: &[u8]) {
-        let mut empty_ranges = lock(&self.empty_ranges);
-        if empty_ranges.len() == EMPTY_RANGES_MAX {
-            empty_ranges.clear();
-        }
-        if start < end && empty_ranges.get(end).is_none_or(|known| start < known.as_slice()) {
-            empty_ranges.insert(end.into(), start.into());
-        }
     }
 }
 
 /// The place of a row in a blob file, as the library encodes it.
 #[derive(serde::Deserialize)]
-struct BlobPlace {
+pub struct BlobPlace {
     offset: u64,
     file: u64,
     bytes: usize,
 }
 
-fn place_of(item: &InternalValue) -> Option<BlobPlace> {
+/// Reads a row from a blob file of the tree in this directory, and verifies it.
+pub fn read_blob(directory: &Path, item: &InternalValue, place: &BlobPlace) -> io::Result<Vec<u8>> {
+    let path = directory.join(BLOB_FOLDER).join(place.file.to_string());
+    let start = BLOB_HEADER_BYTES + item.key.user_key.len();
+    let mut bytes = vec![0; start + place.bytes];
+    File::open(&path)?.read_exact_at(&mut bytes, place.offset)?;
+    let is_intact = bytes[BLOB_CHECKSUM] == xxh3_128(&bytes[BLOB_HEADER_BYTES..]).to_le_bytes()
+        && bytes[BLOB_HEADER_BYTES..start] == *item.key.user_key;
+    if !is_intact {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    bytes.drain(..start);
+    Ok(bytes)
+}
+
+pub fn place_of(item: &InternalValue) -> Option<BlobPlace> {
     (item.key.value_type == ValueType::Indirection)
         .then(|| postcard::from_bytes(&item.value).expect("its block has the right checksum"))
 }
@@ -212,10 +218,8 @@ impl Iterator for Scan {
                 Ok((items.find(is_row).transpose()?, items, next))
             });
             if began.elapsed() > SLOW_SEARCH {
-                view.note_empty(
-                    &keys.start,
-                    item.as_ref().map_or(&next, |item| &item.key.user_key),
-                );
+                let end = item.as_ref().map_or(&next[..], |item| &item.key.user_key);
+                view.empty_ranges.add(keys.start.clone(), end.to_vec());
             }
             let Some(item) = item else {
                 keys.start = next;
@@ -283,21 +287,12 @@ impl Rows for Snapshot {
         let view = self.view();
         view.index_bytes + view.blob_bytes
     }
-}
 
-/// The rows of a tree that cannot be opened. Each read fails.
-pub struct LostRows(pub ReadFailure);
-
-impl Rows for LostRows {
-    fn get(&self, _: &[u8]) -> Option<Vec<u8>> {
-        self.0.clone().unwind()
-    }
-
-    fn range(&self, _: Range<Vec<u8>>) -> EncodedRows<'_> {
-        self.0.clone().unwind()
-    }
-
-    fn bytes(&self) -> u64 {
-        0
+    fn remains(&self) -> Option<Remains> {
+        let view = self.view();
+        view.files.damage()?;
+        let repaired = view.files.repair_each(view.listed());
+        repaired.unwrap_or_else(|error| ReadFailure::transient(error.to_string()).unwind());
+        Some(remains::of(&view.files, &view.runs, Some(Arc::clone(&view))))
     }
 }

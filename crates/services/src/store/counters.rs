@@ -1,0 +1,177 @@
+//! Keeps counters small. Each addition has a row, so that a deletion can take back exactly those that its
+//! client had seen. A [`Fold`] replaces old additions by their sum.
+//!
+//! A deletion takes back this sum only as a whole, if its client had seen all of it. So the result depends on
+//! the place of the fold among the additions, and the leader of the ordered updates decides it, as a tick.
+//!
+//! A deletion can be applied before a concurrent fold, and leaves no trace. Therefore the sum lives in some of
+//! the additions themselves, its *witnesses*: the latest one in each entry of the timestamps. A deletion that
+//! has seen these has seen all others, and it removes them before the fold as well as after it.
+
+use super::{Kind, Store, Tally};
+use crate::data::{Data, Register};
+use chinwag_proto::{RequestId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{num::Wrapping, ops::Bound};
+
+/// An addition is folded only after all members have had it for this time, in milliseconds. Until then, a
+/// client that has read the counter can delete exactly the sum that it has read.
+pub const FOLD_AFTER_MS: u64 = 10_000;
+
+/// The update that replaces old additions to a counter by their sum. Only the leader of the ordered updates
+/// makes it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Fold {
+    /// The new time, as in a [`Tick`](crate::data::Tick).
+    now_ms: u64,
+    key: String,
+    /// The additions from `first` to `last` that `old` covers are folded.
+    first: RequestId,
+    last: RequestId,
+    old: Timestamp,
+    /// These additions, together with the earlier sum.
+    sum: Folded,
+    witnesses: Vec<RequestId>,
+}
+
+/// The sum of the folded additions to a counter. Each witness has a copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(super) struct Folded {
+    pub total: i128,
+    /// The sum of their versions, so that a fold leaves the version of the key as it is.
+    pub version: Wrapping<u64>,
+}
+
+/// Tells a leader which additions to fold next. Replicas differ in it, and a restart loses it.
+#[derive(Clone, Default)]
+pub(super) struct Folding {
+    /// The updates that all members have.
+    settled: Option<Timestamp>,
+    /// The same at an earlier tick, and the time of that tick.
+    aging: Option<(Timestamp, u64)>,
+    /// The same at least [`FOLD_AFTER_MS`] ago.
+    old: Option<Timestamp>,
+    /// The place at which the running pass over the long counters continues: a key, and its last addition.
+    pass: Option<(String, Option<RequestId>)>,
+    /// Whether the last tick was a fold, so that expiry has the next turn.
+    pub was_last: bool,
+}
+
+impl Fold {
+    /// Returns the key of the counter.
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+}
+
+impl Folding {
+    pub fn on_settled(&mut self, settled: &Timestamp) {
+        self.settled = Some(settled.clone());
+    }
+
+    /// Follows the time, and begins a pass when further additions have become old.
+    pub fn on_tick(&mut self, now_ms: u64) {
+        self.was_last = false;
+        if self.aging.as_ref().is_some_and(|(_, since_ms)| now_ms < since_ms + FOLD_AFTER_MS) {
+            return;
+        }
+        let old = self.aging.take().map(|(old, _)| old);
+        if old != self.old {
+            self.pass.get_or_insert_default();
+        }
+        self.old = old;
+        self.aging = self.settled.clone().map(|settled| (settled, now_ms));
+    }
+}
+
+impl Store {
+    /// Returns the next long counter of the running pass, and the last addition that the pass has read there.
+    pub(super) fn next_to_fold(&self) -> Option<(String, Option<RequestId>)> {
+        let (key, last) = self.folding.pass.as_ref()?;
+        let next = self.long_counters.range_keys(key..).next()?.into_owned();
+        let last = last.filter(|_| next == *key);
+        Some((next, last))
+    }
+
+    /// Returns the next fold of the running pass, at this time.
+    pub(super) fn next_fold(&self, now_ms: u64) -> Option<Fold> {
+        let (key, after) = self.next_to_fold()?;
+        let old = self.folding.old.clone()?;
+        let tallies = self.keys.rows.get(&key)?.tallies.clone()?;
+        let hidden = self.marks.of(&key, Kind::Counter);
+        let mut all = tallies.folded;
+        hidden.iter().for_each(|seen| all.forget(seen));
+        let earlier = all.latest().cloned().unwrap_or_default();
+        let mut tally = Tally { rows: 0, total: earlier.total, version: earlier.version };
+
+        let first = after.unwrap_or_else(super::collection::Name::least);
+        let mut last = LAST_ID;
+        let rows =
+            self.collections.counters.rows(&key, &tallies.counter, Bound::Included(first), hidden);
+        for (number, (id, row)) in rows.enumerate() {
+            if row.has_change_seen_by(&old) {
+                tally.count(&id, &row);
+                all.append(row.into_owned().map(|_| Folded::default()));
+            }
+            // The first row can be the last one of the fold before.
+            if number > self.limits.step_rows {
+                last = id;
+                break;
+            }
+        }
+        let sum = Folded { total: tally.total, version: tally.version };
+        Some(Fold { now_ms, key, first, last, old, sum, witnesses: all.latest_in_each_entry() })
+    }
+
+    pub(super) fn apply_fold(&mut self, fold: &Fold) {
+        let Fold { now_ms, key, first, last, old, sum, witnesses } = fold;
+        let hidden: Vec<_> = self.marks.of(key, Kind::Counter).into_iter().cloned().collect();
+        self.change(key, |content, collections| {
+            let Some(tallies) = &mut content.tallies else { return };
+            let mut all: Register<Folded> = std::mem::take(&mut tallies.folded);
+            for row in collections.counters.take(key, &mut tallies.counter, *first..=*last, old) {
+                all.append(row.map(|_| Folded::default()));
+            }
+            // No mark of a key hides folded additions.
+            hidden.iter().for_each(|seen| all.forget(seen));
+            all.retain(|id| witnesses.contains(&id));
+            tallies.folded = all.map(|_| sum.clone());
+        });
+        self.deadlines.set_time(*now_ms);
+        self.folding.on_tick(*now_ms);
+        self.folding.was_last = true;
+        self.folding.pass = Some(match *last {
+            LAST_ID => (format!("{key}\0"), None),
+            last => (key.clone(), Some(last)),
+        });
+        self.end_finished_pass();
+    }
+
+    /// Lets the next pass begin at the first counter, if this one has passed the last.
+    pub(super) fn end_finished_pass(&mut self) {
+        if self.next_to_fold().is_none() {
+            self.folding.pass = None;
+        }
+    }
+}
+
+const LAST_ID: RequestId = RequestId {
+    client: chinwag_proto::ClientId(u64::MAX),
+    serial: chinwag_proto::Serial { incarnation: u128::MAX, number: u64::MAX },
+};
+
+/// An arbitrary total order, for sorting only.
+impl Ord for Fold {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let [own, others] = [self, other].map(|fold| {
+            (fold.now_ms, &fold.key, fold.first, fold.last, &fold.sum, &fold.witnesses)
+        });
+        own.cmp(&others).then_with(|| self.old.total_cmp(&other.old))
+    }
+}
+
+impl PartialOrd for Fold {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}

@@ -1,0 +1,108 @@
+//! Remembers ranges of keys without rows. A removed row keeps its place until a checkpoint and a compaction,
+//! and each search would pass all of them again.
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+/// Maximum number of ranges. Beyond it, all are forgotten.
+const EMPTY_RANGES_MAX: usize = 256;
+
+/// Ranges in which an ordered map has no rows. It is a cache, so searches add to it although they only read.
+#[derive(Debug)]
+pub struct EmptyRanges<K>(Mutex<BTreeMap<K, EmptyRange<K>>>);
+
+/// A range by its start. Invariant: no two ranges overlap.
+#[derive(Clone, Debug)]
+struct EmptyRange<K> {
+    /// Whether the start is a key with a row, and so no part of the range.
+    excludes_start: bool,
+    /// The first key after the range.
+    end: K,
+}
+
+/// The way of a search past an empty range.
+#[derive(Debug)]
+pub struct Jump<K> {
+    /// The end of the keys before the range.
+    pub from: Bound<K>,
+    /// The first key after the range.
+    pub to: K,
+}
+
+impl<K: Ord + Clone> EmptyRanges<K> {
+    /// Notes that there is no row from `start` on and before `end`.
+    pub fn add(&self, mut start: K, mut end: K) {
+        if start >= end {
+            return;
+        }
+        let mut ranges = self.lock();
+        let mut excludes_start = false;
+        if let Some((earlier_start, earlier)) = ranges.range(..&start).next_back()
+            && earlier.end >= start
+        {
+            start = earlier_start.clone();
+            excludes_start = earlier.excludes_start;
+        }
+        for (_, overlapping) in ranges.extract_if(start.clone()..end.clone(), |_, _| true) {
+            end = end.max(overlapping.end);
+        }
+        if ranges.len() == EMPTY_RANGES_MAX {
+            ranges.clear();
+        }
+        ranges.insert(start, EmptyRange { excludes_start, end });
+    }
+
+    /// Notes that there is a row with this key now.
+    pub fn fill(&mut self, key: &K) {
+        let ranges = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let Some((_, range)) = ranges.range_mut(..=key).next_back() else { return };
+        if range.end > *key {
+            let end = std::mem::replace(&mut range.end, key.clone());
+            if ranges.len() < EMPTY_RANGES_MAX || ranges.contains_key(key) {
+                ranges.insert(key.clone(), EmptyRange { excludes_start: true, end });
+            }
+        }
+    }
+
+    /// Returns the first empty range that a search of these keys meets.
+    pub fn first_in(&self, (start, end): (Bound<&K>, Bound<&K>)) -> Option<Jump<K>> {
+        let ranges = self.lock();
+        let (first, range) = match start {
+            Bound::Included(start) | Bound::Excluded(start) => {
+                let around = ranges.range(..=start).next_back();
+                around
+                    .filter(|(_, range)| range.end > *start)
+                    .or_else(|| ranges.range((Bound::Excluded(start), Bound::Unbounded)).next())?
+            }
+            Bound::Unbounded => ranges.first_key_value()?,
+        };
+        if matches!(end, Bound::Included(end) | Bound::Excluded(end) if first >= end) {
+            return None;
+        }
+        let first = first.clone();
+        let from =
+            if range.excludes_start { Bound::Included(first) } else { Bound::Excluded(first) };
+        Some(Jump { from, to: range.end.clone() })
+    }
+}
+
+impl<K> EmptyRanges<K> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<K, EmptyRange<K>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<K: Clone> Clone for EmptyRanges<K> {
+    fn clone(&self) -> Self {
+        Self(Mutex::new(self.lock().clone()))
+    }
+}
+
+impl<K> Default for EmptyRanges<K> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
