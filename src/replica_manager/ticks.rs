@@ -39,7 +39,7 @@ impl ReplicaManager {
             state.sequencer.stopwatch.filter(is_current).unwrap_or(Stopwatch::at(applied));
         let measured_ms = self.rules.measured_ms(elapsed_ms, stopwatch.is_running);
         let wanted_ms = interval_of(&state.replica);
-        let interval_ms = wanted_ms.max(TICK_INTERVAL_MS);
+        let interval_ms = wanted_ms.min(self.limits.tick_interval_ms).max(TICK_INTERVAL_MS);
         let limit_ms = interval_ms.saturating_add(TICK_MS_MAX - TICK_INTERVAL_MS);
         if stopwatch.elapsed_ms > limit_ms && state.sequencer.phase == Phase::Follower {
             // An update has shortened the interval. The leader needs time to get it.

@@ -323,10 +323,10 @@ pub trait Service: Datum + Default {
     /// deadlines.
     ///
     /// This is the only clock of a service. While the method returns an operation, the leader of the ordered
-    /// updates proposes one [each second](Service::tick_interval_ms), without [`Service::decide`]. The sum of all `elapsed_ms` never runs
-    /// ahead of the true time, and it stops without a majority. The operation must be
-    /// [forced](Order::Forced), and a [decision](Service::is_decision), so that no client can send it.
-    /// `Expiring` has an example.
+    /// updates proposes one at [intervals](Service::tick_interval_ms), without [`Service::decide`]. The sum
+    /// of all `elapsed_ms` never runs ahead of the true time, and it stops without a majority. The operation
+    /// must be [forced](Order::Forced), and a [decision](Service::is_decision), so that no client can send
+    /// it. `Expiring` has an example.
     fn tick(&self, elapsed_ms: u64) -> Option<Self::Op> {
         let _ = elapsed_ms;
         None
@@ -335,7 +335,8 @@ pub trait Service: Datum + Default {
     /// Returns the time from the last [tick](Service::tick) to the next one, in milliseconds.
     ///
     /// Zero means that the last tick has left work, so the leader does not wait. Any other time counts as
-    /// at least one second. A longer one saves writes, but a restart or a new leader can lose as much time.
+    /// at least one second. A longer one saves writes while the vote is idle, but a restart or a new leader
+    /// can lose as much time.
     fn tick_interval_ms(&self) -> u64 {
         crate::TICK_INTERVAL_MS
     }

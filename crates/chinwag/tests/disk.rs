@@ -197,7 +197,7 @@ fn power_loss_while_recovering_from_power_loss_changes_nothing() {
             }
         }
     }
-    assert_eq!(judged, 3064);
+    assert_eq!(judged, 3528);
 }
 
 fn call() -> impl Strategy<Value = Call> {

@@ -240,7 +240,8 @@ fn remains_name_each_row_that_can_be_wrong() {
     ingest(&mut *engine, &mut disk, newer, false);
     let expected = content(&*engine.rows());
     drop(engine);
-    for (name, part) in [("tables/tables/1", 100_000..200_000), ("tables/blobs/1", 0..60_000)] {
+    let blob = files(&disk.path("tables/blobs")).remove(0).display().to_string();
+    for (name, part) in [("tables/tables/1", 100_000..200_000), (&*blob, 0..60_000)] {
         let mut bytes = fs::read(disk.path(name)).unwrap();
         bytes[part].fill(0);
         fs::write(disk.path(name), bytes).unwrap();

@@ -198,8 +198,8 @@ fn format_of_version_15_is_unchanged() {
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a0e00010007000000000000000900000000000000000000000000000079e9695f\
-         05000000010000000000000000000000f157e0796261746368ec6f9bdd"
+        "43574a0a0f0001000700000000000000090000000000000000000000000000006414dc5e\
+         05000000010000000000000000000000936fc85362617463681fff69eb"
     );
     assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }

@@ -101,6 +101,18 @@ fn holder_renews_after_a_long_absence_of_the_majority() {
 }
 
 #[test]
+fn idle_store_ticks_rarely_and_still_expires_in_time() {
+    let mut world = cluster();
+    let begun = world.now_ms();
+    assert_eq!(world.update(0, acquire("ann", 200_000)), Some(true));
+
+    assert!(world.pass_until(204_000, |world| world.holders().iter().all(Vec::is_empty)));
+
+    let ticks = world.replica(1).replica_ts().ordered();
+    assert!(world.now_ms() >= begun + 200_000 && ticks < 50, "{ticks}");
+}
+
+#[test]
 fn store_without_deadlines_sends_no_ticks() {
     let mut world = cluster();
     let forced =

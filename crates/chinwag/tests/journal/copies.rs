@@ -72,8 +72,9 @@ fn copy_without_one_of_its_files_is_refused() {
             let loaded =
                 FileStorage::on(copy, &identity(), None).and_then(|mut storage| storage.load());
 
-            // The tables have the summary too.
-            assert_eq!(loaded.is_ok(), name == "summary", "without {name} at moment {moment}");
+            // The tables have the summary too, and the identity has a copy.
+            let is_redundant = name == "summary" || name.starts_with("identity");
+            assert_eq!(loaded.is_ok(), is_redundant, "without {name} at moment {moment}");
         }
     }
 }

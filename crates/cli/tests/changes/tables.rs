@@ -351,7 +351,8 @@ fn salvage_names_the_lost_rows_or_takes_them_from_another_directory() {
         text(&run(&cluster, &["restore", backup, "--config", "rm0.toml"]));
         cluster.run(0);
         cluster.wait_until_ready::<Store>(0);
-        assert!(read_small_rows(&cluster, 0) == Some(expected), "{backup}");
+        let found = read_small_rows(&cluster, 0).unwrap();
+        assert!(found == expected, "{backup}: {} keys, {part:?}", found.len());
         cluster.kill(0);
     }
 }

@@ -1426,6 +1426,7 @@ impl Host {
                 && !is_copying
                 && self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 0)?
             {
+                self.cx.machine.limit_tick_interval(self.timers.tick_interval_ms_max(now));
                 self.step(NodeInput::Clock(elapsed_ms))?;
             }
         }

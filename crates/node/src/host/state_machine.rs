@@ -135,6 +135,11 @@ impl StateMachine {
         self.manager.limits.discard_records = if is_allowed { self.discard_records } else { 0 };
     }
 
+    /// Limits the interval between the following ticks, in milliseconds.
+    pub fn limit_tick_interval(&mut self, ms: u64) {
+        self.manager.limits.tick_interval_ms = ms;
+    }
+
     /// Runs one handler, and passes its events to the observer. Errors: a peer has shown that this replica
     /// has lost data, or code outside the service has panicked.
     pub fn step(

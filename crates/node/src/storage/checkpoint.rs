@@ -327,11 +327,13 @@ pub(super) fn root_keys() -> [Range<Vec<u8>>; 1] {
 pub(super) fn describe_key(key: &[u8]) -> String {
     let mut rest = key.get(1..).unwrap_or_default();
     let Some(table) = String::decode(&mut rest) else { return "the end of that table".into() };
-    let end = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    match (rest.is_empty(), str::from_utf8(&rest[..end])) {
-        (true, _) => format!("the beginning of the table `{table}`"),
-        (false, Ok(text)) => format!("{text:?} in the table `{table}`"),
-        (false, Err(_)) => format!("\"{}\" in the table `{table}`", rest.escape_ascii()),
+    if rest.is_empty() {
+        return format!("the beginning of the table `{table}`");
+    }
+    // The types of the keys are unknown here. Most begin with a text.
+    match String::decode(&mut { rest }).filter(|text| !text.contains(char::is_control)) {
+        Some(text) => format!("{text:?} in the table `{table}`"),
+        None => format!("the bytes {rest:?} in the table `{table}`"),
     }
 }
 

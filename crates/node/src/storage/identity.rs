@@ -122,6 +122,11 @@ pub fn without_checksum(text: &str) -> Option<&str> {
     (with_checksum(content) == text).then_some(content)
 }
 
+/// Returns whether the content of a file is an intact result of [`with_checksum`].
+pub fn has_checksum(bytes: &[u8]) -> bool {
+    str::from_utf8(bytes).ok().and_then(without_checksum).is_some()
+}
+
 /// Returns the name of the second copy of a small file.
 pub fn copy_name(name: &str) -> String {
     format!("{name}.copy")
@@ -133,7 +138,8 @@ pub fn read_either(
     name: &str,
     mut read: impl FnMut(&str) -> io::Result<Option<Vec<u8>>>,
 ) -> io::Result<Option<Vec<u8>>> {
-    let is_intact = |found: &io::Result<Option<Vec<u8>>>| matches!(found, Ok(Some(bytes)) if str::from_utf8(bytes).ok().and_then(without_checksum).is_some());
+    let is_intact =
+        |found: &io::Result<Option<Vec<u8>>>| found.iter().flatten().any(|text| has_checksum(text));
     let original = read(name);
     if is_intact(&original) {
         return original;

@@ -36,7 +36,9 @@ pub use engine::{Engine, EngineStats, Ingestion, TABLES};
 pub use faulty_disk::FaultyDisk;
 pub use file_storage::{FileStorage, RESERVE, directory_number};
 pub use frames::FRAME_BYTES_MAX;
-pub use identity::{Identity, copy_name, read_either, with_checksum, without_checksum};
+pub use identity::{
+    Identity, copy_name, has_checksum, read_either, with_checksum, without_checksum,
+};
 pub use interface::{FORMAT_VERSION, MemoryStorage, REMEDY, Saved, Storage, StorageError};
 pub use journal::{CHANGE_BYTES_EXTRA, decode_changes, encode_changes};
 pub use journal_file::{FoundBatch, journal_name, journal_number};

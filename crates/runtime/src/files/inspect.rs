@@ -15,6 +15,7 @@ use chinwag_node::{
         disk::io_error,
         engine::MemoryRows,
         file_storage::{IDENTITY, NEXT_IDENTITY, check_owner, completed_change},
+        has_checksum,
         journal::read_batch,
         journal_file::{Journal, Mark, Position, STOPPED, SUMMARY},
         journal_number,
@@ -22,7 +23,6 @@ use chinwag_node::{
         progress::counted,
         read_either,
         salvage::DirectoryRemains,
-        without_checksum,
     },
     wire::StateError,
 };
@@ -120,7 +120,7 @@ fn read_in(directory: &Path, name: &str) -> Result<(PathBuf, Option<Vec<u8>>), S
 fn redundant_damage(directory: &Path) -> Vec<PathBuf> {
     let is_damaged = |name: &String, bytes: Vec<u8>| {
         let has_copy = name.ends_with(&copy_name("")) || directory.join(copy_name(name)).exists();
-        has_copy && str::from_utf8(&bytes).ok().and_then(without_checksum).is_none()
+        has_copy && !has_checksum(&bytes)
             || [SUMMARY, STOPPED].contains(&name.as_str()) && Mark::decode_any(&bytes).is_none()
     };
     let names = names_in(directory).unwrap_or_default().into_iter();

@@ -162,10 +162,10 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
                 rest = Some(name);
                 break;
             }
-            names.extend(row.has_change_seen_by(seen).then_some(name));
+            names.extend(budget.concerns(&row, seen).then_some(name));
         }
         for name in names {
-            self.reduce(key, tally, &name, |row| row.forget(seen));
+            self.reduce(key, tally, &name, |row| budget.delete(row, seen));
         }
         // This search lets the table note the freed range, which each page would pass otherwise.
         rest.inspect(|_| drop(self.0.rows.range_keys(range_of(key, start)).next()))

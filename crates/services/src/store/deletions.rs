@@ -5,8 +5,8 @@
 //! no difference when a row is freed, and writes need not look at the marks.
 
 use super::{Collections, Content, Kind, Store, Tallies, collection::Name, zones::Deleted};
-use crate::data::{Data, Place};
-use chinwag_proto::{RequestId, Timestamp};
+use crate::data::{Data, Place, Register};
+use chinwag_proto::{Datum, RequestId, Timestamp};
 use serde::{Deserialize, Serialize, Serializer};
 use std::{borrow::Cow, collections::BTreeMap, ops::Bound};
 
@@ -41,20 +41,27 @@ struct NextRows {
     list: Option<Place>,
 }
 
-/// The number of rows that a step may still read.
-pub(super) struct Budget(usize);
+/// The work that a step may still do.
+pub(super) struct Budget {
+    rows: usize,
+    /// The update whose own earlier changes are deleted too. No mark can tell these from its later ones, so
+    /// such a step has no limit.
+    own: Option<RequestId>,
+}
 
 /// The content of a store without its deleted rows, in which replicas with the same updates agree.
 pub(super) struct Visible<'a>(pub &'a Store);
 
 impl Store {
-    /// Returns the budget for each of this number of changes in one update.
-    pub(super) fn budget(&self, changes: usize) -> Budget {
-        if self.marks.prefixes.len() + self.marks.keys.len() >= MARKS_MAX {
-            return Budget(usize::MAX);
+    /// Returns the budget for each of this number of changes in the update `id`.
+    pub(super) fn budget(&self, id: RequestId, changes: usize) -> Budget {
+        // A service that contains the store can apply several operations with one update.
+        let own = self.last_update.filter(|last| *last == id);
+        if own.is_some() || self.marks.prefixes.len() + self.marks.keys.len() >= MARKS_MAX {
+            return Budget { rows: usize::MAX, own };
         }
         // The least budget frees small collections, so that a batch leaves few marks.
-        Budget((self.limits.step_rows / changes).max(self.limits.step_rows / 64))
+        Budget { rows: (self.limits.step_rows / changes).max(self.limits.step_rows / 64), own }
     }
 
     /// Deletes the changes that `seen` covers in all keys with this prefix.
@@ -81,7 +88,7 @@ impl Store {
 
     /// Frees the next rows of one mark. Returns whether there was a mark.
     pub(super) fn free_some_rows(&mut self) -> bool {
-        let budget = &mut Budget(self.limits.step_rows.max(1));
+        let budget = &mut Budget { rows: self.limits.step_rows.max(1), own: None };
         if let Some((key, mark)) = take_mark(&mut self.marks.keys) {
             self.free_collections(&key, mark, budget);
         } else if let Some((prefix, mark)) = take_mark(&mut self.marks.prefixes) {
@@ -133,7 +140,7 @@ impl Store {
         let end = end_of_prefix(prefix).map_or(Bound::Unbounded, Bound::Excluded);
         let range = (Bound::Included(mark.next), end);
         let keys = self.keys.rows.range_keys(range.clone()).map(Cow::into_owned);
-        let keys: Vec<_> = keys.take(budget.0.saturating_add(1)).collect();
+        let keys: Vec<_> = keys.take(budget.rows.saturating_add(1)).collect();
         for key in keys {
             if !budget.take_row(key.len()) {
                 mark.next = key;
@@ -145,7 +152,7 @@ impl Store {
             self.delete_collections(&key, &mark.seen, Kind::Whole, budget);
             self.change(&key, |content, _| {
                 budget.charge(content.text.values().map(|timed| timed.value.len()).sum());
-                content.text.forget(&mark.seen);
+                budget.delete(&mut content.text, &mark.seen);
             });
         }
     }
@@ -218,14 +225,27 @@ impl Marks {
 impl Budget {
     /// Returns whether the step may read a further row, and counts it with its size in bytes.
     pub fn take_row(&mut self, bytes: usize) -> bool {
-        let Some(rest) = self.0.checked_sub(1) else { return false };
-        self.0 = rest;
+        let Some(rest) = self.rows.checked_sub(1) else { return false };
+        self.rows = rest;
         self.charge(bytes);
         true
     }
 
+    /// Returns whether [`Budget::delete`] would change a row.
+    pub fn concerns<T: Datum>(&self, row: &Register<T>, seen: &Timestamp) -> bool {
+        row.has_change_seen_by(seen) || self.own.is_some_and(|id| row.has_change_of(id))
+    }
+
+    /// Deletes the changes of a row that `seen` covers.
+    pub fn delete<T: Datum>(&self, row: &mut Register<T>, seen: &Timestamp) {
+        if let Some(id) = self.own {
+            row.merge_duplicate(id, seen);
+        }
+        row.forget(seen);
+    }
+
     fn charge(&mut self, bytes: usize) {
-        self.0 = self.0.saturating_sub(bytes / BYTES_PER_ROW);
+        self.rows = self.rows.saturating_sub(bytes / BYTES_PER_ROW);
     }
 }
 

@@ -104,6 +104,9 @@ pub struct Store {
     folding: Folding,
     #[serde(skip)]
     #[derive_where(skip)]
+    last_update: Option<RequestId>,
+    #[serde(skip)]
+    #[derive_where(skip)]
     limits: Limits,
 }
 
@@ -205,8 +208,13 @@ impl Service for Store {
         }
         let changes = batch::reduce(update.op.changes());
         for (change, kind) in &changes {
-            self.apply_change(update.with_op(change), *kind, &mut self.budget(changes.len()));
+            self.apply_change(
+                update.with_op(change),
+                *kind,
+                &mut self.budget(update.id, changes.len()),
+            );
         }
+        self.last_update = Some(update.id);
     }
 
     fn settled(&mut self, everywhere: &Timestamp) {
