@@ -124,10 +124,12 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         update: AppliedUpdate<'_, Op>,
         (key, name): (&str, &N),
         tally: &mut Tally,
-        zone_rows_max: usize,
+        zone_rows: usize,
         value: impl FnOnce(Option<&T>) -> T,
     ) {
-        let row = self.0.write((key.to_owned(), name.clone()), update.ts, zone_rows_max);
+        let key = (key.to_owned(), name.clone());
+        self.0.prepare(key.clone(), update.ts, zone_rows);
+        let row = self.0.rows.or_default(key);
         tally.follow(name, row, |row| row.set(update, value(row.latest())));
     }
 
@@ -197,8 +199,8 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
     }
 
     /// Makes the zones again. Returns each key with its true tally, and a timestamp that has seen its rows.
-    pub fn reindex(&mut self, zone_rows_max: usize) -> Vec<(String, Tally, Timestamp)> {
-        self.0.reindex(Register::written, zone_rows_max);
+    pub fn reindex(&mut self, zone_rows: usize) -> Vec<(String, Tally, Timestamp)> {
+        self.0.reindex(Register::written, zone_rows);
         let mut keys: Vec<(String, Tally, Timestamp)> = Vec::new();
         for (key, row) in self.0.rows.iter() {
             if keys.last().is_none_or(|(last, ..)| *last != key.0) {

@@ -115,7 +115,8 @@ pub struct Store {
 struct Limits {
     /// The number of rows that one step frees or folds.
     step_rows: usize,
-    /// Maximum number of rows in a zone. A search can read so many deleted ones for each row that it finds.
+    /// The number of rows beyond which a zone is halved.
+    /// A search can read so many deleted ones for each row that it finds.
     zone_rows: usize,
     /// The number of additions beyond which a counter is folded.
     counter_rows: u64,
@@ -581,7 +582,7 @@ impl Store {
         }
         let zone_rows = self.limits.zone_rows;
         if !update.op.is_removal() {
-            self.keys.write(key.to_owned(), update.ts, zone_rows);
+            self.keys.prepare(key.to_owned(), update.ts, zone_rows);
         }
         let mut has_collections = false;
         self.change(key, |content, collections| {

@@ -39,12 +39,27 @@ pub(super) struct Deleted<'a, K> {
 }
 
 impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
-    /// Returns a row for a change with this timestamp. A zone is halved at `zone_rows_max` rows.
-    pub fn write(&mut self, key: K, ts: &Timestamp, zone_rows_max: usize) -> &mut V {
+    /// Prepares a change with this timestamp, and adds its row if there is none. A zone with more than
+    /// `zone_rows` rows is halved first.
+    pub fn prepare(&mut self, key: K, ts: &Timestamp, zone_rows: usize) {
+        let Some((first, zone)) = self.zones.range_mut(..=&key).next_back() else {
+            let first = self.zones.pop_first().map(|(_, zone)| zone);
+            self.zones.insert(key.clone(), first.unwrap_or(Zone { rows: 0, written: ts.clone() }));
+            return self.prepare(key, ts, zone_rows);
+        };
+        if zone.rows > zone_rows
+            && let Some(middle) =
+                self.rows.range_keys(first..).nth(zone.rows / 2).map(Cow::into_owned)
+        {
+            let upper = Zone { rows: zone.rows.div_ceil(2), written: zone.written.clone() };
+            zone.rows /= 2;
+            self.zones.insert(middle, upper);
+            return self.prepare(key, ts, zone_rows);
+        }
         let len = self.rows.len();
-        self.rows.or_default(key.clone());
-        self.count(&key, self.rows.len() - len, ts, zone_rows_max);
-        self.rows.or_default(key)
+        self.rows.or_default(key);
+        zone.rows += self.rows.len() - len;
+        zone.written.merge(ts);
     }
 
     /// Removes a row that exists.
@@ -85,10 +100,10 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
     }
 
     /// Makes the zones again after a loss of rows. `written` covers all changes.
-    pub fn reindex(&mut self, written: impl Fn(&V) -> Timestamp, zone_rows_max: usize) {
+    pub fn reindex(&mut self, written: impl Fn(&V) -> Timestamp, zone_rows: usize) {
         self.zones.clear();
         for (number, (key, row)) in self.rows.iter().enumerate() {
-            if number % zone_rows_max == 0 {
+            if number % zone_rows == 0 {
                 self.zones.insert(key.into_owned(), Zone { rows: 0, written: written(&row) });
             }
             let zone = self.zones.values_mut().next_back().expect("the first row has made one");
@@ -105,23 +120,6 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
         match zones.find(|(_, zone)| !seen.covers(&zone.written)) {
             Some((first, _)) => Some(first.clone()),
             None => end,
-        }
-    }
-
-    fn count(&mut self, key: &K, added: usize, ts: &Timestamp, zone_rows_max: usize) {
-        if self.zones.first_key_value().is_none_or(|(first, _)| first > key) {
-            let first = self.zones.pop_first().map(|(_, zone)| zone);
-            self.zones.insert(key.clone(), first.unwrap_or(Zone { rows: 0, written: ts.clone() }));
-        }
-        let (first, zone) = self.zones.range_mut(..=key).next_back().expect("see above");
-        zone.rows += added;
-        zone.written.merge(ts);
-        if zone.rows > zone_rows_max
-            && let Some(middle) = self.rows.range_keys(first..).nth(zone.rows / 2)
-        {
-            let upper = Zone { rows: zone.rows.div_ceil(2), written: zone.written.clone() };
-            zone.rows /= 2;
-            self.zones.insert(middle.into_owned(), upper);
         }
     }
 }
