@@ -93,7 +93,7 @@ pub(super) struct Journal {
     /// Whether a batch was written since they were counted.
     must_recount: bool,
     running: Option<Running>,
-    /// The time of the last batch.
+    /// The time of the last batch, or of the last step that has freed rows.
     written_at: Duration,
     /// Whether nothing has changed since the end was marked.
     is_end_marked: bool,
@@ -228,7 +228,8 @@ impl Journal {
     }
 
     /// Notes that the service has freed some rows.
-    pub fn on_garbage(&mut self) {
+    pub fn on_garbage(&mut self, now: Duration) {
+        self.written_at = now;
         self.must_recount = true;
     }
 

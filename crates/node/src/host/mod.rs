@@ -1456,7 +1456,7 @@ impl Host {
             Err(interrupted) => return self.roll_back(interrupted),
         }
         if self.has_garbage {
-            self.cx.journal.on_garbage();
+            self.cx.journal.on_garbage(self.cx.now);
         }
         Ok(())
     }

@@ -138,7 +138,7 @@ impl Store {
 
     fn free_prefix(&mut self, prefix: &str, mut mark: Mark<String>, budget: &mut Budget) {
         let end = end_of_prefix(prefix).map_or(Bound::Unbounded, Bound::Excluded);
-        let range = (Bound::Included(mark.next), end);
+        let range = (Bound::Included(mark.next.clone()), end);
         let keys = self.keys.rows.range_keys(range.clone()).map(Cow::into_owned);
         let keys: Vec<_> = keys.take(budget.rows.saturating_add(1)).collect();
         for key in keys {

@@ -57,7 +57,6 @@ fn operations_read_few_rows_of_a_large_collection() {
     let place = Box::new(with_update(5, 4, &push(0), Place::end));
     let between =
         StoreOp::PushBetween { key: key(), value: key(), after: Some(place.clone()), before: None };
-    type Fill = fn(u64) -> StoreOp;
     let cases: [(Fill, _); 5] = [
         (add, add(0)),
         (insert, StoreOp::Remove { key: key(), element: name(5) }),
@@ -107,7 +106,7 @@ fn batch_reads_an_unseen_collection_once() {
 #[test]
 fn large_deletion_reads_few_rows_and_frees_the_rest_in_steps() {
     let put = |number| StoreOp::Put { key: format!("{}{}", key(), name(number)), value: key() };
-    let cases: [(fn(u64) -> StoreOp, _); 3] = [
+    let cases: [(Fill, _); 3] = [
         (put, StoreOp::DeletePrefix(key())),
         (insert, StoreOp::DeletePrefix(key())),
         (insert, StoreOp::Delete(key())),
@@ -373,7 +372,9 @@ fn store_with_collections_can_be_json() {
     }
 }
 
-const KINDS: [fn(u64) -> StoreOp; 4] = [add, insert, set_field, push];
+type Fill = fn(u64) -> StoreOp;
+
+const KINDS: [Fill; 4] = [add, insert, set_field, push];
 
 fn key() -> String {
     "key".into()

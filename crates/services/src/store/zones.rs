@@ -47,10 +47,8 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
             self.zones.insert(key.clone(), first.unwrap_or(Zone { rows: 0, written: ts.clone() }));
             return self.prepare(key, ts, zone_rows);
         };
-        if zone.rows > zone_rows
-            && let Some(middle) =
-                self.rows.range_keys(first..).nth(zone.rows / 2).map(Cow::into_owned)
-        {
+        let middle = || self.rows.range_keys(first..).nth(zone.rows / 2).map(Cow::into_owned);
+        if let Some(middle) = (zone.rows > zone_rows).then(middle).flatten() {
             let upper = Zone { rows: zone.rows.div_ceil(2), written: zone.written.clone() };
             zone.rows /= 2;
             self.zones.insert(middle, upper);
