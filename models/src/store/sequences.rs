@@ -133,12 +133,12 @@ fn check_small_steps(start: &Run, causal: &[StoreOp]) -> Result<(), String> {
     }
     let whole = [StoreOp::Delete(KEY.into()), StoreOp::DeletePrefix(KEY.into())];
     let everything = StoreOp::DeletePrefix(String::new());
-    let deletions = [&whole[..], &[everything, add]].concat();
+    let deletions = [&whole[..], &[everything, add, write("b", "x", None)]].concat();
     let mut first = steps(&deletions, &[Step::Next, Step::Concurrent, Step::FoldPast]);
     first.push(Step::Collect);
     let later = [&steps(causal, &[Step::Next])[..], &first].concat();
     counter.search(&[&first, &first], &Run::check_collection)?;
-    start.search(&[&first[..5], &later], &Run::check_collection)
+    start.search(&[&first[..6], &later], &Run::check_collection)
 }
 
 /// Returns a batch with more keys that expire than fit into two ticks.
@@ -197,7 +197,7 @@ impl Run {
             Step::Collect => _ = self.store.collect_garbage(),
             Step::FoldPast(op) => {
                 self.store.settled(&seen);
-                for elapsed_ms in [0, FOLD_AFTER_MS, FOLD_AFTER_MS, 0] {
+                for elapsed_ms in [0, FOLD_AFTER_MS, FOLD_AFTER_MS] {
                     self.take(&Step::Tick(elapsed_ms));
                 }
                 self.take(&Step::TickPast(op.clone()));

@@ -136,6 +136,27 @@ fn large_deletion_reads_few_rows_and_frees_the_rest_in_steps() {
 }
 
 #[test]
+fn each_marked_prefix_hides_only_its_own_keys() {
+    let keys = ["a", "aa", "ab", "aba", "ac", "aé", "aê", "b"];
+    for first in keys {
+        for second in keys {
+            let mut store = Store::with_smallest_steps();
+            let puts = keys.map(|key| StoreOp::Put { key: key.into(), value: key.into() });
+            let deletions = [first, second].map(|prefix| StoreOp::DeletePrefix(prefix.into()));
+
+            for (number, op) in (1..).zip(puts.iter().chain(&deletions)) {
+                with_update(number, number - 1, op, |update| store.apply(update));
+            }
+
+            let kept =
+                keys.iter().filter(|key| !key.starts_with(first) && !key.starts_with(second));
+            let expected = StoreAnswer::Keys(kept.map(|key| key.to_string()).collect());
+            assert_eq!(store.answer(&StoreQuery::Keys(Page::default())), expected);
+        }
+    }
+}
+
+#[test]
 fn head_of_a_queue_does_not_pass_its_removed_rows() {
     let put = |number| StoreOp::Put { key: name(number), value: key() };
     let (mut store, disk) = on_disk(&filled(500, put));
