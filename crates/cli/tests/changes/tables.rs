@@ -347,40 +347,69 @@ fn salvage_names_the_lost_rows_or_takes_them_from_another_directory() {
     let kept: Vec<_> = rows.iter().filter(is_kept).cloned().collect();
     assert!(kept.len() > 780, "{part:?}");
     for (backup, expected) in [("part", kept), ("whole", rows)] {
-        fs::remove_dir_all(cluster.file("rm0")).unwrap();
-        text(&run(&cluster, &["restore", backup, "--config", "rm0.toml"]));
-        cluster.run(0);
-        cluster.wait_until_ready::<Store>(0);
-        let found = read_small_rows(&cluster, 0).unwrap();
-        assert!(found == expected, "{backup}: {} keys, {part:?}", found.len());
-        cluster.kill(0);
+        assert!(restored(&mut cluster, backup) == expected, "{backup}: {part:?}");
     }
 }
 
 #[test]
-fn salvage_keeps_the_updates_after_damage_in_the_journal() {
-    let mut cluster = Cluster::start::<Store>(1, 0);
+fn salvage_takes_each_update_from_a_journal_that_has_it() {
+    let mut cluster = Cluster::start::<Store>(2, 0);
     let mut client = client_of(&cluster, 0, TIMEOUT);
-    let values = ["first", "second", "third"];
+    let values = ["first", "second", "third", "fourth"];
     for (key, value) in values.iter().enumerate() {
         client.update(StoreOp::Put { key: format!("k{key}"), value: (*value).into() }).unwrap();
+        cluster.wait_until_all_agree::<Store>();
     }
-    cluster.kill(0);
-    let journal = cluster.file("rm0/journal.1");
-    let mut bytes = fs::read(&journal).unwrap();
-    let at = bytes.windows(6).position(|part| part == b"second").unwrap();
-    bytes[at] ^= 1;
-    fs::write(journal, bytes).unwrap();
+    for id in [0, 1] {
+        cluster.kill(id);
+        let journal = cluster.file(&format!("rm{id}/journal.1"));
+        let mut bytes = fs::read(&journal).unwrap();
+        let value = values[usize::from(id) + 1].as_bytes();
+        let at = bytes.windows(value.len()).position(|part| part == value).unwrap();
+        bytes[at] ^= 1;
+        fs::write(journal, bytes).unwrap();
+    }
 
-    let (code, report) = said(&run(&cluster, &["salvage", "rm0", "--to", "rest"]));
+    let part = said(&run(&cluster, &["salvage", "rm0", "--to", "part"]));
+    let whole = said(&run(&cluster, &["salvage", "rm0", "rm1", "--to", "whole"]));
 
-    assert!(code == Some(1) && report.contains("the updates 2 to 2 of rm0 are lost"), "{report}");
+    assert_eq!((part.0, whole.0), (Some(1), Some(0)), "{part:?} {whole:?}");
+    assert!(part.1.contains("the updates 2 to 2 of rm0"), "{part:?}");
+    for (backup, keys) in [("part", &[0, 2, 3][..]), ("whole", &[0, 1, 2, 3])] {
+        let kept = keys.iter().map(|key| (format!("k{key}"), vec![values[*key].into()]));
+        assert_eq!(restored(&mut cluster, backup), kept.collect::<Vec<_>>());
+    }
+}
+
+/// Returns the keys of [`with_small_rows`] in a backup.
+fn restored(cluster: &mut Cluster, backup: &str) -> Vec<(String, Vec<StoreValue>)> {
     fs::remove_dir_all(cluster.file("rm0")).unwrap();
-    text(&run(&cluster, &["restore", "rest", "--config", "rm0.toml"]));
+    text(&run(cluster, &["restore", backup, "--config", "rm0.toml"]));
     cluster.run(0);
     cluster.wait_until_ready::<Store>(0);
-    let kept = [0, 2].map(|key| (format!("k{key}"), vec![values[key].into()]));
-    assert_eq!(read_small_rows(&cluster, 0).unwrap(), kept);
+    let found = read_small_rows(cluster, 0).unwrap();
+    cluster.kill(0);
+    found
+}
+
+#[test]
+fn member_that_was_killed_under_load_survives_damage_in_its_journal() {
+    let mut cluster = Cluster::start::<Store>(2, 0);
+    let mut client = client_of(&cluster, 1, TIMEOUT);
+    for key in 0..4 {
+        put(&mut client, key).unwrap();
+        cluster.wait_until_all_agree::<Store>();
+    }
+    cluster.kill(0);
+    let _ = fs::remove_file(cluster.file("rm0/stopped"));
+    let mut bytes = fs::read(cluster.file("rm0/journal.1")).unwrap();
+    bytes[100_000] ^= 1;
+    fs::write(cluster.file("rm0/journal.1"), bytes).unwrap();
+
+    cluster.run(0);
+
+    cluster.wait_until_ready::<Store>(0);
+    assert!(get(&mut client_of(&cluster, 0, TIMEOUT), 0).unwrap());
 }
 
 #[test]

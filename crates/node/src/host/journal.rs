@@ -17,7 +17,9 @@ use crate::{
     },
     wire::{StateError, group_bytes_max},
 };
-use chinwag_proto::{Order, Phase, ReadFailure, Rows, Service, ServicePanic, encoding::DataError};
+use chinwag_proto::{
+    ClientId, Order, Phase, ReadFailure, Rows, Service, ServicePanic, encoding::DataError,
+};
 use std::{any::Any, mem, sync::Arc, time::Duration};
 use tracing::error;
 
@@ -32,6 +34,9 @@ const CHANGED_BYTES_MAX: usize = 32 << 20;
 
 /// A checkpoint also begins after this time without a batch, so that removed rows free their space.
 pub const CHECKPOINT_WHEN_IDLE_FOR: Duration = Duration::from_secs(20);
+
+/// Ticks alone cause that checkpoint only from this size of their batches and rows on, in bytes.
+const TICK_BYTES_MIN: usize = 16 << 10;
 
 /// After this time without a batch, the end of the journal is marked as at a clean stop. So the replica knows
 /// all of its votes if the journal is damaged then. The next batch needs one more sync.
@@ -95,6 +100,8 @@ pub(super) struct Journal {
     running: Option<Running>,
     /// The time of the last batch, or of the last step that has freed rows.
     written_at: Duration,
+    /// Whether all records since the last checkpoint are ticks. `None` without any record.
+    has_only_ticks: Option<bool>,
     /// Whether nothing has changed since the end was marked.
     is_end_marked: bool,
     /// The size of the further batches after which the journal gets a summary, in bytes.
@@ -163,6 +170,7 @@ impl Journal {
             must_recount: true,
             running: None,
             written_at: now,
+            has_only_ticks: None,
             is_end_marked: false,
             bytes_until_summary: SUMMARY_BYTES_MIN * BATCH_BYTES_PER_SUMMARY_BYTE,
             checkpoint_from: now,
@@ -191,8 +199,8 @@ impl Journal {
         }
     }
 
-    /// Marks the end of the journal, unless the disk is full. The journal must be synced, and have all changes
-    /// of this replica.
+    /// Marks the end of the journal, unless the disk is full. The journal must be synced, and have all
+    /// changes of this replica.
     pub fn close(&mut self, replica: &Replica) -> Result<(), HostError> {
         self.is_end_marked = true;
         had_space(self.storage.close(&encode_summary(replica)?).map_err(HostError::from)).map(drop)
@@ -290,6 +298,13 @@ impl Journal {
             self.written_at = now;
             self.is_end_marked = false;
             self.bytes_until_summary = self.bytes_until_summary.saturating_sub(batch.len());
+            for change in &changes {
+                if let Change::Log { records, .. } = change {
+                    let are_ticks =
+                        records.iter().all(|record| record.update.id.client == ClientId::LEADER);
+                    *self.has_only_ticks.get_or_insert(true) &= are_ticks;
+                }
+            }
             observer.journalled(&changes, batch.len());
             if self.sync == SyncState::Clean {
                 self.sync = SyncState::Dirty { deadline: self.durability.sync_at(now) };
@@ -490,9 +505,11 @@ impl Journal {
         let is_worth_it =
             self.batch_bytes + loaded_bytes > self.root_bytes / WORTH_A_CHECKPOINT_ONE_IN;
         let is_idle = now >= self.written_at + CHECKPOINT_WHEN_IDLE_FOR;
+        let is_trifle =
+            self.has_only_ticks == Some(true) && self.batch_bytes + loaded_bytes < TICK_BYTES_MIN;
         self.has_many_changes()
             || self.is_disk_full() && is_worth_it
-            || is_idle && is_worth_it && rows > 0
+            || is_idle && is_worth_it && rows > 0 && !is_trifle
             || self.snapshot_failure.is_some()
     }
 
@@ -572,6 +589,7 @@ impl Journal {
         assert!(self.queued.is_empty(), "a checkpoint would be ahead of its journal");
         self.sync()?;
         self.is_end_marked = false;
+        self.has_only_ticks = None;
         let batch_bytes = mem::take(&mut self.batch_bytes);
         let frozen = Frozen::of(replica);
         let checkpoint = Checkpoint::of(replica);

@@ -377,9 +377,13 @@ impl<D: Disk> FileStorage<D> {
     /// Returns whether the tables are known to be the own ones, and newer than a position. The journal of a
     /// copy does not continue the summary from before it.
     fn has_tables_after(&self, position: Position) -> bool {
-        Position::of(&*self.engine.rows(), Path::new(TABLES)).is_ok_and(|stored| {
-            stored.owner == position.owner && stored.sequence > position.sequence
-        })
+        self.stored_position().is_some_and(|stored| stored.sequence > position.sequence)
+    }
+
+    /// Returns the position in the tables, if they are known to be the own ones.
+    fn stored_position(&self) -> Option<Position> {
+        let stored = Position::of(&*self.engine.rows(), Path::new(TABLES)).ok();
+        stored.filter(|stored| stored.owner == Some(owner_of(&self.identity, self.number)))
     }
 
     fn read_mark(&mut self, name: &str) -> Result<Option<Mark>, StorageError> {
@@ -454,20 +458,23 @@ impl<D: Disk> Storage for FileStorage<D> {
             matches!(loaded, Err(StorageError::Unreadable(_) | StorageError::Corrupt { .. }))
         };
         let mut loaded = self.load();
+        let mut from = None;
         if is_damage(&loaded)
             && let Some(Mark { position, summary }) = self.read_mark(SUMMARY)?
             && !self.has_tables_after(position)
         {
             loaded = self.load_journal(position, of_summary(summary));
-            let owner = self.identity.header(self.number);
-            if is_damage(&loaded)
-                && let Some((journal, summary)) =
-                    Journal::after_damage(&owner, position, &mut |name| {
-                        read_with_path(&mut self.disk, name)
-                    })?
-            {
-                loaded = self.continue_after(journal, position, of_summary(summary));
-            }
+            from = Some(position);
+        }
+        let owner = self.identity.header(self.number);
+        if is_damage(&loaded)
+            && let Some(position) = from.or_else(|| self.stored_position())
+            && let Some((journal, summary)) =
+                Journal::after_damage(&owner, position, &mut |name| {
+                    read_with_path(&mut self.disk, name)
+                })?
+        {
+            loaded = self.continue_after(journal, position, of_summary(summary));
         }
         if !is_damage(&loaded) {
             return loaded.map(Some);
@@ -568,7 +575,8 @@ impl<D: Disk> Storage for FileStorage<D> {
     }
 }
 
-/// Writes a file and its copy, as far as they differ from this content. On a full disk, a later start does it.
+/// Writes a file and its copy, as far as they differ from this content. On a full disk, a later start does
+/// it.
 fn store_twice(disk: &mut dyn Disk, name: &str, content: &[u8]) -> Result<(), StorageError> {
     for file in [name.to_owned(), copy_name(name)] {
         if disk.read(&file).is_ok_and(|stored| stored.as_deref() == Some(content)) {

@@ -40,8 +40,8 @@ pub trait Storage {
         Ok(())
     }
 
-    /// Syncs the journal, and marks its end in another file, with the encoded summary of the replica. The next
-    /// change removes this mark first.
+    /// Syncs the journal, and marks its end in another file, with the encoded summary of the replica. The
+    /// next change removes this mark first.
     fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
         let _ = summary;
         Ok(())

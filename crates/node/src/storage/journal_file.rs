@@ -53,8 +53,8 @@ impl Position {
 /// The file with the [`Mark`] of the last checkpoint, which outlasts any damage of the tables.
 pub const SUMMARY: &str = "summary";
 
-/// The file with the [`Mark`] of a clean stop or of a pause. It exists only until the next change. Without it, the loss of
-/// the last batches looks like a power failure.
+/// The file with the [`Mark`] of a clean stop or of a pause. It exists only until the next change. Without
+/// it, the loss of the last batches looks like a power failure.
 pub const STOPPED: &str = "stopped";
 
 /// A place in the journal, and the encoded summary of the replica there.
@@ -132,7 +132,9 @@ pub struct JournalRemains {
     pub mark: Option<Mark>,
     /// All intact batches after the checkpoint.
     pub batches: Vec<Vec<u8>>,
-    /// The first damage.
+    /// The content of the file [`STOPPED`].
+    pub stop: Option<Mark>,
+    /// The first damage, unless intact frames follow it or the end is marked.
     pub damage: Option<StorageError>,
 }
 
@@ -196,8 +198,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Reads a damaged journal from the first summary on that only intact frames follow. Returns this summary,
-    /// or `None` if there is none.
+    /// Reads a damaged journal from the first summary on that only intact frames follow. Returns this
+    /// summary, or `None` if there is none.
     pub(super) fn after_damage(
         owner: &Header,
         position: Position,
@@ -234,20 +236,33 @@ impl Journal {
         stored: Option<Position>,
         read: &mut ReadFile<'_>,
     ) -> Result<JournalRemains, StorageError> {
-        let mark = read(SUMMARY)?.1.and_then(|bytes| Mark::decode_any(&bytes));
-        let mark = mark
-            .filter(|mark| mark.position.owner.is_some_and(|own| own.cluster == owner.cluster.0));
+        let mut read_mark = |name| {
+            let mark = read(name)?.1.and_then(|bytes| Mark::decode_any(&bytes));
+            let is_own =
+                |mark: &Mark| mark.position.owner.is_some_and(|own| own.cluster == owner.cluster.0);
+            Ok::<_, StorageError>(mark.filter(is_own))
+        };
+        let mark = read_mark(SUMMARY)?;
+        let stop = read_mark(STOPPED)?;
         let Some(position) = stored.or(mark.as_ref().map(|mark| mark.position)) else {
             return Ok(JournalRemains::default());
         };
-        let damage = Self::default().read(owner, position, read).err();
+        let mut damage =
+            Self::default().read(owner, position, read).err().filter(|_| stop.is_none());
         let mut batches = Vec::new();
         for number in [position.file, position.file + 1] {
-            let bytes = read(&journal_name(number))?.1.unwrap_or_default();
-            let frames = salvage_file(owner, position, &bytes).1.into_iter();
-            batches.extend(frames.filter(Frame::is_batch).map(|frame| frame.payload.to_vec()));
+            let (file, bytes) = read(&journal_name(number))?;
+            let bytes = bytes.unwrap_or_default();
+            let frames = salvage_file(owner, position, &bytes).1;
+            let last = frames.last().map_or(0, |frame| (HEADER_BYTES + frame.offset) as u64);
+            damage.take_if(|damage| {
+                matches!(damage, StorageError::Corrupt { path, offset, .. } if *path == file && *offset < last)
+            });
+            batches.extend(
+                frames.into_iter().filter(Frame::is_batch).map(|frame| frame.payload.to_vec()),
+            );
         }
-        Ok(JournalRemains { mark, batches, damage })
+        Ok(JournalRemains { mark, batches, stop, damage })
     }
 
     /// `start` is the offset of the first frame to read, and the state that it continues.

@@ -84,7 +84,7 @@ pub fn read_remains(
     let position = Position::of_remains(&tables, &path)?;
     let journal =
         Journal::remains(&identity.header(number), position, &mut |name| read_in(directory, name))?;
-    let journal_damage = journal.damage.map(|damage| match damage {
+    let lost_end = journal.damage.map(|damage| match damage {
         StorageError::Corrupt { path, offset, problem } => {
             format!("{}, byte {offset}: {problem}", path.display())
         }
@@ -97,7 +97,8 @@ pub fn read_remains(
         tables,
         summary,
         batches: journal.batches,
-        journal_damage,
+        last_summary: journal.stop.map(|mark| mark.summary),
+        lost_end,
     };
     Ok((remains, (lock, links)))
 }

@@ -146,7 +146,8 @@ fn store_text(path: &Path, text: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the value of [`store`], if there is one. It repairs the file from its copy, or the copy from the file.
+/// Reads the value of [`store`], if there is one. It repairs the file from its copy, or the copy from the
+/// file.
 pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     // The storage reports an unusable directory.
     if !path.parent().is_some_and(Path::is_dir) {

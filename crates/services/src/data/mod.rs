@@ -115,7 +115,10 @@ pub use sum::Sum;
 use super::Stamps;
 use chinwag_proto::{AppliedUpdate, Datum, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, ops::RangeBounds};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeBounds,
+};
 
 /// A part of a service's value that merges concurrent changes.
 pub trait Data: Datum + Default {
@@ -297,16 +300,21 @@ impl<T: Datum> Register<T> {
         self.0.0.sort_by_key(|change| (change.time_ms, change.weight, change.id));
     }
 
-    /// Returns, for each entry of the timestamps, the update of a value with the highest count there.
-    pub(super) fn latest_in_each_entry(&self) -> Vec<RequestId> {
+    /// Returns a few updates such that a client that has seen their values has seen all.
+    pub(super) fn witnesses(&self) -> BTreeSet<RequestId> {
         let mut latest = BTreeMap::new();
+        let mut known = Timestamp::zero(1);
         for change in &self.0.0 {
-            for (entry, count) in change.stamps.least().entries() {
+            let least = change.stamps.least();
+            for (entry, count) in least.entries() {
                 let highest = latest.entry(entry).or_insert((count, change.id));
                 *highest = (count, change.id).max(*highest);
             }
+            known.merge(&least);
         }
-        latest.into_values().map(|(_, id)| id).collect()
+        // An update with several records can be beyond the latest one of each entry.
+        let others = self.0.0.iter().filter(|change| !change.stamps.seen_by(&known));
+        latest.into_values().map(|(_, id)| id).chain(others.map(|change| change.id)).collect()
     }
 }
 

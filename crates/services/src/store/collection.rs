@@ -18,8 +18,8 @@ use std::{
 
 /// The rows of one kind, by the key of the store and a name within that key.
 ///
-/// Invariant: no register is empty, and the [`Tally`] of each key describes its rows. Both include the changes
-/// that a mark hides. So each read gets the dependencies of the marked deletions, as `hidden`.
+/// Invariant: no register is empty, and the [`Tally`] of each key describes its rows. Both include the
+/// changes that a mark hides. So each read gets the dependencies of the marked deletions, as `hidden`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent, bound = "N: Name, T: Datum")]
 pub(super) struct Collection<N: Name, T: Clone>(ZonedTable<(String, N), Register<T>>);

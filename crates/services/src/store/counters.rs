@@ -4,19 +4,23 @@
 //! A deletion takes back this sum only as a whole, if its client had seen all of it. So the result depends on
 //! the place of the fold among the additions, and the leader of the ordered updates decides it, as a tick.
 //!
-//! A deletion can be applied before a concurrent fold, and leaves no trace. Therefore the sum lives in some of
-//! the additions themselves, its *witnesses*: the latest one in each entry of the timestamps. A deletion that
-//! has seen these has seen all others, and it removes them before the fold as well as after it.
+//! A deletion can be applied before a concurrent fold, and leaves no trace. Therefore the sum lives in some
+//! of the additions themselves, its *witnesses*: the latest one in each entry of the timestamps. A deletion
+//! that has seen these has seen all others, and it removes them before the fold as well as after it.
 
 use super::{Kind, Store, Tally};
 use crate::data::{Data, Register};
 use chinwag_proto::{RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::{num::Wrapping, ops::Bound};
+use std::{collections::BTreeSet, num::Wrapping, ops::Bound};
 
 /// An addition is folded only after all members have had it for this time, in milliseconds. Until then, a
 /// client that has read the counter can delete exactly the sum that it has read.
 pub const FOLD_AFTER_MS: u64 = 10_000;
+
+/// Maximum number of witnesses of a counter. Only additions with several records can need so many, and these
+/// then keep their rows.
+const WITNESSES_MAX: usize = 256;
 
 /// The update that replaces old additions to a counter by their sum. Only the leader of the ordered updates
 /// makes it.
@@ -31,7 +35,7 @@ pub struct Fold {
     old: Timestamp,
     /// These additions, together with the earlier sum.
     sum: Folded,
-    witnesses: Vec<RequestId>,
+    witnesses: BTreeSet<RequestId>,
 }
 
 /// The sum of the folded additions to a counter. Each witness has a copy.
@@ -102,14 +106,22 @@ impl Store {
         let mut all = tallies.folded;
         hidden.iter().for_each(|seen| all.forget(seen));
         let earlier = all.latest().cloned().unwrap_or_default();
+        let earlier_witnesses = all.ids().collect();
         let mut tally = Tally { rows: 0, total: earlier.total, version: earlier.version };
 
         let first = after.unwrap_or_else(super::collection::Name::least);
         let mut last = LAST_ID;
-        let rows =
-            self.collections.counters.rows(&key, &tallies.counter, Bound::Included(first), hidden);
+        // Hidden rows count towards the limit, because the fold removes them too.
+        let rows = self.collections.counters.rows(
+            &key,
+            &tallies.counter,
+            Bound::Included(first),
+            Vec::new(),
+        );
         for (number, (id, row)) in rows.enumerate() {
-            if row.has_change_seen_by(&old) {
+            if row.has_change_seen_by(&old)
+                && !hidden.iter().any(|seen| row.has_change_seen_by(seen))
+            {
                 tally.count(&id, &row);
                 all.append(row.into_owned().map(|_| Folded::default()));
             }
@@ -120,7 +132,16 @@ impl Store {
             }
         }
         let sum = Folded { total: tally.total, version: tally.version };
-        Some(Fold { now_ms, key, first, last, old, sum, witnesses: all.latest_in_each_entry() })
+        let fold = Fold { now_ms, key, first, last, old, sum, witnesses: all.witnesses() };
+        if fold.witnesses.len() > WITNESSES_MAX {
+            return Some(Fold {
+                old: Timestamp::zero(1),
+                sum: earlier,
+                witnesses: earlier_witnesses,
+                ..fold
+            });
+        }
+        Some(fold)
     }
 
     pub(super) fn apply_fold(&mut self, fold: &Fold) {

@@ -66,8 +66,8 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 /// key whose last element or text is deleted takes no memory.
 ///
 /// Each addition and each element has its own row in a [`Table`], so an operation does not read the other
-/// elements of its key. A deletion of any size takes effect at once, and [frees](Service::collect_garbage) its
-/// rows later. Keys, elements of sets and names of fields can have 16 KiB.
+/// elements of its key. A deletion of any size takes effect at once, and [frees](Service::collect_garbage)
+/// its rows later. Keys, elements of sets and names of fields can have 16 KiB.
 ///
 /// ```
 /// # mod chinwag {

@@ -226,6 +226,59 @@ fn deletion_commutes_with_a_fold_and_removes_nothing_unseen() {
     assert_eq!(sums, [StoreAnswer::Values(Vec::new()), whole.clone(), whole]);
 }
 
+/// The last addition has the records `[201,0]` and `[0,1]`. The one before gets `[0,2]` after the fold.
+#[test]
+fn folded_addition_with_two_records_needs_one_of_them_seen() {
+    let mut store = filled(200, add);
+    let repeat = |store: &mut Store, number, count| {
+        let ts = &Timestamp::from_iter([0, count]);
+        with_update(number, 0, &add(0), |update| {
+            store.merge_duplicate(AppliedUpdate { ts, ..update })
+        });
+    };
+    with_update(201, 0, &add(0), |update| store.apply(update));
+    repeat(&mut store, 201, 1);
+    let fold = first_fold(&mut store, 201);
+    with_update(300, 0, &fold, |update| store.apply(update));
+    repeat(&mut store, 200, 2);
+
+    let are_deleted = [[200, 0], [200, 1], [0, 2]].map(|seen| {
+        let mut store = store.clone();
+        let prev = &Timestamp::from_iter(seen);
+        with_update(301, 0, &StoreOp::Delete(key()), |update| {
+            store.apply(AppliedUpdate { prev, ..update })
+        });
+        store.keys.rows.is_empty()
+    });
+
+    assert_eq!(are_deleted, [false, true, true]);
+}
+
+#[test]
+fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
+    for is_fold_first in [true, false] {
+        let mut store = filled(4_000, add);
+        let early = first_fold(&mut store, 4_000);
+        let rows = |store: &Store| {
+            store.keys.rows.get(&key()).unwrap().tallies.as_ref().unwrap().counter.rows
+        };
+        with_update(4_001, 0, &add(0), |update| store.apply(update));
+        let deletion = StoreOp::Delete(key());
+        store.limits.step_rows = 0;
+        with_update(4_002, 4_000, &deletion, |update| store.apply(update));
+        store.limits = Limits::default();
+        let fold = if is_fold_first { early } else { store.tick(0).unwrap() };
+
+        with_update(4_003, 0, &fold, |update| store.apply(update));
+
+        assert_eq!(
+            store.answer(&StoreQuery::Get(key())),
+            StoreAnswer::Values(vec![StoreValue::Counter(1)])
+        );
+        assert!(rows(&store) > 2_900);
+    }
+}
+
 #[test]
 fn ticks_are_rare_while_each_deadline_is_far() {
     let op = StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: Some(3_600_000) };

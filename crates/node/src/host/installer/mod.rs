@@ -5,8 +5,8 @@
 //! then adds the own log. While the result is written to disk, the member answers only queries, because any
 //! change of the old state would be lost.
 //!
-//! If all members are damaged, one takes a snapshot with holes. It brings this snapshot and a clone of its own
-//! state to the same updates, and fills the holes with its own rows. The others then copy it.
+//! If all members are damaged, one takes a snapshot with holes. It brings this snapshot and a clone of its
+//! own state to the same updates, and fills the holes with its own rows. The others then copy it.
 
 mod download;
 
@@ -275,7 +275,7 @@ impl SnapshotInstaller {
         if self.has_failed() {
             warn!(
                 "the copy has failed. Check that its source runs and is intact, and that the disk here has \
-                 room for twice its data"
+                 room for twice its data. If all members stay damaged, use `chinwag salvage`"
             );
             self.give_up(now);
         } else if let Some(request) = request {

@@ -46,8 +46,8 @@ struct Span {
 
 type Items<'a> = Box<dyn DoubleEndedIterator<Item = (Vec<u8>, InternalValue)> + 'a>;
 
-/// Reads the files of these runs, of which the first is the newest. A *run* is a list of files in the order of
-/// their keys. Unwinds after an error that is no damage.
+/// Reads the files of these runs, of which the first is the newest. A *run* is a list of files in the order
+/// of their keys. Unwinds after an error that is no damage.
 pub fn of(files: &Arc<TreeFiles>, runs: &[Vec<Listed>], view: Option<Arc<View>>) -> Remains {
     let mut blocks = IntactBlocks {
         files: Arc::clone(files),
