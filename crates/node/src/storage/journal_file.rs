@@ -255,9 +255,12 @@ impl Journal {
             let bytes = bytes.unwrap_or_default();
             let frames = salvage_file(owner, position, &bytes).1;
             let last = frames.last().map_or(0, |frame| (HEADER_BYTES + frame.offset) as u64);
-            damage.take_if(|damage| {
-                matches!(damage, StorageError::Corrupt { path, offset, .. } if *path == file && *offset < last)
-            });
+            if let Some(StorageError::Corrupt { path, offset, .. }) = &damage
+                && *path == file
+                && *offset < last
+            {
+                damage = None;
+            }
             batches.extend(
                 frames.into_iter().filter(Frame::is_batch).map(|frame| frame.payload.to_vec()),
             );
