@@ -245,7 +245,12 @@ impl Storage for SimStorage {
     }
 
     fn append_summary(&mut self, summary: &[u8]) -> Result<(), StorageError> {
-        self.file.append_summary(summary)
+        // No message waits for a summary, so the checks must not wait for its sync either.
+        let SimDisk { dirty, truly_dirty, .. } = *self.file.disk();
+        let appended = self.file.append_summary(summary);
+        self.file.disk().dirty &= dirty;
+        self.file.disk().truly_dirty &= truly_dirty;
+        appended
     }
 
     fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
