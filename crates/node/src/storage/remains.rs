@@ -5,7 +5,7 @@ use crate::{
     protocol::{Replica, ServiceTable},
     storage::{
         Checkpoint, StorageError,
-        checkpoint::{service_keys, table_keys},
+        checkpoint::{service_keys, table_keys, verify_tables},
         engine::{LostRows, Overlay},
         migration::recover_rows,
     },
@@ -91,12 +91,14 @@ pub(crate) fn combine(
     let [first, second] = [first.into_remains()?, second.into_remains()?];
     let types = Schema::of_table(service);
     let whole = |own, other| recover_rows(service, &types, strict(patched(own, other)));
-    let [combined, mirrored] = [whole(&first, &second)?, whole(&second, &first)?];
+    let [mut combined, mirrored] = [whole(&first, &second)?, whole(&second, &first)?];
     let [digest, other] = [&combined, &mirrored]
         .map(|replica| replica.value().digest(replica.value_ts()).ok().flatten());
     if digest.is_none() || digest != other {
         return Err(ReadFailure::new("the two replicas store their values differently").into());
     }
+    // A hole in a table of the protocol would otherwise look like own damage to the next checkpoint.
+    verify_tables(&mut combined)?;
     Ok(combined)
 }
 
