@@ -23,8 +23,8 @@ trait Mapped: Service {
     fn operations() -> Vec<Self::Op>;
     /// Translates an operation into one of the map.
     fn as_mapped(op: &Self::Op) -> StoreOp;
-    /// Returns the stored registers, by key.
-    fn stored(json: &Json) -> &Json;
+    /// Returns the stored registers, each with its key.
+    fn stored(json: &Json) -> Vec<(&str, &Json)>;
     /// Returns the stored values of a key.
     fn siblings(json: &Json) -> &Json;
     /// Returns the parts of a stored value: its update, the update's timestamps, and the content.
@@ -45,8 +45,9 @@ impl Mapped for Store {
         op.clone()
     }
 
-    fn stored(json: &Json) -> &Json {
-        &json["keys"]
+    fn stored(json: &Json) -> Vec<(&str, &Json)> {
+        let rows = json["keys"]["rows"].as_array().expect("a list of rows");
+        rows.iter().map(|row| (row[0].as_str().expect("a key"), &row[1])).collect()
     }
 
     fn siblings(json: &Json) -> &Json {
@@ -71,8 +72,9 @@ impl Mapped for OrSet {
         }
     }
 
-    fn stored(json: &Json) -> &Json {
-        &json["additions"]
+    fn stored(json: &Json) -> Vec<(&str, &Json)> {
+        let additions = json["additions"].as_object().expect("a map");
+        additions.iter().map(|(key, siblings)| (key.as_str(), siblings)).collect()
     }
 
     fn siblings(json: &Json) -> &Json {
@@ -88,18 +90,17 @@ impl Mapped for OrSet {
 /// Lists a Rust value like the proved one: with sorted timestamps, and without the zeros at their ends.
 fn listed<S: Mapped>(value: &S) -> Vec<Sibling> {
     let json = serde_json::to_value(value).expect("it is stored so");
-    let keys = S::stored(&json).as_object().expect("a map");
-    let of_key = |(key, siblings): (&String, &Json)| {
+    let of_key = |(key, siblings): (&str, &Json)| {
         let siblings = S::siblings(siblings).as_array().expect("a list").iter().map(S::sibling);
         let list = siblings.map(|[id, stamps, value]| {
             let stamps: Vec<Timestamp> = serde_json::from_value(stamps.clone()).expect("stamps");
             let id: RequestId = serde_json::from_value(id.clone()).expect("an identifier");
             let value = value.as_str().unwrap_or_default().to_owned();
-            Sibling { key: key.clone(), id, value, stamps: sorted(&stamps) }
+            Sibling { key: key.to_owned(), id, value, stamps: sorted(&stamps) }
         });
         list.collect::<Vec<_>>()
     };
-    let mut all: Vec<_> = keys.iter().flat_map(of_key).collect();
+    let mut all: Vec<_> = S::stored(&json).into_iter().flat_map(of_key).collect();
     // The proved map has a different order.
     all.sort();
     all
