@@ -172,7 +172,7 @@ fn power_loss_keeps_synced_data_and_invents_nothing() {
             judged += 1;
         }
     }
-    assert_eq!((whole.steps(), judged, sampled), (68, 46_544, 5));
+    assert_eq!((whole.steps(), judged, sampled), (83, 65_550, 7));
 }
 
 #[test]
