@@ -229,6 +229,21 @@ fn file_of_another_tree_is_damage_but_a_stray_file_is_not() {
     assert!(disk.path("tables/stray/tables.0.bak").exists());
 }
 
+/// A folder in the place of a file causes an error that is no sign of damage, as a lack of descriptors does.
+#[test]
+fn transient_read_error_stops_no_writes() {
+    let (_directory, mut disk) = directory_with(rows(0..1, LARGE));
+    let mut engine = disk.engine(false).unwrap();
+    let blob = files(&disk.path("tables/blobs")).remove(0);
+    fs::remove_file(&blob).and_then(|()| fs::create_dir(&blob)).unwrap();
+
+    engine.begin(Box::new(|base, out| out(vec![1, 1], base.get(&[1, 0]))));
+    let error = engine.finish(&mut disk, true).unwrap().unwrap_err();
+
+    assert!(matches!(&error, StorageError::Unreadable(failure) if failure.is_transient), "{error}");
+    assert!(engine.check().is_ok() && ingest(&mut *engine, &mut disk, rows(1..2, 1), false));
+}
+
 /// A damaged block can have had a newer row or a removal, so the older rows in its range count as lost too.
 #[test]
 fn remains_name_each_row_that_can_be_wrong() {

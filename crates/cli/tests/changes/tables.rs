@@ -192,10 +192,7 @@ fn survive_damages(count: usize) {
         cluster.wait_until_all_agree::<Store>();
         let victims = [&[0, 1, 2][..], &[0, 1], &[1]][(keys - 100) % 3];
         for &id in victims {
-            let kind = match KINDS[damages % KINDS.len()] {
-                "journal." if id == 2 => KINDS[0],
-                kind => kind,
-            };
+            let kind = KINDS[damages % KINDS.len()];
             assert!(cluster.terminate(id).success());
             if !["journal.", "stopped"].contains(&kind) && random.random() {
                 // As after a crash under load.
@@ -362,6 +359,8 @@ fn salvage_takes_each_update_from_a_journal_that_has_it() {
     }
     for id in [0, 1] {
         cluster.kill(id);
+        // As after a crash under load, the journal has no parity.
+        let _ = fs::remove_file(cluster.file(&format!("rm{id}/stopped")));
         let journal = cluster.file(&format!("rm{id}/journal.1"));
         let mut bytes = fs::read(&journal).unwrap();
         let value = values[usize::from(id) + 1].as_bytes();

@@ -5,7 +5,9 @@ use super::{
     state_machine::StateMachine, status::Statistics,
 };
 use crate::{
-    protocol::{Effects, ErasedOp, ErasedQuery, Input, Message, ServiceTable, Update},
+    protocol::{
+        Change, Effects, ErasedOp, ErasedQuery, Input, LogRecord, Message, ServiceTable, Update,
+    },
     storage::{Checkpoint, MemoryStorage, Saved, Storage, StorageError},
     transport::Address,
     wire::{ClusterId, Codec, Packet},
@@ -13,7 +15,7 @@ use crate::{
 use chinwag_proto::{
     ClientId, Membership, ReplicaId, ReplicaManager, RequestId, Rows, Sender, Serial,
 };
-use chinwag_services::Counter;
+use chinwag_services::{Counter, Store, StoreOp};
 use std::{any::Any, net::SocketAddr, sync::Arc, time::Duration};
 
 pub const MS: Duration = Duration::from_millis(1);
@@ -22,6 +24,7 @@ pub const MEMBERS: Membership = Membership::of(2);
 pub const PEER: ReplicaId = ReplicaId(1);
 
 pub const COUNTER: &ServiceTable = ServiceTable::of::<Counter>();
+pub const STORE: &ServiceTable = ServiceTable::of::<Store>();
 
 /// Returns the operation that adds this amount to the counter.
 pub fn add(amount: i64) -> ErasedOp {
@@ -58,6 +61,16 @@ pub fn update(client: u64, of_peer: u64) -> Update {
         prev: MEMBERS.zero().with(PEER, of_peer),
         op: add(1),
         time_ms: 0,
+    }
+}
+
+/// Returns the change that logs the peer's update with this number, which depends on all earlier ones.
+pub fn store_change(number: u64, op: StoreOp) -> Change {
+    let update = Update { op: ErasedOp::new::<Store>(op), ..update(number, number - 1) };
+    let replica_ts = MEMBERS.zero().with(PEER, number);
+    Change::Log {
+        records: vec![Arc::new(LogRecord::new(PEER, replica_ts.clone(), update))],
+        replica_ts,
     }
 }
 

@@ -16,6 +16,7 @@ pub(crate) mod identity;
 mod interface;
 pub mod journal;
 pub mod journal_file;
+mod journal_parity;
 pub mod migration;
 pub mod progress;
 pub(crate) mod recovery;

@@ -173,3 +173,6 @@ impl Rows for Strict {
         Some(Remains { rows: Arc::clone(&self.rows.own), lost: self.rows.patches.clone() })
     }
 }
+
+#[cfg(test)]
+mod tests;

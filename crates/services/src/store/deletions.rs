@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use std::{borrow::Cow, collections::BTreeMap, ops::Bound};
 
 /// Maximum number of keys and prefixes with marks. Beyond it, a deletion frees all of its rows at once.
-const MARKS_MAX: usize = 16 << 10;
+pub(super) const MARKS_MAX: usize = 16 << 10;
 
 /// A row counts as one more for each this many bytes, because a step must read it.
 const BYTES_PER_ROW: usize = 4 << 10;

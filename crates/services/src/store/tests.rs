@@ -141,19 +141,36 @@ fn each_marked_prefix_hides_only_its_own_keys() {
     for first in keys {
         for second in keys {
             let mut store = Store::with_smallest_steps();
-            let puts = keys.map(|key| StoreOp::Put { key: key.into(), value: key.into() });
+            let put = |key: &str| StoreOp::Put { key: key.into(), value: key.into() };
             let deletions = [first, second].map(|prefix| StoreOp::DeletePrefix(prefix.into()));
 
-            for (number, op) in (1..).zip(puts.iter().chain(&deletions)) {
-                with_update(number, number - 1, op, |update| store.apply(update));
+            // A search must not jump from a deleted key to the zone of the later write.
+            let ops = keys.map(put).into_iter().chain(deletions).chain([put("c")]);
+            for (number, op) in (1..).zip(ops) {
+                with_update(number, number - 1, &op, |update| store.apply(update));
             }
 
             let kept =
                 keys.iter().filter(|key| !key.starts_with(first) && !key.starts_with(second));
-            let expected = StoreAnswer::Keys(kept.map(|key| key.to_string()).collect());
+            let expected =
+                StoreAnswer::Keys(kept.chain(&["c"]).map(|key| key.to_string()).collect());
             assert_eq!(store.answer(&StoreQuery::Keys(Page::default())), expected);
         }
     }
+}
+
+#[test]
+fn deletion_frees_its_rows_at_once_beyond_the_limit_of_marks() {
+    let count = deletions::MARKS_MAX as u64 + 1;
+    let mut store = filled(count, |number| StoreOp::Put { key: name(number), value: key() });
+    store.limits.step_rows = 0;
+
+    for number in 1..=count {
+        let deletion = StoreOp::DeletePrefix(name(number));
+        with_update(count + number, count, &deletion, |update| store.apply(update));
+    }
+
+    assert_eq!(store.keys.rows.len(), deletions::MARKS_MAX);
 }
 
 #[test]
@@ -256,7 +273,8 @@ fn folded_addition_with_two_records_needs_one_of_them_seen() {
 
 #[test]
 fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
-    for is_fold_first in [true, false] {
+    for (is_fold_first, deleted, sum) in [(true, 4_000, 1), (false, 4_000, 1), (false, 500, 3_501)]
+    {
         let mut store = filled(4_000, add);
         let early = first_fold(&mut store, 4_000);
         let rows = |store: &Store| {
@@ -265,7 +283,7 @@ fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
         with_update(4_001, 0, &add(0), |update| store.apply(update));
         let deletion = StoreOp::Delete(key());
         store.limits.step_rows = 0;
-        with_update(4_002, 4_000, &deletion, |update| store.apply(update));
+        with_update(4_002, deleted, &deletion, |update| store.apply(update));
         store.limits = Limits::default();
         let fold = if is_fold_first { early } else { store.tick(0).unwrap() };
 
@@ -273,10 +291,28 @@ fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
 
         assert_eq!(
             store.answer(&StoreQuery::Get(key())),
-            StoreAnswer::Values(vec![StoreValue::Counter(1)])
+            StoreAnswer::Values(vec![StoreValue::Counter(sum)])
         );
         assert!(rows(&store) > 2_900);
     }
+}
+
+#[test]
+fn long_pass_of_folds_delays_no_expiry() {
+    let mut store = filled(200, add);
+    first_fold(&mut store, 200);
+    store.limits.step_rows = 1;
+    let lease = StoreOp::Write { key: name(0), value: Blob::Text(key()), ttl_ms: Some(25) };
+    with_update(201, 0, &lease, |update| store.apply(update));
+
+    let are_folds = [202, 203, 204, 205, 206, 207].map(|number| {
+        let tick = store.tick(10).unwrap();
+        with_update(number, number - 1, &tick, |update| store.apply(update));
+        matches!(tick, StoreOp::Fold(_))
+    });
+
+    assert_eq!(are_folds, [true, false, true, true, false, true]);
+    assert_eq!(store.answer(&StoreQuery::Get(name(0))), StoreAnswer::Values(Vec::new()));
 }
 
 #[test]

@@ -491,7 +491,13 @@ fn begin_combining(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::fixtures::{MEMBERS, PEER, Parts, config};
+    use crate::{
+        host::fixtures::{MEMBERS, PEER, Parts, STORE, config, store_change},
+        protocol::{ErasedService, empty_replica},
+        storage::engine::MemoryRows,
+    };
+    use chinwag_proto::rules::STANDARD;
+    use chinwag_services::{Store, StoreOp};
 
     /// The first source can refuse for good, because it is outvoted.
     #[test]
@@ -515,5 +521,30 @@ mod tests {
         }
 
         assert_eq!(installer.incoming.map(|incoming| incoming.source), Some(other));
+    }
+
+    #[test]
+    fn replicas_with_garbage_are_not_combined() {
+        let [clean, marked] = [Store::default(), Store::with_smallest_steps()].map(|store| {
+            let mut replica = empty_replica(STORE, 2);
+            replica.causal.value.data = ErasedService::new::<Store>(store);
+            let put = StoreOp::Put { key: "key".into(), value: "value".into() };
+            for change in [store_change(1, put), store_change(2, StoreOp::DeletePrefix("k".into()))]
+            {
+                STORE.scope(|| replica.commit(&STANDARD, &change));
+            }
+            replica
+        });
+
+        let have_begun =
+            [[&clean, &clean], [&clean, &marked], [&marked, &clean]].map(|[own, copy]| {
+                let mut parts = Parts::new(&config());
+                STORE.scope(|| {
+                    parts.machine.restart(own.clone());
+                    begin_combining(&mut parts, copy.clone(), &MemoryRows::none()).is_ok()
+                })
+            });
+
+        assert_eq!(have_begun, [true, false, false]);
     }
 }

@@ -291,4 +291,22 @@ mod tests {
 
         assert_eq!(results, [(true, false), (true, false), (false, true)]);
     }
+
+    /// No memory is mapped at the first addresses of a process, so a read of them fails with `EIO`.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn unreadable_sector_in_a_compaction_stops_no_writes() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        let shared = Shared::create(TreeFiles::new(directory.path(), Arc::default())).unwrap();
+        shared.ingest(Box::new(|_, out| out(vec![1], None))).unwrap();
+        fs::remove_file(path("parity/tables.0")).unwrap();
+        fs::remove_file(path("tables/0")).unwrap();
+        std::os::unix::fs::symlink("/proc/self/mem", path("tables/0")).unwrap();
+
+        let result = Compactor::new(Arc::clone(&shared)).compact(false);
+
+        assert!(matches!(result, Err(StorageError::Unreadable(_))), "{result:?}");
+        assert!(shared.files.damage().is_some() && shared.files.check_writable().is_ok());
+    }
 }
