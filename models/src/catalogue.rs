@@ -426,6 +426,7 @@ pub const CATALOGUE: &[Model] = &[
     store::CONDITIONS,
     store::BATCHES,
     store::BATCHES_SENT_TWICE,
+    store::REPLACING_WRITE,
     store::STORE_SEQUENCES,
     observed::SUBSCRIBERS,
     observed::SUBSCRIBERS_SENT_TWICE,

@@ -399,6 +399,12 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Store(StoreBug::IgnoresEarlierBatches) => killed("versions", "the store acts as a plain sequential store");
     "renews the lease of another holder", "the key is still there",
         {} on Store(StoreBug::IgnoresHolder) => killed("lease-competing", "a lock has one holder at each position");
+    "takes the guarded write of a waiter", "the lock has a queue",
+        {} on Store(StoreBug::GuardsAnyPlace) => killed("store-sequences", "the store acts as a plain sequential store");
+    "replaces values that the context lacks", "the session has seen them",
+        {} on Store(StoreBug::DropsContext) => killed("store-sequences", "the store acts as a plain sequential store");
+    "repeats a write with newer dependencies", "it should replace all that the client knows now",
+        {} on Client(ClientBug::RetriesWithNewDependencies) => killed("replacing-write", "the store acts as a plain sequential store");
     "compares texts in place of versions", "an equal text means that nobody has written",
         {} on Store(StoreBug::ComparesTexts) => killed("versions", "the store acts as a plain sequential store");
     "tests only the first condition", "a batch has one condition",

@@ -47,6 +47,10 @@ pub enum StoreBug {
     IgnoresEarlierBatches,
     /// A condition on the holder of a lock tests only that the key is present.
     IgnoresHolder,
+    /// A guarded write tests only that the lock has a queue.
+    GuardsAnyPlace,
+    /// A replica applies an update without its context.
+    DropsContext,
     /// A condition on a version compares the text that this version had.
     ComparesTexts,
     /// The leader tests only the first condition of a batch.
@@ -110,6 +114,9 @@ impl StoreUpdate {
                     (Some(StoreBug::IgnoresHolder), Condition::Equals { key, .. }) => {
                         Condition::Present(key)
                     }
+                    (Some(StoreBug::GuardsAnyPlace), Condition::Holder { key, .. }) => {
+                        Condition::Present(key)
+                    }
                     (Some(StoreBug::ComparesTexts), Condition::Version { key, .. }) => {
                         Condition::Equals { key, value: "on".into() }
                     }
@@ -130,7 +137,12 @@ impl StoreUpdate {
         {
             *ttl_ms = None;
         }
-        op
+        match op {
+            StoreOp::WithContext { changes, .. } if self.bug == Some(StoreBug::DropsContext) => {
+                StoreOp::Batch { conditions: Vec::new(), changes }
+            }
+            op => op,
+        }
     }
 
     /// Returns the operation that a replica gets with a further record of the update.

@@ -45,6 +45,9 @@ pub struct FrontEnd {
     pub routing: Routing,
     /// Number of replicas to which each update is sent at once, with the same identifier.
     pub copies: u16,
+    /// Whether its requests come from several threads, each of which waits for its own replies. All open
+    /// requests are then independent.
+    pub is_shared: bool,
     /// Limits for requests in progress.
     pub limits: Limits,
 }
@@ -84,7 +87,8 @@ pub struct InFlight<S: Service> {
 impl FrontEnd {
     /// Creates a client that sends each request to one replica.
     pub fn new(id: ClientId, incarnation: u128, membership: Membership, routing: Routing) -> Self {
-        Self { id, incarnation, membership, routing, copies: 1, limits: Limits::STANDARD }
+        let limits = Limits::STANDARD;
+        Self { id, incarnation, membership, routing, copies: 1, is_shared: false, limits }
     }
 
     /// Starts a session that has seen `ts`: the zero timestamp, or the timestamp of another session.
@@ -148,7 +152,7 @@ impl FrontEnd {
     fn send_next<S: Service>(&self, state: &mut FrontEndState<S>, fx: &mut Effects<S>) {
         while let Some(request) = state.outbox.pop_front() {
             // The client can say that an update does not depend on its open requests.
-            let independent = matches!(request, Request::Independent(_));
+            let independent = self.is_shared || matches!(request, Request::Independent(_));
             let in_flight = state.in_flight.len();
             if in_flight >= self.limits.in_flight || in_flight > 0 && !independent {
                 state.outbox.push_front(request);

@@ -1,7 +1,7 @@
 //! `chinwag update` and `chinwag query`.
 
 use crate::{
-    CliError, config_with,
+    CliError, config_with, lock,
     output::{self, program_name},
     services::{self, ErasedSyntax},
     stop_flag,
@@ -22,7 +22,7 @@ use chinwag_runtime::{
     client::{QuicConnection, SessionFile, SessionFileError},
     net::STOP_POLL,
 };
-use chinwag_services::{Store, StoreAnswer, StoreQuery, StoreValue, Version};
+use chinwag_services::{Context, Store, StoreAnswer, StoreQuery, StoreValue, Version};
 use clap::Args;
 use serde_json::json;
 use std::{
@@ -88,6 +88,9 @@ pub struct UpdateArgs {
     /// Change the store only if the key has this version, which `query read` prints.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<Version>,
+    /// Replace only the values of the store that an earlier read has seen. `query --json` prints its context.
+    #[arg(long, conflicts_with = "if_version")]
+    context: Option<Context>,
 }
 
 /// Options of `chinwag query` and `watch`.
@@ -140,13 +143,22 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
             if_version(op.get::<Store>(), version).map_err(CliError::usage)?,
         );
     }
+    if let Some(context) = options.context.clone() {
+        only_for_store(service.table, "--context")?;
+        op = ErasedOp::new::<Store>(op.into_typed::<Store>().with_context(context));
+    }
+    let guards = if service.table.is::<Store>() { lock::inherited_guards()? } else { Vec::new() };
+    for guard in &guards {
+        op = ErasedOp::new::<Store>(op.into_typed::<Store>().only_if(guard.clone()));
+    }
     let (mut client, session) = session(service.table, args, &config)?;
-    // A session with a history builds on that history, and must not replace values that it has not seen.
+    // A session with a history builds on that history.
     if args.nearest && client.seen().entries().all(|(_, count)| count == 0) {
         let order = Some(ErasedService::order(&op));
         client.catch_up_nearest(order).map_err(|error| to_cli_error(&error))?;
     }
-    let result = send_update(service, &mut client, op, args.json);
+    let result = send_update(service, &mut client, op, args.json)
+        .map_err(|error| lock::explain(&error, &guards));
     save_session(&mut client, session).and(result)
 }
 
@@ -304,9 +316,8 @@ fn send_update(
     client: &mut QuicConnection,
     op: ErasedOp,
     as_json: bool,
-) -> Result<(), CliError> {
-    let Acknowledged { id, ts, outcome } =
-        client.update(op.clone()).map_err(|error| to_cli_error(&error))?;
+) -> Result<(), ClientError> {
+    let Acknowledged { id, ts, outcome } = client.update(op.clone())?;
     // The update is recorded, so an error of this query does not matter.
     let answer = (service.follow_up_query)(&op).and_then(|query| client.query(query).ok());
     let remark = answer.and_then(|answer| (service.warning)(&op, &answer));
@@ -346,14 +357,18 @@ fn print_answer(
     let mut next = Some(query);
     let mut is_first = true;
     while let Some(query) = next {
-        let answer = client.query(query.clone()).map_err(|error| to_cli_error(&error))?;
+        let (answer, ts) =
+            client.query_with_ts(query.clone()).map_err(|error| to_cli_error(&error))?;
         if as_json {
             // A `Value` sorts the fields, but cannot hold an integer of 128 bits.
             let answer = serde_json::to_value(&answer)
                 .map(|value| value.to_string())
                 .or_else(|_| serde_json::to_string(&answer))
                 .map_err(|error| CliError::new(1, format!("--json: {error}")))?;
-            println!(r#"{{"answer":{answer},"token":{}}}"#, json!(client.token()));
+            let context =
+                service.table.is::<Store>().then(|| format!(r#","context":"{}""#, Context::of(ts)));
+            let context = context.unwrap_or_default();
+            println!(r#"{{"answer":{answer}{context},"token":{}}}"#, json!(client.token()));
         } else if !(service.is_empty)(&answer) {
             println!("{}", (service.render)(&answer));
         } else if is_first {

@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
-    members, output, recover, repair, salvage, serve, services, set, status, store, top,
+    lock, members, output, recover, repair, salvage, serve, services, set, status, store, top,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -44,8 +44,8 @@ commands! {
     #[command(after_help = call::queries_help())]
     Watch(call::WatchArgs) => call::watch;
     /// Run a command while holding a lock in the store.
-    #[command(after_help = store::ABOUT_LOCK, hide = !services::has_store())]
-    Lock(store::LockArgs) => store::lock;
+    #[command(after_help = lock::ABOUT, hide = !services::has_store())]
+    Lock(lock::LockArgs) => lock::lock;
     /// Print the keys of the store as JSON lines.
     #[command(hide = !services::has_store())]
     Export(store::ExportArgs) => store::export;
@@ -100,6 +100,9 @@ commands! {
     /// Replace the wrong value of a member with a copy of another member.
     #[command(after_help = repair::ABOUT)]
     Repair(repair::RepairArgs) => repair::repair;
+    /// Stop the command of `lock` when its lease ends.
+    #[command(hide = true)]
+    LeaseGuardian(lock::GuardianArgs) => lock::guard;
     /// Print completions for a shell.
     #[command(hide = true)]
     Completions(generate::CompletionsArgs) => generate::completions;

@@ -33,6 +33,7 @@ mod generate;
 mod health;
 mod keys;
 mod live;
+mod lock;
 mod log_writer;
 mod logs;
 mod members;

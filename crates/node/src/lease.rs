@@ -1,12 +1,9 @@
 //! The decisions of the holder of a lease: its requests, their times, and the meaning of the replies.
 //! The caller sends, waits and reads the clock: `Lease` and `AsyncLease` of the runtime, or the simulator.
 
-use crate::{
-    session::{ClientError, REQUEST_TIMEOUT},
-    wire::Notification,
-};
-use chinwag_proto::Timestamp;
-use chinwag_services::{Blob, Condition, Store, StoreAnswer, StoreOp};
+use crate::session::{Acknowledged, ClientError, REQUEST_TIMEOUT};
+use chinwag_proto::Service;
+use chinwag_services::{Condition, Store, StoreAnswer, StoreOp, StoreValue};
 use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -19,8 +16,11 @@ const RENEWALS_PER_TTL: u32 = 3;
 /// The pause after a request that has failed without a decision.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A waiting client tries again after this time, because its replica may not hear of the release.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The pause after the queue has declined a client, because it is full.
+const FULL_QUEUE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The time for an attempt, however short the wait is. It allows for an election.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(4);
 
 /// How often a reply may come after the end of its own lease, before the client gives up.
 const LATE_REPLIES_MAX: u32 = 3;
@@ -28,7 +28,7 @@ const LATE_REPLIES_MAX: u32 = 3;
 /// The reason why the lock with this key was not acquired, or did not last until its release.
 #[derive(Debug)]
 pub enum Failure {
-    /// The key had a value during the whole wait.
+    /// Another client was first in the queue during the whole wait.
     Taken(String),
     /// The lease has ended before its release.
     Lost(String),
@@ -36,29 +36,48 @@ pub enum Failure {
     TooShort(String),
     /// The last attempt got no decision.
     NoMajority(String),
+    /// No majority has confirmed the release, for this reason.
+    Unconfirmed(String, ClientError),
     /// A request has failed.
     Request(ClientError),
 }
 
-/// The attempts to take a lock.
+/// The wait for a lock. The client joins the queue, watches it, and renews its place until it is first.
 pub struct Acquisition {
     terms: Terms,
     deadline: Option<Instant>,
     /// When the last attempt was sent.
     sent: Instant,
-    /// Whether an earlier attempt may have taken the lock.
-    may_hold: bool,
+    stage: Stage,
     late_replies: u32,
 }
 
-/// The task after an attempt.
+/// The result of the last attempt.
+#[derive(Clone, Copy)]
+enum Stage {
+    New,
+    Undecided,
+    Declined { retry_at: Instant },
+    Queued { fence: u64, renew_at: Instant },
+}
+
+/// The next task of a client that wants a lock.
 pub enum Next {
     /// Renew the lease.
     Hold(Arc<Holding>),
     /// Make the next attempt.
     Retry,
-    /// Wait for the key to be free, at most until this time, and call [`Acquisition::on_wait`].
-    Wait(Instant),
+    /// Pass the next answer for the key to [`Acquisition::on_queue`], or make the next attempt at this time.
+    /// The answer must reflect the last attempt, because the client can have been first with an earlier place.
+    Watch(Instant),
+}
+
+/// An update of a lease.
+pub struct Request {
+    /// The update.
+    pub op: StoreOp,
+    /// The time after which a reply is of no use.
+    pub timeout: Duration,
 }
 
 impl Acquisition {
@@ -74,68 +93,91 @@ impl Acquisition {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let terms = Terms { key: key.into(), holder, ttl_ms };
         let deadline = wait.and_then(|wait| now.checked_add(wait));
-        Self { terms, deadline, sent: now, may_hold: false, late_replies: 0 }
+        Self { terms, deadline, sent: now, stage: Stage::New, late_replies: 0 }
     }
 
-    /// Returns the update to send now.
-    pub fn attempt(&mut self, now: Instant) -> StoreOp {
-        self.sent = now;
-        let is_absent = Condition::Absent(self.terms.key.clone());
-        self.terms.write_if(if self.may_hold { self.terms.is_holder() } else { is_absent })
+    /// Returns the update that joins the queue or renews the place, unless the wait is over.
+    pub fn attempt(&mut self, now: Instant) -> Result<Request, Failure> {
+        let rest = self.deadline.map_or(Duration::MAX, |end| end.saturating_duration_since(now));
+        let key = self.terms.key.clone();
+        match self.stage {
+            Stage::Undecided if rest.is_zero() => Err(Failure::NoMajority(key)),
+            Stage::Declined { .. } | Stage::Queued { .. } if rest.is_zero() => {
+                Err(Failure::Taken(key))
+            }
+            Stage::New | Stage::Undecided | Stage::Declined { .. } | Stage::Queued { .. } => {
+                self.sent = now;
+                self.stage = Stage::Undecided;
+                let timeout = rest.clamp(ATTEMPT_TIMEOUT_MIN, REQUEST_TIMEOUT);
+                Ok(Request { op: self.terms.lock(None), timeout })
+            }
+        }
     }
 
-    /// Handles the result of the last attempt: the timestamp of its update, or its error.
+    /// Handles the result of the last attempt.
     pub fn on_reply(
         &mut self,
         now: Instant,
-        result: Result<Timestamp, ClientError>,
+        result: Result<Acknowledged<StoreOp>, ClientError>,
     ) -> Result<Next, Failure> {
+        let rest = (self.sent + self.terms.ttl()).saturating_duration_since(now);
         match result {
-            Ok(ts) if now - self.sent < self.terms.ttl() => {
-                let holding = Holding::new(self.terms.clone(), ts.ordered(), self.sent);
-                return Ok(Next::Hold(Arc::new(holding)));
+            Ok(Acknowledged { ts, outcome, .. }) if !rest.is_zero() => {
+                let fence = match outcome {
+                    Some(StoreOp::Lock { fence: Some(fence), .. }) => fence,
+                    _ => ts.ordered(),
+                };
+                let renew_at = now + rest / RENEWALS_PER_TTL;
+                self.stage = Stage::Queued { fence, renew_at };
+                self.late_replies = 0;
+                // Even a client that does not want to wait must see the queue once.
+                Ok(Next::Watch(renew_at))
             }
             Ok(_) if self.late_replies == LATE_REPLIES_MAX => {
-                return Err(Failure::TooShort(self.terms.key.clone()));
+                Err(Failure::TooShort(self.terms.key.clone()))
             }
             Ok(_) => {
                 self.late_replies += 1;
-                self.may_hold = true;
+                Ok(Next::Retry)
             }
-            Err(ClientError::Declined(_)) if self.may_hold => self.may_hold = false,
             Err(ClientError::Declined(_)) => {
-                let until = self.deadline.into_iter().fold(now + WAIT_MAX, Instant::min);
-                return Ok(Next::Wait(until));
+                let retry_at = now + FULL_QUEUE_PAUSE;
+                self.stage = Stage::Declined { retry_at };
+                Ok(self.watch_until(retry_at))
             }
             Err(
                 ClientError::OutcomeUnknown { .. }
                 | ClientError::EarlierUpdatePending
                 | ClientError::TimedOut,
-            ) => {
-                self.check_deadline(now, Failure::NoMajority)?;
-                self.may_hold = true;
+            ) => Ok(Next::Retry),
+            Err(error) => Err(Failure::Request(error)),
+        }
+    }
+
+    /// Handles an answer with the values of the key.
+    pub fn on_queue(&self, now: Instant, answer: &StoreAnswer) -> Next {
+        let StoreAnswer::Values(values) = answer else { return Next::Retry };
+        let own = StoreValue::from(&self.terms.holder);
+        match (self.stage, values.iter().position(|value| *value == own)) {
+            (Stage::Queued { fence, .. }, Some(0)) if now < self.sent + self.terms.ttl() => {
+                Next::Hold(Arc::new(Holding::new(self.terms.clone(), fence, self.sent)))
             }
-            Err(error) => return Err(Failure::Request(error)),
+            (Stage::Queued { renew_at, .. }, Some(_)) => self.watch_until(renew_at),
+            (Stage::Declined { retry_at }, _) => self.watch_until(retry_at),
+            (Stage::Queued { .. }, None) | (Stage::New | Stage::Undecided, _) => Next::Retry,
         }
-        Ok(Next::Retry)
     }
 
-    /// Handles the end of a wait. Without an error, the next attempt follows.
-    pub fn on_wait(&self, now: Instant, is_free: bool) -> Result<(), Failure> {
-        if is_free { Ok(()) } else { self.check_deadline(now, Failure::Taken) }
+    /// Returns the update with which a client that gives up leaves the queue, if it is known to have a place.
+    /// Any other place expires.
+    pub fn leave(&self) -> Option<Request> {
+        let request = Request { op: self.terms.unlock(), timeout: ATTEMPT_TIMEOUT_MIN };
+        matches!(self.stage, Stage::Queued { .. }).then_some(request)
     }
 
-    fn check_deadline(&self, now: Instant, failure: fn(String) -> Failure) -> Result<(), Failure> {
-        if self.deadline.is_some_and(|deadline| now >= deadline) {
-            return Err(failure(self.terms.key.clone()));
-        }
-        Ok(())
+    fn watch_until(&self, time: Instant) -> Next {
+        Next::Watch(self.deadline.map_or(time, |deadline| deadline.min(time)))
     }
-}
-
-/// Returns whether a notification about the key of a lock shows no holder.
-pub fn is_free(news: &Notification<Store>) -> bool {
-    news.answer == Some(StoreAnswer::Values(Vec::new()))
 }
 
 /// A lock that was taken. Its holder shares this value with the thread or task that renews the lease.
@@ -153,23 +195,13 @@ struct Validity {
     pause_min: Duration,
 }
 
-/// An update that renews a lease.
-pub struct Renewal {
-    /// The update.
-    pub op: StoreOp,
-    /// The argument for [`Holding::on_renewal`].
-    pub sent: Instant,
-    /// The rest of the lease, after which a reply is of no use.
-    pub timeout: Duration,
-}
-
 impl Holding {
     fn new(terms: Terms, fence: u64, sent: Instant) -> Self {
         let validity = Validity { end: Some(sent + terms.ttl()), pause_min: Duration::ZERO };
         Self { terms, fence, validity: Mutex::new(validity) }
     }
 
-    /// Returns the fencing number: the position of the update that took the lock.
+    /// Returns the fencing number: the position of the update that has joined the queue.
     pub fn fence(&self) -> u64 {
         self.fence
     }
@@ -177,6 +209,11 @@ impl Holding {
     /// Returns whether the lease is certain to last. Once it is false, it stays false.
     pub fn is_held(&self, now: Instant) -> bool {
         self.validity(now).end.is_some()
+    }
+
+    /// Returns how long the lease is certain to last, or `None` if it is lost.
+    pub fn remaining(&self, now: Instant) -> Option<Duration> {
+        Some(self.validity(now).end?.saturating_duration_since(now))
     }
 
     /// Returns the time until the next renewal, or `None` if the lease is lost.
@@ -187,9 +224,8 @@ impl Holding {
     }
 
     /// Returns the renewal to send now, or `None` if the lease is lost.
-    pub fn renewal(&self, now: Instant) -> Option<Renewal> {
-        let timeout = self.validity(now).end?.saturating_duration_since(now);
-        Some(Renewal { op: self.terms.write_if(self.terms.is_holder()), sent: now, timeout })
+    pub fn renewal(&self, now: Instant) -> Option<Request> {
+        Some(Request { op: self.terms.lock(Some(self.fence)), timeout: self.remaining(now)? })
     }
 
     /// Handles the result of the renewal that was sent at `sent`.
@@ -203,15 +239,31 @@ impl Holding {
         }
     }
 
-    /// Returns the update that frees the lock.
-    pub fn release(&self) -> StoreOp {
-        let changes = vec![StoreOp::Delete(self.terms.key.clone())];
-        StoreOp::Batch { conditions: vec![self.terms.is_holder()], changes }
+    /// Returns the condition of a guarded write.
+    pub fn guard(&self) -> Condition {
+        Condition::Holder { key: self.terms.key.clone(), holder: self.terms.holder.clone() }
     }
 
-    /// Returns how long to wait for the result of the release.
-    pub fn release_timeout(&self) -> Duration {
-        self.terms.ttl().min(REQUEST_TIMEOUT)
+    /// Returns an update that takes effect only while the lock is held. Errors: the lease is lost.
+    pub fn guarded(&self, now: Instant, op: StoreOp) -> Result<StoreOp, Failure> {
+        if !self.is_held(now) {
+            return Err(Failure::Lost(self.terms.key.clone()));
+        }
+        Ok(op.only_if(self.guard()))
+    }
+
+    /// Handles the error of a guarded write.
+    pub fn on_guarded_error(&self, now: Instant, error: ClientError) -> Failure {
+        if !is_declined_by(&error, &self.guard()) {
+            return Failure::Request(error);
+        }
+        self.validity(now).end = None;
+        Failure::Lost(self.terms.key.clone())
+    }
+
+    /// Returns the update that frees the lock.
+    pub fn release(&self) -> Request {
+        Request { op: self.terms.unlock(), timeout: self.terms.ttl().min(REQUEST_TIMEOUT) }
     }
 
     /// Handles the result of the release. `was_held` is [`Holding::is_held`] at the end of the holder's work.
@@ -223,7 +275,7 @@ impl Holding {
         if !was_held || matches!(result, Err(ClientError::Declined(_))) {
             return Err(Failure::Lost(self.terms.key.clone()));
         }
-        result.map_err(Failure::Request)
+        result.map_err(|cause| Failure::Unconfirmed(self.terms.key.clone(), cause))
     }
 
     /// Finishes the `Debug` output of a type that wraps this one.
@@ -236,6 +288,12 @@ impl Holding {
         validity.end.take_if(|end| now >= *end);
         validity
     }
+}
+
+/// Returns whether this condition is the reason for the error of an update.
+pub fn is_declined_by(error: &ClientError, condition: &Condition) -> bool {
+    let expected = Store::refusal(&StoreOp::Unexpected(condition.key().into()));
+    matches!(error, ClientError::Declined(reason) if Some(reason) == expected.as_ref())
 }
 
 #[derive(Clone)]
@@ -251,31 +309,58 @@ impl Terms {
         Duration::from_millis(self.ttl_ms)
     }
 
-    fn is_holder(&self) -> Condition {
-        Condition::Equals { key: self.key.clone(), value: self.holder.clone() }
+    fn lock(&self, fence: Option<u64>) -> StoreOp {
+        let Self { key, holder, ttl_ms } = self.clone();
+        StoreOp::Lock { key, holder, ttl_ms, fence }
     }
 
-    fn write_if(&self, condition: Condition) -> StoreOp {
-        let value = Blob::Text(self.holder.clone());
-        let write = StoreOp::Write { key: self.key.clone(), value, ttl_ms: Some(self.ttl_ms) };
-        StoreOp::Batch { conditions: vec![condition], changes: vec![write] }
+    fn unlock(&self) -> StoreOp {
+        StoreOp::Unlock { key: self.key.clone(), holder: self.holder.clone() }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag_proto::Service;
+    use chinwag_proto::{RequestId, Timestamp};
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Returns a lease of ten minutes whose confirmation took one, and the time of its request.
-    fn holding() -> (Arc<Holding>, Instant) {
+    /// Returns a client with a place of ten minutes whose confirmation took one, and the time of its request.
+    fn queued(outcome: Option<StoreOp>) -> (Acquisition, Instant) {
         let start = Instant::now();
         let mut acquisition = Acquisition::new(start, "k", "ann".into(), 10 * MINUTE, None);
-        let next = acquisition.on_reply(start + MINUTE, Ok(Timestamp::zero(1)));
-        let Ok(Next::Hold(holding)) = next else { panic!("not held") };
+        let done = Acknowledged { id: RequestId::in_model(0, 0), ts: Timestamp::zero(1), outcome };
+        acquisition.on_reply(start + MINUTE, Ok(done)).unwrap();
+        (acquisition, start)
+    }
+
+    fn queue(holders: &[&str]) -> StoreAnswer {
+        StoreAnswer::Values(holders.iter().map(|holder| (*holder).into()).collect())
+    }
+
+    fn holding() -> (Arc<Holding>, Instant) {
+        let renewal =
+            StoreOp::Lock { key: "k".into(), holder: "ann".into(), ttl_ms: 1, fence: Some(7) };
+        let (acquisition, start) = queued(Some(renewal));
+        let Next::Hold(holding) = acquisition.on_queue(start + MINUTE, &queue(&["ann", "bob"]))
+        else {
+            panic!("not held")
+        };
+        assert_eq!(holding.fence(), 7);
         (holding, start)
+    }
+
+    #[test]
+    fn only_the_first_place_holds_and_only_while_it_lasts() {
+        let (acquisition, start) = queued(None);
+
+        let next =
+            [(2, &["bob", "ann"][..]), (2, &["bob"]), (10, &["ann"])].map(|(minutes, holders)| {
+                acquisition.on_queue(start + minutes * MINUTE, &queue(holders))
+            });
+
+        assert!(matches!(next, [Next::Watch(_), Next::Retry, Next::Watch(_)]));
     }
 
     #[test]
@@ -288,7 +373,7 @@ mod tests {
     #[test]
     fn renewal_counts_from_its_sending() {
         let (holding, start) = holding();
-        let Renewal { sent, .. } = holding.renewal(start + 5 * MINUTE).unwrap();
+        let sent = start + 5 * MINUTE;
 
         holding.on_renewal(sent + MINUTE, sent, Ok(()));
 
@@ -306,12 +391,15 @@ mod tests {
     }
 
     #[test]
-    fn release_spares_the_lock_of_another_holder() {
+    fn only_its_own_condition_ends_the_lease_of_a_guarded_write() {
         let (holding, start) = holding();
-        let taken = Acquisition::new(start, "k", "bob".into(), MINUTE, None).attempt(start);
 
-        let decided = Store::default().decide(&[taken], &holding.release());
+        let is_held = ["other", "k"].map(|key| {
+            let reason = Store::refusal(&StoreOp::Unexpected(key.into())).unwrap();
+            holding.on_guarded_error(start, ClientError::Declined(reason));
+            holding.guarded(start, StoreOp::DeleteAll).is_ok()
+        });
 
-        assert_eq!(decided, StoreOp::Unexpected("k".into()));
+        assert_eq!(is_held, [true, false]);
     }
 }

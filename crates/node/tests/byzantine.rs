@@ -170,7 +170,11 @@ fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
     };
     let join = |key| submit(GroupAction::Join { address: "new:1".into(), directory: 1, key });
     let cases: [(_, _, &[_]); _] = [
-        (client, Packet::StatusRequest { round: 0 }, &[Client, Reader, Member, Operator]),
+        (
+            client,
+            Packet::StatusRequest { round: 0, hurries_gossip: true },
+            &[Client, Reader, Member, Operator],
+        ),
         (client, Packet::Message(update), &[Client, Member, Operator]),
         (client, Packet::BackupRequest(chunk), &[Client, Member, Operator]),
         (reader, Packet::SnapshotRequest(chunk), &[Reader, Member, Operator]),

@@ -142,6 +142,20 @@ pub const BATCHES_SENT_TWICE: Model = Model {
     ..DEFAULTS
 };
 
+/// To the protocol, a catch-up is a message with a timestamp. It can come before the write, which then
+/// replaces the first text, or between its two copies, when another call of the session has caught up.
+pub const REPLACING_WRITE: Model = Model {
+    name: "replacing-write",
+    purpose: "a write that is repeated at another replica, while its client learns of an earlier text",
+    scripts: &["ut1", "u"],
+    service: ServiceKind::Store("pp"),
+    replica_choice: ReplicaChoice::Home(&[0, 0]),
+    retries: 1,
+    eager: true,
+    expected_size: (1, 1),
+    ..DEFAULTS
+};
+
 /// A tick must start only the time of the text that its leader has seen.
 pub const EXPIRY_TWICE: Model = Model {
     name: "expiry-twice",

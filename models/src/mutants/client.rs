@@ -22,6 +22,7 @@ pub enum ClientBug {
     RetriesWithNewNumber,
     RetriesWithNextNumber,
     RetriesInLaterPeriod,
+    RetriesWithNewDependencies,
     IgnoresLimit,
     AllowsOneRequest,
 }
@@ -91,6 +92,7 @@ impl ClientBug {
                         }
                         Self::NeverAcknowledges => update.acknowledged.number = 0,
                         Self::RetriesInLaterPeriod => update.period = state.label.period,
+                        Self::RetriesWithNewDependencies => update.prev = state.ts.clone(),
                         _ => {}
                     }
                     &mut update.id

@@ -3,7 +3,7 @@
 //! The plain store keeps a list of writes for each key, and takes one change at a time. It has no index, no
 //! tally and no shortcut. If each update has seen all earlier ones, it is an ordinary sequential store.
 
-use chinwag_proto::{AppliedUpdate, RequestId, Service, Timestamp};
+use chinwag_proto::{AppliedUpdate, ReplicaId, RequestId, Service, Timestamp};
 use chinwag_services::{
     Blob, Condition, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue, Version,
     data::{Place, Tick},
@@ -12,6 +12,9 @@ use std::{collections::BTreeMap, mem::discriminant};
 
 /// The number of keys after which a list of a tick may end.
 pub(super) const TICK_KEYS: usize = 200;
+
+/// The positions of an open proposal, which no client knows, count from here.
+const UNKNOWN_FENCES_FROM: u64 = 1 << 40;
 
 /// The writes that no later update has removed.
 #[derive(Clone, Default)]
@@ -32,6 +35,8 @@ struct Write {
     stamps: Vec<Timestamp>,
     ttl_ms: Option<u64>,
     deadline_ms: Option<u64>,
+    /// The fencing number, if the write is a place in the queue of a lock.
+    fence: Option<u64>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -46,9 +51,12 @@ enum Entry {
 impl PlainStore {
     /// Applies an update.
     pub fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
-        let is_seen = |write: &Write| {
-            write.id == update.id || write.stamps.iter().any(|ts| update.prev.covers(ts))
-        };
+        let mut seen = update.prev.clone();
+        if let StoreOp::WithContext { context, .. } = update.op {
+            seen.meet(context.ts());
+        }
+        let is_seen =
+            |write: &Write| write.id == update.id || write.stamps.iter().any(|ts| seen.covers(ts));
         self.apply_seeing(update, &is_seen);
     }
 
@@ -62,11 +70,12 @@ impl PlainStore {
     /// Returns the store after the earlier operations of a proposal, each of which sees all writes.
     pub fn after(&self, so_far: &[StoreOp]) -> Self {
         let mut next = self.clone();
-        let ts = &Timestamp::zero(1);
+        let prev = &Timestamp::zero(1);
         for (number, op) in (0..).zip(so_far) {
             // No client can know the versions of these writes yet.
             let id = RequestId::in_model(u64::MAX, number);
-            next.apply_seeing(AppliedUpdate { op, id, prev: ts, ts, time_ms: 0 }, &|_| true);
+            let ts = &Timestamp::zero(1).with(ReplicaId::SEQUENCER, UNKNOWN_FENCES_FROM + number);
+            next.apply_seeing(AppliedUpdate { op, id, prev, ts, time_ms: 0 }, &|_| true);
         }
         next
     }
@@ -78,17 +87,15 @@ impl PlainStore {
         asked: &StoreOp,
         decided: &StoreOp,
     ) -> Result<(), String> {
-        let conditions = match asked.clone() {
-            StoreOp::Batch { conditions, .. } => conditions,
-            StoreOp::CompareAndSet { key, expected: None, .. } => vec![Condition::Absent(key)],
-            StoreOp::CompareAndSet { key, expected: Some(value), .. } => {
-                vec![Condition::Equals { key, value }]
-            }
-            _ => Vec::new(),
-        };
+        let (conditions, _) = asked.clone().into_parts();
         let is_right = match decided {
+            _ if matches!(asked, StoreOp::Lock { .. } | StoreOp::Unlock { .. }) => {
+                *decided
+                    == self.decide_lock(asked).unwrap_or(StoreOp::Unexpected(asked.key().into()))
+            }
             StoreOp::Unexpected(key) => conditions.iter().any(|condition| {
-                condition.key() == key && (!self.holds(condition) || is_undecidable(so_far, key))
+                condition.key() == key
+                    && (!self.holds(condition) || is_undecidable(so_far, condition))
             }),
             _ => decided == asked && conditions.iter().all(|condition| self.holds(condition)),
         };
@@ -166,12 +173,30 @@ impl PlainStore {
     ) {
         match update.op {
             StoreOp::Unexpected(_) | StoreOp::Fold(_) => {}
-            StoreOp::Batch { changes, .. } => {
+            StoreOp::Batch { changes, .. } | StoreOp::WithContext { changes, .. } => {
                 for change in changes {
                     self.apply_seeing(update.with_op(change), is_seen);
                 }
             }
-            StoreOp::DeletePrefix(prefix) => {
+            StoreOp::Lock { key, holder, .. } | StoreOp::Unlock { key, holder } => {
+                let writes = self.writes_mut(key);
+                writes.retain(|write| !write.is_place_of(holder));
+                if let StoreOp::Lock { ttl_ms, fence, .. } = *update.op {
+                    let fence = fence.unwrap_or(update.ts.ordered());
+                    writes.push(Write {
+                        entry: Entry::Whole(Blob::Text(holder.clone())),
+                        id: update.id,
+                        rank: (u64::MAX, fence.into(), update.id),
+                        stamps: vec![update.ts.clone()],
+                        ttl_ms: Some(ttl_ms),
+                        deadline_ms: None,
+                        fence: Some(fence),
+                    });
+                    writes.sort_by_key(|write| write.rank);
+                }
+            }
+            StoreOp::DeletePrefix(_) | StoreOp::DeleteAll => {
+                let prefix = update.op.key();
                 for (_, writes) in self.keys.iter_mut().filter(|(key, _)| key.starts_with(prefix)) {
                     writes.retain(|write| !is_seen(write));
                 }
@@ -202,6 +227,30 @@ impl PlainStore {
             Condition::Equals { value, .. } => values == [StoreValue::from(value)],
             Condition::Version { any_of, .. } => any_of.iter().any(|one| Some(*one) == version),
             Condition::NotVersion { any_of, .. } => any_of.iter().all(|one| Some(*one) != version),
+            Condition::Holder { key, holder } => {
+                self.keys.get(key).is_some_and(|writes| writes[0].is_place_of(holder))
+            }
+        }
+    }
+
+    /// Returns `None` if the update of a lock is declined.
+    fn decide_lock(&self, op: &StoreOp) -> Option<StoreOp> {
+        let fence_of = |holder: &str| {
+            self.keys.get(op.key())?.iter().find(|write| write.is_place_of(holder))?.fence
+        };
+        match op.clone() {
+            StoreOp::Unlock { holder, .. } => fence_of(&holder).map(|_| op.clone()),
+            StoreOp::Lock { key, holder, ttl_ms, fence: asked } => {
+                let fence = fence_of(&holder);
+                let is_known = fence < Some(UNKNOWN_FENCES_FROM);
+                (is_known && (asked.is_none() || asked == fence)).then_some(StoreOp::Lock {
+                    key,
+                    holder,
+                    ttl_ms,
+                    fence,
+                })
+            }
+            _ => None,
         }
     }
 
@@ -263,6 +312,10 @@ impl PlainStore {
 }
 
 impl Write {
+    fn is_place_of(&self, holder: &str) -> bool {
+        self.fence.is_some() && self.entry == Entry::Whole(Blob::Text(holder.into()))
+    }
+
     fn is_overdue(&self, now_ms: u64) -> bool {
         self.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms)
     }
@@ -311,7 +364,7 @@ fn change_key(
         let ttl_ms = if let StoreOp::Write { ttl_ms, .. } = op { *ttl_ms } else { None };
         let stamps = vec![update.ts.clone()];
         let rank = (time_ms, update.prev.weight(), id);
-        let write = Write { entry, id, rank, stamps, ttl_ms, deadline_ms: None };
+        let write = Write { entry, id, rank, stamps, ttl_ms, deadline_ms: None, fence: None };
         writes.insert(writes.partition_point(|old| old.rank <= rank), write);
     }
 }
@@ -320,9 +373,14 @@ fn removes_element(op: &StoreOp) -> bool {
     matches!(op, StoreOp::Remove { .. } | StoreOp::DeleteField { .. } | StoreOp::Pull { .. })
 }
 
-/// The one known difference: if the last change of a key in the same proposal removes an element, the real
-/// store declines every condition on that key, because it would have to read the collection.
-fn is_undecidable(so_far: &[StoreOp], key: &str) -> bool {
+/// The one known difference: if the last change of a key in the same proposal removes an element or changes a
+/// queue, the real store declines every condition on the values of that key, because it would have to read
+/// them.
+fn is_undecidable(so_far: &[StoreOp], condition: &Condition) -> bool {
     let mut changes = so_far.iter().flat_map(StoreOp::changes);
-    changes.rfind(|change| change.key() == key).is_some_and(removes_element)
+    let is_partial = |last: &StoreOp| {
+        removes_element(last) || matches!(last, StoreOp::Lock { .. } | StoreOp::Unlock { .. })
+    };
+    !matches!(condition, Condition::Holder { .. })
+        && changes.rfind(|change| change.key() == condition.key()).is_some_and(is_partial)
 }

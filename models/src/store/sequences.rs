@@ -13,7 +13,8 @@ use chinwag_proto::{
 };
 use chinwag_reflect::ValueDigest;
 use chinwag_services::{
-    Blob, Condition, ElementPage, FOLD_AFTER_MS, Page, Store, StoreOp, StoreQuery, Version,
+    Blob, Condition, Context, ElementPage, FOLD_AFTER_MS, Page, Store, StoreOp, StoreQuery,
+    Version,
     data::{Data, Expiring, Place, Tick},
 };
 
@@ -27,6 +28,12 @@ enum Step {
     Concurrent(StoreOp),
     /// An update with two records, of which later updates see only the second.
     RecordedTwice(StoreOp),
+    /// An update that has seen all earlier ones, with the context of a read after the first one.
+    WithContext(StoreOp),
+    /// An ordered update, as the leader decides it.
+    Decided(StoreOp),
+    /// An update that has seen all earlier ones. The leader has not seen it when it renews the first place.
+    RenewalPast(StoreOp),
     /// A tick with this number of milliseconds.
     Tick(u64),
     /// A tick whose leader has not seen this update, which is applied before the tick.
@@ -103,20 +110,66 @@ pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
     )?;
 
     check_small_steps(&start, &causal)?;
+    start.search(&[&in_turn, &in_turn[..8], &steps(&causal, &[Step::WithContext])], &|_| Ok(()))?;
+    check_locks(&start)?;
 
     let conditional =
         StoreOp::Batch { conditions: vec![Condition::Absent(KEY.into())], changes: causal };
     ensure!(validate::<Store>(&conditional).is_ok(), "refuses {conditional:?}");
     let tick = Tick { now_ms: 1, swept_ms: 1, started: Vec::new(), expired: Vec::new() };
     ensure!(validate::<Store>(&StoreOp::Tick(tick)).is_err(), "takes a tick from a client");
-    for inner in [swap(None, None), conditional, batch(Vec::new())] {
-        let nested = batch(vec![inner]);
-        ensure!(
-            validate::<Store>(&nested).is_err(),
-            "accepts {nested:?}, and ignores a part of it"
-        );
+    let in_context = |op: StoreOp| op.with_context(Context::default());
+    for op in [
+        batch(vec![swap(None, None)]),
+        batch(vec![conditional.clone()]),
+        batch(vec![batch(Vec::new())]),
+        batch(vec![in_context(StoreOp::DeleteAll)]),
+        batch(vec![StoreOp::DeletePrefix(String::new())]),
+        in_context(conditional),
+        StoreOp::DeleteAll.only_if(is_holder("ann")),
+        lock("", None),
+    ] {
+        ensure!(validate::<Store>(&op).is_err(), "accepts {op:?}, which has no safe meaning");
     }
     Ok(())
+}
+
+/// Lets two clients join, renew, leave and expire, beside deletions and writes of the lock's key.
+fn check_locks(start: &Run) -> Result<(), String> {
+    let unlock = |holder: &str| StoreOp::Unlock { key: KEY.into(), holder: holder.into() };
+    let requests =
+        [lock("ann", None), lock("bob", None), lock("ann", Some(1)), unlock("ann"), unlock("bob")];
+    let others = [
+        StoreOp::Delete(KEY.into()),
+        StoreOp::DeleteAll,
+        write(KEY, "ann", None),
+        StoreOp::Add { key: KEY.into(), amount: 1 },
+    ];
+    let mut any = steps(&requests, &[Step::Decided]);
+    any.extend(steps(&others, &[Step::Concurrent, Step::RenewalPast]));
+    any.push(Step::Tick(1_000));
+    let guarded = ["ann", "bob"].map(|holder| batch(Vec::new()).only_if(is_holder(holder)));
+    let check_behind = |run: &Run, so_far: &[StoreOp]| {
+        let plain = run.plain.after(so_far);
+        requests.iter().chain(&guarded).try_for_each(|op| {
+            let decided = StoreUpdate { op: op.clone(), bug: run.bug }.decide(&run.store, so_far);
+            plain.check_decision(so_far, op, &decided.op)
+        })
+    };
+    let start = Run { map: None, ..start.clone() };
+    start.search(&[&any[..2], &any, &any], &|run| {
+        check_behind(run, &[])?;
+        let mut earlier = requests.iter().chain(&others).map(|op| [run.store.decide(&[], op)]);
+        earlier.try_for_each(|so_far| check_behind(run, &so_far))
+    })
+}
+
+fn lock(holder: &str, fence: Option<u64>) -> StoreOp {
+    StoreOp::Lock { key: KEY.into(), holder: holder.into(), ttl_ms: 1_000, fence }
+}
+
+fn is_holder(holder: &str) -> Condition {
+    Condition::Holder { key: KEY.into(), holder: holder.into() }
 }
 
 /// Deletes a few keys with all kinds of values, and frees or folds their rows between any later steps.
@@ -132,8 +185,7 @@ fn check_small_steps(start: &Run, causal: &[StoreOp]) -> Result<(), String> {
         start.take(&Step::Concurrent(op.clone()));
     }
     let whole = [StoreOp::Delete(KEY.into()), StoreOp::DeletePrefix(KEY.into())];
-    let everything = StoreOp::DeletePrefix(String::new());
-    let deletions = [&whole[..], &[everything, add, write("b", "x", None)]].concat();
+    let deletions = [&whole[..], &[StoreOp::DeleteAll, add, write("b", "x", None)]].concat();
     let mut first = steps(&deletions, &[Step::Next, Step::Concurrent, Step::FoldPast]);
     first.push(Step::Collect);
     let later = [&steps(causal, &[Step::Next])[..], &first].concat();
@@ -189,6 +241,16 @@ impl Run {
                 1,
             ),
             Step::RecordedTwice(op) => self.apply(op, &seen, later_ms, 2),
+            Step::WithContext(op) => {
+                let context = Context::of(Timestamp::from_iter([1]));
+                self.apply(&op.clone().with_context(context), &seen, later_ms, 1);
+            }
+            Step::Decided(op) => self.apply(&self.store.decide(&[], op), &seen, 0, 1),
+            Step::RenewalPast(op) => {
+                let renewal = self.store.decide(&[], &lock("ann", Some(1)));
+                self.apply(op, &seen, later_ms, 1);
+                self.apply(&renewal, &seen, 0, 1);
+            }
             Step::Tick(elapsed_ms) => {
                 if let Some(tick) = self.store.tick(*elapsed_ms) {
                     self.apply(&tick, &seen, 0, 1);
@@ -216,7 +278,11 @@ impl Run {
         let seeded = StoreUpdate { op: op.clone(), bug: self.bug };
         let id = RequestId::in_model(0, self.records.into());
         for record in 0..records {
-            let ts = prev.with(ReplicaId(self.records + record), 1);
+            let mut ts = prev.with(ReplicaId(self.records + record), 1);
+            if matches!(op, StoreOp::Lock { .. }) {
+                ts.set(ReplicaId::SEQUENCER, prev.ordered() + 1);
+                self.seen.merge(&ts);
+            }
             let update = AppliedUpdate { op, id, prev, ts: &ts, time_ms };
             match (&mut self.map, op) {
                 (Some(map), _) if record > 0 => map.merge_duplicate(id, &ts),
@@ -292,7 +358,7 @@ impl Run {
     /// Deletes all keys, after which no table may have a row.
     fn check_leftovers(&self) -> Result<(), String> {
         let mut run = self.clone();
-        run.take(&Step::Next(StoreOp::DeletePrefix(String::new())));
+        run.take(&Step::Next(StoreOp::DeleteAll));
         while run.store.collect_garbage() {}
         let mut filled = Vec::new();
         run.store.tables(&mut Tables {

@@ -120,7 +120,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ("pull", replica, message(Message::Pull { replica_ts: ts.clone() })),
         ("tell", client, message(Message::Tell { ts: ts.clone(), body: b"hello".to_vec() })),
         ("answer-too-large", replica, Packet::AnswerTooLarge { id, bytes: 1 << 40 }),
-        ("status-request", client, Packet::StatusRequest { round: 7 }),
+        ("status-request", client, Packet::StatusRequest { round: 7, hurries_gossip: true }),
         ("status", replica, Packet::Status(7, status(&ts))),
         ("value-request", client, Packet::ValueRequest { round: 7, at: Some(ts.clone()) }),
         ("value-report", replica, Packet::ValueReport(7, value_report(&ts))),

@@ -11,9 +11,9 @@ use std::{fs::File, io::Read, time::Duration};
 impl Syntax for Store {
     const USAGE: &str = "\
 update put KEY TEXT | put-file KEY FILE           a text, or the bytes of a file
-update delete KEY | delete-prefix PREFIX
-update create KEY TEXT | lock KEY HOLDER          only if the key has no value
-update replace KEY TEXT NEW | unlock KEY HOLDER   only if it has this text
+update delete KEY | delete-prefix PREFIX | delete-all
+update create KEY TEXT                            only if the key has no value
+update replace KEY TEXT NEW                       only if it has this text
 update add KEY NUMBER                             counters
 update insert KEY ELEMENT | remove KEY ELEMENT    sets
 update set KEY FIELD TEXT | unset KEY FIELD       maps
@@ -36,17 +36,15 @@ update JSON | query JSON";
             }
             ["delete", _] => StoreOp::Delete(key),
             ["delete-prefix", _] => StoreOp::DeletePrefix(key),
+            ["delete-all" | "delete_all"] => StoreOp::DeleteAll,
             ["batch", rest @ ..] => batch(rest)?,
-            ["create" | "lock", _, value] => {
+            ["create", _, value] => {
                 StoreOp::CompareAndSet { key, expected: None, value: Some(text(value)) }
             }
             ["replace", _, expected, value] => {
                 let expected = Some(text(expected));
                 let value = Some(text(value));
                 StoreOp::CompareAndSet { key, expected, value }
-            }
-            ["unlock", _, holder] => {
-                StoreOp::CompareAndSet { key, expected: Some(text(holder)), value: None }
             }
             ["add", _, amount] => match amount.parse() {
                 Ok(amount) => StoreOp::Add { key, amount },
@@ -125,13 +123,13 @@ update JSON | query JSON";
 
 /// Lets the values that an operation writes expire.
 pub fn with_ttl(op: &StoreOp, ttl: Duration) -> Result<StoreOp, String> {
-    let (conditions, mut changes) = parts(op.clone());
+    let (conditions, mut changes) = op.clone().into_parts();
     let mut writes = 0;
     for change in &mut changes {
         let (key, value) = match change.clone() {
             StoreOp::Put { key, value } => (key, Blob::Text(value)),
             StoreOp::Write { key, value, .. } => (key, value),
-            StoreOp::Delete(_) | StoreOp::DeletePrefix(_) => continue,
+            StoreOp::Delete(_) | StoreOp::DeletePrefix(_) | StoreOp::DeleteAll => continue,
             _ => return Err("--ttl: only texts and bytes expire".into()),
         };
         let ttl_ms = Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
@@ -147,12 +145,10 @@ pub fn with_ttl(op: &StoreOp, ttl: Duration) -> Result<StoreOp, String> {
 
 /// Adds a condition on the version of an operation's key.
 pub fn if_version(op: &StoreOp, version: Version) -> Result<StoreOp, String> {
-    if matches!(op, StoreOp::Batch { .. } | StoreOp::DeletePrefix(_)) {
+    if op.changes() != std::slice::from_ref(op) || op.deleted_prefix().is_some() {
         return Err("--if-version is for one key. Write a batch with conditions as JSON".into());
     }
-    let (mut conditions, changes) = parts(op.clone());
-    conditions.push(Condition::Version { key: op.key().into(), any_of: vec![version] });
-    Ok(StoreOp::Batch { conditions, changes })
+    Ok(op.clone().only_if(Condition::Version { key: op.key().into(), any_of: vec![version] }))
 }
 
 /// Returns a line for each key that an update changes.
@@ -171,25 +167,6 @@ pub fn changed_keys(op: &StoreOp) -> Vec<String> {
     op.changes().iter().map(line).collect()
 }
 
-/// Returns the conditions and the changes of an operation, as those of a batch.
-fn parts(op: StoreOp) -> (Vec<Condition>, Vec<StoreOp>) {
-    match op {
-        StoreOp::Batch { conditions, changes } => (conditions, changes),
-        StoreOp::CompareAndSet { key, expected, value } => {
-            let condition = match expected {
-                Some(value) => Condition::Equals { key: key.clone(), value },
-                None => Condition::Absent(key.clone()),
-            };
-            let change = match value {
-                Some(value) => StoreOp::Put { key, value },
-                None => StoreOp::Delete(key),
-            };
-            (vec![condition], vec![change])
-        }
-        other => (Vec::new(), vec![other]),
-    }
-}
-
 /// Reads updates that the word `and` joins. A key or a text can be `and` too, because each update has a fixed
 /// number of words.
 fn batch(mut words: &[&str]) -> Result<StoreOp, String> {
@@ -198,13 +175,14 @@ fn batch(mut words: &[&str]) -> Result<StoreOp, String> {
     loop {
         let len = match words.first().copied() {
             Some("delete" | "delete-prefix") => 2,
+            Some("delete-all" | "delete_all") => 1,
             Some("replace" | "set") => 4,
             Some(json) if json.starts_with('{') => 1,
             Some("batch") | None => return Err(usage::<Store>()),
             Some(_) => 3,
         };
         let (first, rest) = words.split_at_checked(len).ok_or_else(usage::<Store>)?;
-        let (own_conditions, own_changes) = parts(Store::parse_update(first)?);
+        let (own_conditions, own_changes) = Store::parse_update(first)?.into_parts();
         conditions.extend(own_conditions);
         changes.extend(own_changes);
         words = match rest {
@@ -264,7 +242,7 @@ fn one_line(values: &[StoreValue]) -> String {
     values.iter().map(|value| lines(value).join(", ")).collect::<Vec<_>>().join(" | ")
 }
 
-fn item_line(Item { key, version, values, ttl_ms }: &Item) -> String {
+fn item_line(Item { key, version, values, ttl_ms, .. }: &Item) -> String {
     let ttl =
         ttl_ms.map(|ms| format!(", ttl {}", humantime::format_duration(Duration::from_millis(ms))));
     format!("{key}: {}  (version {version}{})", one_line(values), ttl.unwrap_or_default())

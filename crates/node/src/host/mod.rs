@@ -840,12 +840,13 @@ impl Host {
                     &self.lifecycle,
                 ));
             }
-            (_, Packet::StatusRequest { round }) => {
+            (_, Packet::StatusRequest { round, hurries_gossip }) => {
                 self.clients.on_status_request(from, round);
-                // The client may ask its nearest replica for all that this status names.
-                let peers =
-                    self.peers.distant_and_behind(now, self.cx.machine.replica().replica_ts());
-                self.timers.start_due(now, peers.into_iter().map(|to| Timer::Gossip { to }));
+                if hurries_gossip {
+                    let replica_ts = self.cx.machine.replica().replica_ts();
+                    let peers = self.peers.distant_and_behind(now, replica_ts);
+                    self.timers.start_due(now, peers.into_iter().map(|to| Timer::Gossip { to }));
+                }
             }
             (_, Packet::ValueRequest { round, at }) => {
                 self.pull_target(at.as_ref());

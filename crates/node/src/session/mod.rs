@@ -479,11 +479,16 @@ impl Session {
         self.requests.allow_for_distance(true);
     }
 
-    /// Sets whether the first update of a session that has seen nothing catches up first. A new session does
-    /// not.
+    /// Lets several callers use the session at once: a request no longer waits for the open ones of others.
+    /// It still waits for an update whose outcome is unknown, because it must follow that update.
+    pub fn share(&mut self) {
+        self.requests.dispatcher_mut().share();
+    }
+
+    /// Sets whether the first update of a session that has seen nothing catches up with all replicas first. A
+    /// new session does not.
     ///
-    /// With `true`, the first update replaces all values that a reader sees, which costs one round trip. With
-    /// `false`, a `put` leaves existing values beside the new one.
+    /// With `true`, the first update replaces all values that a reader sees, which costs one round trip.
     pub fn build_on_latest(&mut self, builds_on_latest: bool) {
         self.requests.build_on_latest(builds_on_latest);
     }
@@ -709,7 +714,8 @@ impl Session {
         }
         for (address, round) in self.replicas.take_status_requests(now) {
             self.trust.on_question();
-            self.send(self.setup.codec, address, &Packet::StatusRequest { round });
+            let hurries_gossip = self.replicas.hurries_gossip();
+            self.send(self.setup.codec, address, &Packet::StatusRequest { round, hurries_gossip });
         }
         self.requests.end_keyed();
     }

@@ -66,6 +66,8 @@ pub(super) struct Replicas {
     group_search_at: Duration,
     /// The number in the status requests since [`Replicas::forget_statuses`].
     status_round: u32,
+    /// Whether the replicas should send their gossip together with the statuses of this round.
+    hurries_gossip: bool,
     /// The status requests that the session has not sent yet, each with its round.
     status_requests: Vec<(Contact, u32)>,
     probe_at: Duration,
@@ -110,6 +112,7 @@ impl Replicas {
             group_search_at: Duration::ZERO,
             // An earlier client can have used the same port.
             status_round: (setup.client.0 >> 32) as u32,
+            hurries_gossip: true,
             status_requests: Vec::new(),
             probe_at: Duration::ZERO,
             next_to_probe: 0,
@@ -427,6 +430,16 @@ impl Replicas {
             replica.status = None;
         }
         self.status_round = self.status_round.wrapping_add(1);
+        self.hurries_gossip = true;
+    }
+
+    /// Lets the status requests of this round cause no gossip, because the session stays with one replica.
+    pub fn spare_gossip(&mut self) {
+        self.hurries_gossip = false;
+    }
+
+    pub fn hurries_gossip(&self) -> bool {
+        self.hurries_gossip
     }
 
     pub fn request_status(&mut self, replica: Contact) {

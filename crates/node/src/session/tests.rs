@@ -425,7 +425,7 @@ fn status_from_before_the_restore_is_forgotten() {
     session.submit(START, Operation::CatchUp(None)).unwrap();
     let sent = transmits(&mut session);
     let request = session.setup.codec.decode(&sent[0].bytes);
-    let Packet::StatusRequest { round } = request.unwrap().1 else { panic!("it asks") };
+    let Packet::StatusRequest { round, .. } = request.unwrap().1 else { panic!("it asks") };
     let status = Status { replica_ts: Timestamp::from_iter([7]), ..empty_status() };
     reply_in(0, &mut session, &Packet::Status(round, status));
     assert!(session.replicas.status(Contact(0)).is_some());

@@ -46,7 +46,7 @@ pub struct Codec {
 }
 
 /// The version of the wire format. Messages of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 13;
+pub const WIRE_VERSION: u8 = 14;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;

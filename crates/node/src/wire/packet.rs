@@ -66,6 +66,8 @@ pub enum Packet {
     StatusRequest {
         /// A number that the reply repeats, so that the client recognises late replies.
         round: u32,
+        /// Whether the client may turn to another replica next, which should get the named updates at once.
+        hurries_gossip: bool,
     },
     /// The status of a replica, after the `round` of its request.
     Status(u32, #[serde(serialize_with = "Status::serialize_all_fields")] Status),

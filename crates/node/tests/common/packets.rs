@@ -359,7 +359,8 @@ pub fn from_front_end() -> impl Strategy<Value = Packet> {
         }),
         (timestamp(), vec(any::<u8>(), 0..40))
             .prop_map(|(ts, body)| Packet::Message(Message::Tell { ts, body })),
-        any::<u32>().prop_map(|round| Packet::StatusRequest { round }),
+        any::<(u32, bool)>()
+            .prop_map(|(round, hurries_gossip)| Packet::StatusRequest { round, hurries_gossip }),
         (request_id(), timestamp(), any::<(Option<u64>, Vec<u8>)>()).prop_map(
             |(id, ts, (answer, query))| {
                 Packet::Poll(Poll { id, types: TYPES, ts, answer, proof: u128::MAX, query })

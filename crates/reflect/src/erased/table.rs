@@ -28,6 +28,8 @@ pub struct ServiceTable {
     pub type_id: TypeId,
     /// The version of the service.
     pub version: u32,
+    /// [`Service::REPLACES_LATEST`].
+    pub replaces_latest: bool,
     /// Returns the structure of the service's types as text.
     pub describe: fn() -> String,
     /// Returns the JSON Schemas of the service's types.
@@ -126,6 +128,7 @@ impl ServiceTable {
         Self {
             type_id: TypeId::of::<S>(),
             version: S::VERSION,
+            replaces_latest: S::REPLACES_LATEST,
             describe: tracer::describe_service::<S>,
             json_schemas: tracer::json_schemas::<S>,
             encoding: S::ENCODING,

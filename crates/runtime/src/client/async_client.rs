@@ -1,6 +1,7 @@
 //! The public interface of the client for tokio (feature `tokio`). `async_connection.rs` does the waiting.
 
 use super::{AsyncConnection, ClientBuilder, ConnectError};
+use chinwag_node::session::Session;
 use chinwag_node::{
     config::Config,
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
@@ -8,6 +9,7 @@ use chinwag_node::{
     wire::{Codec, Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use chinwag_proto::{Order, RequestId, Service};
+use chinwag_services::{Context, Store, StoreAnswer, StoreQuery};
 use std::{
     fmt,
     marker::PhantomData,
@@ -36,9 +38,8 @@ use std::{
 /// # Clones
 ///
 /// All clones share one session: the updates that it has seen, its settings, and its subscription. So a clone
-/// reads the writes of every other clone. A session sends one request after the other, and the timeout
-/// includes the wait for earlier ones. For parallel requests, connect several clients. While 10,000 calls are
-/// in progress, further ones fail with [`ClientError::QueueFull`].
+/// reads the writes of every other clone. Calls that overlap do not wait for each other, and have no order.
+/// While 10,000 calls are in progress, further ones fail with [`ClientError::QueueFull`].
 ///
 /// The client needs no task of the runtime. Each future that is polled drives the requests of all clones. So
 /// a future that nobody polls delays no other one, and neither does the wait for a notification.
@@ -210,10 +211,24 @@ impl<S: Service> AsyncClient<S> {
     }
 }
 
+impl AsyncClient<Store> {
+    /// Returns an answer with its context, as
+    /// [`Client::query_with_context`](crate::client::Client::query_with_context) does.
+    pub async fn query_with_context(
+        &self,
+        query: StoreQuery,
+    ) -> Result<(StoreAnswer, Context), ClientError> {
+        let output = self.connection.query_with_ts(ErasedQuery::new::<Store>(query)).await;
+        let (answer, ts) = self.noting_failure(output)?;
+        Ok((answer.into_typed::<Store>(), Context::of(ts)))
+    }
+}
+
 impl<S: Service> ClientBuilder<AsyncClient<S>> {
     /// Looks up the names of the replicas. The first request connects to them.
     pub async fn connect(self) -> Result<AsyncClient<S>, ConnectError> {
         let connection = Arc::new(AsyncConnection::connect(self.erased()).await?);
+        connection.with_session(Session::share);
         Ok(AsyncClient { connection, known_failures: AtomicU64::new(0), service: PhantomData })
     }
 }

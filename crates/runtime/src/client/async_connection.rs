@@ -156,6 +156,14 @@ impl AsyncConnection {
     }
 
     pub(crate) async fn query(&self, query: ErasedQuery) -> Result<ErasedAnswer, ClientError> {
+        self.query_with_ts(query).await.map(|(answer, _)| answer)
+    }
+
+    /// Returns an answer with its timestamp. Other calls can have made the session see more.
+    pub(super) async fn query_with_ts(
+        &self,
+        query: ErasedQuery,
+    ) -> Result<(ErasedAnswer, Timestamp), ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         self.execute(Operation::Query(query)).await.map(answer)
     }

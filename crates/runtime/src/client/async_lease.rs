@@ -3,11 +3,11 @@
 use super::{AsyncClient, LeaseError, lease::begin};
 use chinwag_node::{
     config::Config,
-    lease::{Holding, Next, RETRY_PAUSE, Renewal, is_free},
-    session::ClientError,
+    lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Request},
+    session::{Acknowledged, ClientError},
     wire::Since,
 };
-use chinwag_services::{Store, StoreQuery};
+use chinwag_services::{Store, StoreOp, StoreQuery};
 use std::{
     fmt, io,
     sync::Arc,
@@ -35,7 +35,7 @@ pub struct AsyncLease {
 
 impl AsyncLease {
     /// Takes the lock on a key, as [`Lease::acquire`](crate::client::Lease::acquire) does. If the future is
-    /// dropped, the key can stay taken for one time to live.
+    /// dropped, its place in the queue stays for one time to live.
     pub async fn acquire(
         config: &Config,
         client: &AsyncClient<Store>,
@@ -48,17 +48,12 @@ impl AsyncLease {
         // Otherwise a wrong configuration would look like a lock that is never free.
         own.catch_up_nearest().await?;
         let mut acquisition = begin(key, ttl, wait)?;
-        let holding = loop {
-            let result = own.update(acquisition.attempt(Instant::now())).await;
-            match acquisition.on_reply(Instant::now(), result.map(|done| done.ts))? {
-                Next::Hold(holding) => break holding,
-                Next::Retry => {}
-                Next::Wait(until) => {
-                    let is_free = wait_until_free(&own, key, until).await;
-                    acquisition.on_wait(Instant::now(), is_free)?;
-                }
-            }
-        };
+        let turn = wait_for_turn(&own, &mut acquisition, key).await;
+        if let (Err(_), Some(request)) = (&turn, acquisition.leave()) {
+            // After an error, the place expires.
+            let _ = send(&own, request).await;
+        }
+        let holding = turn?;
         client.merge_token(&own.token())?;
 
         let (stop, stopped) = oneshot::channel();
@@ -77,15 +72,27 @@ impl AsyncLease {
         self.holding.is_held(Instant::now())
     }
 
+    /// Sends a guarded write, as [`Lease::update`](crate::client::Lease::update) does.
+    pub async fn update(
+        &self,
+        client: &AsyncClient<Store>,
+        op: StoreOp,
+    ) -> Result<Acknowledged<StoreOp>, LeaseError> {
+        let result = client.update(self.holding.guarded(Instant::now(), op)?).await;
+        result.map_err(|error| self.holding.on_guarded_error(Instant::now(), error).into())
+    }
+
     /// Frees the lock. The next holder sees everything that `client` has seen.
     ///
-    /// Errors: the lease was lost before, or the request has failed.
+    /// Errors: the lease was lost before, or the release is not confirmed.
     pub async fn release(self, client: &AsyncClient<Store>) -> Result<(), LeaseError> {
         let Self { holding, own, stop, task } = self;
         let was_held = holding.is_held(Instant::now());
+        // Posted updates belong to the holder's work too.
+        let flushed = client.flush().await;
         own.merge_token(&client.token())?;
         drop(stop);
-        holding.on_release(was_held, task.await.map_err(io::Error::from)?)?;
+        holding.on_release(was_held, task.await.map_err(io::Error::from)?.and(flushed))?;
         Ok(client.merge_token(&own.token())?)
     }
 }
@@ -106,25 +113,44 @@ async fn hold(
         .await
         .is_err()
     {
-        if let Some(Renewal { op, sent, timeout }) = holding.renewal(Instant::now()) {
-            client.set_timeout(timeout);
-            let result = client.update(op).await.map(drop);
+        let sent = Instant::now();
+        if let Some(renewal) = holding.renewal(sent) {
+            let result = send(&client, renewal).await.map(drop);
             holding.on_renewal(Instant::now(), sent, result);
         }
     }
-    client.set_timeout(holding.release_timeout());
-    client.update(holding.release()).await.map(drop)
+    send(&client, holding.release()).await.map(drop)
 }
 
-/// Returns whether the key has lost its value before this time.
-async fn wait_until_free(client: &AsyncClient<Store>, key: &str, until: Instant) -> bool {
-    if client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok() {
-        while let Ok(Ok(Some(news))) = timeout_at(until.into(), client.next_notification()).await {
-            if is_free(&news) {
-                return true;
+async fn wait_for_turn(
+    client: &AsyncClient<Store>,
+    acquisition: &mut Acquisition,
+    key: &str,
+) -> Result<Arc<Holding>, Failure> {
+    loop {
+        let result = send(client, acquisition.attempt(Instant::now())?).await;
+        let mut next = acquisition.on_reply(Instant::now(), result)?;
+        let is_subscribed =
+            client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok();
+        while is_subscribed
+            && let Next::Watch(until) = next
+            && let Ok(Ok(Some(news))) = timeout_at(until.into(), client.next_notification()).await
+        {
+            if let Some(answer) = news.answer {
+                next = acquisition.on_queue(Instant::now(), &answer);
             }
         }
+        if let Next::Hold(holding) = next {
+            return Ok(holding);
+        }
+        sleep(RETRY_PAUSE).await;
     }
-    sleep(RETRY_PAUSE).await;
-    false
+}
+
+async fn send(
+    client: &AsyncClient<Store>,
+    request: Request,
+) -> Result<Acknowledged<StoreOp>, ClientError> {
+    client.set_timeout(request.timeout);
+    client.update(request.op).await
 }

@@ -154,6 +154,14 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     /// Sends a query, and waits for the answer.
     pub fn query(&mut self, query: ErasedQuery) -> Result<ErasedAnswer, ClientError> {
+        self.query_with_ts(query).map(|(answer, _)| answer)
+    }
+
+    /// Returns an answer with its timestamp. A late reply can have made the session see more.
+    pub fn query_with_ts(
+        &mut self,
+        query: ErasedQuery,
+    ) -> Result<(ErasedAnswer, Timestamp), ClientError> {
         self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
         self.call(Operation::Query(query)).map(answer)
     }
@@ -445,11 +453,11 @@ pub(super) fn acknowledgement(output: Output) -> Acknowledged<ErasedOp> {
     acknowledged
 }
 
-pub(super) fn answer(output: Output) -> ErasedAnswer {
-    let Output::Answer { answer, .. } = output else {
+pub(super) fn answer(output: Output) -> (ErasedAnswer, Timestamp) {
+    let Output::Answer { answer, ts, .. } = output else {
         unreachable!("a query ends with its answer")
     };
-    answer
+    (answer, ts)
 }
 
 #[cfg(test)]

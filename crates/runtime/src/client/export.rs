@@ -21,7 +21,7 @@ pub enum ExportError {
     /// The concurrent texts or bytes of this key together exceed the size of an answer.
     #[error(
         "the concurrent values of key {key:?} have {bytes} bytes, which do not fit into one answer. Replace \
-         them with a write from a new session, or raise `value_bytes_max` above a quarter of this size"
+         them with a write, or raise `value_bytes_max` above a quarter of this size"
     )]
     KeyTooLarge {
         /// The key.
@@ -103,6 +103,7 @@ struct LargeKey {
 struct KeyLines {
     key: String,
     ttl_ms: Option<u64>,
+    earlier_ttls_ms: Vec<Option<u64>>,
     has_begun: bool,
 }
 
@@ -140,9 +141,9 @@ impl Export {
         }
         self.scan = self.scan.take().and_then(|query| query.next_page(&answer));
         let StoreAnswer::Items(items) = answer else { return output };
-        for Item { key, values, ttl_ms, .. } in items {
+        for Item { key, values, ttl_ms, earlier_ttls_ms, .. } in items {
             self.keys += 1;
-            let mut lines = KeyLines { key, ttl_ms, has_begun: false };
+            let mut lines = KeyLines { key, ttl_ms, earlier_ttls_ms, has_begun: false };
             if values.iter().any(is_mark) {
                 self.scan = Some(scan(&self.prefix, Some(lines.key.clone())));
                 let query = StoreQuery::Get(lines.key.clone());
@@ -182,13 +183,34 @@ impl LargeKey {
 
 impl KeyLines {
     fn write(&mut self, values: Vec<StoreValue>, output: &mut Vec<u8>) {
-        let values: Vec<_> = values.into_iter().filter_map(Value::of).collect();
-        let Some(last) = values.last() else { return };
-        let ttl_ms = if last.can_expire() { self.ttl_ms.map(|ms| Number(ms.into())) } else { None };
+        let mut ttls_ms = self.earlier_ttls_ms.clone().into_iter();
+        let mut values = values.into_iter().filter_map(Value::of).peekable();
+        let mut line = Vec::new();
+        // A line has the time to live of its last value, so an earlier one that expires ends its line.
+        while let Some(value) = values.next() {
+            let is_last = values.peek().is_none();
+            let ttl_ms = match value.can_expire() {
+                true if is_last => self.ttl_ms,
+                true => ttls_ms.next().flatten(),
+                false => None,
+            };
+            line.push(value);
+            if is_last || ttl_ms.is_some() {
+                self.write_line(mem::take(&mut line), ttl_ms, output);
+            }
+        }
+    }
+
+    fn write_line(&mut self, values: Vec<Value>, ttl_ms: Option<u64>, output: &mut Vec<u8>) {
+        let ttl_ms = ttl_ms.map(|ms| Number(ms.into()));
         let continued = mem::replace(&mut self.has_begun, true);
         let line = Line { key: self.key.clone(), values, ttl_ms, continued };
-        serde_json::to_writer(&mut *output, &line).expect("texts and numbers can be written");
-        output.push(b'\n');
+        let mut json = serde_json::to_string(&line).expect("texts and numbers can be written");
+        // Some readers end a line at these characters, which JSON allows in a text.
+        for separator in ['\u{85}', '\u{2028}', '\u{2029}'] {
+            json = json.replace(separator, &format!("\\u{:04x}", u32::from(separator)));
+        }
+        output.extend(json.bytes().chain(*b"\n"));
     }
 }
 
@@ -277,7 +299,13 @@ mod tests {
     #[test]
     fn large_key_keeps_its_text_and_the_later_keys() {
         let version = Version::of_write(RequestId::in_model(0, 1));
-        let item = |key: &str, values| Item { key: key.into(), version, values, ttl_ms: Some(5) };
+        let item = |key: &str, values| Item {
+            key: key.into(),
+            version,
+            values,
+            ttl_ms: Some(5),
+            earlier_ttls_ms: Vec::new(),
+        };
         let marked = vec![StoreValue::TooLarge(1), "t".into()];
         let set = StoreValue::Set(vec!["e".into()]);
         let mut export = Export::new("");

@@ -6,9 +6,10 @@ use super::{
 };
 use chinwag_node::{session::ClientError, wire::Codec};
 use chinwag_proto::{encoding, validate};
-use chinwag_services::{BATCH_LEN_MAX, Blob, PAGE_BYTES, Store, StoreOp, checked_ttl_ms};
+use chinwag_services::{BATCH_LEN_MAX, Blob, Context, PAGE_BYTES, Store, StoreOp, checked_ttl_ms};
 use serde::Deserialize;
 use std::{
+    collections::VecDeque,
     io::{self, BufRead},
     iter::{self, Peekable},
     mem,
@@ -46,8 +47,8 @@ pub enum ImportProblem {
 impl Client<Store> {
     /// Reads the lines of [`Client::export`] from the number `first_line` on, and returns the number of keys.
     ///
-    /// Each key gets the value of its line in the place of its present ones. Of several concurrent values, it
-    /// gets the last. Lines count from 1, and empty ones are skipped.
+    /// Each key gets the values of its lines in the place of its present ones. Concurrent values stay side by
+    /// side. Lines count from 1, and empty ones are skipped.
     pub fn import(&mut self, mut input: impl BufRead, first_line: u64) -> Result<u64, ImportError> {
         self.catch_up().map_err(|error| ImportError::of_request(first_line, error))?;
         let mut import = Import::new(self.connection.session.setup().codec, first_line);
@@ -117,8 +118,8 @@ pub struct Import<P> {
     /// The first line of the present key. An import from there replaces the key, so it repeats no element.
     key_line: u64,
     keys: u64,
-    /// The remaining changes of the last line.
-    changes: Peekable<Changes>,
+    /// The remaining values of the last line.
+    parts: VecDeque<Part>,
     batch: Batch,
     /// The problem with the line `number`, which is reported after the changes of the earlier lines are sent.
     problem: Option<P>,
@@ -153,11 +154,21 @@ pub enum Step<P> {
 /// Changes are made one by one, because each has a copy of the key.
 type Changes = Box<dyn Iterator<Item = StoreOp> + Send>;
 
+/// The remaining changes for one value of a line.
+struct Part {
+    changes: Peekable<Changes>,
+    /// Whether the value comes beside earlier ones of its key. It then needs updates of its own, because the
+    /// changes of one update replace each other.
+    is_further: bool,
+}
+
 /// The changes for the next update.
 #[derive(Default)]
 struct Batch {
     changes: Vec<StoreOp>,
     bytes: usize,
+    /// Whether the changes must replace nothing.
+    is_further: bool,
     /// The first line of the first key.
     line: u64,
 }
@@ -179,7 +190,7 @@ impl<P: From<ImportProblem>> Import<P> {
             is_input_over: false,
             key_line: 1,
             keys: 0,
-            changes: no_changes(),
+            parts: VecDeque::new(),
             batch: Batch::default(),
             problem: None,
         }
@@ -197,7 +208,13 @@ impl<P: From<ImportProblem>> Import<P> {
         if !is_full && !self.is_input_over {
             return Step::Read;
         }
-        let Batch { changes, line, .. } = mem::take(&mut self.batch);
+        let Batch { changes, line, is_further, .. } = mem::take(&mut self.batch);
+        if is_further {
+            return Step::Send {
+                line,
+                op: StoreOp::WithContext { context: Context::default(), changes },
+            };
+        }
         // The largest value does not fit into a batch.
         match <[_; 1]>::try_from(changes) {
             Ok([op]) => Step::Send { line, op },
@@ -280,7 +297,7 @@ impl<P: From<ImportProblem>> Import<P> {
             self.key_line = self.number;
             self.keys += 1;
         }
-        self.changes = changes(line, self.codec).map_err(ImportProblem::BadLine)?.peekable();
+        self.parts = parts(line, self.codec).map_err(ImportProblem::BadLine)?;
         Ok(())
     }
 
@@ -288,35 +305,58 @@ impl<P: From<ImportProblem>> Import<P> {
     fn fill_batch(&mut self) -> bool {
         let bytes_max = PAGE_BYTES.min(self.codec.request_bytes_max() / 2);
         let batch = &mut self.batch;
-        while let Some(change) = self.changes.peek() {
-            let bytes = size(change);
-            if batch.changes.is_empty() {
-                batch.line = self.key_line;
-            } else if batch.changes.len() == BATCH_LEN_MAX || batch.bytes + bytes > bytes_max {
+        while let Some(Part { changes, is_further }) = self.parts.front_mut() {
+            while let Some(change) = changes.peek() {
+                let bytes = size(change);
+                if batch.changes.is_empty() {
+                    batch.line = self.key_line;
+                    batch.is_further = *is_further;
+                } else if batch.changes.len() == BATCH_LEN_MAX
+                    || batch.bytes + bytes > bytes_max
+                    || batch.is_further != *is_further
+                {
+                    return true;
+                }
+                batch.changes.extend(changes.next());
+                batch.bytes += bytes;
+            }
+            self.parts.pop_front();
+            if batch.is_further {
                 return true;
             }
-            batch.changes.extend(self.changes.next());
-            batch.bytes += bytes;
         }
-        // An empty iterator still has the memory of its line.
-        self.changes = no_changes();
         batch.bytes >= bytes_max
     }
 }
 
-fn no_changes() -> Peekable<Changes> {
-    Iterator::peekable(Box::new(iter::empty()))
-}
-
-/// Returns the changes for a line. It checks the largest ones first, so that a bad line changes nothing.
-fn changes(line: Line, codec: Codec) -> Result<Changes, String> {
-    let Line { key, mut values, ttl_ms, continued } = line;
-    let value = values.pop().ok_or("`values` is empty: remove the line")?;
-    if ttl_ms.is_some() && !value.can_expire() {
+/// Returns the changes for the values of a line. It checks all values first, so that a bad line changes
+/// nothing.
+fn parts(line: Line, codec: Codec) -> Result<VecDeque<Part>, String> {
+    let Line { key, values, ttl_ms, continued } = line;
+    let last = values.last().ok_or("`values` is empty: remove the line")?;
+    if ttl_ms.is_some() && !last.can_expire() {
         return Err("only texts and bytes expire: remove `ttl_ms`".into());
     }
     let ttl_ms = ttl_ms.map(|Number(ms)| checked_ttl_ms(ms)).transpose()?;
-    let delete = (!continued && !value.can_expire()).then(|| StoreOp::Delete(key.clone()));
+    let count = values.len();
+    let part = |(index, value)| {
+        let is_further = continued || index > 0;
+        let changes =
+            changes(key.clone(), value, ttl_ms.filter(|_| index + 1 == count), is_further, codec)?;
+        Ok(Part { changes: changes.peekable(), is_further })
+    };
+    values.into_iter().enumerate().map(part).collect()
+}
+
+/// Returns the changes for one value, after a check of the largest ones.
+fn changes(
+    key: String,
+    value: Value,
+    ttl_ms: Option<u64>,
+    is_further: bool,
+    codec: Codec,
+) -> Result<Changes, String> {
+    let delete = (!is_further && !value.can_expire()).then(|| StoreOp::Delete(key.clone()));
     let check = |change| checked(change, codec);
     let only = |change| check(change).map(|change| Box::new(iter::once(change)));
     let longest =
@@ -385,8 +425,9 @@ fn amounts(sum: i128) -> Result<impl Iterator<Item = i64>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::export::Export;
     use chinwag_node::{protocol::ServiceTable, wire::ClusterId};
-    use chinwag_proto::Membership;
+    use chinwag_proto::{AppliedUpdate, Membership, RequestId, Service, Timestamp};
     use serde_json::json;
 
     fn codec() -> Codec {
@@ -489,14 +530,33 @@ mod tests {
     }
 
     #[test]
+    fn export_of_an_import_has_the_same_concurrent_values() {
+        let list = |letter: &str| json!({ "list": [letter.repeat(9_000), "z".repeat(9_000)] });
+        let lines = [
+            r#"{"key":"k","values":[{"counter":"2"},{"set":["e"]},{"text":"b"}],"ttl_ms":"5"}"#
+                .into(),
+            r#"{"key":"k","values":[{"text":"a\u2028"},{"bytes":"AA=="}],"continued":true}"#.into(),
+            format!(r#"{{"key":"l","values":[{{"map":{{"f":"x"}}}},{}]}}"#, list("x")),
+        ];
+        let mut store = Store::default();
+
+        for (number, (_, op)) in (1..).zip(run(&lines, 1).0) {
+            let [prev, ts] = &[number - 1, number].map(|count| Timestamp::from_iter([count]));
+            let id = RequestId::in_model(9 - number, 0);
+            store.apply(AppliedUpdate { op: &op, id, prev, ts, time_ms: 0 });
+        }
+
+        let mut export = Export::new("");
+        let exported = export.on_answer(store.answer(&export.query().unwrap()));
+        assert_eq!(String::from_utf8(exported).unwrap(), lines.join("\n") + "\n");
+    }
+
+    #[test]
     fn error_has_the_negative_time_to_live() {
         let line =
             serde_json::from_str(r#"{"key":"k","values":[{"text":""}],"ttl_ms":-5}"#).unwrap();
 
-        let reason =
-            changes(line, Codec::new(ClusterId(1), Membership::of(1), ServiceTable::of::<Store>()))
-                .err()
-                .unwrap();
+        let reason = parts(line, codec()).err().unwrap();
 
         assert!(reason.starts_with("the time to live is -5 ms"), "{reason}");
     }

@@ -4,11 +4,11 @@
 use super::{Client, ConnectError, random_client_id};
 use chinwag_node::{
     config::Config,
-    lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Renewal, is_free},
-    session::ClientError,
+    lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Request},
+    session::{Acknowledged, ClientError},
     wire::{SessionError, Since},
 };
-use chinwag_services::{Store, StoreQuery};
+use chinwag_services::{Condition, Store, StoreOp, StoreQuery};
 use std::{
     fmt, io,
     sync::{
@@ -22,11 +22,11 @@ use std::{
 /// A lock on a key of the [`Store`], which ends by itself if its holder crashes.
 ///
 /// A thread renews the lease until it is released or dropped. All of this needs a majority of the replicas.
-/// A process can pause between [`Lease::is_held`] and its work, so the protected resource must check the
-/// [fencing number](Lease::fence).
+/// A process can pause between [`Lease::is_held`] and its work. So write to the store with [`Lease::update`],
+/// and let any other resource check the [fencing number](Lease::fence).
 ///
 /// ```no_run
-/// use chinwag::{Client, Config, Lease};
+/// use chinwag::{Client, Config, Lease, services::StoreOp};
 /// use std::time::Duration;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -34,6 +34,7 @@ use std::{
 /// let mut client = Client::connect(&config)?;
 /// let lease = Lease::acquire(&config, &mut client, "printer", Duration::from_secs(10), None)?;
 /// println!("printing with fencing number {}", lease.fence());
+/// lease.update(&mut client, StoreOp::Add { key: "pages".into(), amount: 3 })?;
 /// lease.release(&mut client)?;
 /// # Ok(())
 /// # }
@@ -48,7 +49,7 @@ pub struct Lease {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaseError {
-    /// The key had a value during the whole wait.
+    /// Another client was first in the queue during the whole wait.
     #[error("the lock {0:?} has another holder. Wait longer, or query the key to see the holder")]
     Taken(String),
     /// The lease has ended before its release, so another client may have held the lock since.
@@ -65,6 +66,12 @@ pub enum LeaseError {
          answer. If the request takes effect later, its lease ends after the time to live"
     )]
     NoMajority(String),
+    /// No majority has confirmed the release.
+    #[error(
+        "the release of the lock {0:?} is not confirmed, so the next holder can miss the writes that were not \
+         guarded. The lock stays until its lease ends. Cause: {1}"
+    )]
+    Unconfirmed(String, ClientError),
     /// A request has failed. If it has taken the lock, the lease ends after its time to live.
     #[error(transparent)]
     Request(#[from] ClientError),
@@ -86,6 +93,7 @@ impl From<Failure> for LeaseError {
             Failure::Lost(key) => Self::Lost(key),
             Failure::TooShort(key) => Self::TooShort(key),
             Failure::NoMajority(key) => Self::NoMajority(key),
+            Failure::Unconfirmed(key, cause) => Self::Unconfirmed(key, cause),
             Failure::Request(error) => Self::Request(error),
         }
     }
@@ -97,7 +105,7 @@ impl Lease {
     ///
     /// Afterwards `client` sees everything that earlier holders had seen when they released the lock. The
     /// lease has its own connection, so that slow requests of `client` delay no renewal. Waiting clients get
-    /// the lock in no particular order.
+    /// the lock in the order of their arrival.
     pub fn acquire(
         config: &Config,
         client: &mut Client<Store>,
@@ -110,17 +118,10 @@ impl Lease {
         // Otherwise a wrong configuration would look like a lock that is never free.
         own.catch_up_nearest()?;
         let mut acquisition = begin(key, ttl, wait)?;
-        let holding = loop {
-            let result = own.update(acquisition.attempt(Instant::now()));
-            match acquisition.on_reply(Instant::now(), result.map(|done| done.ts))? {
-                Next::Hold(holding) => break holding,
-                Next::Retry => {}
-                Next::Wait(until) => {
-                    let is_free = wait_until_free(&mut own, key, until);
-                    acquisition.on_wait(Instant::now(), is_free)?;
-                }
-            }
-        };
+        let holding = wait_for_turn(&mut own, &mut acquisition, key).inspect_err(|_| {
+            // After an error, the place expires.
+            let _ = acquisition.leave().map(|request| send(&mut own, request));
+        })?;
         client.merge_token(&own.token())?;
 
         let (stop, stopped) = mpsc::channel();
@@ -143,31 +144,56 @@ impl Lease {
         self.holding.is_held(Instant::now())
     }
 
+    /// Returns how long the lease is certain to last without a further renewal, or `None` if it is lost.
+    pub fn remaining(&self) -> Option<Duration> {
+        self.holding.remaining(Instant::now())
+    }
+
+    /// Returns the condition that [`Lease::update`] adds, for other clients that write in the holder's name.
+    pub fn guard(&self) -> Condition {
+        self.holding.guard()
+    }
+
+    /// Sends a *guarded write*: an ordered update that takes effect only while this lease holds the lock.
+    /// Every later holder sees it, even if the release fails.
+    ///
+    /// Errors: [`LeaseError::Lost`], after which the update has no effect, or those of [`Client::update`].
+    pub fn update(
+        &self,
+        client: &mut Client<Store>,
+        op: StoreOp,
+    ) -> Result<Acknowledged<StoreOp>, LeaseError> {
+        let result = client.update(self.holding.guarded(Instant::now(), op)?);
+        result.map_err(|error| self.holding.on_guarded_error(Instant::now(), error).into())
+    }
+
     /// Frees the lock. The next holder sees everything that `client` has seen.
     ///
-    /// Errors: the lease was lost before, or the request has failed.
+    /// Errors: the lease was lost before, or the release is not confirmed.
     pub fn release(mut self, client: &mut Client<Store>) -> Result<(), LeaseError> {
         let was_held = self.is_held();
         let mut own = self.stop().expect("only `release` and `drop` stop the thread");
+        // Posted updates belong to the holder's work too.
+        let flushed = client.flush();
         own.merge_token(&client.token())?;
-        self.holding.on_release(was_held, own.update(self.holding.release()).map(drop))?;
+        let released = send(&mut own, self.holding.release()).map(drop);
+        self.holding.on_release(was_held, released.and(flushed))?;
         Ok(client.merge_token(&own.token())?)
     }
 
     fn stop(&mut self) -> Option<Client<Store>> {
         let (stop, thread) = self.renewer.take()?;
         drop(stop);
-        let mut own = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        own.set_timeout(self.holding.release_timeout());
-        Some(own)
+        Some(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     }
 }
 
-/// Frees the lock. After an error, the lease ends by itself.
+/// Frees the lock. After an error, the lease ends by itself. Unlike [`Lease::release`], this hands only the
+/// guarded writes on to the next holder.
 impl Drop for Lease {
     fn drop(&mut self) {
         if let Some(mut own) = self.stop() {
-            let _ = own.update(self.holding.release());
+            let _ = send(&mut own, self.holding.release());
         }
     }
 }
@@ -188,25 +214,44 @@ pub(super) fn begin(key: &str, ttl: Duration, wait: Option<Duration>) -> io::Res
 fn renew(holding: &Holding, client: &mut Client<Store>, stopped: &Receiver<()>) {
     while let Some(pause) = holding.pause(Instant::now())
         && stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout)
-        && let Some(Renewal { op, sent, timeout }) = holding.renewal(Instant::now())
+        && let sent = Instant::now()
+        && let Some(renewal) = holding.renewal(sent)
     {
-        client.set_timeout(timeout);
-        let result = client.update(op).map(drop);
+        let result = send(client, renewal).map(drop);
         holding.on_renewal(Instant::now(), sent, result);
     }
 }
 
-/// Returns whether the key has lost its value before this time.
-fn wait_until_free(client: &mut Client<Store>, key: &str, until: Instant) -> bool {
-    if client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok() {
-        while let Some(left) = until.checked_duration_since(Instant::now())
+fn wait_for_turn(
+    client: &mut Client<Store>,
+    acquisition: &mut Acquisition,
+    key: &str,
+) -> Result<Arc<Holding>, Failure> {
+    loop {
+        let result = send(client, acquisition.attempt(Instant::now())?);
+        let mut next = acquisition.on_reply(Instant::now(), result)?;
+        let is_subscribed =
+            client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok();
+        while is_subscribed
+            && let Next::Watch(until) = next
+            && let Some(left) = until.checked_duration_since(Instant::now())
             && let Ok(news) = client.next_notification(left)
         {
-            if news.as_ref().is_some_and(is_free) {
-                return true;
+            if let Some(answer) = news.and_then(|news| news.answer) {
+                next = acquisition.on_queue(Instant::now(), &answer);
             }
         }
+        if let Next::Hold(holding) = next {
+            return Ok(holding);
+        }
+        thread::sleep(RETRY_PAUSE);
     }
-    thread::sleep(RETRY_PAUSE);
-    false
+}
+
+fn send(
+    client: &mut Client<Store>,
+    request: Request,
+) -> Result<Acknowledged<StoreOp>, ClientError> {
+    client.set_timeout(request.timeout);
+    client.update(request.op)
 }

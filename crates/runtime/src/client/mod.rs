@@ -43,6 +43,7 @@ use chinwag_node::{
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use chinwag_proto::{Order, RequestId, Service};
+use chinwag_services::{Context, Store, StoreAnswer, StoreQuery};
 use std::{fmt, marker::PhantomData, time::Duration};
 
 /// The connection of a [`Client`].
@@ -210,5 +211,17 @@ impl<S: Service> Client<S> {
     /// Sets the total time after which the client gives up a request.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.connection.set_timeout(timeout);
+    }
+}
+
+impl Client<Store> {
+    /// Returns an answer with its context. An update [with this context](chinwag_services::StoreOp::with_context)
+    /// replaces only the values that the answer reflects, and keeps those that were written since.
+    pub fn query_with_context(
+        &mut self,
+        query: StoreQuery,
+    ) -> Result<(StoreAnswer, Context), ClientError> {
+        let (answer, ts) = self.connection.query_with_ts(ErasedQuery::new::<Store>(query))?;
+        Ok((answer.into_typed::<Store>(), Context::of(ts)))
     }
 }

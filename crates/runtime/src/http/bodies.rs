@@ -19,6 +19,9 @@ pub struct Recorded<Op> {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Answered<Answer> {
     pub answer: Answer,
+    /// Only the store has contexts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub context: Option<String>,
 }
 
 /// The response to an import.

@@ -28,6 +28,7 @@ use chinwag_node::{
 };
 use chinwag_proto::{Order, Refusal, ReplicaId, Service};
 use chinwag_reflect::json;
+use chinwag_services::Store;
 use futures_util::StreamExt;
 use serde_json::Value;
 use std::{
@@ -101,7 +102,8 @@ async fn query(State(api): Api, rights: Rights, request: Request) -> Result {
     let query = json::parse_data(api.service(), &content(body, api.body_bytes_max()).await?)
         .map_err(Problem::invalid)?;
     let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
-    Ok(seen.respond(written(json::write_data(api.service(), &Answered { answer }))?))
+    let context = api.service().is::<Store>().then(|| seen.context().to_string());
+    Ok(seen.respond(written(json::write_data(api.service(), &Answered { answer, context }))?))
 }
 
 /// Sends an update to the cluster. `source` is the JSON of the operation, if the client sent JSON.
@@ -210,11 +212,21 @@ pub async fn begin(
     Ok((session, seen))
 }
 
-/// Returns a token with the same updates and the present period, for updates with an idempotency key.
+/// Returns the token for an update with an idempotency key. It has the present period, and the dependencies
+/// that an update without a key would get.
 async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let mut session = api.begin(&rights).await?;
-    session.learn_period().await?;
-    let seen = Seen::of(&headers, &session, api.cluster())?;
+    let mut seen = Seen::of(&headers, &session, api.cluster())?;
+    let catch_up = Preparation::CatchUp(Some(Order::Causal));
+    if seen.is_nothing() && !is_true(&headers, NEAREST)? {
+        api.prepare(&session, Some(catch_up)).await?;
+    } else if seen.is_nothing() || api.service().replaces_latest {
+        api.prepare(&session, Some(catch_up.nearest())).await?;
+        session.with_session(|session| session.check_tokens())?;
+    } else {
+        session.learn_period().await?;
+        seen = Seen::of(&headers, &session, api.cluster())?;
+    }
     Ok(seen.after(&session).respond(written(json::write(&Empty {}))?))
 }
 

@@ -18,6 +18,7 @@ use chinwag_node::{
     pool::TokenSource,
     wire::{SessionError, SessionToken},
 };
+use chinwag_services::Context;
 use std::{
     hash::{BuildHasher, RandomState},
     sync::Arc,
@@ -32,6 +33,8 @@ const COOKIE_RULES: &str = "Path=/; HttpOnly; SameSite=Strict";
 /// The updates that a client has seen.
 pub struct Seen {
     token: Option<SessionToken>,
+    /// The updates that the response reflects.
+    context: Context,
     /// If the client uses cookies: the prefix of their names, and the names of the cookies in the request.
     cookies: Option<(String, Vec<String>)>,
 }
@@ -63,7 +66,7 @@ impl Seen {
             cookies = Some((prefix, names));
         }
         let token = (!is_nothing).then(|| session.token());
-        Ok(Self { token, cookies })
+        Ok(Self { token, context: Context::default(), cookies })
     }
 
     /// Returns whether the request had no valid session token.
@@ -82,7 +85,12 @@ impl Seen {
 
     /// Adds the token of the session, which covers the updates that the client sees with this response.
     pub fn after(self, session: &Session) -> Self {
-        self.with_token(session.dated_token())
+        Self { context: Context::of(session.seen()), ..self.with_token(session.dated_token()) }
+    }
+
+    /// Returns the context of the answer in this response.
+    pub fn context(&self) -> &Context {
+        &self.context
     }
 
     /// Adds the token for this response.

@@ -24,10 +24,13 @@ use chinwag_reflect::{
     json,
 };
 use chinwag_services::{
-    Blob, Cursor, ElementPage, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue,
-    Version,
+    Blob, Context, Cursor, ElementPage, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
+    StoreValue, Version,
 };
 use serde::Deserialize;
+
+/// The header with the context of a read.
+const CONTEXT: &str = "chinwag-context";
 
 /// The media type of a value that is not text.
 const BYTES: &str = "application/octet-stream";
@@ -67,25 +70,33 @@ impl<T: Send + Sync> FromRequestParts<T> for Key {
 /// The parameters of a write.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Lifetime {
+pub struct Writing {
     ttl_ms: Option<u64>,
+    context: Option<Context>,
+}
+
+/// The parameters of the deletion of a key.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Deleting {
+    context: Option<Context>,
 }
 
 pub async fn write(
     State(api): Api,
     rights: Rights,
     Key(key): Key,
-    lifetime: Parameters<Lifetime>,
+    parameters: Parameters<Writing>,
     request: Request,
 ) -> Result {
-    let Lifetime { ttl_ms } = valid(lifetime)?;
+    let Writing { ttl_ms, context } = valid(parameters)?;
     let (head, body) = request.into_parts();
     let preconditions = Preconditions::of(&head.headers)?;
     let op = match (blob(&head.headers, content(body, api.body_bytes_max()).await?)?, ttl_ms) {
         (Blob::Text(value), None) => StoreOp::Put { key, value },
         (value, ttl_ms) => StoreOp::Write { key, value, ttl_ms },
     };
-    let op = of_store(api.service(), preconditions.guard(op))?;
+    let op = of_store(api.service(), within(context, preconditions.guard(op)))?;
     let mut response = change(&api, &rights, &head.headers, op, None).await?;
     if let Some(&id) = response.extensions().get::<RequestId>() {
         response.headers_mut().insert(ETAG, preconditions::tag(Version::of_write(id)));
@@ -105,9 +116,20 @@ fn blob(headers: &HeaderMap, body: Vec<u8>) -> Result<Blob> {
     })
 }
 
-pub async fn delete(State(api): Api, rights: Rights, Key(key): Key, headers: HeaderMap) -> Result {
-    let op = of_store(api.service(), Preconditions::of(&headers)?.guard(StoreOp::Delete(key)))?;
-    change(&api, &rights, &headers, op, None).await
+pub async fn delete(
+    State(api): Api,
+    rights: Rights,
+    Key(key): Key,
+    parameters: Parameters<Deleting>,
+    headers: HeaderMap,
+) -> Result {
+    let Deleting { context } = valid(parameters)?;
+    let op = Preconditions::of(&headers)?.guard(StoreOp::Delete(key));
+    change(&api, &rights, &headers, of_store(api.service(), within(context, op))?, None).await
+}
+
+fn within(context: Option<Context>, op: StoreOp) -> StoreOp {
+    context.into_iter().fold(op, StoreOp::with_context)
 }
 
 /// Selects the keys to delete.
@@ -125,13 +147,6 @@ pub async fn delete_prefix(
     headers: HeaderMap,
 ) -> Result {
     let Deletion { prefix } = valid(deletion)?;
-    // An unset variable in a script must not delete all data.
-    if prefix.is_empty() {
-        return Err(Problem::invalid(
-            "parameter `prefix`: missing or empty. To delete all keys, send {\"delete_prefix\":\"\"} to \
-             /v1/update",
-        ));
-    }
     let op = of_store(api.service(), StoreOp::DeletePrefix(prefix))?;
     change(&api, &rights, &headers, op, None).await
 }
@@ -158,11 +173,11 @@ pub async fn read(
     let StoreAnswer::Items(mut items) = answer.into_typed::<Store>() else {
         unreachable!("the store answers a read with items")
     };
+    let context = [(CONTEXT, seen.context().to_string())];
     let Some(Item { version, values, .. }) = items.pop() else {
         let reason = format!("key {key:?} has no value");
-        return Ok(
-            seen.mark(Problem::new(StatusCode::NOT_FOUND, "no_value", reason).into_response())
-        );
+        let problem = Problem::new(StatusCode::NOT_FOUND, "no_value", reason);
+        return Ok(seen.mark((context, problem).into_response()));
     };
     let mut response = match preconditions.instead_of_read(version) {
         Some(response) => seen.mark(response),
@@ -172,7 +187,7 @@ pub async fn read(
     response.headers_mut().insert(ETAG, preconditions::tag(version));
     // A cached value must pass through the session and the rights again.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
-    Ok(response)
+    Ok((context, response).into_response())
 }
 
 /// Returns the last text or bytes. The writer does not choose the media type, because HTML would run its

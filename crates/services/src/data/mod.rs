@@ -268,6 +268,21 @@ impl<T: Datum> Register<T> {
         Register(Changes(changes.collect()))
     }
 
+    /// Adds a value, and replaces none.
+    pub(super) fn add<Op>(&mut self, update: AppliedUpdate<'_, Op>, value: T) {
+        self.0.add(update, value);
+    }
+
+    /// Removes values. `condition` gets each one with the time of its update.
+    pub(super) fn remove_if(&mut self, condition: impl Fn(u64, &T) -> bool) {
+        self.0.0.retain(|change| !condition(change.time_ms, &change.value));
+    }
+
+    /// Returns the times of the updates that have written the values.
+    pub(super) fn times(&self) -> impl Iterator<Item = u64> {
+        self.0.0.iter().map(|change| change.time_ms)
+    }
+
     /// Returns the updates that have written the values.
     pub(super) fn ids(&self) -> impl Iterator<Item = RequestId> {
         self.0.0.iter().map(|change| change.id)

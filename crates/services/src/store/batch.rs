@@ -35,7 +35,11 @@ impl Kind {
             | StoreOp::DeleteField { .. }
             | StoreOp::Pull { .. }
             | StoreOp::DeletePrefix(_)
+            | StoreOp::DeleteAll
             | StoreOp::Batch { .. }
+            | StoreOp::WithContext { .. }
+            | StoreOp::Lock { .. }
+            | StoreOp::Unlock { .. }
             | StoreOp::Tick(_)
             | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => None,
@@ -55,9 +59,7 @@ pub(super) fn reduce(changes: &[StoreOp]) -> Vec<(Cow<'_, StoreOp>, Option<Kind>
         if later_prefixes.iter().any(|prefix| change.key().starts_with(prefix)) {
             continue;
         }
-        if let StoreOp::DeletePrefix(prefix) = change {
-            later_prefixes.push(prefix.as_str());
-        }
+        later_prefixes.extend(change.deleted_prefix());
         let Some(kind) = Kind::of(change) else {
             kept.push((Cow::Borrowed(change), change.key()));
             continue;

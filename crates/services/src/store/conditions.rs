@@ -51,6 +51,13 @@ pub enum Condition {
         /// The versions that make the condition fail.
         any_of: Vec<Version>,
     },
+    /// This client holds the lock: see [`StoreOp::Lock`]. A batch with this condition is a *guarded write*.
+    Holder {
+        /// The key of the lock.
+        key: String,
+        /// The text of the client.
+        holder: String,
+    },
 }
 
 /// The facts about a key that decide a condition.
@@ -92,19 +99,9 @@ impl Condition {
             Self::Absent(key)
             | Self::Present(key)
             | Self::Equals { key, .. }
+            | Self::Holder { key, .. }
             | Self::Version { key, .. }
             | Self::NotVersion { key, .. } => key,
-        }
-    }
-
-    fn holds_for(&self, facts: &Facts) -> bool {
-        let is_among = |any_of: &[Version]| facts.version.is_some_and(|own| any_of.contains(&own));
-        match self {
-            Self::Absent(_) => !facts.is_present,
-            Self::Present(_) => facts.is_present,
-            Self::Equals { value, .. } => facts.text.as_ref() == Some(value),
-            Self::Version { any_of, .. } => is_among(any_of),
-            Self::NotVersion { any_of, .. } => !is_among(any_of),
         }
     }
 }
@@ -124,12 +121,25 @@ impl Store {
     /// Returns whether a condition holds after the earlier operations of the same proposal.
     pub(super) fn holds(&self, so_far: &[StoreOp], condition: &Condition) -> bool {
         let key = condition.key();
-        let mut changes = so_far.iter().flat_map(StoreOp::changes).rev();
-        let facts = match changes.find(|change| change.changed_keys().contains(key)) {
-            Some(last) => Facts::after(last),
-            None => Some(self.content(key).map_or_else(Facts::default, |row| Facts::of(&row))),
+        let facts = || {
+            let mut changes = so_far.iter().flat_map(StoreOp::changes).rev();
+            match changes.find(|change| change.changed_keys().contains(key)) {
+                Some(last) => Facts::after(last),
+                None => Some(self.content(key).map_or_else(Facts::default, |row| Facts::of(&row))),
+            }
         };
-        facts.is_some_and(|facts| condition.holds_for(&facts))
+        match condition {
+            Condition::Absent(_) => facts().is_some_and(|facts| !facts.is_present),
+            Condition::Present(_) => facts().is_some_and(|facts| facts.is_present),
+            Condition::Equals { value, .. } => {
+                facts().is_some_and(|facts| facts.text.as_ref() == Some(value))
+            }
+            Condition::Version { any_of, .. } => facts().is_some_and(|facts| facts.has_any(any_of)),
+            Condition::NotVersion { any_of, .. } => {
+                facts().is_some_and(|facts| !facts.has_any(any_of))
+            }
+            Condition::Holder { holder, .. } => self.queue(so_far, key).is_held_by(holder),
+        }
     }
 }
 
@@ -143,8 +153,12 @@ impl Facts {
         Self { is_present: true, text, version: Some(content.version()) }
     }
 
+    fn has_any(&self, versions: &[Version]) -> bool {
+        self.version.is_some_and(|own| versions.contains(&own))
+    }
+
     /// Returns the facts after an ordered change, which replaces all values that the leader has. After the
-    /// removal of an element they are unknown, so that every condition fails.
+    /// removal of an element and after a change of a queue they are unknown, so that every condition fails.
     fn after(change: &StoreOp) -> Option<Self> {
         let present =
             |text: Option<&String>| Self { is_present: true, text: text.cloned(), version: None };
@@ -160,11 +174,15 @@ impl Facts {
             | StoreOp::PushBetween { .. } => Some(present(None)),
             StoreOp::Delete(_)
             | StoreOp::DeletePrefix(_)
+            | StoreOp::DeleteAll
             | StoreOp::CompareAndSet { value: None, .. } => Some(Self::default()),
             StoreOp::Remove { .. }
             | StoreOp::DeleteField { .. }
             | StoreOp::Pull { .. }
+            | StoreOp::Lock { .. }
+            | StoreOp::Unlock { .. }
             | StoreOp::Batch { .. }
+            | StoreOp::WithContext { .. }
             | StoreOp::Tick(_)
             | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => None,
@@ -175,11 +193,7 @@ impl Facts {
 impl StoreOp {
     /// Returns the keys of an operation that is neither a batch nor a tick.
     pub(super) fn changed_keys(&self) -> Keys<'_> {
-        if let Self::DeletePrefix(prefix) = self {
-            Keys::Prefix(prefix)
-        } else {
-            Keys::One(self.key())
-        }
+        self.deleted_prefix().map_or(Keys::One(self.key()), Keys::Prefix)
     }
 }
 

@@ -4,17 +4,21 @@
 mod batch;
 mod collection;
 mod conditions;
+mod context;
 mod counters;
 mod deletions;
 mod elements;
+mod locks;
 mod requests;
 #[cfg(test)]
 mod tests;
 mod zones;
 
 pub use conditions::{Condition, NoVersion, Version};
+pub use context::{Context, NoContext};
 pub use counters::{FOLD_AFTER_MS, Fold};
 pub use elements::{Cursor, ElementPage, Elements, NoCursor};
+pub use locks::LOCK_QUEUE_MAX;
 pub use requests::{
     BATCH_LEN_MAX, Blob, Item, PAGE_BYTES, Page, StoreAnswer, StoreOp, StoreQuery, StoreValue,
     TTL_MS_MAX, binary,
@@ -42,6 +46,9 @@ use zones::ZonedTable;
 
 /// Maximum size of a key, an element of a set or the name of a field, in bytes.
 const NAME_BYTES_MAX: usize = 16 << 10;
+
+/// Maximum size of the text of a lock's holder, in bytes, so that a full queue fits into an answer.
+const HOLDER_BYTES_MAX: usize = 256;
 
 /// Maximum number of deletions by prefix in a batch, because each change is compared with all of them.
 const BATCH_PREFIXES_MAX: usize = 16;
@@ -159,15 +166,20 @@ struct Collections {
 
 impl Service for Store {
     const NAME: &str = "kv";
-    const VERSION: u32 = 5;
+    const VERSION: u32 = 6;
+    const REPLACES_LATEST: bool = true;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = StoreOp;
     type Query = StoreQuery;
     type Answer = StoreAnswer;
 
     fn validate(op: &StoreOp) -> Result<(), String> {
-        let StoreOp::Batch { conditions, changes } = op else { return check_change(op) };
-        let prefixes = changes.iter().filter(|change| matches!(change, StoreOp::DeletePrefix(_)));
+        let (conditions, changes) = match op {
+            StoreOp::Batch { conditions, changes } => (&conditions[..], changes),
+            StoreOp::WithContext { changes, .. } => (&[][..], changes),
+            _ => return check_change(op),
+        };
+        let prefixes = changes.iter().filter_map(StoreOp::deleted_prefix);
         for (part, len, len_max) in [
             ("conditions", conditions.len(), BATCH_LEN_MAX),
             ("changes", changes.len(), BATCH_LEN_MAX),
@@ -180,10 +192,25 @@ impl Service for Store {
             }
         }
         for (number, change) in (1..).zip(changes) {
-            if matches!(change, StoreOp::Batch { .. }) || Self::order(change) != Order::Causal {
+            let is_causal = Self::order(change) == Order::Causal;
+            if matches!(change, StoreOp::WithContext { .. })
+                || !is_causal && matches!(op, StoreOp::WithContext { .. })
+            {
+                return Err("an update with a context cannot have a condition, or be a part of \
+                            another update: use either a context or conditions"
+                    .into());
+            }
+            if matches!(change, StoreOp::Batch { .. }) || !is_causal {
                 return Err(format!(
                     "change {number} of the batch is a batch or an ordered update: list its \
                      conditions and changes in the outer batch"
+                ));
+            }
+            let is_own_lock = |condition: &Condition| matches!(condition, Condition::Holder { key, .. } if change.changed_keys().contains(key));
+            if conditions.iter().any(is_own_lock) {
+                return Err(format!(
+                    "change {number} would replace the queue of its own lock: give the lock a key apart \
+                     from the data"
                 ));
             }
             check_change(change)
@@ -207,10 +234,15 @@ impl Service for Store {
         if let StoreOp::Fold(fold) = update.op {
             self.apply_fold(fold);
         }
+        let seen = match update.op {
+            StoreOp::WithContext { context, .. } => &context.within(update.prev),
+            _ => update.prev,
+        };
         let changes = batch::reduce(update.op.changes());
         for (change, kind) in &changes {
             self.apply_change(
                 update.with_op(change),
+                seen,
                 *kind,
                 &mut self.budget(update.id, changes.len()),
             );
@@ -327,7 +359,7 @@ impl Service for Store {
 
     fn narrow(op: &StoreOp, query: &StoreQuery) -> Option<StoreOp> {
         let parts = |change: &StoreOp| {
-            let is_prefix = matches!(change, StoreOp::DeletePrefix(_));
+            let is_prefix = change.deleted_prefix().is_some();
             let part = |keys| match keys {
                 Keys::Prefix(prefix) => StoreOp::DeletePrefix(prefix.into()),
                 Keys::One(key) if is_prefix => StoreOp::Delete(key.into()),
@@ -342,8 +374,10 @@ impl Service for Store {
                 let expired = tick.expired.iter().filter(is_read).cloned().collect();
                 Some(StoreOp::Tick(Tick { started: Vec::new(), expired, ..*tick }))
             }
-            StoreOp::Batch { changes, .. } => Some(batch(changes.iter().flat_map(parts).collect())),
-            StoreOp::DeletePrefix(_) => {
+            StoreOp::Batch { changes, .. } | StoreOp::WithContext { changes, .. } => {
+                Some(batch(changes.iter().flat_map(parts).collect()))
+            }
+            StoreOp::DeletePrefix(_) | StoreOp::DeleteAll => {
                 Some(<[_; 1]>::try_from(parts(op)).map_or_else(batch, |[only]| only))
             }
             _ => None,
@@ -353,7 +387,9 @@ impl Service for Store {
     fn keys_of_update(op: &StoreOp) -> Vec<Keys<'_>> {
         match op {
             StoreOp::Tick(tick) => tick.expired.iter().map(|key| Keys::One(key)).collect(),
-            StoreOp::Batch { changes, .. } => changes.iter().map(StoreOp::changed_keys).collect(),
+            StoreOp::Batch { changes, .. } | StoreOp::WithContext { changes, .. } => {
+                changes.iter().map(StoreOp::changed_keys).collect()
+            }
             _ => vec![op.changed_keys()],
         }
     }
@@ -363,7 +399,10 @@ impl Service for Store {
             StoreOp::Batch { conditions, .. } => {
                 conditions.iter().map(|condition| Keys::One(condition.key())).collect()
             }
-            StoreOp::CompareAndSet { key, .. } | StoreOp::Unexpected(key) => vec![Keys::One(key)],
+            StoreOp::CompareAndSet { key, .. }
+            | StoreOp::Lock { key, .. }
+            | StoreOp::Unlock { key, .. }
+            | StoreOp::Unexpected(key) => vec![Keys::One(key)],
             _ => Vec::new(),
         }
     }
@@ -412,6 +451,8 @@ impl Service for Store {
         match op {
             StoreOp::Batch { conditions, .. } if !conditions.is_empty() => Order::Forced,
             StoreOp::CompareAndSet { .. }
+            | StoreOp::Lock { .. }
+            | StoreOp::Unlock { .. }
             | StoreOp::Unexpected(_)
             | StoreOp::Tick(_)
             | StoreOp::Fold(_) => Order::Forced,
@@ -425,6 +466,10 @@ impl Service for Store {
             StoreOp::CompareAndSet { key, expected: None, .. } => &[Condition::Absent(key.clone())],
             StoreOp::CompareAndSet { key, expected: Some(value), .. } => {
                 &[Condition::Equals { key: key.clone(), value: value.clone() }]
+            }
+            StoreOp::Lock { key, .. } | StoreOp::Unlock { key, .. } => {
+                let decided = self.queue(so_far, key).decide(op);
+                return decided.unwrap_or_else(|| StoreOp::Unexpected(key.clone()));
             }
             _ => &[],
         };
@@ -538,6 +583,8 @@ impl StoreOp {
             self,
             Self::Delete(_)
                 | Self::DeletePrefix(_)
+                | Self::DeleteAll
+                | Self::Unlock { .. }
                 | Self::Remove { .. }
                 | Self::DeleteField { .. }
                 | Self::Pull { .. }
@@ -569,16 +616,18 @@ impl Store {
         Self { limits: Limits { step_rows: 0, zone_rows: 1, counter_rows: 0 }, ..Self::default() }
     }
 
-    /// With a `kind`, the change also clears the collections of all other kinds.
+    /// Replaces the values that `seen` covers. With a `kind`, the change also clears the collections of all
+    /// other kinds.
     fn apply_change(
         &mut self,
         update: AppliedUpdate<'_, StoreOp>,
+        seen: &Timestamp,
         kind: Option<Kind>,
         budget: &mut Budget,
     ) {
         let key = update.op.key();
-        if let StoreOp::DeletePrefix(prefix) = update.op {
-            return self.delete_prefix(prefix, update.prev, budget);
+        if let Some(prefix) = update.op.deleted_prefix() {
+            return self.delete_prefix(prefix, seen, budget);
         }
         let zone_rows = self.limits.zone_rows;
         if !update.op.is_removal() {
@@ -586,11 +635,11 @@ impl Store {
         }
         let mut has_collections = false;
         self.change(key, |content, collections| {
-            content.apply(update, collections, zone_rows);
+            content.apply(update, seen, collections, zone_rows);
             has_collections = content.tallies.is_some();
         });
         if let Some(kept) = kind.filter(|_| has_collections) {
-            self.delete_collections(key, update.prev, kept, budget);
+            self.delete_collections(key, seen, kept, budget);
         }
     }
 
@@ -650,7 +699,11 @@ impl Store {
             | StoreOp::Remove { .. }
             | StoreOp::DeleteField { .. }
             | StoreOp::Pull { .. }
+            | StoreOp::DeleteAll
+            | StoreOp::Lock { .. }
+            | StoreOp::Unlock { .. }
             | StoreOp::Batch { .. }
+            | StoreOp::WithContext { .. }
             | StoreOp::Tick(_)
             | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => {}
@@ -672,12 +725,14 @@ impl Store {
     }
 
     fn item(&self, key: &str, content: &Content) -> Item {
-        let ttl_ms = content.text.latest().and_then(Timed::ttl_ms);
+        let mut earlier = content.text.values().map(Timed::ttl_ms).collect::<Vec<_>>();
+        let ttl_ms = earlier.pop().flatten();
         Item {
             key: key.into(),
             version: content.version(),
             values: self.values(key, content),
             ttl_ms,
+            earlier_ttls_ms: if earlier.iter().any(Option::is_some) { earlier } else { Vec::new() },
         }
     }
 
@@ -729,22 +784,30 @@ impl Store {
 impl Content {
     fn apply(
         &mut self,
-        update: AppliedUpdate<'_, StoreOp>,
+        original: AppliedUpdate<'_, StoreOp>,
+        seen: &Timestamp,
         collections: &mut Collections,
         zone_rows: usize,
     ) {
+        // A context limits what the update replaces. Texts and lists keep the order of their updates.
+        let update = AppliedUpdate { prev: seen, ..original };
         match update.op {
             StoreOp::Put { value, .. } | StoreOp::CompareAndSet { value: Some(value), .. } => {
-                self.text.set(update, Timed::new(Blob::Text(value.clone()), None));
+                self.text.clear(update);
+                self.text.add(original, Timed::new(Blob::Text(value.clone()), None));
             }
             StoreOp::Write { value, ttl_ms, .. } => {
-                self.text.set(update, Timed::new(value.clone(), *ttl_ms));
+                self.text.clear(update);
+                self.text.add(original, Timed::new(value.clone(), *ttl_ms));
             }
+            StoreOp::Lock { .. } | StoreOp::Unlock { .. } => locks::apply(&mut self.text, update),
             StoreOp::Delete(_) | StoreOp::CompareAndSet { value: None, .. } => {
                 self.text.clear(update);
             }
             StoreOp::DeletePrefix(_)
+            | StoreOp::DeleteAll
             | StoreOp::Batch { .. }
+            | StoreOp::WithContext { .. }
             | StoreOp::Tick(_)
             | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => {}
@@ -763,7 +826,7 @@ impl Content {
             }
             StoreOp::Push { key, value } | StoreOp::PushBetween { key, value, .. } => {
                 let tally = &mut self.without_text(update).list;
-                let (first, next) = first_place(update);
+                let (first, next) = first_place(original);
                 let last = collections.lists.run(key, &first, next, update.id).next_back();
                 let place = last.map_or(first, |last| Place::between(Some(&last), next, update.id));
                 collections.lists.write(update, (key, &place), tally, zone_rows, |_| value.clone());
@@ -814,8 +877,12 @@ fn whole(tally: &Tally, read: impl FnOnce() -> StoreValue) -> Option<StoreValue>
     (tally.rows > 0).then(read)
 }
 
-/// Accepts every removal, because removing a name that is too long changes nothing.
+/// Accepts the removal of a name that is too long, because it changes nothing.
 fn check_change(op: &StoreOp) -> Result<(), String> {
+    // An unset variable in a script must not delete all data.
+    if matches!(op, StoreOp::DeletePrefix(prefix) if prefix.is_empty()) {
+        return Err("the prefix is empty. To delete all keys, use the update `delete_all`".into());
+    }
     if op.is_removal() {
         return Ok(());
     }
@@ -826,7 +893,12 @@ fn check_change(op: &StoreOp) -> Result<(), String> {
         StoreOp::PushBetween { after, before, .. } => {
             after.iter().chain(before).try_for_each(|place| check_neighbour(place))
         }
-        StoreOp::Write { ttl_ms: Some(ttl_ms), .. } => checked_ttl_ms((*ttl_ms).into()).map(drop),
+        StoreOp::Lock { holder, .. } if holder.is_empty() || holder.len() > HOLDER_BYTES_MAX => {
+            Err(format!("the holder of a lock is a text of 1 to {HOLDER_BYTES_MAX} bytes"))
+        }
+        StoreOp::Write { ttl_ms: Some(ttl_ms), .. } | StoreOp::Lock { ttl_ms, .. } => {
+            checked_ttl_ms((*ttl_ms).into()).map(drop)
+        }
         _ => Ok(()),
     }
 }

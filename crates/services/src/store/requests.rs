@@ -1,11 +1,13 @@
 //! The operations, queries and answers of the store.
 
-use super::{Condition, ElementPage, Elements, Fold, Version};
+use super::{Condition, Context, ElementPage, Elements, Fold, Version};
 use crate::data::{Place, Tick};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeMap;
 
 /// An update of a [`Store`](super::Store).
+///
+/// It replaces or deletes the values that it has *seen*: all that its replica had when the call began.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum StoreOp {
@@ -16,7 +18,7 @@ pub enum StoreOp {
         /// The new text.
         value: String,
     },
-    /// Deletes everything under this key that the client had seen.
+    /// Deletes a key.
     Delete(String),
     /// Adds to a counter.
     Add {
@@ -107,7 +109,7 @@ pub enum StoreOp {
         #[serde(default)]
         ttl_ms: Option<u64>,
     },
-    /// Deletes everything that the client had seen under the keys that begin with this text.
+    /// Deletes the keys that begin with this text, which must not be empty.
     DeletePrefix(String),
     /// Makes several changes at once: no query shows only some of them.
     ///
@@ -124,6 +126,38 @@ pub enum StoreOp {
     Tick(Tick),
     /// Replaces old additions to a counter by their sum. Only the leader of the ordered updates makes it.
     Fold(Box<Fold>),
+    /// Deletes all keys.
+    DeleteAll,
+    /// Makes changes as a batch does, but replaces only the values that an earlier read has seen.
+    WithContext {
+        /// The context of that read.
+        context: Context,
+        /// The changes, as in a [`StoreOp::Batch`].
+        changes: Vec<StoreOp>,
+    },
+    /// Joins the queue of a lock, or renews the place in it. `Lease` sends this ordered update.
+    ///
+    /// The values of the key are the queue, and the first one is the holder. The update is declined if the
+    /// queue has [`LOCK_QUEUE_MAX`](super::LOCK_QUEUE_MAX) other clients.
+    Lock {
+        /// The key of the lock.
+        key: String,
+        /// A text that no other client has.
+        holder: String,
+        /// The time after which the place expires, in milliseconds.
+        ttl_ms: u64,
+        /// The fencing number: the position of the update with which the client has joined. With a number,
+        /// the update is declined if the place is lost. Without one, the outcome has it after a renewal.
+        #[serde(default)]
+        fence: Option<u64>,
+    },
+    /// Releases a lock, or leaves its queue. This ordered update is declined if the client has no place.
+    Unlock {
+        /// The key of the lock.
+        key: String,
+        /// The text of the client.
+        holder: String,
+    },
 }
 
 /// Maximum number of changes in a [`StoreOp::Batch`], of its conditions, and of the keys in a
@@ -144,6 +178,10 @@ pub enum Blob {
 }
 
 impl Blob {
+    pub(super) fn is_text(&self, text: &str) -> bool {
+        matches!(self, Self::Text(own) if own == text)
+    }
+
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Text(text) => text.len(),
@@ -188,7 +226,7 @@ impl StoreOp {
     /// Returns the changes of a batch, nothing for a decision of the leader, and otherwise the operation.
     pub fn changes(&self) -> &[Self] {
         match self {
-            Self::Batch { changes, .. } => changes,
+            Self::Batch { changes, .. } | Self::WithContext { changes, .. } => changes,
             Self::Tick(_) | Self::Fold(_) | Self::Unexpected(_) => &[],
             _ => std::slice::from_ref(self),
         }
@@ -198,7 +236,7 @@ impl StoreOp {
     /// [`Service::keys_of_update`](chinwag_proto::Service::keys_of_update).
     pub fn key(&self) -> &str {
         match self {
-            Self::Batch { .. } | Self::Tick(_) => "",
+            Self::Batch { .. } | Self::WithContext { .. } | Self::DeleteAll | Self::Tick(_) => "",
             Self::Fold(fold) => fold.key(),
             Self::DeletePrefix(key)
             | Self::Write { key, .. }
@@ -213,8 +251,51 @@ impl StoreOp {
             | Self::DeleteField { key, .. }
             | Self::Push { key, .. }
             | Self::PushBetween { key, .. }
+            | Self::Lock { key, .. }
+            | Self::Unlock { key, .. }
             | Self::Pull { key, .. } => key,
         }
+    }
+
+    /// Returns the prefix of the keys that a deletion of several keys concerns.
+    pub fn deleted_prefix(&self) -> Option<&str> {
+        matches!(self, Self::DeletePrefix(_) | Self::DeleteAll).then(|| self.key())
+    }
+
+    /// Returns the conditions and the changes of a batch with the same effect.
+    pub fn into_parts(self) -> (Vec<Condition>, Vec<Self>) {
+        match self {
+            Self::Batch { conditions, changes } => (conditions, changes),
+            Self::CompareAndSet { key, expected, value } => {
+                let condition = match expected {
+                    Some(value) => Condition::Equals { key: key.clone(), value },
+                    None => Condition::Absent(key.clone()),
+                };
+                let change = match value {
+                    Some(value) => Self::Put { key, value },
+                    None => Self::Delete(key),
+                };
+                (vec![condition], vec![change])
+            }
+            other => (Vec::new(), vec![other]),
+        }
+    }
+
+    /// Returns the update with a further condition, which is tested first. The result is ordered.
+    pub fn only_if(self, condition: Condition) -> Self {
+        let (mut conditions, changes) = self.into_parts();
+        conditions.insert(0, condition);
+        Self::Batch { conditions, changes }
+    }
+
+    /// Returns an update that replaces only the values which the read with this context has seen. The store
+    /// refuses it if it has a condition.
+    pub fn with_context(self, context: Context) -> Self {
+        let changes = match self {
+            Self::Batch { conditions, changes } if conditions.is_empty() => changes,
+            other => vec![other],
+        };
+        Self::WithContext { context, changes }
     }
 }
 
@@ -355,6 +436,8 @@ pub struct Item {
     pub values: Vec<StoreValue>,
     /// The time to live with which the last value was written, in milliseconds. It does not count down.
     pub ttl_ms: Option<u64>,
+    /// The times to live of the texts and bytes before the last value. Empty if none of them expires.
+    pub earlier_ttls_ms: Vec<Option<u64>>,
 }
 
 impl Item {
@@ -365,7 +448,8 @@ impl Item {
     /// Returns the item with a mark in the place of its values.
     pub(super) fn marked(&self) -> Self {
         let values = vec![StoreValue::TooLarge((self.bytes() - self.key.len()) as u64)];
-        Self { key: self.key.clone(), values, ..*self }
+        let earlier_ttls_ms = self.earlier_ttls_ms.clone();
+        Self { key: self.key.clone(), values, earlier_ttls_ms, ..*self }
     }
 }
 

@@ -3,17 +3,19 @@
 
 use super::{Replicas, connection::Connection, oracle::Oracle};
 use crate::{
-    ledger::Entry,
+    ledger::{Entry, Ledger},
     outcome::Feature,
     plan::{GATEWAYS_MAX, Plan},
     random::Random,
 };
 use chinwag_models::store::LOCK;
 use chinwag_node::{
-    lease::{Acquisition, Holding, Next, Renewal},
-    session::{ClientError, Operation, Output},
+    lease::{Acquisition, Holding, Next, Request},
+    protocol::Replica,
+    session::{Acknowledged, ClientError, Operation, Output},
 };
-use chinwag_proto::Timestamp;
+use chinwag_proto::Service;
+use chinwag_services::{StoreOp, StoreQuery};
 use std::{
     sync::{Arc, LazyLock},
     time::{Duration, Instant},
@@ -21,6 +23,9 @@ use std::{
 
 /// The longest pause before an attempt, in microseconds.
 const PAUSE_MAX: u64 = 1_500_000;
+
+/// The longest time until a waiting program sees the queue again, in microseconds.
+const NOTIFICATION_DELAY_MAX: u64 = 200_000;
 
 /// How long a program tries to get the lock, before the next one starts.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -46,8 +51,17 @@ struct Lease {
 }
 
 enum Stage {
-    Acquiring { acquisition: Acquisition, before: Past },
-    Holding { holding: Arc<Holding>, work_ends_at: u64, renewed: Instant },
+    /// `watch_until` is the time of the next attempt, while the program watches the queue.
+    Acquiring {
+        acquisition: Acquisition,
+        before: Past,
+        watch_until: Option<Instant>,
+    },
+    Holding {
+        holding: Arc<Holding>,
+        work_ends_at: u64,
+        renewed: Instant,
+    },
     Releasing,
 }
 
@@ -94,20 +108,26 @@ impl Holder {
     pub fn poll(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
         let Some(mut lease) = self.lease.take().or_else(|| self.start(cluster)) else { return };
         let mut continues = true;
-        if lease.request.is_none() && self.due <= cluster.now {
+        if lease.request.is_none()
+            && self.due <= cluster.now
+            && !self.watch(cluster, oracle, &mut lease)
+        {
             continues = self.send(cluster, oracle, &mut lease);
         }
         if let Some(result) = lease.connection.poll(cluster) {
             let entry = lease.request.take().expect("a result follows a request");
             cluster.log(|| format!("holder {} gets {result:?} for {entry:?}", self.number));
             let result = result.map(|output| match output {
-                Output::Acknowledged(done) => done.ts,
+                Output::Acknowledged(Acknowledged { id, ts, outcome }) => {
+                    let outcome = outcome.and_then(|op| Entry::of(&op).store_op().cloned());
+                    Acknowledged { id, ts, outcome }
+                }
                 other => panic!("an update ends with {other:?}"),
             });
             if result.is_ok() {
                 oracle.on_acknowledged(&mut cluster.counts, &entry);
             }
-            continues = self.on_result(cluster, oracle, &mut lease.stage, result);
+            continues = self.on_result(cluster, &mut lease.stage, result);
         }
         if continues {
             self.lease = Some(lease);
@@ -126,37 +146,78 @@ impl Holder {
         let ttl = Duration::from_millis(cluster.plan.settings.lease_ms);
         let acquisition = Acquisition::new(instant(cluster), LOCK, name, ttl, Some(PATIENCE));
         let connection = Connection::open(cluster, self.number % GATEWAYS_MAX);
-        let stage = Stage::Acquiring { acquisition, before: Past::default() };
+        let stage = Stage::Acquiring { acquisition, before: Past::default(), watch_until: None };
         Some(Lease { connection, stage, request: None })
+    }
+
+    /// Shows a waiting program the queue at any replica that could notify it, because the answers here do not
+    /// show the key. Returns whether the program has no request to send now.
+    fn watch(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, lease: &mut Lease) -> bool {
+        let now = instant(cluster);
+        let Stage::Acquiring { acquisition, before, watch_until } = &mut lease.stage else {
+            return false;
+        };
+        let Some(until) = watch_until.take().filter(|until| now < *until) else { return false };
+        let node = &cluster.nodes[self.random.below(cluster.nodes.len() as u64) as usize];
+        let has_seen = |replica: &&Replica| {
+            replica.value_ts().covers(lease.connection.session.seen()) && !node.has_only_summary()
+        };
+        let replica = node
+            .replica()
+            .filter(has_seen)
+            .filter(|_| before.disasters == oracle.members.disasters());
+        let store = replica.and_then(|replica| Ledger::of(replica.value()).store());
+        let answer = store.map(|store| store.answer(&StoreQuery::Get(LOCK.into())));
+        match answer.map_or(Next::Watch(until), |answer| acquisition.on_queue(now, &answer)) {
+            Next::Retry => return false,
+            Next::Watch(until) => {
+                *watch_until = Some(until);
+                self.due = cluster.now + 1 + self.random.below(NOTIFICATION_DELAY_MAX);
+            }
+            Next::Hold(holding) => {
+                cluster.counts.add(Feature::Lock);
+                check_grant(oracle, now, &holding, *before);
+                oracle.grants.held.push((Arc::clone(&holding), *before));
+                self.due = cluster.now + holding.pause(now).unwrap_or_default().as_micros() as u64;
+                let work_ends_at = cluster.now + self.random.below(2 * PAUSE_MAX);
+                lease.stage = Stage::Holding { holding, work_ends_at, renewed: now };
+            }
+        }
+        true
     }
 
     /// Sends the next request. Returns whether the program continues.
     fn send(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, lease: &mut Lease) -> bool {
         let now = instant(cluster);
-        let op = match &mut lease.stage {
-            Stage::Acquiring { acquisition, before } => {
-                *before =
-                    Past { fence: oracle.grants.fence, disasters: oracle.members.disasters() };
-                acquisition.attempt(now)
-            }
+        let Request { op, timeout } = match &mut lease.stage {
+            Stage::Acquiring { acquisition, .. } => match acquisition.attempt(now) {
+                Ok(request) => request,
+                Err(_) => {
+                    let Some(request) = acquisition.leave() else { return false };
+                    lease.stage = Stage::Releasing;
+                    request
+                }
+            },
             Stage::Holding { holding, work_ends_at, renewed } => match holding.renewal(now) {
-                Some(Renewal { op, sent, timeout }) if cluster.now < *work_ends_at => {
-                    lease.connection.session.set_timeout(timeout);
-                    *renewed = sent;
-                    op
+                Some(request) if cluster.now < *work_ends_at => {
+                    *renewed = now;
+                    request
                 }
                 // The process hangs, and may wake up at any time until its lease ends.
                 _ if self.random.chance(300) => return false,
                 _ => {
                     oracle.grants.held.retain(|(other, _)| !Arc::ptr_eq(other, holding));
-                    lease.connection.session.set_timeout(holding.release_timeout());
-                    let op = holding.release();
+                    let request = holding.release();
                     lease.stage = Stage::Releasing;
-                    op
+                    request
                 }
             },
             Stage::Releasing => unreachable!("the release is the last request"),
         };
+        if let Stage::Acquiring { before, .. } = &mut lease.stage {
+            *before = Past { fence: oracle.grants.fence, disasters: oracle.members.disasters() };
+        }
+        lease.connection.session.set_timeout(timeout);
         let entry = lease.request.insert(oracle.new_lock_update(op));
         lease.connection.submit(cluster, Operation::Update(entry.clone().erased()));
         true
@@ -166,29 +227,20 @@ impl Holder {
     fn on_result(
         &mut self,
         cluster: &mut Replicas,
-        oracle: &mut Oracle,
         stage: &mut Stage,
-        result: Result<Timestamp, ClientError>,
+        result: Result<Acknowledged<StoreOp>, ClientError>,
     ) -> bool {
         let now = instant(cluster);
         self.due = cluster.now;
         match stage {
-            Stage::Acquiring { acquisition, before } => match acquisition.on_reply(now, result) {
-                Ok(Next::Hold(holding)) => {
-                    cluster.counts.add(Feature::Lock);
-                    check_grant(oracle, now, &holding, *before);
-                    oracle.grants.held.push((Arc::clone(&holding), *before));
-                    let work_ends_at = cluster.now + self.random.below(2 * PAUSE_MAX);
-                    *stage = Stage::Holding { holding, work_ends_at, renewed: now };
+            Stage::Acquiring { acquisition, watch_until, .. } => {
+                match acquisition.on_reply(now, result) {
+                    Ok(Next::Watch(until)) => *watch_until = Some(until),
+                    Ok(Next::Retry) => {}
+                    Ok(Next::Hold(_)) => unreachable!("only the queue shows the holder"),
+                    Err(_) => return false,
                 }
-                Ok(Next::Retry) => {}
-                // The program tries again at a random time, because the answers here do not show the key.
-                Ok(Next::Wait(_)) => {
-                    self.due += self.random.below(PAUSE_MAX);
-                    return acquisition.on_wait(now, false).is_ok();
-                }
-                Err(_) => return false,
-            },
+            }
             Stage::Holding { holding, renewed, .. } => {
                 if result.is_ok() {
                     cluster.counts.add(Feature::Renewal);

@@ -2,7 +2,8 @@
 //!
 //! A replica keeps an update beside all others that its session has not seen. A new session has seen nothing,
 //! so its first `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks
-//! all members for their timestamps. This costs one round trip, and only for the first update.
+//! all members for their timestamps. This costs one round trip, and only for the first update. If the service
+//! asks for it, each later update catches up with the nearest replica.
 
 use crate::{
     session::{ClientError, Contact, Context, Replicas, Route},
@@ -38,18 +39,33 @@ pub(super) struct CatchUp {
     target_at: Duration,
     /// The version of the roster whose replicas were asked.
     version: u64,
+    /// The replica that is asked first. The others are asked only if it does not answer at once.
+    first: Option<Contact>,
 }
 
 impl CatchUp {
     pub fn begin(cx: &mut Context<'_>, order: Option<Order>, scope: Scope) -> Self {
         cx.replicas.forget_statuses();
+        if scope == Scope::Nearest {
+            cx.replicas.spare_gossip();
+        }
         let late_at = cx.now + cx.setup.retry_after;
         let version = cx.replicas.directory().version();
-        Self { order, scope, late_at, ask_at: cx.now, target: None, target_at: cx.now, version }
+        let (ask_at, target_at) = (cx.now, cx.now);
+        let mut catch_up =
+            Self { order, scope, late_at, ask_at, target: None, target_at, version, first: None };
+        if scope == Scope::Nearest {
+            catch_up.first = catch_up.nearest(cx.replicas);
+        }
+        catch_up
     }
 
     pub fn deadline(&self) -> Duration {
         self.ask_at
+    }
+
+    pub fn is_of_cluster(&self) -> bool {
+        self.scope == Scope::Cluster
     }
 
     /// Returns the replica for the next request and the updates that it has applied, or asks again.
@@ -84,6 +100,9 @@ impl CatchUp {
             && !replicas.is_route_unsure()
             && (is_late || !self.awaits_nearer(cx.now, replicas, found.0))
         {
+            if let Some(first) = self.first.filter(|first| replicas.status(*first).is_none()) {
+                replicas.penalise(first);
+            }
             return Ok(Some(found));
         }
         if is_late {
@@ -102,16 +121,25 @@ impl CatchUp {
                 // Each reply repeats a request for the group that got lost.
                 let is_new = replicas.status(replica).is_none()
                     || is_late && replicas.directory().is_outdated();
-                // The others are asked only if the preferred replica does not answer at once.
-                let is_passed_over = self.scope == Scope::Nearest
-                    && cx.now == self.target_at
-                    && replicas.preferred().is_some_and(|preferred| preferred != replica);
+                let is_passed_over =
+                    cx.now == self.target_at && self.first.is_some_and(|first| first != replica);
                 if self.is_asked(replicas, replica) && (has_target || is_new) && !is_passed_over {
                     replicas.request_status(replica);
                 }
             }
         }
         Ok(None)
+    }
+
+    /// Returns the replica that would get the request, unless the session has yet to find it.
+    fn nearest(&self, replicas: &Replicas) -> Option<Contact> {
+        let is_able = |replica: &Contact| self.may_serve(replicas, *replica);
+        let able = replicas.directory().in_use().filter(is_able);
+        let fastest = replicas.first_choice().filter(is_able).or_else(|| replicas.fastest(able));
+        let is_known = |replica: &Contact| {
+            replicas.late_after(*replica).is_some() || replicas.preferred() == Some(*replica)
+        };
+        fastest.filter(is_known).or(replicas.preferred())
     }
 
     /// Returns whether to ask a replica. A reader has no updates of its own, so it matters only if it

@@ -106,6 +106,17 @@ impl Dispatcher {
         !self.owners.is_empty() || !self.unsent.is_empty()
     }
 
+    /// Lets open requests be independent of each other.
+    pub fn share(&mut self) {
+        self.front_end.is_shared = true;
+    }
+
+    /// Returns whether a new request of a shared session must wait, because it has to follow an update whose
+    /// caller has given up. In other sessions, the protocol holds it back.
+    pub(super) fn must_hold_back(&self) -> bool {
+        self.front_end.is_shared && self.owners.len() < self.state.in_flight.len()
+    }
+
     /// Returns whether the session is busy enough to measure the response times of other replicas.
     pub fn needs_probes(&self) -> bool {
         self.submitted > 1 && !self.state.in_flight.is_empty()

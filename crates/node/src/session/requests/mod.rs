@@ -43,7 +43,11 @@ pub(super) struct Requests {
     queue: VecDeque<(OperationId, Task)>,
     /// The catch-up of the first operation in the queue.
     catch_up: Option<CatchUp>,
-    /// Whether the first update of a session that has seen nothing catches up.
+    /// The last operation that was submitted before the latest catch-up began.
+    catch_up_serves: Option<OperationId>,
+    /// Whether that catch-up has succeeded.
+    has_caught_up: bool,
+    /// Whether the first update of a session that has seen nothing catches up with the whole cluster.
     builds_on_latest: bool,
     /// Whether the timeouts of further operations grow with the round trip.
     allows_for_distance: bool,
@@ -97,6 +101,8 @@ impl Requests {
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
             catch_up: None,
+            catch_up_serves: None,
+            has_caught_up: false,
             builds_on_latest: false,
             allows_for_distance: false,
             own_id: None,
@@ -402,9 +408,11 @@ impl Requests {
         match task {
             Task::Send(request) => {
                 if let Request::Update(op) | Request::Independent(op) = &request
-                    && (self.catch_up.is_some() || self.needs_catch_up())
-                    && !self.poll_catch_up(cx, Some(ErasedService::order(op)), Scope::Cluster)?
+                    && !self.prepare_update(cx, id, ErasedService::order(op))?
                 {
+                    return Ok(Some(Task::Send(request)));
+                }
+                if self.dispatcher.must_hold_back() {
                     return Ok(Some(Task::Send(request)));
                 }
                 self.dispatcher.submit(cx, id, request);
@@ -447,6 +455,34 @@ impl Requests {
         Ok(None)
     }
 
+    /// Begins or continues the catch-up that an update needs, if any. Returns whether it can be sent.
+    ///
+    /// The session learns of the values to replace before the first copy leaves. If a replica added them to
+    /// the dependencies, a repetition at another replica would replace other values.
+    fn prepare_update(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: OperationId,
+        order: Order,
+    ) -> Result<bool, ClientError> {
+        let is_served = self.has_caught_up && Some(id) <= self.catch_up_serves;
+        let replaces = cx.setup.codec.service.replaces_latest && order == Order::Causal;
+        if self.catch_up.as_ref().map_or(self.needs_catch_up(), CatchUp::is_of_cluster) {
+            return self.poll_catch_up(cx, Some(order), Scope::Cluster);
+        }
+        if !replaces || is_served {
+            return Ok(true);
+        }
+        // The dispatcher ends a request without a receiver or with a refuted token. So each persistent update
+        // uses a number, as the background sender expects.
+        let has_failed = cx.replicas.address_error().is_some() || cx.trust.refutation().is_some();
+        if has_failed && self.open[&id].kind == Kind::Persistent {
+            self.catch_up = None;
+            return Ok(true);
+        }
+        self.poll_catch_up(cx, Some(order), Scope::Nearest)
+    }
+
     /// Begins or continues a catch-up. Returns whether the session has caught up.
     fn poll_catch_up(
         &mut self,
@@ -454,7 +490,13 @@ impl Requests {
         order: Option<Order>,
         scope: Scope,
     ) -> Result<bool, ClientError> {
+        if self.catch_up.is_none() {
+            self.catch_up_serves = self.open.last_key_value().map(|(id, _)| *id);
+            self.has_caught_up = false;
+        }
         let Some(applied) = self.find_latest(cx, order, scope)? else { return Ok(false) };
+        // A reader can lack updates that the next member has.
+        self.has_caught_up = order.is_some();
         cx.trust.on_catch_up(&applied, self.seen());
         self.dispatcher.observe(&applied);
         Ok(true)

@@ -81,7 +81,11 @@ fn message(sender: Sender, packet: &Packet, length: usize) -> Vec<u8> {
 }
 
 fn request_of(session: ClientId, length: usize) -> Vec<u8> {
-    message(Sender::FrontEnd(session), &Packet::StatusRequest { round: 1 }, length)
+    message(
+        Sender::FrontEnd(session),
+        &Packet::StatusRequest { round: 1, hurries_gossip: true },
+        length,
+    )
 }
 
 fn request(length: usize) -> Vec<u8> {

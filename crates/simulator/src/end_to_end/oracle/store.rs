@@ -58,8 +58,8 @@ impl StoreOracle {
 
     /// Notes an update of the lock. After a release is sent, the lock can be free at any time.
     pub(super) fn on_sent(&mut self, op: &StoreOp) {
-        if let (Some(Condition::Equals { value, .. }), StoreOp::Delete(_)) = parts(op) {
-            self.released.insert(value.clone());
+        if let StoreOp::Unlock { holder, .. } = op {
+            self.released.insert(holder.clone());
         }
     }
 
@@ -69,7 +69,11 @@ impl StoreOracle {
             counts.add(Feature::Batch);
         }
         match parts(op) {
-            (_, StoreOp::Write { key, value: Blob::Text(text), ttl_ms: Some(ttl_ms) }) => {
+            (
+                _,
+                StoreOp::Write { key, value: Blob::Text(text), ttl_ms: Some(ttl_ms) }
+                | StoreOp::Lock { key, holder: text, ttl_ms, .. },
+            ) => {
                 let until = sent_at + ttl_ms * 1_000;
                 self.timed_writes.push(TimedWrite {
                     tag,
@@ -98,10 +102,6 @@ impl StoreOracle {
             return Err(format!(
                 "a batch takes effect whole or not at all: {left:?} and {right:?}"
             ));
-        }
-        let holders = texts(store, LOCK);
-        if holders.len() > 1 {
-            return Err(format!("a lock has one holder at each position: {holders:?}"));
         }
         let mut named = BTreeSet::new();
         if self.replaced.iter().any(|(tag, version)| applied.has(*tag) && !named.insert(version)) {
