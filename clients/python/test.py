@@ -1,7 +1,9 @@
 """Tests the Python client with a running cluster of the store, whose URLs are the arguments."""
 
+import asyncio
 import json
 import os
+import pickle
 import signal
 import socket
 import sys
@@ -10,7 +12,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from unittest import mock
 
-from chinwag import Client, Error, ImportFailed, LockLost
+from chinwag import AsyncClient, Client, Declined, Error, ImportFailed, LockHeld, LockLost
 
 first, second, third = sys.argv[1:]
 # A wait that never ends fails the test.
@@ -54,13 +56,13 @@ client.delete("python/ü /?#%")
 assert client.get("python/ü /?#%") == []
 
 # A watcher gets each change, and continues at another server.
-changes = reader.watch(key="python/door")
+changes = reader.subscribe({"get": "python/door"})
 assert next(changes)["answer"] == {"values": [{"text": "open"}]}
 writer.put("python/door", "shut")
 change = next(changes)
 assert [update["op"]["put"]["value"] for update in change["updates"]] == ["shut"], change
 writer.put("python/door", "ajar")
-change = next(client.watch(key="python/door", since=change["position"]))
+change = next(client.subscribe({"get": "python/door"}, since=change["position"]))
 assert change["answer"] == {"values": [{"text": "ajar"}]}, change
 assert client.get("python/door") == ["ajar"]
 
@@ -84,9 +86,8 @@ def count_with_others():
     signal.alarm(60)
     for _ in range(5):
         client.update({"add": {"key": "python/forks", "amount": 1}})
-    seen = 0
-    while seen < 15:
-        seen += len(next(changes)["updates"])
+    while next(changes).get("values") != [15]:
+        pass
     assert client.get("python/forks") == [15]
 
 
@@ -111,7 +112,7 @@ def raised(kind, request, *arguments, **options):
         request(*arguments, **options)
     except kind as error:
         return error
-    raise AssertionError(f"no {kind.__name__}")
+    raise AssertionError(f"no {kind}")
 
 
 # Bytes, time to lives and versions.
@@ -125,16 +126,48 @@ version = items["python/v/text"].version
 client.put("python/v/text", "A", if_version=version)
 assert failure(client.put, "python/v/text", "B", if_version=version) == DECLINED
 assert failure(client.delete, "python/v/text", if_version=version) == DECLINED
-raised(TypeError, client.put, "python/v/text", {"a": 1})
-raised(TypeError, lambda: client.put("python/v/text", "B", if_version=None))
+error = pickle.loads(pickle.dumps(raised(Declined, client.put, "python/v/text", "B", if_absent=True)))
+assert (type(error), error.status, error.code) == (Declined, 409, "declined")
+
+# No argument gets a silent meaning.
+for wrong in [
+    lambda: Client("localhost:8080"),
+    lambda: Client(first, timeout=float("nan")),
+    lambda: client.put(b"k", "v"),
+    lambda: client.put("k", {"a": 1}),
+    lambda: client.put("k", "v", if_version=None),
+    lambda: client.put("k", "v", context=None),
+    lambda: client.put("k", "v", ttl=True),
+    lambda: client.add("k", 1.0),
+    lambda: client.read("key"),
+    lambda: client.batch({"delete": "k"}),
+    lambda: client.batch([{"put": {"key": "k", "value": b"v"}}]),
+    lambda: client.delete_prefix(""),
+    lambda: client.lock("k", wait=-1),
+    lambda: client.watch(prefix=None),
+]:
+    raised((TypeError, ValueError), wrong)
+assert failure(client.update, {"add": {"key": "k", "amount": True}})[0] == 400
+assert failure(client.batch, [{"delete_prefix": ""}])[0] == 422
+
+# Counters, sets, maps and lists.
+client.add("python/t/counter", -2)
+for text in "ab":
+    client.insert("python/t/set", text)
+    client.set_field("python/t/map", text, "1")
+    client.push("python/t/list", text)
+client.remove("python/t/set", "a")
+client.delete_field("python/t/map", "a")
+client.pull("python/t/list", client.get_list("python/t/list")[0][0])
+assert (client.get_counter("python/t/counter"), client.get_set("python/t/set")) == (-2, {"b"})
+assert (client.get_map("python/t/map"), client.get_list("python/t/list")[0][1]) == ({"b": "1"}, "b")
+assert failure(client.get_counter, "python/t/set") == (0, "wrong_type", False)
 
 # Ordered updates have rising positions, and a fresh read needs a majority.
 one = client.compare_and_set("python/v/text", "A", "B")
 assert client.compare_and_set("python/v/text", "A", "C") is None
 assert client.compare_and_set("python/v/text", "B", "C").position > one.position
-with mock.patch.object(reader, "_exchange", wraps=reader._exchange) as exchange:
-    assert reader.get("python/v/text", fresh=True) == ["C"]
-assert exchange.call_args.args[4]["Chinwag-Fresh"] == "true"
+assert reader.get("python/v/text", fresh=True) == ["C"]
 
 # A batch is applied whole or not at all.
 both = [{"put": {"key": "python/v/one", "value": "1"}}, {"add": {"key": "python/v/two", "amount": 2}}]
@@ -142,26 +175,49 @@ assert failure(client.batch, both, conditions=[{"present": "python/v/none"}]) ==
 assert client.batch(both).position is None
 assert [client.get("python/v/one"), client.get("python/v/two")] == [["1"], [2]]
 
-# One watch follows several keys, and another gets only the updates, also the expiry of a key.
-several = client.watch(keys=["python/v/one", "python/v/two"])
-assert [item["key"] for item in next(several)["answer"]["items"]] == ["python/v/one", "python/v/two"]
-changes = client.watch(changes="python/v/")
-assert next(changes)["answer"] == {"keys": []}
-client.put("python/v/brief", "here", ttl=0.001)
-until(lambda: any("python/v/brief" in u["op"].get("tick", {}).get("expired", []) for u in next(changes)["updates"]))
-assert client.get("python/v/brief") == []
+# A watch keeps a copy, and yields only its differences.
+several, watch = client.watch(keys=["python/v/one", "python/v/two"]), client.watch(prefix="python/v/")
+assert [next(several).get("key") for _ in range(3)] == ["python/v/one", "python/v/two", None]
+until(lambda: next(watch)["kind"] == "complete")
+assert list(watch.items.values()) == list(client.scan("python/v/"))
+client.delete("python/v/one")
+assert next(watch) == next(several) == {"kind": "absent", "key": "python/v/one"}
 client.delete_prefix("python/v/")
-until(lambda: next(several)["answer"] == {"items": []})
-assert list(client.scan("python/v/")) == []
+assert next(watch)["kind"] == "absent" and not watch.items
+threading.Timer(0.1, several.close).start()
+assert all(event["kind"] == "absent" for event in several)
 
-# An update leaves the value that its session has not seen, unless it replaces all.
+# A plain write replaces a value that its session has not seen, and a write with a context keeps it.
 unaware = Client(first, session=client.session)
-client.put("python/shared", "theirs")
-until(lambda: all(replica.has_session for replica in client.replicas()))
-Client(first, session=unaware.session).delete("python/shared")
-assert Client(first).get("python/shared") == ["theirs"]
-unaware.delete("python/shared", replace_all=True)
+entry = unaware.lookup("python/shared")
+writer.put("python/shared", "theirs")
+unaware.put("python/shared", "ours", context=entry.context)
+assert unaware.resolve("python/shared", lambda values: "+".join(sorted(values))) == "ours+theirs"
+assert unaware.get("python/shared") == ["ours+theirs"]
+writer.put("python/shared", "theirs")
+unaware.delete("python/shared")
 assert unaware.get("python/shared") == []
+
+
+async def with_asyncio():
+    shared = AsyncClient([first, second])
+    await asyncio.gather(*(shared.add("python/tasks") for _ in range(200)))
+    assert await shared.get_counter("python/tasks") == 200 and shared.session.count(",") < 32
+    await asyncio.gather(*(shared.modify("python/m", lambda values: "".join(values) + "x") for _ in range(5)))
+    async with shared.watch(key="python/m") as watch, shared.lock("python/async", ttl=600) as lock:
+        assert [(await anext(watch)).get("values") for _ in range(2)] == [["xxxxx"], None]
+        # A cancelled wait loses no event, and leaves no place in the queue.
+        waits = [asyncio.ensure_future(wait) for wait in (anext(watch), shared.lock(lock.key, ttl=600))]
+        while len(await shared.get(lock.key)) < 2:
+            pass
+        [wait.cancel() for wait in waits]
+        await lock.put("python/m", "guarded")
+        assert (await anext(watch))["values"] == ["guarded"]
+    await (await shared.lock(lock.key)).release()
+    assert await shared.import_lines(shared.export_lines("python/t/")) == 4
+
+
+asyncio.run(with_asyncio())
 
 # Holders exclude each other, see the writes of their predecessors, and get rising fencing numbers.
 fences = []
@@ -178,60 +234,31 @@ threads = [threading.Thread(target=count_under_lock, args=(url,)) for url in (fi
 [thread.start() for thread in threads]
 [thread.join() for thread in threads]
 assert client.get("python/guarded", fresh=True) == ["xxx"] and fences == sorted(set(fences)), fences
-with client.lock("python/lock", ttl=600):
-    assert failure(writer.lock, "python/lock", wait=0) == (0, "lock_held", False)
+with client.lock("python/lock", ttl=600) as lock:
+    raised(LockHeld, writer.lock, "python/lock", wait=0)
+    raised(Declined, lock.put, "python/guarded", "", if_absent=True)
+for use in (lock.check, lock.__enter__, lambda: lock.delete("python/guarded")):
+    raised(LockLost, use)
 
 # The lock of a crashed holder expires.
 client.put("python/lock", "crashed", ttl=0.2, if_absent=True)
 writer.lock("python/lock", ttl=600).release()
 
-# The holder renews its lease, and reports a declined renewal. On a slow machine, the lease can run out before.
-for ttl in (1.5, 15, 150):
-    is_lost = threading.Event()
-    lock = client.lock(f"python/lock/{ttl}", ttl=ttl, on_lost=is_lost.set)
-    acquired = client.read([lock.key])
-    until(lambda: lock.lost or client.read([lock.key]) != acquired)
-    if not lock.lost:
-        break
-assert not lock.lost and client.compare_and_set(lock.key, lock.holder, "thief")
+# A holder learns of its loss from a guarded write, or from a renewal.
+lock = client.lock("python/lock", ttl=600)
+client.update({"unlock": {"key": lock.key, "holder": lock.holder}})
+raised(LockLost, lock.put, "python/guarded", "", if_absent=True)
+is_lost = threading.Event()
+lock = client.lock("python/lock", ttl=6, on_lost=is_lost.set)
+client.update({"unlock": {"key": lock.key, "holder": lock.holder}})
 is_lost.wait()
 raised(LockLost, lock.release)
-assert client.get(lock.key) == ["thief"]
 
 # A holder that was paused for the time to live has lost its lease, without a word from the cluster.
 lock = client.lock("python/lock", ttl=600)
-with mock.patch("chinwag._lock.time", monotonic=lambda: time.monotonic() + 600):
+with mock.patch("chinwag._lock.monotonic", lambda: time.monotonic() + 600):
     raised(LockLost, lock.check)
 raised(LockLost, lock.__exit__, None)
-
-# After an acquisition with an unknown outcome, the client does not wait for its own lease.
-real_change = client._change
-
-
-def lose_reply(*arguments, **options):
-    del client._change
-    real_change(*arguments, **options)
-    raise Error(504, "outcome_unknown", "", True)
-
-
-client._change = lose_reply
-client.lock("python/lock", ttl=3600).release()
-
-# A lease counts from the sending of its request, however late the reply is.
-delays = []
-
-
-def reply_late(*arguments, **options):
-    del client._change
-    delays.append(100)
-    return real_change(*arguments, **options)
-
-
-client._change = reply_late
-with mock.patch("chinwag._lock.time", monotonic=lambda: time.monotonic() + sum(delays)):
-    lock = client.lock("python/late", ttl=3600)
-    delays.append(3500)
-    raised(LockLost, lock.release)
 
 # An import restores an export, with every kind of value and a collection that exceeds one answer.
 small = [
@@ -243,18 +270,14 @@ small = [
     {"key": "python/x/text", "values": [{"text": "é\n"}]},
 ]
 client.update({"insert": {"key": "python/x/set", "element": "replaced"}})
-progress = []
-assert client.import_lines(map(json.dumps, small), progress=progress.append) == 6 and progress[-1] == 6
-assert [json.loads(line) for line in client.export_lines("python/x/", progress=progress.append)] == small
-assert progress[-6:] == [1, 2, 3, 4, 5, 6]
+assert client.import_lines(map(json.dumps, small)) == 6
+assert [json.loads(line) for line in client.export_lines("python/x/")] == small
 large = [str(n) * 900_000 for n in range(5)]
 client.import_lines([json.dumps({"key": "python/y", "values": [{"list": large}]})])
 lines = list(client.export_lines("python/y"))
 assert [json.loads(line).get("continued") for line in lines] == [None, True, True, True, True]
 assert client.import_lines(lines) == 1
-assert [text for page in client.elements("python/y") for _, text in page] == large
-error = raised(ImportFailed, client.import_lines, [*lines, '{"continued": true}'], start_line=5)
-assert (error.line, error.resume_line) == (6, 1), error
+assert [text for _, text in client.get_list("python/y")] == large
 
 # The JSON of this value exceeds the limit of other requests.
 escapes = {"key": "python/y", "values": [{"text": "\x01" * 400_000}]}
@@ -268,7 +291,7 @@ lines[2] = lines[2].replace('"ok"', "7")
 lines[4] = "{"
 for start, bad, stored in [(1, 3, "12"), (4, 5, "124")]:
     error = raised(ImportFailed, client.import_lines, lines, start_line=start)
-    assert (error.line, error.resume_line) == (bad, bad), error
+    assert error.line == bad, error
     assert "".join(key[-1] for key, _ in client.entries("python/z/")) == stored
 assert client.import_lines(lines, start_line=6) == 1
 
@@ -279,7 +302,9 @@ class Scripted(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_POST(self):
-        self.rfile.read(int(self.headers["Content-Length"]))
+        if self.path.startswith("/v1/import"):
+            list(iter(self.rfile.readline, b"0\r\n")), self.rfile.readline()
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
         tokens.append(self.headers["Chinwag-Session"])
         status, code, token = script.pop(0)
         if status == 202:
@@ -292,12 +317,14 @@ class Scripted(BaseHTTPRequestHandler):
         self.wfile.write(f"Content-Length: {len(body)}\r\n\r\n{body}".encode())
 
     def do_GET(self):
+        if self.path == "/v1/session":
+            return self.do_POST()
         self.close_connection = True
         if self.path.startswith("/isolated/"):
             self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\nevent: isolated\ndata: {}\n\n")
             self.rfile.read()
             return
-        problem = json.dumps({"status": 500, "code": "service_failed", "message": ""})
+        problem = json.dumps({"status": 500, "code": "service_failed", "message": "", "may_take_effect": False})
         self.wfile.write(f"HTTP/1.1 200 OK\r\n\r\nevent: failed\ndata: {problem}\n\n".encode())
 
 
@@ -307,18 +334,18 @@ client = Client(f"http://127.0.0.1:{server.server_port}")
 
 # All attempts have the same token, although the session advances.
 tokens = []
-script = [(428, "session_required", "a"), (502, None, "b"), (409, "declined", "c")]
+script = [(200, "", "a"), (502, None, "b"), (409, "declined", "c")]
 assert failure(client.delete, "k") == (409, "declined", True)
 assert tokens == ["", "a", "a"] and "c" in client.session, tokens
 
 # An expired token is replaced, but only while no attempt can be in effect.
 tokens = []
-script = [(428, "token_expired", "d"), (502, None, ""), (428, "token_expired", "e")]
+script = [(200, "", "x"), (428, "token_expired", "y"), (200, "", "d"), (502, None, ""), (428, "token_expired", "e")]
 assert failure(client.delete, "k") == (428, "token_expired", True)
-assert tokens[1:] == ["d", "d"], tokens
+assert tokens[3:] == ["d", "d"], tokens
 
-# An import is repeated only while it has had no effect.
-script = [(200, "read", "f"), (503, "overloaded", ""), (502, None, ""), (400, "repeated", "")]
+# An import is not repeated.
+script = [(200, "read", "f"), (502, None, "")]
 error = raised(ImportFailed, client.import_lines, ["{}"])
 assert (error.status, error.code, error.may_take_effect) == (502, "no_answer", True)
 assert "when all replicas answer" in str(error), error
@@ -333,14 +360,14 @@ assert failure(next, client.watch(key="k")) == (500, "service_failed", False)
 # A watcher leaves an isolated server, although its connection stays open.
 reports = []
 watcher = Client([f"http://127.0.0.1:{server.server_port}/isolated", first])
-with mock.patch("chinwag._SILENCE", 3600):
-    assert next(watcher.watch(key="k", on_isolated=reports.append))["kind"] == "started"
-assert reports[:2] == [True, False], reports
+watch = watcher.watch(key="k", on_isolated=reports.append)
+assert [next(watch)["kind"] for _ in range(3)] == ["disconnected", "connected", "complete"]
+assert reports == [True, False], reports
 
 # The connection of an interrupted request is not used again.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 requests_after_interruption = []
-script = [(202, None, ""), (200, "second", "d")]
+script = [(200, "", "d"), (202, None, ""), (200, "", "d"), (200, "second", "d")]
 try:
     client.delete("k")
 except KeyboardInterrupt:

@@ -404,7 +404,7 @@ pub const BUGS: &[Bug] = bugs! {
     "replaces values that the context lacks", "the session has seen them",
         {} on Store(StoreBug::DropsContext) => killed("store-sequences", "the store acts as a plain sequential store");
     "repeats a write with newer dependencies", "it should replace all that the client knows now",
-        {} on Client(ClientBug::RetriesWithNewDependencies) => killed("replacing-write", "the store acts as a plain sequential store");
+        {} on Client(ClientBug::RetriesWithNewDependencies) => killed("replacing-write", "a request stays the same until it is answered");
     "compares texts in place of versions", "an equal text means that nobody has written",
         {} on Store(StoreBug::ComparesTexts) => killed("versions", "the store acts as a plain sequential store");
     "tests only the first condition", "a batch has one condition",

@@ -148,6 +148,7 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["versions", "lease-competing"], &[DECLINED]),
     (&["batches"], &[BATCH, DECLINED, ORDERS_DIFFER]),
     (&["batches-sent-twice"], &[BATCH, RECORDED_TWICE]),
+    (&["replacing-write"], &[RECORDED_TWICE]),
     (&["periods-absent"], &[]),
     (&["periods-decisions"], &[EXPIRED, IDENTIFIER_DROPPED]),
     (&["expiry-twice"], &[KEY_EXPIRES]),

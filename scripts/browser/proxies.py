@@ -50,17 +50,17 @@ def run(page, api, body, token=FULL_TOKEN):
     return page.evaluate(f"""(async () => {{
         const {{ Client }} = await import('/clients/typescript/index.js');
         const api = {json.dumps(api)};
-        const client = new Client(api, {{ token: {json.dumps(token)} }});
+        const client = new Client(api, {json.dumps({"token": token} if token else {})});
         {body} }})()""")
 
 
 def python_client(api, direct, broken):
     client = Client(api, token=FULL_TOKEN)
-    changes = client.watch(changes="u/")
-    assert next(changes)["kind"] == "started"
+    changes = client.watch(prefix="u/")
+    assert next(changes)["kind"] == "complete"
     for key in ODD_KEYS:
         client.put(key, f"python {key}")
-    assert next(changes)["updates"][0]["op"]["put"]["key"] == "u//x"
+    assert next(changes)["key"] in ODD_KEYS
     stored = dict(Client(direct, session=client.session).entries())
     assert stored == {key: [f"python {key}"] for key in ODD_KEYS}, stored
 
@@ -87,14 +87,14 @@ def page_of_another_origin(page, api, direct):
     assert run(page, api, "return client.get('u//x').catch((error) => error.status)", "unknown") == 401
     assert run(page, api, """return client.withLock('printer', { ttlMs: 600_000 }, async (lock) => {
         await client.put('bytes', Uint8Array.of(0, 255));
-        return [lock.fence > 0n, ...(await client.get('bytes', { fresh: true }))[0].bytes]; })""") == [True, 0, 255]
+        return [lock.fence > 0, ...(await client.get('bytes', { fresh: true }))[0].bytes]; })""") == [True, 0, 255]
     changed = run(page, api, """const keys = Array.from({ length: 12 }, (_, n) => `many/${n}`);
         const changes = client.watch({ keys });
         await changes.next();
         const changed = [];
         for (const key of keys) {
             await client.put(key, 'new');
-            changed.push((await changes.next()).value.updates[0].op.put.key);
+            changed.push((await changes.next()).value.key);
         }
         await changes.return();
         return changed;""")
@@ -113,7 +113,7 @@ def event_source(page, api, without_tokens):
 
 def page_of_an_unlisted_origin(page, api, without_tokens):
     for url in (api, without_tokens):
-        outcome = run(page, url, f"""const short = new Client(api, {{ token: '{FULL_TOKEN}', timeout: 300 }});
+        outcome = run(page, url, f"""const short = new Client(api, {{ token: '{FULL_TOKEN}', timeoutMs: 300 }});
             await fetch(`${{api}}/v1/update`, {{ method: 'POST', mode: 'no-cors', body: '{{"delete":"u//x"}}' }});
             return short.get('u//x').catch((error) => error.code);""")
         assert outcome == "no_answer", outcome
@@ -163,17 +163,17 @@ def presence(page, second, site, api, pictures):
 def isolation(page, replicas):
     """A watcher learns that its replica has lost the others, and that they are back."""
     run(page, replicas[0]["url"], """window.reports = [];
-        const changes = client.watch({ key: 'quiet' }, { onIsolated: (is) => reports.push(is) });
+        const changes = client.watch({ key: 'quiet' });
         await changes.next();
-        (async () => { for await (const _ of changes); })();""", None)
+        (async () => { for await (const { kind } of changes) reports.push(kind); })();""", None)
     try:
         for replica in replicas[1:]:
             os.kill(replica["pid"], signal.SIGSTOP)
-        page.wait("reports.at(-1) === true")
+        page.wait("reports.at(-1) === 'disconnected'")
     finally:
         for replica in replicas[1:]:
             os.kill(replica["pid"], signal.SIGCONT)
-    page.wait("reports.at(-1) === false")
+    page.wait("reports.at(-1) === 'connected'")
     print("ok a watch reports an isolated replica")
 
 

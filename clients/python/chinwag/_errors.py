@@ -1,42 +1,66 @@
-"""The errors of the client."""
+"""The errors of requests. A wrong argument raises `TypeError` or `ValueError` instead."""
 
-from __future__ import annotations
+from typing import Any
 
-#: Errors that another replica, or the same one later, may not have.
+#: Errors that another server, or the same one later, may not have.
 PASSING = {"no_answer", "no_cluster", "no_address", "outcome_unknown", "overloaded", "timeout"}
+PASSING |= {"dependency_unavailable"}
 
 
 class Error(Exception):
     """A request failed."""
 
-    def __init__(self, status: int, code: str, message: str, may_take_effect: bool, line: int = 0) -> None:
+    def __init__(
+        self, code: str, message: str, status: int = 0, may_take_effect: bool = False, line: int = 0
+    ) -> None:
         super().__init__(message)
+        #: The kind of the error, such as `forbidden`.
+        self.code = code
         #: The HTTP status, or 0 if the error is not the response of a server.
         self.status = status
-        #: The kind of the error, such as `outcome_unknown`.
-        self.code = code
         #: Can the update of this request be in effect, now or later?
         self.may_take_effect = may_take_effect
-        #: The line at which an import stopped, counted from 1. Other errors have 0.
+        #: The `start_line` that continues an import. Other errors have 0.
         self.line = line
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.code, str(self)), self.__dict__
+
+
+class Declined(Error):
+    """A condition was false, so the update has no effect."""
+
+
+class Unavailable(Error):
+    """No server completed the request in time, and the request has no effect."""
+
+
+class OutcomeUnknown(Error):
+    """The update may or may not take effect, now or later."""
+
+
+class SessionLost(Error):
+    """The cluster has lost updates of this session. The next request begins a new one."""
+
+
+class LockHeld(Error):
+    """Another client still held the lock at the end of the wait."""
 
 
 class LockLost(Error):
-    """A lease ended before its holder released it, so another client can have held the lock."""
+    """The object does not hold its lock, so another client can hold it."""
 
-    def __init__(self, key: str) -> None:
-        message = f"the lease of the lock {key!r} is lost, and another client can hold it: acquire it again"
-        super().__init__(0, "lock_lost", message, False)
+
+class ReleaseUnconfirmed(Error):
+    """No majority confirmed the release of a lock, so the next holder can miss the writes of this one."""
 
 
 class ImportFailed(Error):
-    """An import stopped at a line. All earlier lines are stored."""
+    """An import stopped. The lines before `line` are stored."""
 
-    def __init__(self, cause: Error, line: int, resume_line: int) -> None:
-        message = f"line {line}: {cause}. Continue with start_line={resume_line}"
-        if cause.may_take_effect and cause.code in ("no_answer", "outcome_unknown"):
-            message += " when all replicas answer, because otherwise a key can get its content twice"
-        super().__init__(cause.status, cause.code, message, cause.may_take_effect, line)
-        #: The `start_line` that continues the import. It is the first line of the key, because a repetition of
-        #: a later one could add its elements twice.
-        self.resume_line = resume_line
+
+def classified(error: Error, may_take_effect: bool) -> Error:
+    """Returns the error with the class that tells a caller how to continue."""
+    kind = {"declined": Declined, "session_lost": SessionLost}.get(error.code, Error)
+    kind = OutcomeUnknown if may_take_effect else Unavailable if error.code in PASSING else kind
+    return kind(error.code, str(error), error.status, may_take_effect, error.line)

@@ -1,144 +1,218 @@
-"""Locks with leases, made of conditional batches."""
+"""Locks. The values of a lock's key are its queue, and the first one names the holder."""
 
-from __future__ import annotations
-
+import asyncio
+import math
 import os
-import random
 import socket
 import threading
-import time
 import uuid
-from typing import TYPE_CHECKING, Any, Callable
+from collections.abc import Callable, Generator
+from concurrent.futures import Future
+from contextlib import suppress
+from time import monotonic
+from typing import Any, Self
 
-from ._errors import PASSING, Error, LockLost
+from ._errors import PASSING, Declined, Error, LockHeld, LockLost, ReleaseUnconfirmed, Unavailable
+from ._loop import loop
+from ._session import PAUSE, Session
+from ._types import Receipt, checked, seconds, to_json, ttl_ms, values_of
+from ._writes import UNSET, AsyncWrites, operation
 
-if TYPE_CHECKING:
-    from . import Client
-
-#: The longest pause between two reads of a lock that another client holds, in seconds.
-_POLL = 0.25
-
-#: Seconds after which a waiting client tries again although it still reads a holder, because its replica can be
-#: isolated.
-_RETRY = 5.0
+#: Seconds that a request gets even if the wait or the lease ends earlier.
+_ATTEMPT = 2.0
 
 
-class Lock:
-    """A held lock, as `Client.lock` returns it. A thread renews its lease until `release` or the end of `with`."""
+class AsyncLock(AsyncWrites):
+    """A lock, which `await` or `async with` acquires once. Its lease is renewed until its release.
+
+    Its writes are guarded: they take effect only while it is the holder, and otherwise raise `LockLost`.
+    """
 
     def __init__(
-        self, client: Client, key: str, ttl_ms: int, wait: float | None, on_lost: Callable[[], object] | None
+        self, session: Session, key: str, ttl: float, wait: float | None, on_lost: Callable[[], object] | None
     ) -> None:
-        self.key = key
-        #: The text of the key while this object holds the lock.
+        self.key = checked("key", key, str)
+        #: The text of this object in the queue.
         self.holder = f"{socket.gethostname()}:{os.getpid()}:{uuid.uuid4().hex}"
         #: The fencing number. It is greater than that of every earlier holder.
         self.fence = 0
-        self._client = client
-        self._ttl = ttl_ms / 1000
-        self._on_lost = on_lost
-        self._is_ours = {"equals": {"key": key, "value": self.holder}}
-        self._write = {"write": {"key": key, "value": {"text": self.holder}, "ttl_ms": ttl_ms}}
-        # The cluster starts the lease after this time, so the lease lasts at least `ttl` from here.
-        self._sent_at = 0.0
-        self._is_lost = False
-        self._released = threading.Event()
-        self._acquire(float("inf") if wait is None else time.monotonic() + wait)
-        # With its own client, a renewal does not wait behind the requests of the holder.
-        threading.Thread(target=self._renew, args=(client._sibling(),), name=f"lease of {key}", daemon=True).start()
+        self._session = session
+        self._ttl, self._ttl_ms = ttl, ttl_ms(ttl)
+        self._wait = math.inf if wait is None else seconds("wait", wait, may_be_zero=True)
+        self._on_lost = on_lost if on_lost is None else checked("on_lost", on_lost, Callable)  # type: ignore
+        self._place = {"key": key, "holder": self.holder}
+        self._loop = loop()
+        #: When the last confirmed request was sent. The cluster starts the lease later than that.
+        self._sent_at = -math.inf
+        self._is_used = self._is_entered = self._is_lost = False
+        self._renewal: Future[None] | None = None
+        self._release: Future[None] | None = None
 
     @property
     def lost(self) -> bool:
-        """Whether a renewal was declined, or `ttl` has passed since the last successful one was sent."""
-        if not self._released.is_set() and self._remaining() <= 0:
+        """Whether this object does not hold the lock: after a loss or a release, or in a forked child."""
+        if self._renewal and (self._remaining() <= 0 or self._loop is not loop()):
             self._is_lost = True
-        return self._is_lost
+        return self._is_lost or not self._renewal or self._release is not None
 
     def check(self) -> None:
-        """Raises `LockLost` if the lease is lost."""
+        """Raises `LockLost` unless this object holds the lock."""
         if self.lost:
-            raise LockLost(self.key)
+            raise self._loss()
 
-    def release(self) -> None:
-        """Frees the lock, and raises `LockLost` if its lease was lost. Without a majority, the lease expires later."""
-        if self._released.is_set():
-            return
-        self._is_lost = self.lost
-        self._released.set()
-        try:
-            # In the holder's session, so that the next holder sees the writes of this one.
-            self._send(self._client, self._is_ours, {"delete": self.key}, self._ttl)
-        except Error as error:
-            if error.code == "declined":
-                self._is_lost = True
-            elif error.code not in PASSING and not self._is_lost:
-                raise
-        self.check()
+    async def release(self) -> None:
+        """Frees the lock. Raises `LockLost` if the lease was lost before, or `ReleaseUnconfirmed`."""
+        if not self._renewal or self._loop is not loop():
+            raise self._loss()
+        if not self._release:
+            self._release = self._session.start(self._unlock(self.lost))
+            self._renewal.cancel()
+        await self._session.wait(self._release)
 
-    def __enter__(self) -> Lock:
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self._acquire().__await__()
+
+    async def __aenter__(self) -> Self:
+        if not self._is_used:
+            await self._acquire()
+        elif self._is_entered and not self.lost:
+            raise RuntimeError(f"the lock {self.key!r} is not reentrant: enter it only once")
+        else:
+            self.check()
+        self._is_entered = True
         return self
 
-    def __exit__(self, kind: object, *_: object) -> None:
+    async def __aexit__(self, kind: object, *_: object) -> None:
         try:
-            self.release()
+            await self.release()
         except Error:
             if kind is None:
                 raise
 
-    def _acquire(self, end: float) -> None:
-        is_free = {"absent": self.key}
-        condition: Any = is_free
+    async def _write(
+        self, changes: list[Any], conditions: list[Any] = [], context: str = UNSET, is_batch: bool = False
+    ) -> Receipt:
+        body = to_json(operation(changes, [{"holder": self._place}, *conditions], context, is_batch))
+        self.check()
+        try:
+            return await self._session.run(self._session.update(body))
+        except Declined:
+            if conditions and (await self._session.run(self._queue()))[:1] == [self.holder]:
+                raise
+            self._is_lost = True
+            raise self._loss() from None
+
+    async def _acquire(self) -> Self:
+        if self._is_used or self._loop is not loop():
+            raise self._loss()
+        self._is_used = True
+        try:
+            await self._session.run(self._wait_for_turn(monotonic() + self._wait))
+        except BaseException as error:
+            # If this fails, the place expires. Only a cluster that has just answered is worth waiting for.
+            leaving = self._session.start(self._send({"unlock": self._place}, _ATTEMPT))
+            if isinstance(error, LockHeld):
+                with suppress(Error):
+                    await self._session.wait(leaving)
+            raise
+        self._renewal = self._session.start(self._renew())
+        return self
+
+    async def _wait_for_turn(self, end: float) -> None:
         while True:
-            self._sent_at = time.monotonic()
             try:
-                self.fence = self._send(self._client, condition, self._write, float("inf"))
-                if condition is self._is_ours or self._remaining() > self._ttl / 2:
+                if await self._join_and_wait(end):
                     return
-                # The reply was slow and has used up much of the lease.
-                condition = self._is_ours
-                continue
+                reason = "the lease ended before the reply"
             except Error as error:
-                if error.code != "declined" and not (error.may_take_effect and time.monotonic() < end):
+                is_unreachable = error.code == "no_answer" and not error.may_take_effect
+                if is_unreachable or error.code not in PASSING | {"declined"}:
                     raise
-            # An attempt with an unknown outcome can have made this object the holder.
-            condition = self._is_ours if self._wait_for_turn(end) else is_free
+                if isinstance(error, Declined) and monotonic() >= end:
+                    raise LockHeld("lock_held", f"the queue of the lock {self.key!r} is full") from None
+                reason = str(error)
+            if monotonic() >= end:
+                raise Unavailable("no_majority", f"no majority confirmed the lock {self.key!r}: {reason}")
+            await asyncio.sleep(PAUSE)
 
-    def _wait_for_turn(self, end: float) -> bool:
-        """Waits until another attempt is worthwhile, and returns whether the key names this holder."""
-        retry_at = time.monotonic() + _RETRY
+    async def _join_and_wait(self, end: float) -> bool:
+        """Returns `True` when this object is first in the queue, and `False` if it has lost its place."""
+        has_changed = asyncio.Event()
+
+        async def watch() -> None:
+            with suppress(Error):  # The next renewal reports it.
+                async for _ in self._session.follow({"key": self.key}, None):
+                    has_changed.set()
+
+        watcher = None
+        renew_at = -math.inf
+        try:
+            while True:
+                timeout = max(min(end - monotonic(), self._ttl), _ATTEMPT)
+                if (now := monotonic()) >= renew_at:
+                    joined = await self._lock(None, timeout)
+                    fence: Any = joined.outcome["lock"]["fence"] if joined.outcome else joined.position
+                    self.fence = int(fence)
+                    self._sent_at, renew_at = now, now + self._ttl / 3
+                # An event can be older than the last renewal, so only a read decides.
+                has_changed.clear()
+                queue = await self._queue(timeout)
+                if self.holder not in queue or self._remaining() <= 0:
+                    return False
+                if queue[0] == self.holder:
+                    return True
+                if monotonic() >= end:
+                    raise LockHeld("lock_held", f"{queue[0]} holds the lock {self.key!r}: wait longer")
+                watcher = watcher or asyncio.create_task(watch())
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(min(renew_at, end) - monotonic()):
+                        await has_changed.wait()
+        finally:
+            if watcher:
+                watcher.cancel()
+
+    async def _renew(self) -> None:
         while True:
-            values = self._client.get(self.key)
-            if values == [self.holder]:
-                return True
-            if time.monotonic() >= end:
-                raise Error(0, "lock_held", f"another client holds the lock {self.key!r}: wait longer", False)
-            if not values or time.monotonic() >= retry_at:
-                return False
-            time.sleep(max(min(random.uniform(_POLL / 2, _POLL), end - time.monotonic()), 0))
+            await asyncio.sleep(self._remaining() - self._ttl * 2 / 3)
+            if self.lost:
+                break
+            sent_at = monotonic()
+            try:
+                await self._lock(str(self.fence), self._remaining())
+                if not self.lost:
+                    self._sent_at = sent_at
+            except Error as error:
+                self._is_lost |= error.code == "declined"
+                await asyncio.sleep(min(PAUSE, self._remaining()))
+        if self._on_lost and not self._release:
+            threading.Thread(target=self._on_lost, name=f"loss of {self.key}", daemon=True).start()
 
-    def _renew(self, client: Client) -> None:
-        with client:
-            pause = self._remaining() - self._ttl * 2 / 3
-            while not self._released.wait(max(pause, 0)) and not self.lost:
-                sent_at = time.monotonic()
-                try:
-                    self._send(client, self._is_ours, self._write, self._remaining())
-                    if not self.lost:
-                        self._sent_at = sent_at
-                    pause = self._remaining() - self._ttl * 2 / 3
-                except Error as error:
-                    if error.code == "declined" and not self._released.is_set():
-                        self._is_lost = True
-                        break
-                    pause = min(_POLL, self._remaining())
-        if self._on_lost and not self._released.is_set():
-            self._on_lost()
+    async def _unlock(self, was_lost: bool) -> None:
+        try:
+            # In the holder's session, so that the next holder sees the writes of this one.
+            await self._send({"unlock": self._place}, max(self._remaining(), _ATTEMPT))
+        except Error as error:
+            if not was_lost and not isinstance(error, Declined):
+                message = f"the release of the lock {self.key!r} is not confirmed, so the next holder"
+                message += f" can miss the writes that were not guarded: {error}"
+                raise ReleaseUnconfirmed("release_unconfirmed", message, error.status, True) from None
+            was_lost = True
+        if was_lost:
+            raise self._loss()
+
+    async def _lock(self, fence: str | None, timeout: float) -> Receipt:
+        return await self._send({"lock": {**self._place, "ttl_ms": self._ttl_ms, "fence": fence}}, timeout)
+
+    async def _send(self, update: Any, timeout: float) -> Receipt:
+        return await self._session.update(to_json(update), timeout)
+
+    async def _queue(self, timeout: float = math.inf) -> list[Any]:
+        reply = await self._session.query(to_json({"get": self.key}), timeout=timeout)
+        return values_of(reply["answer"]["values"])
 
     def _remaining(self) -> float:
-        return self._sent_at + self._ttl - time.monotonic()
+        return self._sent_at + self._ttl - monotonic()
 
-    @staticmethod
-    def _send(client: Client, condition: Any, change: Any, timeout: float) -> int:
-        receipt = client._change({"batch": {"conditions": [condition], "changes": [change]}}, timeout=timeout)
-        assert receipt.position is not None, "a batch with a condition is ordered"
-        return receipt.position
+    def _loss(self) -> LockLost:
+        causes = "its lease is lost, it was released, or this process is a fork. Call `lock` again"
+        return LockLost("lock_lost", f"this object does not hold the lock {self.key!r}: {causes}")

@@ -155,7 +155,7 @@ impl Load {
                 client.update(StoreOp::Delete(key)).await?;
             }
             "delete-all" => {
-                client.update(StoreOp::DeletePrefix(String::new())).await?;
+                client.update(StoreOp::DeleteAll).await?;
             }
             "list" => {
                 client.query(StoreQuery::Keys(Page { limit: Some(1), ..Page::default() })).await?;

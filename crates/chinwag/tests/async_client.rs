@@ -398,10 +398,10 @@ fn paused_request_delays_no_clone() {
         let mut paused = pin!(client.update(1));
         poll_once(&mut paused);
 
-        let answer = client.clone().query(()).await.unwrap();
+        client.clone().query(()).await.unwrap();
 
-        assert_eq!(answer, 1);
         paused.await.unwrap();
+        assert_eq!(client.query(()).await.unwrap(), 1);
     });
 }
 

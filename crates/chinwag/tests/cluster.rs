@@ -134,8 +134,8 @@ fn repetition_at_another_replica_keeps_its_time() {
     set(&mut client, "first");
     cluster.assert_converged();
     cluster.isolate(0);
-    // The request reaches rm0, but its reply comes too late.
-    client.set_timeout(Duration::from_micros(1_500));
+    // After the catch-up, the request reaches rm0, but its reply comes too late.
+    client.set_timeout(Duration::from_micros(3_500));
     let update = StoreOp::Put { key: "door".into(), value: "open".into() };
     assert!(matches!(client.update(update), Err(ClientError::OutcomeUnknown { .. })));
     client.set_route(Route::Only(ReplicaId(1)));
@@ -146,6 +146,26 @@ fn repetition_at_another_replica_keeps_its_time() {
 
     cluster.heal();
     cluster.assert_converged();
+}
+
+#[test]
+fn write_replaces_all_that_its_replica_has_without_asking_others() {
+    let cluster = Cluster::<Store>::new(3);
+    let put = |value: &str| StoreOp::Put { key: "door".into(), value: value.into() };
+    let [mut ann, mut bob, mut eve] = [0, 0, 1].map(|replica| cluster.client_at(replica));
+    for client in [&mut ann, &mut eve, &mut bob] {
+        client.update(put("old")).unwrap();
+        cluster.assert_converged();
+    }
+    cluster.isolate(0);
+    eve.update(put("eve")).unwrap();
+
+    ann.set_timeout(Duration::from_millis(20));
+    ann.update(put("ann")).unwrap();
+
+    cluster.heal();
+    cluster.assert_converged();
+    assert_eq!(bob.query(StoreQuery::Get("door".into())).unwrap().texts(), ["eve", "ann"]);
 }
 
 #[test]

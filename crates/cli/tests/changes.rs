@@ -190,7 +190,7 @@ fn commands_refuse_two_clusters_with_one_name() {
 #[test]
 fn members_are_followed_when_all_move_at_once() {
     let mut cluster = Cluster::start::<Store>(5, 0);
-    text(&run(&cluster, &["update", "lock", "door", "ann"]));
+    text(&run(&cluster, &["update", "create", "door", "ann"]));
     cluster.wait_until_all_agree::<Store>();
     (0..5).for_each(|id| cluster.kill(id));
 
@@ -260,7 +260,7 @@ fn wrong_address_never_becomes_a_member() {
     let (code, reason) = said(&output.unwrap());
     assert!(code == Some(1) && reason.contains("[rm0] do not reach this replica"), "{reason}");
     assert_eq!(group_at(&cluster, member).unwrap().epoch, 0);
-    text(&run(&cluster, &["update", "lock", "door", "ann"]));
+    text(&run(&cluster, &["update", "create", "door", "ann"]));
 }
 
 /// A container has its own name in its own `/etc/hosts`.
@@ -370,7 +370,7 @@ fn survivors_recover_from_the_loss_of_a_majority() {
     let mut cluster = Cluster::start::<Store>(5, 0);
     let update =
         |cluster: &Cluster, words: &[&str]| text(&run(cluster, &[&["update"], words].concat()));
-    update(&cluster, &["lock", "door", "ann"]);
+    update(&cluster, &["create", "door", "ann"]);
     cluster.wait_until_all_agree::<Store>();
     let (code, reason) = said(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
     assert!(code == Some(1) && reason.contains("a majority of the members can vote"), "{reason}");

@@ -4,15 +4,14 @@ use crate::common::processes::{Cluster, Process, TIMEOUT, text, wait_until};
 use chinwag_node::session::Route;
 use chinwag_proto::ReplicaId;
 use chinwag_runtime::client::{AsyncClient, AsyncLease, Client, Lease, LeaseError};
-use chinwag_services::{Store, StoreOp, StoreQuery};
+use chinwag_services::{Store, StoreOp};
 use rustix::process::Signal;
 use serde::Deserialize;
 use std::{
     fs,
-    io::{Read, Write},
+    io::Write,
     process::{Output, Stdio},
-    thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 fn run(cluster: &Cluster, line: &str) -> Output {
@@ -23,9 +22,9 @@ fn error(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// Starts a holder of the lock `printer`, and returns it with its fencing number. Its command ends with it.
+/// Starts a holder of the lock `printer`, and returns it with its fencing number.
 fn holder(cluster: &Cluster, ttl: &str) -> (Process, u64) {
-    let script = "echo $CHINWAG_FENCE; while kill -0 $PPID; do sleep 0.1; done";
+    let script = "echo $CHINWAG_FENCE; exec sleep 600";
     let words = ["lock", "--ttl", ttl, "printer", "--", "sh", "-c", script];
     let (process, fence) = Process::spawn_json(&mut cluster.command(&words));
     (process, fence.as_u64().unwrap())
@@ -42,7 +41,7 @@ fn lock_of_a_killed_holder_goes_to_the_next() {
     let third = run(&cluster, "lock --wait 0s printer -- true");
     assert!(second_fence > first_fence);
     assert!(
-        matches!(error(&third), (Some(1), reason) if reason.contains("another holder")),
+        matches!(error(&third), (Some(75), reason) if reason.contains("another holder")),
         "{third:?}"
     );
 }
@@ -73,21 +72,34 @@ fn lock_stops_its_command_after_losing_the_lease() {
     assert_eq!([after_deletion, alone.wait().code()], [Some(7); 2]);
 }
 
+/// The child holds a lock on a file for as long as it lives.
 #[test]
-fn lost_lease_kills_children_that_ignore_sigterm() {
+fn child_that_ignores_sigterm_ends_before_the_next_holder_begins() {
     let cluster = Cluster::start::<Store>(1, 0);
-    let script = "(trap '' TERM; echo 0; exec sleep 600) & wait";
-    let mut command =
-        cluster.command(&["lock", "--ttl", "4s", "printer", "--", "sh", "-c", script]);
-    let mut lock = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let mut output = lock.stdout.take().unwrap();
-    output.read_exact(&mut [0]).unwrap();
+    let script = "(trap '' TERM; exec flock \"$0\" sh -c 'echo 0; exec sleep 600') & wait";
+    for (key, signal) in [("killed", Signal::KILL), ("paused", Signal::STOP)] {
+        let mut command = cluster.command(&["lock", "--ttl", "4s", key, "--", "sh", "-c", script]);
+        let (first, _) = Process::spawn_json(command.arg(cluster.file(key)));
 
-    text(&run(&cluster, "update delete printer"));
+        first.signal(signal);
 
-    let reader = thread::spawn(move || output.read_to_end(&mut Vec::new()));
-    wait_until("the child has closed its output", || reader.is_finished());
-    assert_eq!(lock.wait().unwrap().code(), Some(7));
+        let mut next = cluster.command(&["lock", key, "--", "flock", "--nonblock"]);
+        text(&next.arg(cluster.file(key)).arg("true").output().unwrap());
+    }
+}
+
+#[test]
+fn updates_of_a_command_are_guarded() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let script =
+        "$0 update put a held; env -u CHINWAG_GUARDS $0 update delete job; $0 update put b lost";
+
+    let mut command = cluster.command(&["lock", "--ttl", "1h", "job", "--", "sh", "-c", script]);
+    let program = command.get_program().to_owned();
+    let (code, reason) = error(&command.arg(program).output().unwrap());
+
+    assert!(code == Some(7) && reason.contains("does not hold the lock \"job\""), "{reason}");
+    assert_eq!(text(&run(&cluster, "query entries")), "a: held");
 }
 
 #[test]
@@ -96,10 +108,10 @@ fn lease_is_renewed_until_its_release() {
     let [mut ann, mut bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));
     let ttl = Duration::from_secs(9);
     let lease = Lease::acquire(&cluster.config, &mut ann, "printer", ttl, None).unwrap();
-    let read = StoreQuery::Read(vec!["printer".into()]);
-    let first = ann.query(read.clone()).unwrap();
+    let end = || Instant::now() + lease.remaining().unwrap();
+    let first = end();
 
-    wait_until("the lease is renewed", || ann.query(read.clone()).unwrap() != first);
+    wait_until("the lease is renewed", || end() > first + ttl / 4);
     let taken = Lease::acquire(&cluster.config, &mut bob, "printer", ttl, Some(Duration::ZERO));
     lease.release(&mut ann).unwrap();
     let next = Lease::acquire(&cluster.config, &mut bob, "printer", ttl, None).unwrap();
@@ -198,16 +210,15 @@ fn async_lease_is_renewed_until_it_is_lost() {
         let client = AsyncClient::connect(&cluster.config).await.unwrap();
         let ttl = Duration::from_secs(9);
         let lease = AsyncLease::acquire(&cluster.config, &client, "k", ttl, None).await.unwrap();
-        let read = || client.query(StoreQuery::Read(vec!["k".into()]));
+        let end = || Instant::now() + lease.remaining().unwrap();
         let pause = || tokio::time::sleep(Duration::from_millis(20));
-        let first = read().await.unwrap();
+        let first = end();
 
-        while read().await.unwrap() == first {
+        while end() < first + ttl / 4 {
             pause().await;
         }
         assert!(lease.is_held());
         while lease.is_held() {
-            client.catch_up().await.unwrap();
             client.update(StoreOp::Delete("k".into())).await.unwrap();
             pause().await;
         }
@@ -332,10 +343,11 @@ fn collection_beyond_one_answer_is_exported_in_several_lines() {
     assert_eq!([elements(&exported), elements(&again)], [items.clone(), items]);
 }
 
-/// Each line fills an update.
+/// Each line fills an update. The second one is stored, but no second replica confirms it.
 #[test]
 fn import_with_an_unknown_outcome_warns_of_duplicates() {
-    let mut cluster = Cluster::start::<Store>(1, 0);
+    let mut cluster = Cluster::start::<Store>(2, 0);
+    text(&run(&cluster, "set ack_replicas 2"));
     let line = serde_json::json!({ "key": "a", "values": [{ "text": "x".repeat(40_000) }] });
     let mut command = cluster.command(&["import", "-"]);
     let import = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

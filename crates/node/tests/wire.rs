@@ -284,7 +284,7 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.client);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "43575d0ade0aa6bab6df187001070000070001000000000100040000000000016b02767600000000"
+        "43576e0ade0aa6bab6df187001070000070001000000000100040000000000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
@@ -298,7 +298,7 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "43575d05de0aa6bab6df187000010005000403000000010000000000000000000003400107000100000000016b027676f000\
+        "43576e05de0aa6bab6df187000010005000403000000010000000000000000000003400107000100000000016b027676f000\
          0200016b00f0000300016b017600000000000000000000"
     );
 }

@@ -142,17 +142,16 @@ pub const BATCHES_SENT_TWICE: Model = Model {
     ..DEFAULTS
 };
 
-/// To the protocol, a catch-up is a message with a timestamp. It can come before the write, which then
-/// replaces the first text, or between its two copies, when another call of the session has caught up.
+/// The session learns of the first text before it repeats the second write, as it does when another call
+/// catches up. Both records of that write must keep the text, or the replicas differ.
 pub const REPLACING_WRITE: Model = Model {
     name: "replacing-write",
-    purpose: "a write that is repeated at another replica, while its client learns of an earlier text",
-    scripts: &["ut1", "u"],
+    purpose: "a write that is repeated at another replica, after its session has learnt of a further text",
+    scripts: &["ii"],
     service: ServiceKind::Store("pp"),
-    replica_choice: ReplicaChoice::Home(&[0, 0]),
+    replica_choice: ReplicaChoice::Home(&[0]),
     retries: 1,
-    eager: true,
-    expected_size: (1, 1),
+    expected_size: (12_619, 28),
     ..DEFAULTS
 };
 

@@ -154,6 +154,7 @@ impl<S: Service> Cluster<S> {
         let mut connection =
             Connection::new(setup, Socket(self.0.clone(), address), self.0.clone());
         connection.build_on_latest(true);
+        connection.share();
         ClusterClient(connection, PhantomData)
     }
 

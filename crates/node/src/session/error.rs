@@ -154,7 +154,8 @@ pub enum ClientError {
         bytes: u64,
     },
     /// An update was not answered in time: **it may or may not be in effect, now or later**. The session
-    /// retries for as long as it is used; the update takes effect at most once.
+    /// retries for as long as it is used; the update takes effect at most once. Later requests wait for it,
+    /// but queries and causal updates do not wait for an ordered one. `flush` does.
     ///
     /// This includes a refused update, if another copy of it got no reply. The session does not retry after
     /// [`Refusal::ServiceFailed`], [`Refusal::Invalid`] and [`Refusal::OutsideWindow`], so its later updates

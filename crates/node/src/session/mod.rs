@@ -480,7 +480,7 @@ impl Session {
     }
 
     /// Lets several callers use the session at once: a request no longer waits for the open ones of others.
-    /// It still waits for an update whose outcome is unknown, because it must follow that update.
+    /// It still follows an update whose outcome is unknown, unless only that one needs a majority.
     pub fn share(&mut self) {
         self.requests.dispatcher_mut().share();
     }

@@ -7,7 +7,7 @@ use crate::{
         Host, HostConfig,
         fixtures::{COUNTER, add, total},
     },
-    protocol::Update,
+    protocol::{ServiceTable, Update},
     storage::MemoryStorage,
     wire::Losses,
     wire::{Claim, ClusterId, Position, ResumePoint},
@@ -15,7 +15,7 @@ use crate::{
 use chinwag_proto::{
     ClusterSecret, GAP_NUMBERS, Gap, Membership, ReplicaManager, Timeline, Timelines,
 };
-use chinwag_services::Counter;
+use chinwag_services::{Bank, BankOp, Counter};
 
 const START: Duration = Duration::ZERO;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -191,6 +191,32 @@ fn later_update_depends_on_an_abandoned_one() {
 
     assert_eq!(sent_updates(&mut session)[0].prev, Timestamp::from_iter([1]));
     assert!(session.poll_completion().is_none(), "the abandoned update has had its completion");
+}
+
+#[test]
+fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
+    let sent_after = |first: BankOp, is_abandoned: bool| {
+        let codec = Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<Bank>());
+        let mut session =
+            Session::new(ClientSetup { codec, ..setup(Some(1)) }, codec.membership.zero());
+        let submit = |session: &mut Session, op| {
+            let id = session.submit(START, Operation::Update(ErasedOp::new::<Bank>(op))).unwrap();
+            (id, sent_updates(session))
+        };
+        session.share();
+        let (operation, first) = submit(&mut session, first);
+        if is_abandoned {
+            session.cancel(START, operation);
+        }
+        let later =
+            [BankOp::Withdraw(1), BankOp::Deposit(1)].map(|op| submit(&mut session, op).1.len());
+        acknowledge(&mut session, first[0].id);
+        (later, sent_updates(&mut session).len())
+    };
+
+    assert_eq!(sent_after(BankOp::Withdraw(1), false), ([1, 1], 0));
+    assert_eq!(sent_after(BankOp::Withdraw(1), true), ([0, 1], 1));
+    assert_eq!(sent_after(BankOp::Deposit(1), true), ([0, 0], 2));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! The public interface of the client for tokio (feature `tokio`). `async_connection.rs` does the waiting.
 
 use super::{AsyncConnection, ClientBuilder, ConnectError};
-use chinwag_node::session::Session;
 use chinwag_node::{
     config::Config,
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
@@ -228,7 +227,6 @@ impl<S: Service> ClientBuilder<AsyncClient<S>> {
     /// Looks up the names of the replicas. The first request connects to them.
     pub async fn connect(self) -> Result<AsyncClient<S>, ConnectError> {
         let connection = Arc::new(AsyncConnection::connect(self.erased()).await?);
-        connection.with_session(Session::share);
         Ok(AsyncClient { connection, known_failures: AtomicU64::new(0), service: PhantomData })
     }
 }

@@ -72,6 +72,11 @@ impl AsyncLease {
         self.holding.is_held(Instant::now())
     }
 
+    /// Returns how long the lease is certain to last without a further renewal, or `None` if it is lost.
+    pub fn remaining(&self) -> Option<Duration> {
+        self.holding.remaining(Instant::now())
+    }
+
     /// Sends a guarded write, as [`Lease::update`](crate::client::Lease::update) does.
     pub async fn update(
         &self,

@@ -212,6 +212,7 @@ impl<C> ClientBuilder<C> {
         }
         session.build_on_latest(true);
         session.begin_at_nearest();
+        session.share();
         if let Some(token) = token {
             session.merge_token(&token).map_err(ConnectError::Token)?;
         }

@@ -114,6 +114,11 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.session.prefer(replica);
     }
 
+    /// See [`Session::share`], which a client from `connect` has called.
+    pub fn share(&mut self) {
+        self.session.share();
+    }
+
     /// See [`Session::build_on_latest`]. A client from `connect` begins with `true`.
     pub fn build_on_latest(&mut self, builds_on_latest: bool) {
         self.session.build_on_latest(builds_on_latest);

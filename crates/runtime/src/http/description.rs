@@ -85,11 +85,10 @@ fn add_descriptions(texts: &Value, schema: &mut Value) {
 }
 
 fn add_examples(api: &mut Value) {
-    let lease = json!({ "write": { "key": "lock", "value": { "text": "ann" }, "ttl_ms": 10_000 } });
     let updates = json!({
         "put": { "value": { "put": { "key": "door", "value": "open" } } },
         "set_field": { "value": { "set_field": { "key": "ann", "field": "city", "value": "Oslo" } } },
-        "lease": { "value": { "batch": { "conditions": [{ "absent": "lock" }], "changes": [lease] } } },
+        "lock": { "value": { "lock": { "key": "lock", "holder": "ann", "ttl_ms": 10_000 } } },
     });
     let queries = json!({
         "get": { "value": { "get": "door" } },

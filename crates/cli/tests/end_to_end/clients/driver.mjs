@@ -7,8 +7,8 @@ import { Client } from "../../../../../clients/typescript/index.js";
 // Node.js 18 lacks this global.
 globalThis.crypto ??= webcrypto;
 
-function connect({ urls, token, seconds }, session) {
-  return new Client(urls, { token, session, timeout: 1000 * seconds });
+function connect({ urls, token, seconds }, session = "") {
+  return new Client(urls, { token, session, timeoutMs: 1000 * seconds });
 }
 
 async function send(client, { update, query }) {

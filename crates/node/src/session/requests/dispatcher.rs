@@ -111,10 +111,15 @@ impl Dispatcher {
         self.front_end.is_shared = true;
     }
 
-    /// Returns whether a new request of a shared session must wait, because it has to follow an update whose
-    /// caller has given up. In other sessions, the protocol holds it back.
-    pub(super) fn must_hold_back(&self) -> bool {
-        self.front_end.is_shared && self.owners.len() < self.state.in_flight.len()
+    /// Returns whether a request of a shared session must wait for an update whose caller has given up. In
+    /// other sessions, the protocol holds it back.
+    ///
+    /// Only ordered updates wait for an ordered one. Otherwise a site without a majority would serve nothing.
+    pub(super) fn must_hold_back(&self, request: &Request) -> bool {
+        let mut abandoned =
+            self.state.in_flight.iter().filter(|(number, _)| !self.owners.contains_key(number));
+        self.front_end.is_shared
+            && abandoned.any(|(_, sent)| is_ordered(request) || !is_ordered(&sent.request))
     }
 
     /// Returns whether the session is busy enough to measure the response times of other replicas.
@@ -249,7 +254,7 @@ impl Dispatcher {
     /// An update that may be recorded stays in progress, because later requests must depend on it. Any other
     /// request is cancelled.
     pub(super) fn give_up(&mut self, cx: &mut Context<'_>, id: OperationId) -> Option<ClientError> {
-        if let Ok(index) = self.unsent.binary_search(&id) {
+        if let Some(index) = self.unsent.iter().rposition(|unsent| *unsent == id) {
             self.unsent.remove(index);
             self.step(cx, Input::Cancel(Cancel::Queued { index }));
             return Some(
@@ -653,10 +658,13 @@ impl Dispatcher {
     }
 
     fn is_ordered(&self, number: u64) -> bool {
-        let request = self.state.in_flight.get(&number).map(|sent| &sent.request);
-        let Some(Request::Update(op) | Request::Independent(op)) = request else { return false };
-        ErasedService::order(op) != Order::Causal
+        self.state.in_flight.get(&number).is_some_and(|sent| is_ordered(&sent.request))
     }
+}
+
+fn is_ordered(request: &Request) -> bool {
+    let (Request::Update(op) | Request::Independent(op)) = request else { return false };
+    ErasedService::order(op) != Order::Causal
 }
 
 /// Encodes the request of a client that has seen these updates.

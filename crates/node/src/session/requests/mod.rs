@@ -41,6 +41,8 @@ pub(super) struct Requests {
     deadlines: BTreeSet<(Duration, OperationId)>,
     /// The operations that have not handed a request to the dispatcher. Only the first one runs.
     queue: VecDeque<(OperationId, Task)>,
+    /// The requests that have left the queue, and wait for an update with an unknown outcome.
+    held: BTreeMap<OperationId, Request>,
     /// The catch-up of the first operation in the queue.
     catch_up: Option<CatchUp>,
     /// The last operation that was submitted before the latest catch-up began.
@@ -100,6 +102,7 @@ impl Requests {
             open: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
+            held: BTreeMap::new(),
             catch_up: None,
             catch_up_serves: None,
             has_caught_up: false,
@@ -368,6 +371,9 @@ impl Requests {
             }
         }
         loop {
+            for (id, request) in std::mem::take(&mut self.held) {
+                self.submit_or_hold(cx, id, request);
+            }
             while self.run_first(cx) {}
             self.add_allowances(cx);
             let failed = self.failed(cx);
@@ -412,10 +418,7 @@ impl Requests {
                 {
                     return Ok(Some(Task::Send(request)));
                 }
-                if self.dispatcher.must_hold_back() {
-                    return Ok(Some(Task::Send(request)));
-                }
-                self.dispatcher.submit(cx, id, request);
+                self.submit_or_hold(cx, id, request);
             }
             Task::CatchUp(order, scope) => {
                 if !self.poll_catch_up(cx, order, scope)? {
@@ -453,6 +456,14 @@ impl Requests {
             }
         }
         Ok(None)
+    }
+
+    fn submit_or_hold(&mut self, cx: &mut Context<'_>, id: OperationId, request: Request) {
+        if self.dispatcher.must_hold_back(&request) {
+            self.held.insert(id, request);
+        } else {
+            self.dispatcher.submit(cx, id, request);
+        }
     }
 
     /// Begins or continues the catch-up that an update needs, if any. Returns whether it can be sent.
@@ -543,6 +554,9 @@ impl Requests {
             return;
         }
         let mut error = ClientError::EarlierUpdatePending;
+        if self.held.remove(&id).is_some() {
+            error = cx.trust.refutation().map_or(error, ClientError::Refused);
+        }
         if let Ok(index) = self.queue.binary_search_by_key(&id, |(id, _)| *id) {
             if let Some((_, Task::Status(round))) = self.queue.remove(index) {
                 return self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));

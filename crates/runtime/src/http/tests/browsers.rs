@@ -18,7 +18,10 @@ fn only_listed_origin_uses_an_api_without_tokens() {
     let [listed, other] = [APP, "https://app.example.evil.example"].map(put);
 
     assert_eq!((listed.status, listed.header("access-control-allow-origin")), (200, APP));
-    assert_eq!(listed.header("access-control-expose-headers"), "Chinwag-Session, ETag");
+    assert_eq!(
+        listed.header("access-control-expose-headers"),
+        "Chinwag-Session, Chinwag-Context, ETag"
+    );
     assert_eq!((other.status, other.header("access-control-allow-origin")), (403, ""));
     assert_eq!([listed.header("vary"), other.header("vary")], ["Origin"; 2]);
 }

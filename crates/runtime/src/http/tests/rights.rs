@@ -53,7 +53,7 @@ fn update_needs_rights_for_every_key() {
     let mut forbidden = vec![
         batch(&[], &[put("own/1"), put("read/1"), put("own/2")]),
         batch(&[], &[put("own/1"), json!({ "delete_prefix": "own" })]),
-        json!({ "delete_prefix": "" }),
+        json!("delete_all"),
         json!({ "delete_prefix": "read/" }),
         json!({ "write": { "key": "read/1", "value": { "text": "" }, "ttl_ms": 1 } }),
     ];
@@ -125,7 +125,7 @@ fn watcher_gets_only_its_part_of_batches_and_ticks() {
 
     for op in [
         batch(&[json!({ "absent": "secret/1" })], &[put("secret/2"), put("own/1")]),
-        json!({ "delete_prefix": "" }),
+        json!("delete_all"),
         batch(&[], &[expiring("secret/3", 1), expiring("own/2", 1), expiring("secret/4", 60_000)]),
     ] {
         let reply = cluster.ask(0, "POST update", &[("Authorization", OPERATOR)], &op.to_string());

@@ -92,7 +92,7 @@ fn description_has_every_path_and_method() {
         }
     }
     let item = &description["components"]["schemas"]["service.Item"];
-    assert_eq!(item["required"], json!(["key", "version", "values"]));
+    assert_eq!(item["required"], json!(["key", "version", "values", "earlier_ttls_ms"]));
     let problem = &description["components"]["schemas"]["Problem"];
     let fields: Vec<_> =
         problem["required"].as_array().unwrap().iter().filter_map(Value::as_str).collect();

@@ -102,7 +102,7 @@ fn longest_line_of_an_export_can_be_imported() {
     let mut response = begin(&cluster.urls[0], "POST import", "", &longest);
 
     assert_eq!(read_until(&mut response, "{"), r#"{"keys":"1"}"#);
-    assert!(export(&cluster) == line("a", &text));
+    assert!(cluster.ask(0, "GET kv/a?raw=true", &[], "").text() == text);
 }
 
 #[test]
@@ -226,14 +226,9 @@ fn later_update_of_an_import_replaces_an_earlier_one() {
 #[test]
 fn export_names_a_key_with_too_many_values() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
-    let old = cluster.ask(0, "PUT kv/a", &[], "small").session;
+    cluster.ask(0, "PUT kv/a", &[], "small");
     for digit in 0..5 {
-        cluster.ask(
-            0,
-            "PUT kv/b",
-            &[("Chinwag-Session", &old)],
-            &digit.to_string().repeat(999_999),
-        );
+        cluster.ask(0, "PUT kv/b?context=0", &[], &digit.to_string().repeat(999_999));
     }
     let mut client = Client::<Store>::builder(&cluster.configs[0])
         .timeout(Duration::from_secs(60))

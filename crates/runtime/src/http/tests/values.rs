@@ -63,7 +63,24 @@ fn deletion_by_prefix_needs_a_prefix() {
     let statuses = ["", "?prefix=", "?prefix=a&limit=1", "?prefix=a/"]
         .map(|selection| cluster.ask(0, &format!("DELETE kv{selection}"), &[], "").status);
 
-    assert_eq!(statuses, [400, 400, 400, 200]);
+    assert_eq!(statuses, [422, 422, 400, 200]);
     let rest = cluster.ask(0, "GET kv", &[], "").body;
     assert_eq!(rest, json!({ "entries": [["ab", [{ "text": "" }]]] }));
+}
+
+#[test]
+fn write_replaces_all_values_unless_it_has_a_context() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let read = cluster.ask(0, "GET kv/k", &[], "");
+    let old = [("Chinwag-Session", &*read.session)];
+    let with_context = format!("kv/k?context={}", read.header("chinwag-context"));
+
+    let counts =
+        ["PUT kv/k", &format!("PUT {with_context}"), &format!("DELETE {with_context}"), "PUT kv/k"]
+            .map(|what| {
+                cluster.ask(0, what, &old, "");
+                cluster.ask(0, "GET kv/k", &[], "").body["values"].as_array().unwrap().len()
+            });
+
+    assert_eq!(counts, [1, 2, 2, 1]);
 }

@@ -1,0 +1,137 @@
+"""The client and the lock for threads. Each method runs that of the asynchronous class to its end."""
+
+import os
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+
+from ._client import AsyncClient
+from ._lock import AsyncLock
+from ._loop import finish
+from ._watch import pull
+from ._writes import AsyncWrites
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Method = Callable[Concatenate[Any, P], T]
+
+
+def _direct(method: Method[P, T]) -> Method[P, T]:
+    return _forward(method, lambda same: same)
+
+
+def _forward(method: Method[P, Any], complete: Callable[[Any], Any]) -> Method[P, Any]:
+    @wraps(method)
+    def forward(self: Any, /, *arguments: P.args, **options: P.kwargs) -> Any:
+        return complete(method(self._inner, *arguments, **options))
+
+    return forward
+
+
+def _blocking(method: Method[P, Coroutine[Any, Any, T]]) -> Method[P, T]:
+    return _forward(method, finish)
+
+
+def _iterating(method: Method[P, AsyncIterator[T]]) -> Method[P, Iterator[T]]:
+    return _forward(method, lambda source: iter(lambda: finish(pull(source)), None))
+
+
+class _Writes:
+    put = _blocking(AsyncWrites.put)
+    delete = _blocking(AsyncWrites.delete)
+    delete_prefix = _blocking(AsyncWrites.delete_prefix)
+    add = _blocking(AsyncWrites.add)
+    insert = _blocking(AsyncWrites.insert)
+    remove = _blocking(AsyncWrites.remove)
+    set_field = _blocking(AsyncWrites.set_field)
+    delete_field = _blocking(AsyncWrites.delete_field)
+    push = _blocking(AsyncWrites.push)
+    pull = _blocking(AsyncWrites.pull)
+    batch = _blocking(AsyncWrites.batch)
+
+
+class Lock(_Writes):
+    """A lock that `Client.lock` has acquired. Its lease is renewed until `release` or the end of `with`.
+
+    Its writes are guarded: they take effect only while it is the holder, and otherwise raise `LockLost`.
+    """
+
+    def __init__(self, inner: AsyncLock) -> None:
+        self._inner = finish(inner._acquire())
+        self.key, self.holder, self.fence = inner.key, inner.holder, inner.fence
+
+    check = _direct(AsyncLock.check)
+    release = _blocking(AsyncLock.release)
+
+    @property
+    def lost(self) -> bool:
+        """Whether this object does not hold the lock: after a loss or a release, or in a forked child."""
+        return self._inner.lost
+
+    def __enter__(self) -> Self:
+        finish(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        finish(self._inner.__aexit__(kind))
+
+
+class Client(_Writes):
+    """A session for threads, with the arguments and methods of `AsyncClient`."""
+
+    def __init__(
+        self,
+        urls: str | Iterable[str],
+        *,
+        token: str | None = None,
+        session: str = "",
+        timeout: float = 30.0,
+        ca: str | os.PathLike[str] | None = None,
+    ) -> None:
+        self._inner = AsyncClient(urls, token=token, session=session, timeout=timeout, ca=ca)
+        self._inner._session.is_blocking = True
+
+    update = _blocking(AsyncClient.update)
+    query = _blocking(AsyncClient.query)
+    subscribe = _direct(AsyncClient.subscribe)
+    replicas = _blocking(AsyncClient.replicas)
+    get = _blocking(AsyncClient.get)
+    lookup = _blocking(AsyncClient.lookup)
+    read = _blocking(AsyncClient.read)
+    get_counter = _blocking(AsyncClient.get_counter)
+    get_set = _blocking(AsyncClient.get_set)
+    get_map = _blocking(AsyncClient.get_map)
+    get_list = _blocking(AsyncClient.get_list)
+    scan = _iterating(AsyncClient.scan)
+    entries = _iterating(AsyncClient.entries)
+    elements = _iterating(AsyncClient.elements)
+    delete_all = _blocking(AsyncClient.delete_all)
+    compare_and_set = _blocking(AsyncClient.compare_and_set)
+    resolve = _blocking(AsyncClient.resolve)
+    modify = _blocking(AsyncClient.modify)
+    watch = _direct(AsyncClient.watch)
+    export_lines = _iterating(AsyncClient.export_lines)
+    import_lines = _blocking(AsyncClient.import_lines)
+    close = _blocking(AsyncClient.close)
+
+    @property
+    def session(self) -> str:
+        """Stands for everything that this session has seen. Another client can continue with it."""
+        return self._inner.session
+
+    def lock(
+        self,
+        key: str,
+        *,
+        ttl: float = 10.0,
+        wait: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Lock:
+        """Waits for the lock `key`, and returns it for use in `with`. `AsyncClient.lock` has the options."""
+        return Lock(self._inner.lock(key, ttl=ttl, wait=wait, on_lost=on_lost))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,312 @@
+"""The methods of a client. `_blocking` offers them to threads, and `_session` sends their requests."""
+
+import asyncio
+import os
+import random
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
+from time import monotonic
+from typing import Any, Self, TypeVar
+from urllib.parse import urlencode
+
+from ._errors import Declined, Error, ImportFailed, classified
+from ._lock import AsyncLock
+from ._session import EMPTY_QUERY, PAUSE, Session, failure
+from ._types import Entry, Item, Receipt, Replica, TooLarge
+from ._types import checked, item_of, list_of, several, texts, to_json, values_of
+from ._watch import Subscription, Watch, pull
+from ._writes import UNSET, AsyncWrites, operation
+
+V = TypeVar("V", bound=str | bytes)
+
+#: An import collects lines up to this number of bytes, or for this many seconds, before it sends them.
+_PART_BYTES, _PART_SECONDS = 64 << 10, 1.0
+
+
+class AsyncClient(AsyncWrites):
+    """A session: at every replica, it reads its own writes and never goes back in time.
+
+    Tasks and threads can share a client, and their requests do not wait for each other. After a fork, each
+    process continues the session on its own. All times are in seconds.
+    """
+
+    def __init__(
+        self,
+        urls: str | Iterable[str],
+        *,
+        token: str | None = None,
+        session: str = "",
+        timeout: float = 30.0,
+        ca: str | os.PathLike[str] | None = None,
+    ) -> None:
+        """Uses the first of these servers that can serve the session.
+
+        `token` is the secret of the client, if the server wants one. `session` continues another session:
+        it is that one's attribute `session`. After `timeout`, a request fails. `ca` names a file with the
+        certificates that the client trusts in place of those of the system.
+        """
+        self._session = Session(urls, token, session, timeout, ca)
+
+    @property
+    def session(self) -> str:
+        """Stands for everything that this session has seen. Another client can continue with it."""
+        return ",".join(self._session.seen)
+
+    async def update(self, operation: Any) -> Receipt:
+        """Sends an update of any service in its JSON form, and returns when it is on disk."""
+        return await self._session.run(self._session.update(to_json(operation)))
+
+    async def query(self, query: Any, *, fresh: bool = False) -> Any:
+        """Returns the answer to a query of any service. Integers of 64 bits and more are text.
+
+        A `fresh` answer reflects every ordered update that was acknowledged before, and needs a majority.
+        """
+        return (await self._query(query, fresh))["answer"]
+
+    def subscribe(
+        self, query: Any, *, since: str | None = None, on_isolated: Callable[[bool], object] | None = None
+    ) -> Subscription:
+        """Follows the answer to a query of any service. `since` is the `position` of a notification."""
+        if since is not None and not checked("since", since, str):
+            raise ValueError("`since` is empty: pass the position of a notification, or None")
+        return Subscription(self._session, {"query": to_json(query).decode()}, since, on_isolated)
+
+    async def replicas(self) -> list[Replica]:
+        """Tells which replicas have everything that this session has seen."""
+        replicas = (await self._session.run(self._session.replicas()))["replicas"]
+        return [Replica(one["replica"], one["answers"], one["has_session"]) for one in replicas]
+
+    async def get(self, key: str, *, fresh: bool = False) -> list[Any]:
+        """Returns the values of a key: none, one, or several after concurrent writes."""
+        return values_of((await self.query({"get": checked("key", key, str)}, fresh=fresh))["values"])
+
+    async def lookup(self, key: str, *, fresh: bool = False) -> Entry:
+        """Returns the values of a key with their version and a context for a write, also if it is absent."""
+        reply = await self._query({"read": [checked("key", key, str)]}, fresh)
+        for item in map(item_of, reply["answer"]["items"]):
+            return Entry(item.values, item.version, item.ttl, reply["context"])
+        return Entry([], None, None, reply["context"])
+
+    async def read(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, Item]:
+        """Returns these keys with their versions, from one state of a replica. Absent keys are left out."""
+        answer = await self.query({"read": list_of("keys", keys, str)}, fresh=fresh)
+        return {item["key"]: item_of(item) for item in answer["items"]}
+
+    async def get_counter(self, key: str, *, fresh: bool = False) -> int:
+        """Returns a counter, or 0 for an absent key."""
+        return sum(await self._parts(key, int, fresh))
+
+    async def get_set(self, key: str, *, fresh: bool = False) -> set[str]:
+        """Returns the elements of a set."""
+        return {element for part in await self._parts(key, set, fresh) for element in part}
+
+    async def get_map(self, key: str, *, fresh: bool = False) -> dict[str, str]:
+        """Returns the fields of a map."""
+        return {name: text for part in await self._parts(key, dict, fresh) for name, text in part.items()}
+
+    async def get_list(self, key: str, *, fresh: bool = False) -> list[tuple[Any, str]]:
+        """Returns the place and the text of each element of a list. `pull` takes the place."""
+        return [element for part in await self._parts(key, list, fresh) for element in part]
+
+    async def scan(self, prefix: str = "") -> AsyncIterator[Item]:
+        """Yields all keys that begin with `prefix`. Each page can come from a later state."""
+        selection = texts(prefix=prefix)
+        while page := (await self.query({"scan": selection}))["items"]:
+            for item in page:
+                yield item_of(item)
+            selection["after"] = page[-1]["key"]
+
+    async def entries(self, prefix: str = "") -> AsyncIterator[tuple[str, list[Any]]]:
+        """Yields the key and the values of each item of `scan`."""
+        async for item in self.scan(prefix):
+            yield item.key, item.values
+
+    async def elements(self, key: str) -> AsyncIterator[Any]:
+        """Yields the set, map or list of a key in pages. Each page has the form of a value of `get`."""
+        selection = texts(key=key)
+        while True:
+            page = (await self.query({"elements": selection}))["elements"]
+            for part in values_of(page["values"]):
+                yield part
+            if page["next"] is None:
+                return
+            selection["after"] = page["next"]
+
+    async def delete_all(self) -> Receipt:
+        """Deletes all keys of the store."""
+        return await self.update("delete_all")
+
+    async def compare_and_set(self, key: str, expected: str | None, value: str | None) -> Receipt | None:
+        """Writes `value` if the key has only the text `expected`, and otherwise returns `None`.
+
+        `None` as an argument stands for an absent key. The update is ordered, so it needs a majority.
+        """
+        given = {name: text for name, text in [("expected", expected), ("value", value)] if text is not None}
+        try:
+            return await self.update({"compare_and_set": texts(key=key, **given)})
+        except Declined:
+            return None
+
+    async def resolve(self, key: str, merge: Callable[[list[Any]], V]) -> V | None:
+        """Returns the only value of a key, or `None`. It first replaces several values by `merge(values)`.
+
+        Values that arrive in the meantime stay, and the time to live begins again. This needs no majority.
+        """
+        checked("merge", merge, Callable)  # type: ignore[arg-type]
+        entry = await self.lookup(key)
+        if len(entry.values) < 2:
+            return entry.values[0] if entry.values else None
+        value = merge(entry.values)
+        await self.put(key, value, ttl=entry.ttl, context=entry.context)
+        return value
+
+    async def modify(self, key: str, change: Callable[[list[Any]], V], *, ttl: float | None = None) -> V:
+        """Writes and returns `change(values)`, and begins again if the key has changed in the meantime.
+
+        This needs a majority. If other clients are faster for the whole timeout, it raises `Declined`.
+        """
+        end = monotonic() + self._session.timeout
+        while True:
+            entry = await self.lookup(key)
+            value = change(entry.values)
+            version = entry.version or UNSET
+            try:
+                await self.put(key, value, ttl=ttl, if_version=version, if_absent=not entry.version)
+                return value
+            except Declined:
+                if monotonic() >= end:
+                    raise
+            await self._session.run(asyncio.sleep(random.uniform(0, PAUSE)))
+
+    def lock(
+        self,
+        key: str,
+        *,
+        ttl: float = 10.0,
+        wait: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> AsyncLock:
+        """Waits in the queue of the lock `key`. The lock expires `ttl` seconds after a crash of its holder.
+
+        After `wait`, this raises `LockHeld`, or `Unavailable` without a majority. Another thread calls
+        `on_lost` if the lease is lost before its release.
+        """
+        return AsyncLock(self._session, key, ttl, wait, on_lost)
+
+    def watch(
+        self,
+        *,
+        prefix: str | None = None,
+        key: str | None = None,
+        keys: Iterable[str] | None = None,
+        on_isolated: Callable[[bool], object] | None = None,
+    ) -> Watch:
+        """Follows the keys that begin with `prefix`, one `key`, or several `keys`, at any of the servers.
+
+        `on_isolated` gets `True` before the event `disconnected`, and `False` before `connected`.
+        """
+        if sum(choice is not None for choice in (prefix, key, keys)) != 1:
+            raise TypeError("`watch` takes exactly one of `prefix`, `key` and `keys`")
+        if prefix is not None:
+            return Watch(self._session, texts(prefix=prefix), on_isolated)
+        query = {"read": [checked("key", key, str)] if keys is None else list_of("keys", keys, str)}
+        return Watch(self._session, {"query": to_json(query).decode()}, on_isolated)
+
+    async def export_lines(self, prefix: str = "") -> AsyncIterator[str]:
+        """Yields the keys that begin with `prefix` as lines of JSON. A pause of 30 seconds ends this."""
+        source = self._session.download("export?" + urlencode(texts(prefix=prefix)))
+        while lines := await self._session.run(pull(source)):
+            for line in lines:
+                if line.startswith(b'{"status":'):
+                    raise classified(failure("the server", 500, line), False)
+                yield line.decode() + "\n"
+
+    async def import_lines(
+        self, lines: Iterable[str | bytes] | AsyncIterable[str | bytes], *, start_line: int = 1
+    ) -> int:
+        """Replaces the keys in the lines of an export, from `start_line` on, and returns the number of keys.
+
+        `ImportFailed` has the line at which to continue. A pause of 10 seconds ends the import.
+        """
+        path = f"import?from_line={checked('start_line', start_line, int)}"
+        source = _parts_of(several("lines", lines))
+        parts: asyncio.Queue[bytes] = asyncio.Queue(1)
+
+        async def body() -> AsyncIterator[bytes]:
+            while part := await parts.get():
+                yield part
+
+        async def send(part: bytes) -> None:
+            """Waits until the connection takes the part, or for the response. The empty part is the end."""
+            put, response = asyncio.create_task(parts.put(part)), asyncio.wrap_future(upload)
+            response.add_done_callback(lambda _: response.cancelled() or response.exception())
+            waits: list[asyncio.Future[Any]] = [response, put] if part else [response]
+            done, _ = await asyncio.wait(waits, timeout=self._session.timeout, return_when="FIRST_COMPLETED")
+            put.cancel()
+            if not done:
+                raise Error("timeout", "the server has not continued the import in time", 0, True)
+
+        # The query finds a server that answers, because an import cannot be repeated at another one.
+        await self._session.run(self._session.query(EMPTY_QUERY))
+        upload = self._session.start(self._session.upload(path, body()))
+        try:
+            async for part in source:
+                await self._session.run(send(part))
+                if upload.done():
+                    break
+            return int(upload.result()["keys"])
+        except Error as error:
+            line = error.line or start_line
+            message = f"{error}. Continue with start_line={line}"
+            if error.may_take_effect and error.code in ("no_answer", "outcome_unknown", "timeout"):
+                message += " when all replicas answer, because otherwise a key can get its content twice"
+            raise ImportFailed(error.code, message, error.status, error.may_take_effect, line) from None
+        finally:
+            upload.cancel()
+
+    async def close(self) -> None:
+        """Does nothing, because idle connections belong to the process and expire by themselves."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def _write(
+        self, changes: list[Any], conditions: list[Any] = [], context: str = UNSET, is_batch: bool = False
+    ) -> Receipt:
+        return await self.update(operation(changes, conditions, context, is_batch))
+
+    async def _query(self, query: Any, fresh: bool) -> Any:
+        return await self._session.run(self._session.query(to_json(query), checked("fresh", fresh, bool)))
+
+    async def _parts(self, key: str, kind: type, fresh: bool) -> list[Any]:
+        """Returns the values of one type. A collection that exceeds one answer comes in several."""
+        values = await self.get(key, fresh=fresh)
+        if kind is not int and any(isinstance(value, TooLarge) for value in values):
+            values = [part async for part in self.elements(key)]
+        parts = [value for value in values if isinstance(value, kind)]
+        if values and not parts:
+            found = type(values[0]).__name__
+            raise Error("wrong_type", f"key {key!r} has `{found}`, not `{kind.__name__}`: read it with `get`")
+        return parts
+
+
+async def _parts_of(lines: Iterable[str | bytes] | AsyncIterable[str | bytes]) -> AsyncIterator[bytes]:
+    """Yields the body of an import in parts, and then an empty one."""
+
+    async def each(lines: Iterable[str | bytes]) -> AsyncIterator[str | bytes]:
+        for line in lines:
+            yield line
+
+    part, sent_at = bytearray(), monotonic()
+    async for line in lines if isinstance(lines, AsyncIterable) else each(lines):
+        text = line.encode() if isinstance(line, str) else checked("a line", line, bytes, str)
+        # JSON treats both characters alike, and the server counts only the first as the end of a line.
+        part += text.rstrip().replace(b"\n", b"\r") + b"\n"
+        if len(part) >= _PART_BYTES or monotonic() > sent_at + _PART_SECONDS:
+            yield bytes(part)
+            part, sent_at = bytearray(), monotonic()
+    if part:
+        yield bytes(part)
+    yield b""

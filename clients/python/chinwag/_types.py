@@ -1,0 +1,212 @@
+"""The types of arguments and results, with their checks and their JSON form."""
+
+import base64
+import json
+import math
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Literal, NotRequired, TypedDict, TypeVar
+
+T = TypeVar("T")
+
+_KeyValue = TypedDict("_KeyValue", {"key": str, "value": str})
+_Amount = TypedDict("_Amount", {"key": str, "amount": int})
+_Element = TypedDict("_Element", {"key": str, "element": str})
+_Field = TypedDict("_Field", {"key": str, "field": str})
+_FieldValue = TypedDict("_FieldValue", {"key": str, "field": str, "value": str})
+_Place = TypedDict("_Place", {"key": str, "place": Any})
+_Between = TypedDict("_Between", {"key": str, "value": str, "after": Any, "before": Any})
+_Text = TypedDict("_Text", {"text": str})
+_Bytes = TypedDict("_Bytes", {"bytes": bytes})
+_Blob = TypedDict("_Blob", {"key": str, "value": _Text | _Bytes, "ttl_ms": NotRequired[int | None]})
+_Versions = TypedDict("_Versions", {"key": str, "any_of": list[str]})
+_Holder = TypedDict("_Holder", {"key": str, "holder": str})
+
+
+class Change(TypedDict, total=False):
+    """A change in a batch. It has exactly one of these fields."""
+
+    put: _KeyValue
+    write: _Blob
+    delete: str
+    delete_prefix: str
+    add: _Amount
+    insert: _Element
+    remove: _Element
+    set_field: _FieldValue
+    delete_field: _Field
+    push: _KeyValue
+    push_between: _Between
+    pull: _Place
+
+
+class Condition(TypedDict, total=False):
+    """A condition of a batch. It has exactly one of these fields."""
+
+    absent: str
+    present: str
+    equals: _KeyValue
+    version: _Versions
+    not_version: _Versions
+    holder: _Holder
+
+
+class Changed(TypedDict):
+    """A key is new or has changed. The fields are those of `Item`."""
+
+    kind: Literal["changed"]
+    key: str
+    values: list[Any]
+    version: str
+    ttl: float | None
+
+
+class Absent(TypedDict):
+    """A key of the copy has no value any more."""
+
+    kind: Literal["absent"]
+    key: str
+
+
+class Complete(TypedDict):
+    """The events so far describe all keys. This follows the first load, and each later one."""
+
+    kind: Literal["complete"]
+
+
+class Disconnected(TypedDict):
+    """The data can be out of date, because the server is gone or has no contact with a majority."""
+
+    kind: Literal["disconnected"]
+    reason: str
+
+
+class Connected(TypedDict):
+    """The watch has a server again."""
+
+    kind: Literal["connected"]
+
+
+Event = Changed | Absent | Complete | Disconnected | Connected
+
+
+@dataclass(frozen=True)
+class Receipt:
+    """The acknowledgement of an update."""
+
+    id: str
+    #: The position of an ordered update among all ordered ones, or `None` for a causal update.
+    position: int | None
+    #: The operation that the service decided on, if the service reports one.
+    outcome: Any
+
+
+@dataclass(frozen=True)
+class Item:
+    """A key of the store that has a value."""
+
+    key: str
+    #: The values, as `get` returns them.
+    values: list[Any]
+    #: Changes with the values. `if_version` takes it.
+    version: str
+    #: The time to live with which the key was written, in seconds. This is not the remaining time.
+    ttl: float | None
+
+
+@dataclass(frozen=True)
+class Entry:
+    """The result of `lookup`. An absent key has no values and no version."""
+
+    values: list[Any]
+    version: str | None
+    ttl: float | None
+    #: A write with this context replaces only the values that this read has seen.
+    context: str
+
+
+@dataclass(frozen=True)
+class Replica:
+    """A replica, as another one sees it."""
+
+    replica: int
+    answers: bool
+    #: Does it have everything that the session has seen?
+    has_session: bool
+
+
+@dataclass(frozen=True)
+class TooLarge:
+    """Stands for `size` bytes of a collection that exceeds one answer. `elements` reads it in pages."""
+
+    size: int
+
+
+def item_of(item: dict[str, Any]) -> Item:
+    ttl = None if item["ttl_ms"] is None else int(item["ttl_ms"]) / 1000
+    return Item(item["key"], values_of(item["values"]), item["version"], ttl)
+
+
+def values_of(values: list[dict[str, Any]]) -> list[Any]:
+    """Returns values as `str`, `bytes`, `int`, `set` and `dict`, and lists as pairs of place and text."""
+    convert: dict[str, Callable[[Any], Any]] = {
+        "bytes": base64.b64decode,
+        "counter": int,
+        "set": set,
+        "list": lambda pairs: list(map(tuple, pairs)),
+        "too_large": lambda size: TooLarge(int(size)),
+    }
+    return [convert.get(kind, lambda same: same)(value) for one in values for kind, value in one.items()]
+
+
+def to_json(data: object) -> bytes:
+    return json.dumps(_encodable(data), ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+
+
+def _encodable(data: object, field: object = None) -> object:
+    if isinstance(data, Mapping):
+        if any(not isinstance(name, str) and type(name) is not int for name in data):
+            raise TypeError(f"the names of fields must be `str`, and found {list(data)!r}")
+        return {name: _encodable(value, name) for name, value in data.items()}
+    if isinstance(data, list | tuple):
+        return [_encodable(value) for value in data]
+    if not isinstance(data, bytes | bytearray):
+        return data
+    if field != "bytes":
+        raise TypeError('found `bytes` in place of a text: decode them, or write the value as {"bytes": ...}')
+    return base64.b64encode(data).decode()
+
+
+def checked(name: str, value: T, *kinds: type) -> T:
+    """Returns an argument if it has one of these types. A `bool` does not count as a number."""
+    if not isinstance(value, kinds) or (isinstance(value, bool) and bool not in kinds):
+        wanted = " or ".join(f"`{kind.__name__}`" for kind in kinds)
+        raise TypeError(f"`{name}` must be {wanted}, not `{type(value).__name__}`")
+    return value
+
+
+def texts(**arguments: str) -> Any:
+    """Returns the arguments as fields of a request, if all are texts."""
+    return {name: checked(name, value, str) for name, value in arguments.items()}
+
+
+def several(name: str, values: T) -> T:
+    """Returns an argument unless it is a single value that Python would iterate over."""
+    if values is None or isinstance(values, str | bytes | bytearray | Mapping):
+        raise TypeError(f"`{name}` must be a list or another iterable, not `{type(values).__name__}`")
+    return values
+
+
+def list_of(name: str, values: Iterable[T], kind: type) -> list[T]:
+    return [checked(f"{name}[{index}]", value, kind) for index, value in enumerate(several(name, values))]
+
+
+def seconds(name: str, value: float, *, may_be_zero: bool = False) -> float:
+    if not 0 <= checked(name, value, int, float) < math.inf or (value == 0 and not may_be_zero):
+        raise ValueError(f"`{name}` must be a positive, finite number of seconds, not {value}")
+    return value
+
+
+def ttl_ms(ttl: float) -> int:
+    """Rounds up, because nothing may expire early. The inner rounding removes the error of a float."""
+    return math.ceil(round(seconds("ttl", ttl) * 1000, 6))
