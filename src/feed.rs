@@ -160,6 +160,12 @@ impl<S: Service> Feed<S> {
         Unseen::Updates(unseen)
     }
 
+    /// Returns whether these updates are the last ones that the replica has applied, in this order.
+    pub fn ends_with(&self, ids: impl ExactSizeIterator<Item = RequestId>) -> bool {
+        let start = self.recent.len().saturating_sub(ids.len());
+        self.recent.range(start..).map(|recent| recent.id).eq(ids)
+    }
+
     /// Returns the position of a subscriber that has seen everything here.
     pub fn reached(&self) -> &Timestamp {
         &self.reached

@@ -19,7 +19,8 @@ pub use request_id::{ClientId, RecordKey, RequestId, Serial};
 pub use samples::{Completed, Model, Property, Samples, model};
 pub use service::reason_to_decline;
 pub use service::{
-    AppliedUpdate, Datum, Encoding, Hashable, Migrations, Order, Request, Service, ServiceTypes,
+    AppliedUpdate, Datum, Encoding, Hashable, Migrations, Order, Refresh, Request, Service,
+    ServiceTypes, StaleCopy,
 };
 pub use table::{
     AnyTable, DetachedTable, EmptyRanges, EncodedChanges, FrozenLayer, Jump, Merge, Stored,

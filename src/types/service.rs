@@ -381,6 +381,28 @@ pub trait Service: Datum + Default {
         None
     }
 
+    /// Checks that subscribers can follow a query. The error is a message for the user.
+    fn validate_subscription(query: &Self::Query) -> Result<(), String> {
+        let _ = query;
+        Ok(())
+    }
+
+    /// Returns the answer for a subscriber that keeps a copy of many keys, and so gets only the changed ones,
+    /// without the updates. With `None`, the default, it gets the whole [answer](Service::answer).
+    ///
+    /// Whether the result is `None` must depend only on the query.
+    fn refresh(&self, query: &Self::Query, copy: StaleCopy<'_>) -> Option<Refresh<Self::Answer>> {
+        let _ = (query, copy);
+        None
+    }
+
+    /// Returns whether a recent update has changed no answer about this key when this replica applied it.
+    /// Subscribers of the key then need not be told. `false`, the default, is always correct.
+    fn has_left_unchanged(&self, update: RequestId, key: &str) -> bool {
+        let _ = (update, key);
+        false
+    }
+
     /// Returns the keys that an update can change. By default, it can change anything.
     ///
     /// An update must change only the answers of queries that [read](Service::keys_of_query) one of these
@@ -427,6 +449,27 @@ pub trait Service: Datum + Default {
     fn encoding() -> Encoding {
         Self::ENCODING
     }
+}
+
+/// A subscriber's copy of the keys of a query, for [`Service::refresh`].
+#[derive(Clone, Copy, Debug)]
+pub struct StaleCopy<'a> {
+    /// The keys that can have changed since the last answer: [`Keys::ALL`] for a new subscriber.
+    pub changed: &'a [Keys<'a>],
+    /// The [`Refresh::last_key`] of the last answer.
+    pub last_key: Option<&'a str>,
+    /// The room for the encoded answer and twice its [`Refresh::last_key`], in bytes.
+    pub bytes_max: usize,
+}
+
+/// The result of [`Service::refresh`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refresh<Answer> {
+    /// The answer that brings the copy up to date, as far as `last_key`.
+    pub answer: Answer,
+    /// The key at which the copy ends, if further pages follow. It has at most
+    /// [`KEY_BYTES_MAX`](crate::KEY_BYTES_MAX) bytes.
+    pub last_key: Option<String>,
 }
 
 /// A request of the program that uses the client.

@@ -26,7 +26,15 @@ fn give(host: &mut Host, bytes: &[u8]) {
 fn poll(client: usize, version: u32) -> Vec<u8> {
     let id = request(client as u64);
     let types = ServiceTypes { version, fingerprint: 0 };
-    let poll = Poll { id, types, ts: GROUP.zero(), answer: Some(0), proof: 0, query: Vec::new() };
+    let poll = Poll {
+        id,
+        types,
+        ts: GROUP.zero(),
+        answer: Some(0),
+        proof: 0,
+        query: Vec::new(),
+        last_key: None,
+    };
     codec(GROUP).encode(Sender::FrontEnd(id.client), &Packet::Poll(poll)).unwrap()
 }
 

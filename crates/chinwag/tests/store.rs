@@ -1,18 +1,19 @@
 //! Expiry, versions, conditions and batches of the store, on a cluster in virtual time.
 
 use chinwag::{
-    AppliedUpdate, ClientError, Keys, Order, RequestId, Service, Timestamp,
+    AppliedUpdate, ClientError, Keys, Order, ReplicaId, RequestId, Route, Service, Timestamp,
     data::{Expiring, Tick},
     services::{
         BATCH_LEN_MAX, Blob, Condition, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
         StoreValue, TTL_MS_MAX, Version,
     },
-    subscription::Since,
+    subscription::{Position, Since, SubscribeError},
     testing::{Check, Cluster, ClusterClient, Samples},
 };
 use chinwag_proto::validate;
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -438,7 +439,7 @@ fn subscriber_gets_only_its_part_of_each_update() {
     let cluster = Cluster::<Store>::new(3);
     let mut writer = cluster.client();
     let mut watcher = cluster.client();
-    watcher.subscribe(&StoreQuery::Changes("own/deep/".into()), Since::Now).unwrap();
+    watcher.subscribe(&StoreQuery::Get("own/deep/a".into()), Since::Now).unwrap();
     watcher.next_notification(SECOND).unwrap().unwrap();
     let mut next = || {
         let news = watcher.next_notification(SECOND * 9).unwrap().unwrap();
@@ -452,7 +453,203 @@ fn subscriber_gets_only_its_part_of_each_update() {
     assert_eq!(written, [batch([put_for("own/deep/a", "", 1)])]);
     let [StoreOp::Tick(tick)] = &expired[..] else { panic!("{expired:?}") };
     assert_eq!((&tick.expired[..], tick.started.len()), (&["own/deep/a".into()][..], 0));
-    assert_eq!(next(), [StoreOp::DeletePrefix("own/deep/".into())]);
+    assert_eq!(next(), [StoreOp::Delete("own/deep/a".into())]);
+}
+
+/// A subscriber with its copy of the prefix `p/`.
+struct Watcher {
+    client: ClusterClient<Store>,
+    copy: BTreeMap<String, Item>,
+    position: Option<Position>,
+}
+
+impl Watcher {
+    fn new(cluster: &Cluster<Store>) -> Self {
+        Self { client: cluster.client(), copy: BTreeMap::new(), position: None }
+    }
+
+    fn move_to(&mut self, replica: u16) {
+        self.client.set_route(Route::Only(ReplicaId(replica)));
+        let since = self.position.clone().map_or(Since::Now, Since::Position);
+        self.client.subscribe(&StoreQuery::Changes("p/".into()), since).unwrap();
+    }
+
+    /// Applies at most this number of notifications, and returns how many have arrived.
+    fn read(&mut self, count_max: usize) -> usize {
+        let all = std::iter::from_fn(|| self.client.next_notification(SECOND / 4).unwrap());
+        let apply = |news: chinwag::subscription::Notification<Store>| {
+            if let Some(StoreAnswer::Changes(changes)) = news.answer {
+                changes.apply_to(&mut self.copy);
+            }
+            self.position = Some(news.position);
+        };
+        all.take(count_max).map(apply).count()
+    }
+
+    fn versions(&self) -> Vec<(&str, Version)> {
+        versions(&self.copy)
+    }
+}
+
+fn versions(items: &BTreeMap<String, Item>) -> Vec<(&str, Version)> {
+    items.values().map(|item| (&item.key[..item.key.len().min(8)], item.version)).collect()
+}
+
+fn scan(store: &Store) -> BTreeMap<String, Item> {
+    let mut all = BTreeMap::new();
+    let mut next = Some(StoreQuery::Changes("p/".into()));
+    while let Some(query) = next {
+        let answer = store.answer(&query);
+        next = query.next_page(&answer);
+        let StoreAnswer::Items(items) = answer else { panic!("{answer:?}") };
+        all.extend(items.into_iter().map(|item| (item.key.clone(), item)));
+    }
+    all
+}
+
+/// Three large keys fill a page, and their names do not fit into the query of a poll.
+fn random_change(random: &mut Xoshiro256PlusPlus) -> StoreOp {
+    let large = |number: u8| format!("p/{}/{number}{}", number % 3, "k".repeat(2_000));
+    let small = ["p/0/a", "p/2/z", "q"][random.random_range(0..3)];
+    match random.random_range(0..16) {
+        0..5 => put_for(small, "here", 600_000),
+        5..8 => StoreOp::Delete(small.into()),
+        8 => put_for(small, "soon gone", 1),
+        9 => insert(small, "element"),
+        10 => StoreOp::Delete(large(random.random_range(0..9))),
+        11 | 12 => StoreOp::DeletePrefix(["p", "p/0/", "p/2"][random.random_range(0..3)].into()),
+        _ => {
+            let changes = (0..9).map(|number| put_for(&large(number), &"v".repeat(9_000), 600_000));
+            StoreOp::Batch { conditions: Vec::new(), changes: changes.collect() }
+        }
+    }
+}
+
+#[test]
+fn copy_of_a_prefix_equals_the_replica() {
+    let (mut compared, mut incomplete) = (0, 0);
+    for seed in 0..4 {
+        let random = &mut Xoshiro256PlusPlus::seed_from_u64(seed);
+        let cluster = Cluster::<Store>::new(3);
+        let mut writers = [0, 1, 2].map(|replica| cluster.client_at(replica));
+        let mut watcher = Watcher::new(&cluster);
+        watcher.move_to(0);
+        for round in 0..40 {
+            cluster.isolate(random.random_range(0..3));
+            for _ in 0..3 {
+                let writer = &mut writers[random.random_range(0..3)];
+                writer.query(StoreQuery::Get("q".into())).unwrap();
+                writer.update(random_change(random)).unwrap();
+                watcher.read(random.random_range(0..2));
+            }
+            cluster.heal();
+            cluster.advance(SECOND);
+            if random.random_ratio(1, 5) {
+                watcher.position = None;
+            }
+            let replica = random.random_range(0..3);
+            watcher.move_to(replica);
+            let before = scan(&cluster.value(replica));
+
+            let count_max = if random.random_ratio(1, 3) { 1 } else { usize::MAX };
+            let is_quiet = watcher.read(count_max) < count_max;
+
+            let is_complete = watcher.position.as_ref().is_some_and(Position::is_complete);
+            incomplete += u32::from(!is_complete);
+            if is_quiet && before == scan(&cluster.value(replica)) {
+                assert_eq!(watcher.versions(), versions(&before), "seed {seed}, round {round}");
+                assert!(is_complete && watcher.copy == before, "seed {seed}, round {round}");
+                compared += 1;
+            }
+        }
+    }
+    assert!(
+        compared > 50 && incomplete > 3,
+        "{compared} comparisons, {incomplete} incomplete copies"
+    );
+}
+
+#[test]
+fn renewal_is_reported_after_a_concurrent_deletion() {
+    let cluster = Cluster::<Store>::new(3);
+    let [mut deleter, mut renewer] = [0, 1].map(|replica| cluster.client_at(replica));
+    renewer.update(put_for("p/a", "here", 600_000)).unwrap();
+    deleter.merge_token(&renewer.token()).unwrap();
+    item(&mut deleter, "p/a");
+    cluster.isolate(1);
+    renewer.update(put_for("p/a", "here", 600_000)).unwrap();
+    deleter.update(StoreOp::Delete("p/a".into())).unwrap();
+    let mut watcher = Watcher::new(&cluster);
+    watcher.move_to(0);
+    watcher.read(1);
+
+    cluster.heal();
+    cluster.advance(SECOND * 5);
+    watcher.move_to(1);
+    watcher.read(usize::MAX);
+
+    assert_eq!(Vec::from_iter(watcher.copy.keys()), ["p/a"]);
+}
+
+#[test]
+fn renewal_keeps_the_version_and_tells_no_subscriber() {
+    let cluster = Cluster::<Store>::new(1);
+    let mut writer = cluster.client();
+    writer.update(put_for("p/a", "here", 60_000)).unwrap();
+    let queries = [
+        StoreQuery::Changes("p/".into()),
+        StoreQuery::Get("p/a".into()),
+        StoreQuery::Read(vec!["p/a".into()]),
+    ];
+    let mut watchers = queries.map(|query| {
+        let mut watcher = cluster.client();
+        watcher.subscribe(&query, Since::Now).unwrap();
+        watcher.next_notification(SECOND).unwrap().unwrap();
+        watcher
+    });
+    let mut after = |op| {
+        let before = item(&mut writer, "p/a").version;
+        writer.update(op).unwrap();
+        let told = watchers
+            .each_mut()
+            .map(|watcher| watcher.next_notification(SECOND * 2).unwrap().is_some());
+        (item(&mut writer, "p/a").version != before, told)
+    };
+
+    assert_eq!(after(put_for("p/a", "here", 60_000)), (false, [false; 3]));
+    assert_eq!(after(batch([put_for("p/a", "here", 60_000), put("q", "")])), (false, [false; 3]));
+    assert_eq!(after(put_for("p/a", "here", 70_000)), (true, [true; 3]));
+    assert_eq!(after(put_for("p/a", "away", 70_000)), (true, [true; 3]));
+    let lock =
+        || StoreOp::Lock { key: "p/a".into(), holder: "ann".into(), ttl_ms: 60_000, fence: None };
+    assert_eq!([after(lock()), after(lock())], [(true, [true; 3]), (false, [false; 3])]);
+}
+
+#[test]
+fn changes_beyond_one_answer_arrive_in_pages() {
+    let cluster = Cluster::<Store>::new(1);
+    let mut writer = cluster.client();
+    let mut watcher = Watcher::new(&cluster);
+    watcher.move_to(0);
+    watcher.read(1);
+
+    for number in 0..5 {
+        writer.update(put(&format!("p/{number}"), &"v".repeat(999_999))).unwrap();
+    }
+
+    assert_eq!(watcher.read(usize::MAX), 5);
+    assert!(watcher.copy == scan(&cluster.value(0)), "{:?}", watcher.versions());
+}
+
+#[test]
+fn subscription_to_a_page_is_refused() {
+    let mut client = Cluster::<Store>::new(1).client();
+
+    for query in [StoreQuery::Keys, StoreQuery::Entries, StoreQuery::Scan] {
+        let result = client.subscribe(&query(Page::default()), Since::Now);
+
+        assert!(matches!(result, Err(SubscribeError::Invalid(_))), "{result:?}");
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::{
     stop_flag,
     syntax::{
         JSON_USAGE, render_json,
-        store::{self, if_version, with_ttl},
+        store::{if_version, with_ttl},
     },
 };
 use chinwag_node::{
@@ -20,6 +20,7 @@ use chinwag_proto::{Order, Refusal, ReplicaId, Service};
 use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService};
 use chinwag_runtime::{
     client::{QuicConnection, SessionFile, SessionFileError},
+    http::PrefixEvent,
     net::STOP_POLL,
 };
 use chinwag_services::{Context, Store, StoreAnswer, StoreQuery, StoreValue, Version};
@@ -391,11 +392,35 @@ fn print_changes(
 ) -> Result<(), CliError> {
     let stop = stop_flag()?;
     client.subscribe(query, since).map_err(CliError::usage)?;
+    let is_prefix =
+        service.table.is::<Store>() && matches!(query.get::<Store>(), StoreQuery::Changes(_));
+    let mut is_lost = false;
     while !stop.load(Ordering::Relaxed) {
-        let next = client.next_notification(STOP_POLL).map_err(|error| to_cli_error(&error))?;
-        let Some(news) = next else { continue };
-        if as_json {
-            let line = serde_json::to_string(&news);
+        let news = match client.next_notification(STOP_POLL) {
+            Ok(Some(news)) => news,
+            Ok(None) => continue,
+            Err(error) if ends_watch(&error) => return Err(to_cli_error(&error)),
+            Err(error) => {
+                if !std::mem::replace(&mut is_lost, true) {
+                    eprintln!(
+                        "{}: the watch is interrupted, and keeps trying: {error}",
+                        program_name()
+                    );
+                }
+                continue;
+            }
+        };
+        if std::mem::take(&mut is_lost) {
+            eprintln!("{}: the watch continues", program_name());
+        }
+        let is_contact =
+            matches!(news.kind, NotificationKind::Isolated | NotificationKind::Connected);
+        if as_json && !(is_prefix && is_contact) {
+            let line = if is_prefix {
+                serde_json::to_string(&PrefixEvent::of(&news))
+            } else {
+                serde_json::to_string(&news)
+            };
             println!("{}", line.map_err(|error| CliError::new(1, format!("--json: {error}")))?);
         } else if let Some(answer) = &news.answer {
             if news.kind == NotificationKind::TooOld {
@@ -404,14 +429,7 @@ fn print_changes(
                     program_name()
                 );
             }
-            if service.table.is::<Store>()
-                && let StoreQuery::Changes(_) = query.get::<Store>()
-            {
-                let ops = news.updates.iter().map(|update| update.op.get::<Store>());
-                for line in ops.flat_map(store::changed_keys) {
-                    println!("{line}");
-                }
-            } else {
+            if !(is_prefix && (service.is_empty)(answer)) {
                 println!("{}", (service.render)(answer));
             }
         } else if news.kind == NotificationKind::Isolated {
@@ -424,6 +442,17 @@ fn print_changes(
         }
     }
     Ok(())
+}
+
+/// Returns whether the error of a subscription stays even if all replicas are reachable.
+fn ends_watch(error: &ClientError) -> bool {
+    !matches!(
+        error,
+        ClientError::TimedOut
+            | ClientError::DependencyUnavailable(_)
+            | ClientError::NoAddress(_)
+            | ClientError::Refused(Refusal::Overloaded | Refusal::Damaged)
+    )
 }
 
 /// Adds the exit code to the error of a request.

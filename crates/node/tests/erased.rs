@@ -7,7 +7,8 @@ use chinwag_node::{
 };
 use chinwag_proto::{
     AppliedUpdate, Change, Encoding, Keys, LogRecord, Membership, MigrateFrom, Migrations, Order,
-    Replica, ReplicaId, ReplicaManager, RequestId, Service, ServicePanic, Timestamp, Update,
+    Refresh, Replica, ReplicaId, ReplicaManager, RequestId, Service, ServicePanic, StaleCopy,
+    Timestamp, Update,
     encoding::{self, Origin},
     model,
     rules::STANDARD,
@@ -136,6 +137,18 @@ impl Service for Notes {
         Some(op.clone())
     }
 
+    fn validate_subscription(title: &String) -> Result<(), String> {
+        Err(title.clone())
+    }
+
+    fn refresh(&self, title: &String, copy: StaleCopy<'_>) -> Option<Refresh<Option<Value>>> {
+        Some(Refresh { answer: self.answer(title), last_key: copy.last_key.map(Into::into) })
+    }
+
+    fn has_left_unchanged(&self, _: RequestId, title: &str) -> bool {
+        !self.titles.contains(title)
+    }
+
     fn tick(&self, _: u64) -> Option<NoteOp> {
         Some(NoteOp::Panic)
     }
@@ -212,6 +225,9 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
         note_data!(op, S::Op);
         note!(*op == ops[0], validate::<S>(op), S::order(op), S::refusal(op), S::declined(op));
         note!(S::keys_of_update(op), S::keys_of_condition(op), S::narrow(op, &queries[0]));
+        let stale = StaleCopy { changed: &[], last_key: Some("last"), bytes_max: 0 };
+        note!(S::validate_subscription(&queries[0]), replica.value().refresh(&queries[0], stale));
+        note!(replica.value().has_left_unchanged(RequestId::in_model(1, 0), "other"));
         note!(replica.value().tick(7), replica.value().tick_interval_ms());
         note!(replica.value().decide(&[], op), replica.value().decide(ops, op));
         let update =

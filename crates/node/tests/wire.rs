@@ -517,6 +517,7 @@ fn outline_of_a_client_fits_the_longest_poll() {
     let error = |query_bytes| {
         let client = ClientId(u64::MAX);
         let poll = Poll {
+            last_key: None,
             id: RequestId { client, serial: Serial { incarnation: u128::MAX, number: COUNT_MAX } },
             types: ServiceTypes { version: u32::MAX, fingerprint: u32::MAX },
             ts: Timestamp::from_iter([COUNT_MAX; 16]).with(ReplicaId::SEQUENCER, COUNT_MAX),
@@ -593,7 +594,15 @@ fn of_request(id: RequestId, ts: &Timestamp) -> Vec<(Sender, Packet)> {
     let query = ErasedQuery::new::<Store>(StoreQuery::Get("k".into()));
     let answer = ErasedAnswer::new::<Store>(StoreAnswer::Keys(Vec::new()));
     let types = ServiceTypes { version: 1, fingerprint: 0 };
-    let poll = Poll { id, types, ts: ts.clone(), answer: None, proof: 0, query: Vec::new() };
+    let poll = Poll {
+        id,
+        types,
+        ts: ts.clone(),
+        answer: None,
+        proof: 0,
+        query: Vec::new(),
+        last_key: None,
+    };
     vec![
         sent(Message::Update(update.clone())),
         sent(Message::Sequencing(Sequencing::Forward(update))),

@@ -22,7 +22,7 @@ pub(crate) struct PlainStore {
     keys: BTreeMap<String, Vec<Write>>,
     now_ms: u64,
     /// The versions that the real store has shown, each with its writes.
-    versions: Vec<(Version, Vec<(RequestId, Entry)>)>,
+    versions: Vec<(Version, Vec<(Source, Entry)>)>,
 }
 
 #[derive(Clone)]
@@ -39,7 +39,14 @@ struct Write {
     fence: Option<u64>,
 }
 
-#[derive(Clone, PartialEq)]
+/// The part of a write that decides the version, beside its entry.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Update(RequestId),
+    Expiring { ttl_ms: u64 },
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Entry {
     Whole(Blob),
     Addition(i64),
@@ -123,7 +130,7 @@ impl PlainStore {
         for Item { key, version, values, .. } in items {
             let expected = self.values(&key);
             ensure!(values == expected, "has {values:?} at {key:?} in place of {expected:?}");
-            let writes = self.writes_of(&key);
+            let writes = self.sources_of(&key);
             let known = self.version(&key);
             let is_new = self.versions.iter().all(|(old, _)| *old != version);
             // Two keys that one batch writes can share their version.
@@ -160,8 +167,11 @@ impl PlainStore {
 
     /// Returns the version of a key, if a client can know it.
     pub fn version(&self, key: &str) -> Option<Version> {
-        match &self.writes_of(key)[..] {
-            [(id, Entry::Whole(_))] => Some(Version::of_write(*id)),
+        match &self.sources_of(key)[..] {
+            [(Source::Update(id), Entry::Whole(_))] => Some(Version::of_write(*id)),
+            [(Source::Expiring { ttl_ms }, Entry::Whole(blob))] => {
+                Some(Version::of_expiring(blob, *ttl_ms))
+            }
             writes => self.versions.iter().find(|(_, old)| old == writes).map(|(known, _)| *known),
         }
     }
@@ -261,8 +271,8 @@ impl PlainStore {
         let mut map = BTreeMap::new();
         let mut list = Vec::new();
         let mut wholes = Vec::new();
-        for (_, entry) in self.writes_of(key) {
-            match entry {
+        for write in self.keys.get(key).into_iter().flatten() {
+            match write.entry.clone() {
                 Entry::Whole(blob) => wholes.push(blob.into()),
                 Entry::Addition(amount) => *sum.get_or_insert(0) += i128::from(amount),
                 Entry::Element(element) => {
@@ -285,9 +295,14 @@ impl PlainStore {
         collections.into_iter().flatten().chain(wholes).collect()
     }
 
-    fn writes_of(&self, key: &str) -> Vec<(RequestId, Entry)> {
+    fn sources_of(&self, key: &str) -> Vec<(Source, Entry)> {
+        let source = |write: &Write| {
+            write.ttl_ms.map_or(Source::Update(write.id), |ttl_ms| Source::Expiring { ttl_ms })
+        };
         let writes = self.keys.get(key).into_iter().flatten();
-        writes.map(|write| (write.id, write.entry.clone())).collect()
+        let mut all: Vec<_> = writes.map(|write| (source(write), write.entry.clone())).collect();
+        all.sort();
+        all
     }
 
     fn writes_mut(&mut self, key: &str) -> &mut Vec<Write> {

@@ -3,8 +3,8 @@
 use super::{Syntax, parse_json, usage};
 use chinwag_node::wire::MESSAGE_BYTES_MAX;
 use chinwag_services::{
-    Blob, Condition, ElementPage, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue,
-    Version,
+    Blob, Changes, Condition, ElementPage, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
+    StoreValue, Version,
 };
 use std::{fs::File, io::Read, time::Duration};
 
@@ -21,7 +21,7 @@ update push KEY TEXT | pull KEY PLACE             lists
 update batch UPDATE [and UPDATE]...               all at once, or nothing
 query get KEY | element KEY NAME
 query read KEY...                                 with versions
-query changes [PREFIX]                            for `watch`: only the changed keys
+query changes [PREFIX]                            for `watch`: all keys, then the changed ones
 query elements KEY                                --after CURSOR, --limit NUMBER
 query keys [PREFIX] | entries [PREFIX]            --after KEY, --limit NUMBER
 update JSON | query JSON";
@@ -106,6 +106,13 @@ update JSON | query JSON";
                 entries.iter().map(|(key, values)| format!("{key}: {}", one_line(values))).collect()
             }
             StoreAnswer::Items(items) => items.iter().map(item_line).collect(),
+            StoreAnswer::Changes(Changes { cleared, absent, items }) => {
+                let changed =
+                    |item: &Item| format!("changed {}: {}", item.key, one_line(&item.values));
+                let cleared = cleared.iter().map(|prefix| format!("cleared {prefix}"));
+                let absent = absent.iter().map(|key| format!("absent {key}"));
+                cleared.chain(absent).chain(items.iter().map(changed)).collect()
+            }
         };
         lines.join("\n")
     }
@@ -117,6 +124,7 @@ update JSON | query JSON";
             StoreAnswer::Keys(keys) => keys.is_empty(),
             StoreAnswer::Entries(entries) => entries.is_empty(),
             StoreAnswer::Items(items) => items.is_empty(),
+            StoreAnswer::Changes(changes) => *changes == Changes::default(),
         }
     }
 }
@@ -149,22 +157,6 @@ pub fn if_version(op: &StoreOp, version: Version) -> Result<StoreOp, String> {
         return Err("--if-version is for one key. Write a batch with conditions as JSON".into());
     }
     Ok(op.clone().only_if(Condition::Version { key: op.key().into(), any_of: vec![version] }))
-}
-
-/// Returns a line for each key that an update changes.
-pub fn changed_keys(op: &StoreOp) -> Vec<String> {
-    if let StoreOp::Tick(tick) = op {
-        return tick.expired.iter().map(|key| format!("expired {key}")).collect();
-    }
-    let line = |change: &StoreOp| {
-        let verb = match change {
-            StoreOp::Delete(_) | StoreOp::CompareAndSet { value: None, .. } => "deleted",
-            StoreOp::DeletePrefix(_) => "deleted-prefix",
-            _ => "changed",
-        };
-        format!("{verb} {}", change.key())
-    };
-    op.changes().iter().map(line).collect()
 }
 
 /// Reads updates that the word `and` joins. A key or a text can be `and` too, because each update has a fixed

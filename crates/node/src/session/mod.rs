@@ -22,7 +22,7 @@ mod subscription;
 pub(crate) mod tests;
 mod trust;
 
-use crate::protocol::{ErasedOp, ErasedQuery};
+use crate::protocol::{ErasedOp, ErasedQuery, ErasedService};
 pub use directory::{KnownGroup, KnownReplica};
 pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
 pub use operation::{
@@ -48,7 +48,7 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ClientId, MemberName, Refusal, ReplicaId, RequestId, Sender, ServiceTypes, Timestamp,
+    ClientId, MemberName, Refusal, ReplicaId, RequestId, Sender, Service, ServiceTypes, Timestamp,
 };
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
@@ -99,7 +99,7 @@ pub struct Transmit {
 /// use chinwag_node::protocol::{ErasedOp, ServiceTable};
 /// use chinwag_node::session::{ClientError, ClientSetup, Operation, Session};
 /// use chinwag_node::wire::{ClusterId, Codec};
-/// use chinwag_proto::{ClientId, Membership};
+/// use chinwag_proto::{Service, ClientId, Membership};
 /// use chinwag_services::Counter;
 /// use std::time::Duration;
 ///
@@ -387,6 +387,7 @@ impl Session {
 
     /// Replaces the subscription. [`Operation::AwaitNotification`] contacts the replicas.
     pub fn subscribe(&mut self, query: &ErasedQuery, since: Since) -> Result<(), SubscribeError> {
+        ErasedService::validate_subscription(query).map_err(SubscribeError::Invalid)?;
         let query = query.encode_checked().map_err(SubscribeError::Encoding)?;
         if query.len() > POLL_QUERY_BYTES_MAX {
             return Err(SubscribeError::QueryTooLarge);
@@ -399,7 +400,15 @@ impl Session {
             version: self.setup.codec.service.version,
             fingerprint: self.setup.codec.types,
         };
-        let mut poll = Poll { id, types, ts: self.seen().clone(), answer: None, proof: 0, query };
+        let mut poll = Poll {
+            id,
+            types,
+            ts: self.seen().clone(),
+            answer: None,
+            proof: 0,
+            query,
+            last_key: None,
+        };
         let mut resumed = None;
         if let Since::Position(position) = since {
             let opened = position.open(self.setup.codec);
@@ -411,7 +420,13 @@ impl Session {
             }
             resumed =
                 position.session().claims(self.setup.codec).map_err(SubscribeError::Token)?.pop();
-            poll = Poll { ts: place.ts, answer: Some(place.answer), proof, ..poll };
+            poll = Poll {
+                ts: place.ts,
+                answer: Some(place.answer),
+                proof,
+                last_key: place.last_key,
+                ..poll
+            };
         }
         self.subscription.start(poll, resumed);
         Ok(())

@@ -50,8 +50,9 @@ struct State {
     /// The number of polls without a notification since the last notification or error.
     failures: u32,
     refusal: Option<Refusal>,
-    /// The number of updates in the last position that the caller got.
-    reported: u128,
+    /// The number of updates in the last position that the caller got. `None` after a timeout, because the
+    /// caller must learn that a replica answers again.
+    reported: Option<u128>,
     /// Whether the last reply came from a replica without contact to a majority.
     is_isolated: bool,
 }
@@ -61,7 +62,7 @@ impl Subscription {
     pub fn start(&mut self, mut poll: Poll, resumed: Option<Claim>) {
         self.polls += 1;
         poll.id.serial.number = self.polls;
-        let reported = poll.ts.weight();
+        let reported = Some(poll.ts.weight());
         self.notifications.clear();
         self.state = Some(State {
             poll,
@@ -216,18 +217,20 @@ impl Subscription {
         state.poll.id.serial.number = self.polls;
         state.poll.ts = place.ts;
         state.poll.answer = Some(place.answer);
+        state.poll.last_key = place.last_key;
         state.poll.proof = proof;
         state.resumed = None;
         state.sent = None;
         state.failures = 0;
         state.refusal = None;
         let updates = state.poll.ts.weight();
-        let is_near = updates < state.reported + u128::from(PROGRESS_INTERVAL_MIN);
+        let is_near =
+            state.reported.is_some_and(|last| updates < last + u128::from(PROGRESS_INTERVAL_MIN));
         let is_isolated = matches!(result, PollResult::ServedInIsolation);
         let contact = (std::mem::replace(&mut state.is_isolated, is_isolated) != is_isolated)
             .then(|| Notification::of_contact(is_isolated, notification.position.clone()));
         if notification.kind != NotificationKind::Progress || !is_near {
-            state.reported = updates;
+            state.reported = Some(updates);
             self.notifications.push_back(notification);
         }
         self.notifications.extend(contact);
@@ -268,6 +271,7 @@ impl Subscription {
             if timeout * state.failures > cx.setup.give_up_after {
                 state.sent = None;
                 state.failures = 0;
+                state.reported = None;
                 let error = state.refusal.take().map(ClientError::Refused);
                 let missing = cx.replicas.missing_dependencies(&state.poll.ts);
                 let silence =

@@ -440,7 +440,7 @@ fn status_from_before_the_restore_is_forgotten() {
 fn position_names_its_timeline() {
     let codec =
         Codec { secret: Some(secret()), timeline: timeline_at(RESTORED), ..setup(None).codec };
-    let place = ResumePoint { ts: Timestamp::from_iter([RESTORED + 1]), answer: 0 };
+    let place = ResumePoint { ts: Timestamp::from_iter([RESTORED + 1]), answer: 0, last_key: None };
 
     let position = Position::new(codec, &place);
 

@@ -34,7 +34,7 @@ pub struct Notification<S: Service = ErasedService> {
     /// The reason for the message.
     pub kind: NotificationKind,
     /// The updates since the previous notification that can have changed the answer, in causal order.
-    /// Only for [`NotificationKind::Changed`].
+    /// Only for [`NotificationKind::Changed`], unless the subscriber [keeps a copy](Service::refresh).
     pub updates: Vec<SeenUpdate<S>>,
     /// The answer now. It reflects all updates that were reported so far. `None` only for
     /// [`NotificationKind::Progress`], [`NotificationKind::Isolated`] and [`NotificationKind::Connected`].
@@ -55,7 +55,7 @@ pub enum NotificationKind {
     /// answer. Later changes follow. Also if the updates are too long for one message.
     TooOld,
     /// Nothing concerned the query for a long time. Only the position is new, so that it does not become
-    /// too old.
+    /// too old. Also the first reply after an error, if nothing has changed.
     Progress,
     /// The replica has lost contact with a majority of the members, so the last answer can be out of date.
     /// The subscription continues, and gets the missing updates when the contact returns.
@@ -115,6 +115,9 @@ pub enum SubscribeError {
     /// The query of a subscriber in another process is too large. The message names the limit.
     #[error("the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes")]
     QueryTooLarge,
+    /// The service allows no subscription to this query. The text gives the reason and a remedy.
+    #[error("{0}")]
+    Invalid(String),
     /// The query cannot be encoded and decoded again.
     #[error("the query cannot be encoded: {0}")]
     Encoding(DataError),

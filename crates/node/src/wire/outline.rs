@@ -7,7 +7,7 @@
 
 use crate::{
     protocol::ErasedService,
-    wire::{DecodeError, Packet, Reader, ReaderAnswer, Writer, compact, validate::ensure},
+    wire::{DecodeError, Packet, Poll, Reader, ReaderAnswer, Writer, compact, validate::ensure},
 };
 use chinwag_proto::{AppliedUpdate, Converter, Message, ReaderReply, RequestId, Service};
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use std::{borrow::Cow, convert::Infallible};
 pub(super) enum Outline<'a> {
     Message(Message<NoData>),
     ReaderAnswer(Cow<'a, ReaderAnswer>, Option<ReaderReply<NoData>>),
-    /// A packet that has no attachments.
+    /// A packet without data of the service.
     Whole(Cow<'a, Packet>),
 }
 
@@ -46,6 +46,9 @@ pub(super) fn write(out: &mut Writer, packet: &Packet) {
     let Ok(outline) = Outline::of(packet, None);
     out.put(&outline);
     let Ok(_) = Outline::of(packet, Some(out));
+    if let Packet::Poll(poll) = packet {
+        out.put(&poll.last_key);
+    }
 }
 
 impl<'a> Outline<'a> {
@@ -81,7 +84,12 @@ impl<'a> Outline<'a> {
                 let reply = reply.map(|reply| attach.reader_reply(&reply)).transpose()?;
                 Packet::ReaderAnswer(ReaderAnswer { reply, ..answer.into_owned() })
             }
-            Self::Whole(packet) => packet.into_owned(),
+            Self::Whole(packet) => match packet.into_owned() {
+                Packet::Poll(poll) => {
+                    Packet::Poll(Poll { last_key: attach.context.take()?, ..poll })
+                }
+                packet => packet,
+            },
         })
     }
 

@@ -41,6 +41,10 @@ pub struct Poll {
     /// The encoded query.
     #[serde(with = "serde_bytes")]
     pub query: Vec<u8>,
+    /// The key at which the subscriber's copy ends, if further pages follow. It is an attachment, because
+    /// an outline must be short.
+    #[serde(skip)]
+    pub last_key: Option<String>,
 }
 
 /// The beginning of the reply to a poll, which clients of every version of a service can read.
@@ -73,7 +77,9 @@ impl Poll {
         let ts = self.ts.clone();
         match self.answer {
             None => Cursor::Session(ts),
-            Some(answer) => Cursor::ResumePoint(ResumePoint { ts, answer }),
+            Some(answer) => {
+                Cursor::ResumePoint(ResumePoint { ts, answer, last_key: self.last_key.clone() })
+            }
         }
     }
 }

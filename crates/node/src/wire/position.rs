@@ -4,7 +4,7 @@ use crate::{
     protocol::ErasedAnswer,
     wire::{Claim, Codec, SessionError, SessionToken, Signature, signature::sign},
 };
-use chinwag_proto::{ClusterSecret, Timestamp};
+use chinwag_proto::{ClusterSecret, KEY_BYTES_MAX, Timestamp};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{fmt, str::FromStr};
@@ -20,6 +20,7 @@ pub struct Position {
     seen: SessionToken,
     answer: u64,
     signature: Signature,
+    last_key: Option<String>,
 }
 
 impl Position {
@@ -28,10 +29,17 @@ impl Position {
         &self.seen
     }
 
+    /// Returns false while a subscriber that keeps a copy waits for further pages. A subscription that
+    /// resumes from such a position continues with these pages.
+    pub fn is_complete(&self) -> bool {
+        self.last_key.is_none()
+    }
+
     pub(crate) fn new(codec: Codec, place: &ResumePoint) -> Self {
         let claim = Claim::new(codec.secret, &place.ts).in_timeline(codec.timeline);
         let seen = SessionToken::of(codec.cluster, &[claim]);
-        Self { seen, answer: place.answer, signature: place.sign(codec.secret) }
+        let last_key = place.last_key.clone();
+        Self { seen, answer: place.answer, signature: place.sign(codec.secret), last_key }
     }
 
     /// Returns the unverified place, and the proof for [`ResumePoint::is_issued_with`].
@@ -42,7 +50,11 @@ impl Position {
             return Err(SessionError::NotAPosition);
         }
         Ok((
-            ResumePoint { ts: claim.ts().clone(), answer: self.answer },
+            ResumePoint {
+                ts: claim.ts().clone(),
+                answer: self.answer,
+                last_key: self.last_key.clone(),
+            },
             proof(&claim, self.signature),
         ))
     }
@@ -66,6 +78,9 @@ pub(crate) struct ResumePoint {
     pub ts: Timestamp,
     /// The digest of the answer in it.
     pub answer: u64,
+    /// The key at which the subscriber's copy ends, if further pages follow. It has no signature, because a
+    /// false one harms only this copy.
+    pub last_key: Option<String>,
 }
 
 impl ResumePoint {
@@ -90,10 +105,14 @@ pub(crate) fn digest(answer: &ErasedAnswer) -> u64 {
     u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
 }
 
-/// The session, a hyphen, the digest of the answer, and the signature.
+/// The session, a hyphen, the digest of the answer, and the signature. An incomplete position continues with
+/// a hyphen and its last key in hexadecimal digits.
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{:016x}{:032x}", self.seen, self.answer, self.signature)
+        write!(f, "{}-{:016x}{:032x}", self.seen, self.answer, self.signature)?;
+        let Some(key) = &self.last_key else { return Ok(()) };
+        f.write_str("-")?;
+        key.bytes().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
@@ -102,12 +121,22 @@ impl FromStr for Position {
 
     fn from_str(text: &str) -> Result<Self, SessionError> {
         let (seen, rest) = text.split_once('-').ok_or(SessionError::NotAPosition)?;
+        let (rest, last_key) = match rest.split_once('-') {
+            Some((rest, key)) => (rest, Some(parse_key(key).ok_or(SessionError::NotAPosition)?)),
+            None => (rest, None),
+        };
         let (answer, signature) = rest.split_at_checked(16).ok_or(SessionError::NotAPosition)?;
         let signature =
             u128::from_str_radix(signature, 16).map_err(|_| SessionError::NotAPosition)?;
         let answer = u64::from_str_radix(answer, 16).map_err(|_| SessionError::NotAPosition)?;
-        Ok(Self { seen: seen.parse()?, answer, signature })
+        Ok(Self { seen: seen.parse()?, answer, signature, last_key })
     }
+}
+
+fn parse_key(digits: &str) -> Option<String> {
+    let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+    let bytes: Vec<_> = (0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+    String::from_utf8(bytes).ok().filter(|key| key.len() <= KEY_BYTES_MAX)
 }
 
 impl From<Position> for String {

@@ -10,8 +10,8 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ADDRESS_BYTES_MAX, Ballot, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, MEMBERS_MAX,
-    Membership, ReaderProgress, ReplicaId, RequestId, Sender, Timestamp, View,
+    ADDRESS_BYTES_MAX, Ballot, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, KEY_BYTES_MAX,
+    MEMBERS_MAX, Membership, ReaderProgress, ReplicaId, RequestId, Sender, Timestamp, View,
 };
 
 /// The highest number from which entries may continue, so that they stay far below [`COUNT_MAX`].
@@ -27,6 +27,8 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         Packet::Poll(poll) => {
             request(poll.id, sender)?;
             timestamp(&mut poll.ts, members)?;
+            let key_bytes = poll.last_key.as_ref().map_or(0, String::len);
+            ensure(key_bytes <= KEY_BYTES_MAX, DecodeError::TooLong)?;
             ensure(poll.query.len() <= POLL_QUERY_BYTES_MAX, DecodeError::TooLong)
         }
         Packet::PollReply { id, .. } | Packet::AnswerTooLarge { id, .. } => request(*id, sender),

@@ -363,7 +363,15 @@ pub fn from_front_end() -> impl Strategy<Value = Packet> {
             .prop_map(|(round, hurries_gossip)| Packet::StatusRequest { round, hurries_gossip }),
         (request_id(), timestamp(), any::<(Option<u64>, Vec<u8>)>()).prop_map(
             |(id, ts, (answer, query))| {
-                Packet::Poll(Poll { id, types: TYPES, ts, answer, proof: u128::MAX, query })
+                Packet::Poll(Poll {
+                    id,
+                    types: TYPES,
+                    ts,
+                    answer,
+                    proof: u128::MAX,
+                    query,
+                    last_key: None,
+                })
             }
         ),
         (any::<u32>(), proptest::option::of(timestamp()))

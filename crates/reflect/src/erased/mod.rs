@@ -28,7 +28,8 @@ pub use table::ServiceTable;
 
 use crate::ValueDigest;
 use chinwag_proto::{
-    AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Samples, Service, Tables, Timestamp,
+    AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Refresh, RequestId, Samples, Service,
+    StaleCopy, Tables, Timestamp,
     encoding::{self, DataError, Encode, Erasure, Origin},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error, ser};
@@ -275,6 +276,18 @@ impl Service for ErasedService {
 
     fn narrow(op: &ErasedOp, query: &ErasedQuery) -> Option<ErasedOp> {
         (op.service().narrow)(op, query)
+    }
+
+    fn validate_subscription(query: &ErasedQuery) -> Result<(), String> {
+        (query.service().validate_subscription)(query)
+    }
+
+    fn refresh(&self, query: &ErasedQuery, copy: StaleCopy<'_>) -> Option<Refresh<ErasedAnswer>> {
+        (self.service().refresh)(self, query, copy)
+    }
+
+    fn has_left_unchanged(&self, update: RequestId, key: &str) -> bool {
+        (self.service().has_left_unchanged)(self, update, key)
     }
 
     fn keys_of_update(op: &ErasedOp) -> Vec<Keys<'_>> {

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::{ValueDigest, tracer};
 use chinwag_proto::{
-    AppliedUpdate, Datum, Encoding, Keys, Order, Samples, Service, Tables, Timestamp,
+    AppliedUpdate, Datum, Encoding, Keys, Order, Refresh, RequestId, Samples, Service, StaleCopy,
+    Tables, Timestamp,
     encoding::{self, DataError, Origin},
 };
 use serde::de::Error;
@@ -61,6 +62,10 @@ pub struct ServiceTable {
     pub(super) shortened: fn(&ErasedAnswer) -> Option<ErasedAnswer>,
     pub(super) concerns: fn(&ErasedOp, &ErasedQuery) -> Option<bool>,
     pub(super) narrow: fn(&ErasedOp, &ErasedQuery) -> Option<ErasedOp>,
+    pub(super) validate_subscription: fn(&ErasedQuery) -> Result<(), String>,
+    pub(super) refresh:
+        fn(&ErasedService, &ErasedQuery, StaleCopy<'_>) -> Option<Refresh<ErasedAnswer>>,
+    pub(super) has_left_unchanged: fn(&ErasedService, RequestId, &str) -> bool,
     pub(super) keys_of_update: fn(&ErasedOp) -> Vec<Keys<'_>>,
     pub(super) keys_of_condition: fn(&ErasedOp) -> Vec<Keys<'_>>,
     pub(super) keys_of_query: fn(&ErasedQuery) -> Vec<Keys<'_>>,
@@ -166,6 +171,15 @@ impl ServiceTable {
             shortened: |answer| S::shortened(answer.get::<S>()).map(ErasedAnswer::new::<S>),
             concerns: |op, query| S::concerns(op.get::<S>(), query.get::<S>()),
             narrow: |op, query| S::narrow(op.get::<S>(), query.get::<S>()).map(ErasedOp::new::<S>),
+            validate_subscription: |query| S::validate_subscription(query.get::<S>()),
+            refresh: |value, query, copy| {
+                let Refresh { answer, last_key } =
+                    value.get::<S>().refresh(query.get::<S>(), copy)?;
+                Some(Refresh { answer: ErasedAnswer::new::<S>(answer), last_key })
+            },
+            has_left_unchanged: |value, update, key| {
+                value.get::<S>().has_left_unchanged(update, key)
+            },
             keys_of_update: |op| S::keys_of_update(op.get::<S>()),
             keys_of_condition: |op| S::keys_of_condition(op.get::<S>()),
             keys_of_query: |query| S::keys_of_query(query.get::<S>()),

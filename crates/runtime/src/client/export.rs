@@ -175,7 +175,10 @@ impl LargeKey {
                 self.lines.write(values, output);
                 return None;
             }
-            StoreAnswer::Keys(_) | StoreAnswer::Entries(_) | StoreAnswer::Items(_) => return None,
+            StoreAnswer::Keys(_)
+            | StoreAnswer::Changes(_)
+            | StoreAnswer::Entries(_)
+            | StoreAnswer::Items(_) => return None,
         };
         Some(self)
     }

@@ -1,8 +1,9 @@
 //! The JSON of responses and events. `description.rs` derives their schemas from `Deserialize`, and
 //! `problem.rs` has the errors.
 
-use chinwag_node::wire::NotificationKind;
+use chinwag_node::wire::{self, NotificationKind};
 use chinwag_proto::RequestId;
+use chinwag_services::{Changes, Item, Store, StoreAnswer};
 use serde::{Deserialize, Serialize};
 
 /// The response to an update.
@@ -54,8 +55,34 @@ pub struct Notification<Op, Answer> {
     pub updates: Vec<Update<Op>>,
     pub answer: Option<Answer>,
     pub position: String,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub more: bool,
+}
+
+/// The data of an event in the watch of a prefix: the fields of [`Changes`], and the position.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PrefixEvent {
+    cleared: Vec<String>,
+    absent: Vec<String>,
+    items: Vec<Item>,
+    /// `None` while further pages follow.
+    position: Option<String>,
+}
+
+impl PrefixEvent {
+    /// Returns the event for a notification of the store.
+    pub fn of(notification: &wire::Notification) -> Self {
+        let answer = notification.answer.as_ref().map(|answer| answer.get::<Store>());
+        let Changes { cleared, absent, items } = match answer {
+            Some(StoreAnswer::Changes(changes)) => changes.clone(),
+            _ => Changes::default(),
+        };
+        let position = &notification.position;
+        Self {
+            cleared,
+            absent,
+            items,
+            position: position.is_complete().then(|| position.to_string()),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@
 use crate::{
     client::export::Line,
     http::{
-        bodies::{Answered, Empty, Imported, Notification, Recorded, Replicas},
+        bodies::{Answered, Empty, Imported, Notification, PrefixEvent, Recorded, Replicas},
         problem::Problem,
         strict::DESCRIPTION,
     },
@@ -64,6 +64,7 @@ pub fn of(service: &ServiceTable) -> String {
 fn add_store_schemas(schemas: &mut Map<String, Value>) {
     schemas.extend(body_schemas::<Imported>());
     schemas.extend(body_schemas::<Line<i128>>());
+    schemas.extend(body_schemas::<PrefixEvent>());
     // Each path that reads keys responds with one variant of the answer.
     let answer = schemas.get("service.StoreAnswer").cloned().unwrap_or_default();
     for name in ["Elements", "Entries", "Values"] {

@@ -33,6 +33,8 @@ mod watch;
 
 pub use access::Tokens;
 pub use api::Api;
+#[doc(hidden)]
+pub use bodies::PrefixEvent;
 pub use credentials::Settings;
 pub use listener::Listening;
 

@@ -92,14 +92,18 @@ pub async fn write(
     let Writing { ttl_ms, context } = valid(parameters)?;
     let (head, body) = request.into_parts();
     let preconditions = Preconditions::of(&head.headers)?;
-    let op = match (blob(&head.headers, content(body, api.body_bytes_max()).await?)?, ttl_ms) {
+    let value = blob(&head.headers, content(body, api.body_bytes_max()).await?)?;
+    let expiring = ttl_ms.map(|ttl_ms| Version::of_expiring(&value, ttl_ms));
+    let op = match (value, ttl_ms) {
         (Blob::Text(value), None) => StoreOp::Put { key, value },
         (value, ttl_ms) => StoreOp::Write { key, value, ttl_ms },
     };
     let op = of_store(api.service(), within(context, preconditions.guard(op)))?;
     let mut response = change(&api, &rights, &head.headers, op, None).await?;
     if let Some(&id) = response.extensions().get::<RequestId>() {
-        response.headers_mut().insert(ETAG, preconditions::tag(Version::of_write(id)));
+        response
+            .headers_mut()
+            .insert(ETAG, preconditions::tag(expiring.unwrap_or(Version::of_write(id))));
     }
     Ok(response)
 }

@@ -5,7 +5,7 @@ use crate::{
     http::{
         access::Rights,
         admission::BODY_BYTES_FREE,
-        bodies::{self, Empty},
+        bodies::{self, Empty, PrefixEvent},
         budget::Lease,
         problem::Problem,
         seen::Seen,
@@ -29,7 +29,7 @@ use chinwag_node::{
 };
 use chinwag_proto::{Refusal, Service};
 use chinwag_reflect::json;
-use chinwag_services::{Page, StoreQuery};
+use chinwag_services::StoreQuery;
 use futures_util::{StreamExt, stream::unfold};
 use std::{
     convert::Infallible,
@@ -63,16 +63,18 @@ fn watched(service: &'static ServiceTable, parameters: Parameters) -> Result<Era
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     let query = match names[..] {
         ["query"] => {
-            return json::parse_data(service, values[0].as_bytes()).map_err(Problem::invalid);
+            let query =
+                json::parse_data(service, values[0].as_bytes()).map_err(Problem::invalid)?;
+            ErasedService::validate_subscription(&query).map_err(Problem::invalid)?;
+            return Ok(query);
         }
         ["key"] => StoreQuery::Get(values.remove(0)),
         ["key", ..] if names.iter().all(|name| *name == "key") => {
             StoreQuery::check_keys(&values).map_err(Problem::invalid)?;
             StoreQuery::Read(values)
         }
-        ["prefix"] => StoreQuery::Entries(Page { prefix: values.remove(0), ..Page::default() }),
-        ["changes"] => StoreQuery::Changes(values.remove(0)),
-        _ => return Err(Problem::invalid("name one of `query`, `key`, `prefix` and `changes`")),
+        ["prefix"] => StoreQuery::Changes(values.remove(0)),
+        _ => return Err(Problem::invalid("name one of `query`, `key` and `prefix`")),
     };
     of_store(service, query)
 }
@@ -124,9 +126,8 @@ pub async fn watch(
     let prefixes =
         ErasedService::keys_of_query(&query).iter().map(|keys| keys.prefix().into()).collect();
     let revoked = api.credentials().revoked(rights.clone(), prefixes);
-    let page = to_store(&query).cloned().filter(is_page);
     let _open = api.metrics().open_watch();
-    let watcher = Watcher { source, query, page, since, rights, api, is_isolated: false, _open };
+    let watcher = Watcher { source, query, since, rights, api, is_isolated: false, _open };
     let events = unfold(Some(Box::new(watcher)), |watcher| async {
         let mut watcher = watcher?;
         Some(match watcher.next().await {
@@ -154,7 +155,7 @@ impl Local {
         &self,
         service: &'static ServiceTable,
         notification: Arc<Notification>,
-        page: Option<&StoreQuery>,
+        query: &ErasedQuery,
     ) -> Option<Bytes> {
         let last = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((known, event)) = &*last()
@@ -162,21 +163,17 @@ impl Local {
         {
             return Some(event.clone());
         }
-        let event = event(service, &notification, page)?;
+        let event = event(service, &notification, query)?;
         *last() = Some((notification, event.clone()));
         Some(event)
     }
 }
 
-fn is_page(query: &StoreQuery) -> bool {
-    matches!(query, StoreQuery::Keys(_) | StoreQuery::Entries(_) | StoreQuery::Scan(_))
-}
-
-/// Writes a notification as an event. `page` is its query, if that selects a page of the store.
+/// Writes a notification of this query as an event.
 fn event(
     service: &'static ServiceTable,
     notification: &Notification,
-    page: Option<&StoreQuery>,
+    query: &ErasedQuery,
 ) -> Option<Bytes> {
     let named =
         |name| Some(format!("event: {name}\ndata: {}\n\n", serde_json::json!(Empty {})).into());
@@ -188,17 +185,19 @@ fn event(
         | NotificationKind::TooOld
         | NotificationKind::Progress => {}
     }
-    let next_page = || page?.next_page(to_store(notification.answer.as_ref()?)?);
+    let head = format!("id: {}\ndata: ", notification.position);
+    let event = |data: Vec<u8>| [head.as_bytes(), &data, b"\n\n"].concat().into();
+    if let Some(StoreQuery::Changes(_)) = to_store(query) {
+        return json::write_data(service, &PrefixEvent::of(notification)).ok().map(event);
+    }
     let update = |seen: &SeenUpdate| bodies::Update { id: seen.id, op: Arc::clone(&seen.op) };
     let data = bodies::Notification {
         kind: notification.kind,
         updates: notification.updates.iter().map(update).collect(),
         answer: notification.answer.clone(),
         position: notification.position.to_string(),
-        more: next_page().is_some(),
     };
-    let head = format!("id: {}\ndata: ", data.position);
-    Some([head.as_bytes(), &json::write_data(service, &data).ok()?, b"\n\n"].concat().into())
+    json::write_data(service, &data).ok().map(event)
 }
 
 /// The origin of the notifications for one connection.
@@ -230,9 +229,9 @@ async fn check_start(
 fn refused(error: SubscribeError) -> Problem {
     match error {
         SubscribeError::Token(error) => error.into(),
-        SubscribeError::QueryTooLarge | SubscribeError::Encoding(_) => {
-            Problem::invalid(error.to_string())
-        }
+        SubscribeError::Invalid(_)
+        | SubscribeError::QueryTooLarge
+        | SubscribeError::Encoding(_) => Problem::invalid(error.to_string()),
         SubscribeError::TooMany => {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", error.to_string())
         }
@@ -280,8 +279,6 @@ impl From<ClientError> for End {
 struct Watcher {
     source: Source,
     query: ErasedQuery,
-    /// The query again, if it selects a page of the store.
-    page: Option<StoreQuery>,
     /// The position of the last event that was sent.
     since: Since,
     rights: Rights,
@@ -342,8 +339,8 @@ impl Watcher {
         }
         let after = Since::Position(next.position.clone());
         let event = match &self.source {
-            Source::Replica(_, local) => local.event(self.api.service(), next, self.page.as_ref()),
-            Source::Cluster(_) => event(self.api.service(), &next, self.page.as_ref()),
+            Source::Replica(_, local) => local.event(self.api.service(), next, &self.query),
+            Source::Cluster(_) => event(self.api.service(), &next, &self.query),
         };
         Ok((event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?, after))
     }

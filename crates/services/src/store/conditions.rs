@@ -4,11 +4,12 @@ use super::{Blob, Content, Store, StoreOp};
 use chinwag_proto::{Key, Keys, RequestId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, num::Wrapping, str::FromStr};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// Identifies the writes that make up the values of a key. As text and in JSON, it is 16 hexadecimal digits.
 ///
-/// All replicas with the same values have the same version. Writing the same text again gives a new version.
+/// All replicas with the same values have the same version. Writing the same text again gives a new version,
+/// unless both writes have the same time to live.
 /// Versions have no order. They are hashes, so two states have the same one with a probability of 2^-64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(u64);
@@ -71,10 +72,19 @@ struct Facts {
 }
 
 impl Version {
-    /// Returns the version of a key after this update has written a text or bytes to it. The key has another
-    /// version if it also has values of concurrent updates.
+    /// Returns the version of a key after this update has written a value without a time to live. The key has
+    /// another version if it also has values of concurrent updates.
     pub fn of_write(id: RequestId) -> Self {
         Self(Self::sum("", [id]).0)
+    }
+
+    /// Returns the version of a key whose only value has this time to live. It does not depend on the update,
+    /// so that a renewal keeps it.
+    pub fn of_expiring(value: &Blob, ttl_ms: u64) -> Self {
+        Self(match value {
+            Blob::Text(text) => xxh3_64_with_seed(text.as_bytes(), ttl_ms),
+            Blob::Bytes(bytes) => xxh3_64_with_seed(bytes, !ttl_ms),
+        })
     }
 
     /// Adds the hashes of the writes of a row. A sum does not depend on the order of concurrent updates.
@@ -113,7 +123,22 @@ impl Content {
         let rows: Wrapping<u64> = tallies.map(|tally| tally.version).sum();
         let folded = self.tallies.as_ref().and_then(|all| all.folded.latest());
         let rows = rows + folded.map_or(Wrapping(0), |folded| folded.version);
-        Version((rows + Version::sum("", self.text.ids())).0)
+        Version((rows + self.text_versions().map(Wrapping).sum::<Wrapping<u64>>()).0)
+    }
+
+    /// Returns a digest of the item, if the key has only texts and bytes, and one of them expires. Unlike the
+    /// version, it depends on the order of the values.
+    pub(super) fn digest_if_expiring(&self) -> Option<u64> {
+        let expires = self.text.values().any(|timed| timed.ttl_ms().is_some());
+        let chain = |digest, version: u64| xxh3_64_with_seed(&version.to_le_bytes(), digest);
+        (expires && self.tallies.is_none()).then(|| self.text_versions().fold(0, chain))
+    }
+
+    fn text_versions(&self) -> impl Iterator<Item = u64> {
+        self.text.ids().zip(self.text.values()).map(|(id, timed)| match timed.ttl_ms() {
+            Some(ttl_ms) => Version::of_expiring(&timed.value, ttl_ms).0,
+            None => Version::of_write(id).0,
+        })
     }
 }
 

@@ -12,6 +12,7 @@ mod locks;
 mod requests;
 #[cfg(test)]
 mod tests;
+mod watch;
 mod zones;
 
 pub use conditions::{Condition, NoVersion, Version};
@@ -23,12 +24,13 @@ pub use requests::{
     BATCH_LEN_MAX, Blob, Item, PAGE_BYTES, Page, StoreAnswer, StoreOp, StoreQuery, StoreValue,
     TTL_MS_MAX, binary,
 };
+pub use watch::Changes;
 
 use super::data::{Data, Deadlines, Lifetimes, Place, Register, Tick, Timed};
 use batch::Kind;
 use chinwag_proto::{
-    AppliedUpdate, Encoding, KEY_BYTES_MAX, Keys, Order, RequestId, Service, TICK_INTERVAL_MS,
-    Table, Tables, Timestamp,
+    AppliedUpdate, Encoding, KEY_BYTES_MAX, Keys, Order, Refresh, RequestId, Service, StaleCopy,
+    TICK_INTERVAL_MS, Table, Tables, Timestamp,
 };
 use collection::{Collection, Tally};
 use counters::{Folded, Folding};
@@ -42,6 +44,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
 };
+use watch::Renewals;
 use zones::ZonedTable;
 
 /// Maximum size of a key, an element of a set or the name of a field, in bytes.
@@ -112,6 +115,9 @@ pub struct Store {
     #[serde(skip)]
     #[derive_where(skip)]
     last_update: Option<RequestId>,
+    #[serde(skip)]
+    #[derive_where(skip)]
+    renewals: Renewals,
     #[serde(skip)]
     #[derive_where(skip)]
     limits: Limits,
@@ -220,6 +226,7 @@ impl Service for Store {
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+        let renewable = self.renewable(update.op);
         if let StoreOp::Tick(tick) = update.op {
             for key in &tick.expired {
                 self.change(key, |content, _| tick.expire(&mut content.text));
@@ -247,6 +254,7 @@ impl Service for Store {
                 &mut self.budget(update.id, changes.len()),
             );
         }
+        self.note_renewals(update.id, renewable);
         self.last_update = Some(update.id);
     }
 
@@ -345,7 +353,6 @@ impl Service for Store {
         Some((self.deadlines.now_ms(), Visible(self)))
     }
 
-    /// Comparing answers would miss the keys after the first page.
     fn concerns(op: &StoreOp, query: &StoreQuery) -> Option<bool> {
         let is_read = |keys| !query.part_of(keys).is_empty();
         let is_concerned = Self::keys_of_update(op).into_iter().any(is_read);
@@ -357,12 +364,30 @@ impl Service for Store {
         }
     }
 
+    fn validate_subscription(query: &StoreQuery) -> Result<(), String> {
+        if matches!(query, StoreQuery::Keys(_) | StoreQuery::Entries(_) | StoreQuery::Scan(_)) {
+            return Err(
+                "a watch of `keys`, `entries` or `scan` would show only one page: watch `changes` \
+                 of the prefix, which has all keys"
+                    .into(),
+            );
+        }
+        Ok(())
+    }
+
+    fn refresh(&self, query: &StoreQuery, copy: StaleCopy<'_>) -> Option<Refresh<StoreAnswer>> {
+        let StoreQuery::Changes(prefix) = query else { return None };
+        Some(self.refresh_prefix(prefix, copy))
+    }
+
+    fn has_left_unchanged(&self, update: RequestId, key: &str) -> bool {
+        self.renewals.contains(update, key)
+    }
+
     fn narrow(op: &StoreOp, query: &StoreQuery) -> Option<StoreOp> {
         let parts = |change: &StoreOp| {
-            let is_prefix = change.deleted_prefix().is_some();
-            let part = |keys| match keys {
-                Keys::Prefix(prefix) => StoreOp::DeletePrefix(prefix.into()),
-                Keys::One(key) if is_prefix => StoreOp::Delete(key.into()),
+            let part = |read: Keys<'_>| match change.changed_keys() {
+                Keys::Prefix(_) => StoreOp::Delete(read.prefix().into()),
                 Keys::One(_) => change.clone(),
             };
             query.part_of(change.changed_keys()).into_iter().map(part).collect::<Vec<_>>()
@@ -443,7 +468,7 @@ impl Service for Store {
                 };
                 Some(StoreAnswer::Items(items.iter().map(shortened).collect()))
             }
-            StoreAnswer::Keys(_) | StoreAnswer::Elements(_) => None,
+            StoreAnswer::Keys(_) | StoreAnswer::Elements(_) | StoreAnswer::Changes(_) => None,
         }
     }
 
@@ -538,7 +563,9 @@ impl Service for Store {
                 StoreAnswer::Items(page.take(items, Item::bytes))
             }
             StoreQuery::Read(keys) => StoreAnswer::Items(self.read(keys)),
-            StoreQuery::Changes(_) => StoreAnswer::Keys(Vec::new()),
+            StoreQuery::Changes(prefix) => {
+                self.answer(&StoreQuery::Scan(Page { prefix: prefix.clone(), ..Page::default() }))
+            }
             StoreQuery::Elements(page) => StoreAnswer::Elements(self.elements(page)),
             StoreQuery::Element { key, name } => {
                 let Collections { sets, maps, .. } = &self.collections;
@@ -593,14 +620,8 @@ impl StoreOp {
 }
 
 impl StoreQuery {
-    /// Returns those of the changed keys that the query reads, also on later pages.
+    /// Returns those of the changed keys that the query reads.
     fn part_of<'a>(&'a self, changed: Keys<'a>) -> Vec<Keys<'a>> {
-        if let (Self::Keys(page) | Self::Entries(page) | Self::Scan(page), Keys::One(key)) =
-            (self, changed)
-            && page.after.as_deref().is_some_and(|after| key <= after)
-        {
-            return Vec::new();
-        }
         let read = Store::keys_of_query(self).into_iter();
         let parts = read.filter_map(|read| read.intersection(changed));
         // A query can name a key twice.

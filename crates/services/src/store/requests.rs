@@ -1,6 +1,6 @@
 //! The operations, queries and answers of the store.
 
-use super::{Condition, Context, ElementPage, Elements, Fold, Version};
+use super::{Changes, Condition, Context, ElementPage, Elements, Fold, Version};
 use crate::data::{Place, Tick};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeMap;
@@ -325,8 +325,9 @@ pub enum StoreQuery {
     Read(#[serde(deserialize_with = "few_keys")] Vec<String>),
     /// The keys of a page, with their values, versions and times to live.
     Scan(Page),
-    /// Nothing: the answer is always an empty list of keys. A subscription to this query gets only the
-    /// updates of the keys that begin with this text.
+    /// The keys that begin with this text, for a subscriber that keeps a copy of them. It gets
+    /// [`StoreAnswer::Changes`]: all keys in pages, and then the changed ones. Outside a subscription, this
+    /// is a [`StoreQuery::Scan`] of the prefix.
     Changes(String),
 }
 
@@ -352,7 +353,7 @@ impl StoreQuery {
     /// Returns the query for the rest of a page that was too long for one answer.
     pub fn next_page(&self, answer: &StoreAnswer) -> Option<Self> {
         let (count, last, bytes) = match answer {
-            StoreAnswer::Values(_) => return None,
+            StoreAnswer::Values(_) | StoreAnswer::Changes(_) => return None,
             StoreAnswer::Elements(elements) => return self.next_elements(elements),
             StoreAnswer::Keys(keys) => {
                 (keys.len(), keys.last()?, keys.iter().map(String::len).sum::<usize>())
@@ -374,11 +375,10 @@ impl StoreQuery {
             })
         };
         match self {
-            Self::Get(_)
-            | Self::Elements(_)
-            | Self::Element { .. }
-            | Self::Read(_)
-            | Self::Changes(_) => None,
+            Self::Get(_) | Self::Elements(_) | Self::Element { .. } | Self::Read(_) => None,
+            Self::Changes(prefix) => {
+                next(&Page { prefix: prefix.clone(), ..Page::default() }).map(Self::Scan)
+            }
             Self::Scan(page) => next(page).map(Self::Scan),
             Self::Keys(page) => next(page).map(Self::Keys),
             Self::Entries(page) => next(page).map(Self::Entries),
@@ -423,6 +423,8 @@ pub enum StoreAnswer {
     Elements(Elements),
     /// Keys with their versions, in ascending order.
     Items(Vec<Item>),
+    /// The changes for a subscriber of [`StoreQuery::Changes`].
+    Changes(Changes),
 }
 
 /// A key with its values and its version.

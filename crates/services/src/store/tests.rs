@@ -34,7 +34,10 @@ fn long_list_of_keys_comes_in_pages() {
             Some(match answer {
                 StoreAnswer::Keys(keys) => keys,
                 StoreAnswer::Entries(entries) => entries.into_iter().map(|(key, _)| key).collect(),
-                StoreAnswer::Values(_) | StoreAnswer::Elements(_) | StoreAnswer::Items(_) => {
+                StoreAnswer::Values(_)
+                | StoreAnswer::Elements(_)
+                | StoreAnswer::Items(_)
+                | StoreAnswer::Changes(_) => {
                     panic!("{answer:?}")
                 }
             })

@@ -7,7 +7,9 @@ use crate::{
         Codec, Cursor, Notification, NotificationKind, Position, ResumePoint, SeenUpdate, digest,
     },
 };
-use chinwag_proto::{Refusal, Rules, Service, ServicePanic, Timestamp, Unseen};
+use chinwag_proto::{
+    Keys, Refresh, Refusal, Rules, Service, ServicePanic, StaleCopy, Timestamp, Unseen,
+};
 use std::{rc::Rc, sync::Arc};
 
 /// Maximum number of queries that are answered for subscribers before the replica handles further requests.
@@ -43,8 +45,14 @@ pub(super) struct NotificationBuilder<'a> {
 enum After {
     NotYet,
     TooOld,
-    /// The updates, each with its size in bytes.
-    Updates(Vec<(SeenUpdate, usize)>),
+    Updates {
+        /// The updates, each with its size in bytes.
+        all: Vec<(SeenUpdate, usize)>,
+        /// Whether this replica has applied them after all updates that the subscriber has seen. Otherwise,
+        /// an update without an effect here can have one for the subscriber: it can have seen a deletion that
+        /// this replica has applied after a concurrent renewal.
+        is_same_order: bool,
+    },
 }
 
 /// A notification with its approximate encoded size.
@@ -122,36 +130,47 @@ impl<'a> NotificationBuilder<'a> {
             Cursor::ResumePoint(place) => place,
         };
         let after = self.after(&place.ts);
-        let all = match &*after {
+        let (all, is_same_order) = match &*after {
             After::NotYet => return Due::Wait,
             After::TooOld => return self.state(NotificationKind::TooOld, query),
-            After::Updates(all) => all,
+            After::Updates { all, is_same_order } => (all, *is_same_order),
         };
-        let mut updates = Vec::new();
-        let mut is_certain = false;
-        let mut bytes = 0;
         self.work += all.len();
+        let mut concerning = Vec::new();
+        let mut changed = Vec::new();
+        let mut is_certain = false;
         for (update, size) in all {
             let concerns = ErasedService::concerns(&update.op, query);
-            is_certain |= concerns == Some(true);
-            if concerns != Some(false) {
-                let part = ErasedService::narrow(&update.op, query);
-                bytes += part.as_ref().map_or(*size, |op| UPDATE_BYTES + encoded_bytes(op));
-                let op = part.map_or_else(|| Arc::clone(&update.op), Arc::new);
-                updates.push(SeenUpdate { id: update.id, op });
+            if concerns != Some(false)
+                && let Some(keys) = self.changed_keys(update, query, is_same_order)
+            {
+                is_certain |= concerns == Some(true);
+                concerning.push((update, size));
+                changed.extend(keys);
             }
+        }
+        if concerning.is_empty() && place.last_key.is_none() {
+            return Due::Nothing(self.reached(place.answer));
+        }
+        let last_key = place.last_key.as_deref();
+        if let Some(due) = self.refresh(NotificationKind::Changed, query, &changed, last_key) {
+            return due;
+        }
+        let mut updates = Vec::new();
+        let mut bytes = 0;
+        for (update, size) in concerning {
+            let part = ErasedService::narrow(&update.op, query);
+            bytes += part.as_ref().map_or(*size, |op| UPDATE_BYTES + encoded_bytes(op));
+            let op = part.map_or_else(|| Arc::clone(&update.op), Arc::new);
+            updates.push(SeenUpdate { id: update.id, op });
             if bytes > self.codec.answer_bytes_max() {
                 self.work += bytes;
                 return self.state(NotificationKind::TooOld, query);
             }
         }
-        let reached = || self.feed.reached().clone();
-        if updates.is_empty() {
-            return Due::Nothing(ResumePoint { ts: reached(), answer: place.answer });
-        }
         let (answer, answer_bytes) = self.answer(query);
         self.work += bytes;
-        let now = ResumePoint { ts: self.feed.reached().clone(), answer: digest(&answer) };
+        let now = self.reached(digest(&answer));
         if !is_certain && now.answer == place.answer {
             return Due::Nothing(now);
         }
@@ -167,9 +186,56 @@ impl<'a> NotificationBuilder<'a> {
         SizedNotification { notification, bytes: NOTIFICATION_BYTES }
     }
 
+    /// Returns the keys that an update has changed, or `None` if it has left those of the query unchanged.
+    fn changed_keys<'u>(
+        &self,
+        update: &'u SeenUpdate,
+        query: &ErasedQuery,
+        is_same_order: bool,
+    ) -> Option<Vec<Keys<'u>>> {
+        // The replica has reported a panic of this method when the update entered the feed.
+        let find = || ErasedService::keys_of_update(&update.op);
+        let mut keys =
+            ServicePanic::catch("keys_of_update", &update.op, find).unwrap_or(vec![Keys::ALL]);
+        let count = keys.len();
+        keys.retain(|keys| match keys {
+            Keys::One(key) => !(is_same_order && self.value.has_left_unchanged(update.id, key)),
+            Keys::Prefix(_) => true,
+        });
+        let is_read = |read: &Keys<'_>| keys.iter().any(|keys| read.intersection(*keys).is_some());
+        (keys.len() == count || ErasedService::keys_of_query(query).iter().any(is_read))
+            .then_some(keys)
+    }
+
+    /// Returns the notification for a subscriber that keeps a copy, or `None` if the query has whole answers.
+    fn refresh(
+        &mut self,
+        kind: NotificationKind,
+        query: &ErasedQuery,
+        changed: &[Keys<'_>],
+        last_key: Option<&str>,
+    ) -> Option<Due> {
+        let bytes_max = self.codec.answer_bytes_max() - NOTIFICATION_BYTES;
+        let Refresh { answer, last_key } =
+            self.value.refresh(query, StaleCopy { changed, last_key, bytes_max })?;
+        let bytes = encoded_bytes(&answer);
+        self.answers += 1;
+        self.work += bytes;
+        let place = ResumePoint { last_key, ..self.reached(0) };
+        Some(self.notify(kind, Vec::new(), Some(answer), place, bytes))
+    }
+
+    /// Returns the place of a subscriber that has seen everything here, and the answer with this digest.
+    fn reached(&self, answer: u64) -> ResumePoint {
+        ResumePoint { ts: self.feed.reached().clone(), answer, last_key: None }
+    }
+
     fn state(&mut self, kind: NotificationKind, query: &ErasedQuery) -> Due {
+        if let Some(due) = self.refresh(kind, query, &[Keys::ALL], None) {
+            return due;
+        }
         let (answer, bytes) = self.answer(query);
-        let place = ResumePoint { ts: self.feed.reached().clone(), answer: digest(&answer) };
+        let place = self.reached(digest(&answer));
         self.notify(kind, Vec::new(), Some(answer), place, bytes)
     }
 
@@ -209,7 +275,7 @@ impl<'a> NotificationBuilder<'a> {
         }
         // Only a change of the position counts as work, so that subscribers at one position share the cost.
         if let Some((_, last)) = self.after.take()
-            && let After::Updates(all) = &*last
+            && let After::Updates { all, .. } = &*last
         {
             self.work += all.iter().map(|(_, bytes)| bytes).sum::<usize>();
         }
@@ -220,7 +286,10 @@ impl<'a> NotificationBuilder<'a> {
         let after = Rc::new(match self.feed.unseen(self.rules, position) {
             Unseen::NotYet => After::NotYet,
             Unseen::TooOld => After::TooOld,
-            Unseen::Updates(all) => After::Updates(all.into_iter().map(seen).collect()),
+            Unseen::Updates(all) => After::Updates {
+                is_same_order: self.feed.ends_with(all.iter().map(|(id, _)| *id)),
+                all: all.into_iter().map(seen).collect(),
+            },
         });
         self.after = Some((position.clone(), Rc::clone(&after)));
         after

@@ -2,13 +2,13 @@
 //! the subscribers in other processes.
 
 use crate::{
-    protocol::{ErasedQuery, Replica},
+    protocol::{ErasedQuery, ErasedService, Replica},
     wire::{
         Claim, Codec, Cursor, Notification, Position, SUBSCRIBERS_MAX, SessionError, Since,
         SubscribeError,
     },
 };
-use chinwag_proto::{ClusterSecret, Gap, Group, Refusal, Timestamp};
+use chinwag_proto::{ClusterSecret, Gap, Group, Refusal, Service, Timestamp};
 use std::{
     collections::VecDeque,
     future::poll_fn,
@@ -183,6 +183,7 @@ impl Subscriptions {
         query: ErasedQuery,
         since: Since,
     ) -> Result<Subscription, SubscribeError> {
+        ErasedService::validate_subscription(&query).map_err(SubscribeError::Invalid)?;
         // The replica groups its subscribers by their encoded queries.
         query.encode_checked().map_err(SubscribeError::Encoding)?;
         let SubscriberQueue { codec, issuer, .. } = &*self.queue;
@@ -271,7 +272,7 @@ impl Drop for Subscription {
 pub(super) struct Mailbox(Mutex<Inner>);
 
 struct Entry {
-    /// Gone if the mailbox was full, or if [`SubscriberQueue::keep`] needed the memory.
+    /// Gone if the mailbox was full or paused, or if [`SubscriberQueue::keep`] needed the memory.
     notification: Weak<Notification>,
     /// The place of the subscriber before this notification.
     from: Arc<Cursor>,
@@ -299,12 +300,22 @@ impl Mailbox {
     /// Delivers the notification that follows `from`. Returns false if the replica must forget the mailbox:
     /// its subscriber has left, or is too slow and registers again when it has read the rest.
     pub fn offer(&self, notification: &Arc<Notification>, from: &Arc<Cursor>) -> bool {
+        self.push(Arc::downgrade(notification), from)
+    }
+
+    /// Makes the subscriber register again at `from` when it has read the rest. So it gets the pages of a
+    /// copy at its own speed.
+    pub fn pause(&self, from: &Arc<Cursor>) {
+        self.push(Weak::new(), from);
+    }
+
+    fn push(&self, notification: Weak<Notification>, from: &Arc<Cursor>) -> bool {
         let mut inner = self.lock();
         if inner.is_closed {
             return false;
         }
         let has_room = inner.entries.len() < MAILBOX_MAX;
-        let notification = if has_room { Arc::downgrade(notification) } else { Weak::new() };
+        let notification = if has_room { notification } else { Weak::new() };
         inner.entries.push_back(Entry { notification, from: Arc::clone(from) });
         let waker = inner.waker.take();
         // Outside the lock, because the woken thread needs it at once.

@@ -302,6 +302,10 @@ impl Subscribers {
                 Due::Notify(built, place) => {
                     subscriber.mailbox.offer(&built.notification, &Arc::new(subscriber.from));
                     self.queue.keep(built.notification, built.bytes);
+                    if place.last_key.is_some() {
+                        subscriber.mailbox.pause(&Arc::new(Cursor::ResumePoint(place)));
+                        continue;
+                    }
                     place
                 }
             };
@@ -357,7 +361,7 @@ impl QueryGroup {
         queue: &SubscriberQueue,
         applied: u64,
     ) -> State {
-        let (built, place) = match builder.due(&self.query, from) {
+        let (built, mut place) = match builder.due(&self.query, from) {
             Due::Wait => return State::Ahead,
             Due::Failed(reason) => {
                 for mailbox in self.mailboxes.drain(..) {
@@ -374,9 +378,16 @@ impl QueryGroup {
         };
         self.notified_at = applied;
         self.needs_progress = false;
+        // The members of a group have complete copies, so those that need further pages leave it.
+        let next_page =
+            place.last_key.is_some().then(|| Arc::new(Cursor::ResumePoint(place.clone())));
+        place.last_key = None;
         let before = Arc::new(std::mem::replace(from, Cursor::ResumePoint(place)));
         self.mailboxes.retain(|mailbox| mailbox.offer(&built.notification, &before));
         queue.keep(built.notification, built.bytes);
+        if let Some(next_page) = next_page {
+            self.mailboxes.drain(..).for_each(|mailbox| mailbox.pause(&next_page));
+        }
         State::Idle
     }
 }

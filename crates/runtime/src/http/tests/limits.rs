@@ -196,11 +196,7 @@ fn large_values_end_neither_listings_nor_watches() {
 
     let page = json!({ "entries": [["set", [{ "too_large": "5000000" }]]] });
     let event = read_until(&mut watch(position.trim()), "data: ");
-    assert!(
-        event.contains("too_old") && event.contains(&page.to_string()),
-        "{} bytes",
-        event.len()
-    );
+    assert!(event.contains(&page["entries"][0][1].to_string()), "{} bytes", event.len());
     assert_eq!(cluster.ask(0, "GET kv", &[], "").body, page);
     assert_eq!(cluster.ask(0, "GET kv/set", &[], "").body["values"], page["entries"][0][1]);
 }

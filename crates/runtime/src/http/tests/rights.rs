@@ -84,7 +84,7 @@ fn reads_and_conditions_need_rights_for_every_key() {
         ("POST query", "Accept", r#"{"scan":{"prefix":"own"}}"#, 403),
         ("GET watch?key=own/1&key=write/1", "Accept", "", 403),
         ("GET export?prefix=own", "Accept", "", 403),
-        ("GET watch?changes=own", "Accept", "", 403),
+        ("GET watch?prefix=own", "Accept", "", 403),
         ("GET kv/write/1?raw=true", "Accept", "", 403),
         ("GET kv/write/1", "If-None-Match", "", 403),
         ("PUT kv/write/1", "Accept", "", 200),
@@ -114,10 +114,10 @@ fn watcher_gets_only_its_part_of_batches_and_ticks() {
     let cluster = cluster();
     let mut watchers = Vec::new();
     for url in &cluster.urls {
-        for watched in ["changes=own/", "prefix=own/", "key=own/1&key=own/2"] {
+        for watched in ["prefix=own/", "key=own/1&key=own/2"] {
             let mut response = begin(url, &format!("GET watch?{watched}"), SHOP, "");
-            assert_ne!(read_until(&mut response, "started"), "");
-            watchers.push(response);
+            assert_ne!(read_until(&mut response, "position"), "");
+            watchers.push((watched, response));
         }
     }
     let expiring =
@@ -132,18 +132,26 @@ fn watcher_gets_only_its_part_of_batches_and_ticks() {
         assert_eq!(reply.status, 200, "{reply:?}");
     }
 
-    for watcher in watchers {
+    for (watched, watcher) in watchers {
+        let parts: &[_] = if watched.starts_with("prefix") {
+            &[r#""cleared":["own/"]"#]
+        } else {
+            &[
+                r#""expired":["own/2"]"#,
+                r#""put":{"key":"own/1""#,
+                r#"{"delete"#,
+                r#""write":{"key":"own/2""#,
+            ]
+        };
         let mut text = String::new();
         for line in watcher.lines().take(100) {
             text += &line.unwrap();
             assert!(!text.contains("secret"), "{text}");
-            if text.contains(r#""expired":["own/2"]"#) {
+            if text.contains(parts[0]) {
                 break;
             }
         }
-        for part in
-            [r#""put":{"key":"own/1""#, r#"{"delete"#, r#""write":{"key":"own/2""#, "expired"]
-        {
+        for part in parts {
             assert!(text.contains(part), "{part}: {text}");
         }
     }

@@ -82,32 +82,54 @@ fn gateway_sends_changes_and_resumes() {
 }
 
 #[test]
-fn prefix_watcher_gets_changes_after_the_first_page() {
+fn prefix_arrives_in_pages_and_then_as_changes() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
-    cluster.ask(0, "PUT kv/p/a", &[], &"v".repeat(40_000));
+    let put = |key: &str| {
+        cluster.ask(0, &format!("PUT kv/{key}?ttl_ms=600000"), &[], &"v".repeat(40_000))
+    };
+    let outline = |(_, event): &(String, Value)| {
+        let keys: Value =
+            event["items"].as_array().unwrap().iter().map(|item| item["key"].clone()).collect();
+        json!([event["cleared"], event["absent"], keys, event["position"].is_string()])
+    };
+    put("p/a");
+    put("p/b");
     let mut changes = events(&cluster, 0, "prefix=p/");
-    changes.next().unwrap();
+    let mut all: Vec<_> = changes.by_ref().take(2).collect();
 
-    cluster.ask(0, "PUT kv/p/b", &[], "new");
+    put("p/a");
+    cluster.ask(0, "DELETE kv/p/b", &[], "");
+    all.extend(changes.next());
+    put("p/c");
+    all.extend(changes.next());
+    cluster.ask(0, "DELETE kv?prefix=p", &[], "");
+    all.extend(changes.next());
 
-    assert_eq!(changes.next().unwrap().1["updates"][0]["op"]["put"]["key"], "p/b");
+    let expected = json!([
+        [["p/"], [], ["p/a"], false],
+        [[], [], ["p/b"], true],
+        [[], ["p/b"], [], true],
+        [[], [], ["p/c"], true],
+        [["p/"], [], [], true],
+    ]);
+    assert_eq!(all.iter().map(outline).collect::<Value>(), expected);
 }
 
 #[test]
-fn first_page_is_marked_and_changes_have_no_page() {
+fn copy_that_begins_again_gets_all_pages() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
-    for key in ["p/a", "p/b"] {
-        cluster.ask(0, &format!("PUT kv/{key}"), &[], &"v".repeat(40_000));
-    }
-    let mut all = ["prefix=p/", "prefix=q/", "changes=p/"].map(|what| events(&cluster, 0, what));
-    let more = all.each_mut().map(|events| events.next().unwrap().1["more"].clone());
+    let mut changes = events(&cluster, 0, "prefix=p/");
+    changes.next().unwrap();
+    let put = |key| json!({ "put": { "key": key, "value": "v".repeat(40_000) } });
+    let batch =
+        json!({ "batch": { "changes": [{ "delete_prefix": "p/" }, put("p/a"), put("p/b")] } });
 
-    cluster.ask(0, "DELETE kv/p/b", &[], "");
+    cluster.ask(0, "POST update", &[], &batch.to_string());
+    let [(id, first), (_, second)] = [(); 2].map(|()| changes.next().unwrap());
+    let (_, resumed) = events(&cluster, 0, &format!("prefix=p/&since={id}")).next().unwrap();
 
-    assert_eq!(more, [json!(true), Value::Null, Value::Null]);
-    let change = all[2].next().unwrap().1;
-    assert_eq!(change["updates"][0]["op"], json!({ "delete": "p/b" }));
-    assert_eq!(change["answer"], json!({ "keys": [] }));
+    let keys = [&first, &second, &resumed].map(|event| event["items"][0]["key"].clone());
+    assert_eq!((keys, &first["position"]), (["p/a", "p/b", "p/b"].map(Value::from), &Value::Null));
 }
 
 #[test]
@@ -130,7 +152,9 @@ fn one_watch_follows_several_keys() {
     });
 
     assert_eq!(found, [json!(["a"]), json!(["a", "b&c"])]);
-    for wrong in ["", "key=a&prefix=b", "prefix=a&prefix=b", "key=a&changes=b"] {
+    for wrong in
+        ["", "key=a&prefix=b", "prefix=a&prefix=b", "changes=b", "query=%7B%22keys%22:%7B%7D%7D"]
+    {
         assert_eq!(cluster.ask(0, &format!("GET watch?{wrong}"), &[], "").status, 400, "{wrong}");
     }
 }
