@@ -1,283 +1,456 @@
 /**
  * A value of the store. It has one property, which names its type.
- * @typedef {{ text?: string, bytes?: Uint8Array, counter?: string, too_large?: string, set?: string[], map?: Record<string, string>, list?: [string, string][] }} Value
+ * @typedef {object} Value
+ * @property {string} [text]
+ * @property {Uint8Array} [bytes]
+ * @property {string} [counter] The sum, as text because it can exceed 2^53.
+ * @property {string[]} [set]
+ * @property {Record<string, string>} [map]
+ * @property {[place: string, value: string][]} [list]
+ * @property {string} [too_large] The size in bytes of a collection that does not fit into one answer.
  */
 /**
- * A key of the store. `version` changes with every write. `ttlMs` is the written time to live, not the remaining time.
+ * A key of the store. `ttlMs` is the written time to live, not the remaining time.
  * @typedef {{ key: string, values: Value[], version: string, ttlMs: number | null }} Item
  */
 /**
+ * A key with the context of its read. An absent key has no values and no version.
+ * @typedef {Omit<Item, "version"> & { version: string | null, context: string }} Entry
+ */
+/**
  * The acknowledgement of an update. An ordered update has its `position` among all ordered ones.
- * @typedef {{ id: string, position?: bigint, outcome?: any }} Receipt
+ * @typedef {{ id: string, position?: number, outcome?: unknown }} Receipt
  */
 /**
- * A held lock. Its lease is renewed until `release`.
+ * A change in a batch.
+ * @typedef {{ put: { key: string, value: string } }
+ *   | { write: { key: string, value: { text: string } | { bytes: Uint8Array }, ttl_ms?: number } }
+ *   | { delete: string }
+ *   | { delete_prefix: string }
+ *   | { add: { key: string, amount: number | bigint } }
+ *   | { insert: { key: string, element: string } }
+ *   | { remove: { key: string, element: string } }
+ *   | { set_field: { key: string, field: string, value: string } }
+ *   | { delete_field: { key: string, field: string } }
+ *   | { push: { key: string, value: string } }
+ *   | { push_between: { key: string, value: string, after: string | null, before: string | null } }
+ *   | { pull: { key: string, place: string } }} Change
+ */
+/**
+ * A condition of a batch.
+ * @typedef {{ absent: string }
+ *   | { present: string }
+ *   | { equals: { key: string, value: string } }
+ *   | { version: { key: string, any_of: string[] } }
+ *   | { not_version: { key: string, any_of: string[] } }
+ *   | { holder: { key: string, holder: string } }} Condition
+ */
+/**
+ * A write replaces all values that the answering replica has. With the `context` of a read, it replaces only
+ * the values that this read has seen.
+ * @typedef {{ context?: string }} WriteOptions
+ */
+/**
+ * A `fresh` read reflects every ordered update that was acknowledged before, and needs a majority.
+ * @typedef {{ fresh?: boolean }} ReadOptions
+ */
+/**
+ * A value expires after `ttlMs`. A write with `ifVersion` or `ifAbsent` is ordered, and needs a majority.
+ * @typedef {{ ttlMs?: number, ifVersion?: string, ifAbsent?: boolean }} PutOptions
+ */
+/**
+ * A lock expires `ttlMs` after a crash, by default 10,000. `waitMs` and `signal` end the wait for it.
+ * @typedef {{ ttlMs?: number, waitMs?: number, signal?: AbortSignal }} LockOptions
+ */
+/**
+ * A held lock. Its lease is renewed until `release`. The guarded writes `put`, `delete` and `batch` take
+ * effect only while this object holds the lock, and otherwise reject with `LockLostError`.
  * @typedef {object} Lock
- * @property {string} holder The text of the key while this object holds the lock.
- * @property {bigint} fence The fencing number. It is greater than that of every earlier holder.
- * @property {boolean} lost Whether a renewal was declined, or `ttlMs` has passed since the last successful one was sent.
- * @property {AbortSignal} signal Aborts when the lease is lost, with an error that has the code `lock_lost`.
- * @property {() => Promise<void>} release Frees the lock, and rejects with `lock_lost` if its lease was lost. Without a majority, the lease expires later.
+ * @property {string} holder The first value of the lock's key while this object holds the lock.
+ * @property {number} fence The fencing number. It is greater than that of every earlier holder.
+ * @property {boolean} lost Whether this object holds the lock no more, after a loss or a release.
+ * @property {AbortSignal} signal Aborts when this object holds the lock no more.
+ * @property {() => void} check Throws `LockLostError` unless this object holds the lock.
+ * @property {(key: string, value: string | Uint8Array, options?: PutOptions) => Promise<Receipt>} put
+ * @property {(key: string, options?: { ifVersion?: string }) => Promise<Receipt>} delete
+ * @property {(changes: Change[], options?: { conditions?: Condition[] }) => Promise<Receipt>} batch
+ * @property {() => Promise<void>} release Rejects with `LockLostError` or `ReleaseUnconfirmedError`, unless
+ * the next holder is sure to see the session's writes.
  */
 /**
- * A replica. `has_session` tells whether it has everything that the session has seen.
- * @typedef {{ replica: number, answers: boolean, has_session: boolean }} Replica
+ * After `disconnected`, the data can be out of date, because the server is gone or has no contact with a
+ * majority. The client connects again by itself.
+ * @typedef {{ kind: "disconnected", reason: string } | { kind: "connected" }} Contact
  */
 /**
- * A change, or the first answer. `docs/http.md` of chinwag describes it.
- * @typedef {{ kind: string, updates: { id: string, op: any }[], answer: any, more?: boolean, position: string }} Notification
+ * An event of `watch`. `complete` follows the events of the first load of all keys, and of each later one.
+ * @typedef {({ kind: "changed" } & Item) | { kind: "absent", key: string } | { kind: "complete" } | Contact}
+ *   WatchEvent
  */
-/** A request failed. */
+/**
+ * The answer to a query, with the updates that have changed it.
+ * @typedef {{ kind: "started" | "changed" | "too_old" | "progress", updates: { id: string, op: unknown }[],
+ *   answer: unknown, position: string }} Notification
+ */
+/**
+ * A stream of events. It runs while it is read, until `close` or the end of a loop over it.
+ * @template T
+ * @typedef {AsyncGenerator<T, void> & { close(): void }} Events
+ */
+/** A request failed. An invalid argument is a `TypeError` instead, and nothing is sent. */
 export class ChinwagError extends Error {
     /**
-     * @param {number} status The HTTP status, or 0 if the error is not the response of a server.
-     * @param {string} code The kind of the error, such as `outcome_unknown`.
+     * @param {string} code The kind of the error, such as `forbidden`.
      * @param {string} message
-     * @param {boolean} mayTakeEffect Can the update of this request be in effect, now or later?
-     * @param {number} [line] The line at which an import stopped, counted from 1. Other errors have 0.
+     * @param {{ status?: number, mayTakeEffect?: boolean, line?: number }} [details]
      */
-    constructor(status: number, code: string, message: string, mayTakeEffect: boolean, line?: number);
-    status: number;
+    constructor(code: string, message: string, { status, mayTakeEffect, line }?: {
+        status?: number;
+        mayTakeEffect?: boolean;
+        line?: number;
+    });
     code: string;
+    /** The HTTP status, or 0 if the error is not the response of a server. */
+    status: number;
+    /** Whether the update of this request can be in effect, now or later. */
     mayTakeEffect: boolean;
+    /** The `startLine` that continues an import. Other errors have 0. */
     line: number;
 }
-/** An import stopped at a line. All earlier lines are stored. */
-export class ImportError extends ChinwagError {
-    /**
-     * @param {ChinwagError} cause
-     * @param {number} line The number of the line, counted from 1.
-     * @param {number} resumeLine The `startLine` that continues the import without adding elements twice.
-     */
-    constructor(cause: ChinwagError, line: number, resumeLine: number);
-    resumeLine: number;
+/** A condition was false, so the update has no effect. */
+export class DeclinedError extends ChinwagError {
+}
+/** The cluster did not serve the request in time, and the request has no effect. */
+export class UnavailableError extends ChinwagError {
+}
+/** The update may or may not take effect. */
+export class OutcomeUnknownError extends ChinwagError {
+}
+/** The session has ended. The next request begins a new one, which can read older data. */
+export class SessionLostError extends ChinwagError {
+}
+/** Another client still held the lock at the end of the wait. */
+export class LockHeldError extends ChinwagError {
+}
+/** The object holds its lock no more, so another client can hold it. */
+export class LockLostError extends ChinwagError {
+}
+/** No majority confirmed the release of a lock, so the next holder can miss writes without a guard. */
+export class ReleaseUnconfirmedError extends ChinwagError {
+}
+/** An import stopped. The lines before `line` are stored. */
+export class ImportFailedError extends ChinwagError {
 }
 /**
  * A session: at every replica, it reads its own writes and never goes back in time.
  *
- * The cluster can have any service: `update` and `query` send its operations as JSON. The other methods are for
- * the store `kv`.
+ * Requests run concurrently, except that writes of the same key take effect in the order of their calls.
+ * `update`, `query` and `subscribe` work with any service. The other methods are for the store `kv`.
  */
 export class Client {
     /**
-     * @param {string | string[]} urls Servers of the API. The client uses the first one that answers.
+     * @param {string | string[]} urls Servers of the API, the preferred one first.
      * @param {object} [options]
      * @param {string} [options.token] The secret of this client, if the server wants one.
      * @param {string} [options.session] Continues another session: the property `session` of that one.
-     * @param {number} [options.timeout] After so many milliseconds, a request fails. The default is 30,000.
+     * @param {number} [options.timeoutMs] The time after which a request fails. The default is 30,000.
      */
-    constructor(urls: string | string[], { token, session, timeout }?: {
+    constructor(urls: string | string[], options?: {
         token?: string | undefined;
         session?: string | undefined;
-        timeout?: number | undefined;
+        timeoutMs?: number | undefined;
     });
     /** Stands for everything that this session has seen. */
     get session(): string;
     /**
-     * Sends an update, and returns when it is on disk. A `Uint8Array` in the operation becomes base64.
-     *
-     * An update replaces only the values that this session has seen. With `replaceAll`, it replaces all values that the
-     * reachable replicas have now, which costs one more request.
-     * @param {unknown} operation
-     * @param {{ replaceAll?: boolean }} [options]
+     * Sends an update in its JSON form, and returns when it is on disk.
+     * @param {object | string} operation
+     * @param {Record<string, never>} [options]
      * @returns {Promise<Receipt>}
      */
-    update(operation: unknown, options?: {
-        replaceAll?: boolean;
-    }): Promise<Receipt>;
+    update(operation: object | string, options?: Record<string, never>): Promise<Receipt>;
     /**
-     * Returns the answer to a query. Integers of 64 bits and more are text.
-     *
-     * A `fresh` answer reflects every ordered update that was acknowledged before, and needs a majority.
-     * @param {unknown} query
-     * @param {{ fresh?: boolean }} [options]
-     * @returns {Promise<any>}
+     * Returns the answer to a query in its JSON form. Integers of 64 bits and more are text.
+     * @param {object | string} query
+     * @param {ReadOptions} [options]
+     * @returns {Promise<unknown>}
      */
-    query(query: unknown, options?: {
-        fresh?: boolean;
-    }): Promise<any>;
+    query(query: object | string, options?: ReadOptions): Promise<unknown>;
     /**
-     * Writes a text or bytes under this key. With `ttlMs`, the value expires after so many milliseconds.
-     *
-     * `ifVersion` and `ifAbsent` are conditions, as in `batch`. `update` describes `replaceAll`.
+     * Returns the values of a key: none, one, or several after concurrent writes.
+     * @param {string} key
+     * @param {ReadOptions} [options]
+     * @returns {Promise<Value[]>}
+     */
+    get(key: string, options?: ReadOptions): Promise<Value[]>;
+    /**
+     * Returns the values of a key with its version and the context of this read, also if the key is absent.
+     * @param {string} key
+     * @param {ReadOptions} [options]
+     * @returns {Promise<Entry>}
+     */
+    lookup(key: string, options?: ReadOptions): Promise<Entry>;
+    /**
+     * Returns several keys from one state of a replica. Absent keys are left out.
+     * @param {string[]} keys
+     * @param {ReadOptions} [options]
+     * @returns {Promise<Map<string, Item>>}
+     */
+    read(keys: string[], options?: ReadOptions): Promise<Map<string, Item>>;
+    /**
+     * Yields the keys that begin with `prefix`, which can be empty. Each page can come from a later state.
+     * @param {string} prefix
+     * @param {ReadOptions} [options]
+     * @returns {AsyncGenerator<Item, void>}
+     */
+    scan(prefix: string, options?: ReadOptions): AsyncGenerator<Item, void>;
+    /**
+     * Yields the key and the values of each item of `scan`.
+     * @param {string} prefix
+     * @param {ReadOptions} [options]
+     * @returns {AsyncGenerator<[string, Value[]], void>}
+     */
+    entries(prefix: string, options?: ReadOptions): AsyncGenerator<[string, Value[]], void>;
+    /**
+     * Yields the set, map or list of a key in pages. Each page can come from a later state.
+     * @param {string} key
+     * @param {ReadOptions} [options]
+     * @returns {AsyncGenerator<Value, void>}
+     */
+    elements(key: string, options?: ReadOptions): AsyncGenerator<Value, void>;
+    /**
+     * Writes a text or bytes.
      * @param {string} key
      * @param {string | Uint8Array} value
-     * @param {{ ttlMs?: number, ifVersion?: string, ifAbsent?: boolean, replaceAll?: boolean }} [options]
+     * @param {PutOptions & WriteOptions} [options]
      */
-    put(key: string, value: string | Uint8Array, options?: {
-        ttlMs?: number;
-        ifVersion?: string;
-        ifAbsent?: boolean;
-        replaceAll?: boolean;
-    }): Promise<Receipt>;
+    put(key: string, value: string | Uint8Array, options?: PutOptions & WriteOptions): Promise<Receipt>;
     /**
-     * Deletes the values of this key that the session has seen. The options are those of `put`.
+     * Deletes a key.
      * @param {string} key
-     * @param {{ ifVersion?: string, replaceAll?: boolean }} [options]
+     * @param {{ ifVersion?: string } & WriteOptions} [options]
      */
     delete(key: string, options?: {
         ifVersion?: string;
-        replaceAll?: boolean;
-    }): Promise<Receipt>;
+    } & WriteOptions): Promise<Receipt>;
     /**
-     * Deletes all keys that begin with `prefix`, in one update. `update` describes `replaceAll`.
+     * Deletes the keys that begin with `prefix`, which must not be empty.
      * @param {string} prefix
-     * @param {{ replaceAll?: boolean }} [options]
+     * @param {WriteOptions} [options]
      */
-    deletePrefix(prefix: string, options?: {
-        replaceAll?: boolean;
-    }): Promise<Receipt>;
+    deletePrefix(prefix: string, options?: WriteOptions): Promise<Receipt>;
     /**
-     * Writes `value` if the key has only the text `expected`, and otherwise returns null.
-     *
-     * Null as an argument stands for an absent key. The update is ordered, so it needs a majority.
+     * Deletes all keys of the store.
+     * @param {never[]} none
+     */
+    deleteAll(...none: never[]): Promise<Receipt>;
+    /**
+     * Applies all of these changes, or none. With conditions, the batch is ordered and needs a majority.
+     * @param {Change[]} changes
+     * @param {{ conditions?: Condition[] } & WriteOptions} [options]
+     */
+    batch(changes: Change[], options?: {
+        conditions?: Condition[];
+    } & WriteOptions): Promise<Receipt>;
+    /**
+     * Writes `value` if the key has only the text `expected`, and otherwise returns null. Null as an argument
+     * stands for an absent key. The update is ordered, so it needs a majority.
      * @param {string} key
      * @param {string | null} expected
      * @param {string | null} value
+     * @param {Record<string, never>} [options]
      */
-    compareAndSet(key: string, expected: string | null, value: string | null): Promise<Receipt | null>;
+    compareAndSet(key: string, expected: string | null, value: string | null, options?: Record<string, never>): Promise<Receipt | null>;
     /**
-     * Applies all of these operations of the store, or none.
-     *
-     * With conditions such as `{ absent: key }`, the batch is ordered and needs a majority. A false condition rejects
-     * with the code `declined`.
-     * @param {unknown[]} changes
-     * @param {{ conditions?: unknown[], replaceAll?: boolean }} [options]
-     */
-    batch(changes: unknown[], options?: {
-        conditions?: unknown[];
-        replaceAll?: boolean;
-    }): Promise<Receipt>;
-    /**
-     * Waits for the lock `key`, and renews its lease until its release. It expires `ttlMs` after a crash, by default
-     * 10,000. If another client still holds it after `waitMs`, this rejects with the code `lock_held`.
+     * Returns the value of a key, if it has one. If it has several, `merge` makes one of them, and this value
+     * replaces only the merged ones. It keeps the time to live of the last one. One replica is enough.
      * @param {string} key
-     * @param {{ ttlMs?: number, waitMs?: number }} [options]
+     * @param {(values: Value[]) => string | Uint8Array | Promise<string | Uint8Array>} merge
+     * @returns {Promise<Value | undefined>}
+     */
+    resolve(key: string, merge: (values: Value[]) => string | Uint8Array | Promise<string | Uint8Array>): Promise<Value | undefined>;
+    /**
+     * Writes `change(values)` if the key is unchanged since the read, and otherwise begins again until the
+     * timeout. Returns the written value. This needs a majority.
+     * @template {string | Uint8Array} T
+     * @param {string} key
+     * @param {(values: Value[]) => T | Promise<T>} change
+     * @param {{ ttlMs?: number }} [options]
+     * @returns {Promise<T>}
+     */
+    modify<T extends string | Uint8Array>(key: string, change: (values: Value[]) => T | Promise<T>, options?: {
+        ttlMs?: number;
+    }): Promise<T>;
+    /**
+     * Adds an integer to a counter.
+     * @param {string} key
+     * @param {number | bigint} amount
+     * @param {WriteOptions} [options]
+     */
+    add(key: string, amount: number | bigint, options?: WriteOptions): Promise<Receipt>;
+    /**
+     * Returns the sum of a counter, or 0 for an absent key.
+     * @param {string} key
+     * @param {ReadOptions} [options]
+     */
+    getCounter(key: string, options?: ReadOptions): Promise<number>;
+    /**
+     * Adds an element to a set.
+     * @param {string} key
+     * @param {string} element
+     * @param {WriteOptions} [options]
+     */
+    insert(key: string, element: string, options?: WriteOptions): Promise<Receipt>;
+    /**
+     * Removes an element from a set.
+     * @param {string} key
+     * @param {string} element
+     * @param {WriteOptions} [options]
+     */
+    remove(key: string, element: string, options?: WriteOptions): Promise<Receipt>;
+    /**
+     * Returns the elements of a set, in ascending order.
+     * @param {string} key
+     * @param {ReadOptions} [options]
+     */
+    getSet(key: string, options?: ReadOptions): Promise<Set<string>>;
+    /**
+     * Writes a field of a map. Of concurrent writes of one field, only one remains.
+     * @param {string} key
+     * @param {string} field
+     * @param {string} value
+     * @param {WriteOptions} [options]
+     */
+    setField(key: string, field: string, value: string, options?: WriteOptions): Promise<Receipt>;
+    /**
+     * Deletes a field of a map.
+     * @param {string} key
+     * @param {string} field
+     * @param {WriteOptions} [options]
+     */
+    deleteField(key: string, field: string, options?: WriteOptions): Promise<Receipt>;
+    /**
+     * Returns the fields of a map.
+     * @param {string} key
+     * @param {ReadOptions} [options]
+     */
+    getMap(key: string, options?: ReadOptions): Promise<Map<string, string>>;
+    /**
+     * Adds a text at the end of a list.
+     * @param {string} key
+     * @param {string} value
+     * @param {WriteOptions} [options]
+     */
+    push(key: string, value: string, options?: WriteOptions): Promise<Receipt>;
+    /**
+     * Removes the element at a place of a list.
+     * @param {string} key
+     * @param {string} place As `getList` returns it.
+     * @param {WriteOptions} [options]
+     */
+    pull(key: string, place: string, options?: WriteOptions): Promise<Receipt>;
+    /**
+     * Returns the elements of a list, each with its place.
+     * @param {string} key
+     * @param {ReadOptions} [options]
+     */
+    getList(key: string, options?: ReadOptions): Promise<[place: string, value: string][]>;
+    /**
+     * Waits in the queue of a lock, and returns when this client holds it. A lock is not reentrant.
+     * @param {string} key
+     * @param {LockOptions} [options]
      * @returns {Promise<Lock>}
      */
-    lock(key: string, options?: {
-        ttlMs?: number;
-        waitMs?: number;
-    }): Promise<Lock>;
+    lock(key: string, options?: LockOptions): Promise<Lock>;
     /**
-     * Runs `work` while it holds a lock, and then releases the lock. Rejects with `lock_lost` if the lease was lost.
+     * Runs `work` while it holds a lock, and then releases the lock. Rejects if `work` or `release` does.
      * @template T
      * @param {string} key
-     * @param {{ ttlMs?: number, waitMs?: number }} options The options of `lock`.
+     * @param {LockOptions} options
      * @param {(lock: Lock) => T | Promise<T>} work
      * @returns {Promise<T>}
      */
-    withLock<T>(key: string, options: {
-        ttlMs?: number;
-        waitMs?: number;
-    }, work: (lock: Lock) => T | Promise<T>): Promise<T>;
+    withLock<T>(key: string, options: LockOptions, work: (lock: Lock) => T | Promise<T>): Promise<T>;
     /**
-     * Returns the values of this key: none, one, or several after concurrent writes.
-     * @param {string} key
-     * @param {{ fresh?: boolean }} [options]
-     * @returns {Promise<Value[]>}
-     */
-    get(key: string, options?: {
-        fresh?: boolean;
-    }): Promise<Value[]>;
-    /**
-     * Returns these keys with their versions, all from one state of a replica. Absent keys are left out.
-     * @param {string[]} keys
-     * @param {{ fresh?: boolean }} [options]
-     * @returns {Promise<Map<string, Item>>}
-     */
-    read(keys: string[], options?: {
-        fresh?: boolean;
-    }): Promise<Map<string, Item>>;
-    /**
-     * Yields all keys that begin with `prefix`, with their versions. Each page can come from a later state.
-     * @param {string} [prefix]
-     * @returns {AsyncGenerator<Item>}
-     */
-    scan(prefix?: string): AsyncGenerator<Item>;
-    /**
-     * Yields all keys that begin with `prefix`, with their values.
-     * @param {string} [prefix]
-     * @returns {AsyncGenerator<[string, Value[]]>}
-     */
-    entries(prefix?: string): AsyncGenerator<[string, Value[]]>;
-    /**
-     * Yields the set, map or list of this key in pages, also if `get` returns `too_large`.
-     * @param {string} key
-     * @returns {AsyncGenerator<Value>}
-     */
-    elements(key: string): AsyncGenerator<Value>;
-    /**
-     * Yields the keys that begin with `prefix` as lines of JSON. `progress` gets the number of keys so far.
-     * @param {string} [prefix]
-     * @param {{ progress?: (keys: number) => void }} [options]
-     * @returns {AsyncGenerator<string>}
-     */
-    exportLines(prefix?: string, options?: {
-        progress?: (keys: number) => void;
-    }): AsyncGenerator<string>;
-    /**
-     * Replaces the keys in the lines of an export, from `startLine` on, and returns the number of keys.
-     *
-     * `progress` gets the number of the last stored line. An `ImportError` names a bad line and where to continue.
-     * @param {Iterable<string> | AsyncIterable<string>} lines
-     * @param {{ startLine?: number, progress?: (line: number) => void }} [options]
-     * @returns {Promise<number>}
-     */
-    importLines(lines: Iterable<string> | AsyncIterable<string>, options?: {
-        startLine?: number;
-        progress?: (line: number) => void;
-    }): Promise<number>;
-    /**
-     * Yields a notification for the answer now, and one for each later change. `changes` is a prefix, as `prefix` is,
-     * but its notifications have only the updates.
-     *
-     * If the connection ends or the server loses contact with a majority, the client continues at the next server,
-     * without gaps.
-     * @param {{ query: unknown } | { key: string } | { keys: string[] } | { prefix: string } | { changes: string }} what
-     * @param {object} [options]
-     * @param {string} [options.since] The `position` of the last notification that another client got.
-     * @param {AbortSignal} [options.signal] Ends the watch.
-     * @param {(isIsolated: boolean) => void} [options.onIsolated] Gets true for a server without a majority, and false
-     * when it has contact again or the client has reached the next one.
-     * @returns {AsyncGenerator<Notification>}
+     * Keeps a copy of some keys in `items` while a loop reads the events, and yields each difference. The copy
+     * takes in all keys of a batch or a load before the first of their events.
+     * @param {{ prefix: string } | { key: string } | { keys: string[] }} what
+     * @param {{ signal?: AbortSignal }} [options]
+     * @returns {Events<WatchEvent> & { items: ReadonlyMap<string, Item> }}
      */
     watch(what: {
-        query: unknown;
+        prefix: string;
     } | {
         key: string;
     } | {
         keys: string[];
-    } | {
-        prefix: string;
-    } | {
-        changes: string;
     }, options?: {
-        since?: string | undefined;
-        signal?: AbortSignal | undefined;
-        onIsolated?: ((isIsolated: boolean) => void) | undefined;
-    }): AsyncGenerator<Notification>;
+        signal?: AbortSignal;
+    }): Events<WatchEvent> & {
+        items: ReadonlyMap<string, Item>;
+    };
+    /**
+     * Yields the answer to a query now, and after each change. `since` continues after an earlier `position`.
+     * @param {object | string} query
+     * @param {{ since?: string, signal?: AbortSignal }} [options]
+     * @returns {Events<Notification | Contact>}
+     */
+    subscribe(query: object | string, options?: {
+        since?: string;
+        signal?: AbortSignal;
+    }): Events<Notification | Contact>;
+    /**
+     * Yields the keys that begin with `prefix` as lines of JSON. A pause of 30 seconds can end the export.
+     * @param {string} prefix
+     * @param {{ signal?: AbortSignal }} [options]
+     * @returns {AsyncGenerator<string, void>}
+     */
+    exportLines(prefix: string, options?: {
+        signal?: AbortSignal;
+    }): AsyncGenerator<string, void>;
+    /**
+     * Replaces the keys in the lines of an export, and returns their number. It is not repeated, and only
+     * `signal` limits its time. `ImportFailedError` has the `line` at which to continue.
+     * After an error of `lines` or an abort, the earlier lines can be stored.
+     * @param {Iterable<string> | AsyncIterable<string>} lines
+     * @param {{ startLine?: number, signal?: AbortSignal }} [options]
+     * @returns {Promise<number>}
+     */
+    importLines(lines: Iterable<string> | AsyncIterable<string>, options?: {
+        startLine?: number;
+        signal?: AbortSignal;
+    }): Promise<number>;
     /**
      * Tells which replicas have everything that this session has seen.
-     * @returns {Promise<Replica[]>}
+     * @returns {Promise<{ replica: number, answers: boolean, has_session: boolean }[]>}
      */
-    replicas(): Promise<Replica[]>;
+    replicas(): Promise<{
+        replica: number;
+        answers: boolean;
+        has_session: boolean;
+    }[]>;
     #private;
 }
 /**
  * A value of the store. It has one property, which names its type.
  */
 export type Value = {
-    text?: string;
-    bytes?: Uint8Array;
-    counter?: string;
-    too_large?: string;
-    set?: string[];
-    map?: Record<string, string>;
-    list?: [string, string][];
+    text?: string | undefined;
+    bytes?: Uint8Array<ArrayBufferLike> | undefined;
+    /**
+     * The sum, as text because it can exceed 2^53.
+     */
+    counter?: string | undefined;
+    set?: string[] | undefined;
+    map?: Record<string, string> | undefined;
+    list?: [place: string, value: string][] | undefined;
+    /**
+     * The size in bytes of a collection that does not fit into one answer.
+     */
+    too_large?: string | undefined;
 };
 /**
- * A key of the store. `version` changes with every write. `ttlMs` is the written time to live, not the remaining time.
+ * A key of the store. `ttlMs` is the written time to live, not the remaining time.
  */
 export type Item = {
     key: string;
@@ -286,56 +459,235 @@ export type Item = {
     ttlMs: number | null;
 };
 /**
+ * A key with the context of its read. An absent key has no values and no version.
+ */
+export type Entry = Omit<Item, "version"> & {
+    version: string | null;
+    context: string;
+};
+/**
  * The acknowledgement of an update. An ordered update has its `position` among all ordered ones.
  */
 export type Receipt = {
     id: string;
-    position?: bigint;
-    outcome?: any;
+    position?: number;
+    outcome?: unknown;
 };
 /**
- * A held lock. Its lease is renewed until `release`.
+ * A change in a batch.
+ */
+export type Change = {
+    put: {
+        key: string;
+        value: string;
+    };
+} | {
+    write: {
+        key: string;
+        value: {
+            text: string;
+        } | {
+            bytes: Uint8Array;
+        };
+        ttl_ms?: number;
+    };
+} | {
+    delete: string;
+} | {
+    delete_prefix: string;
+} | {
+    add: {
+        key: string;
+        amount: number | bigint;
+    };
+} | {
+    insert: {
+        key: string;
+        element: string;
+    };
+} | {
+    remove: {
+        key: string;
+        element: string;
+    };
+} | {
+    set_field: {
+        key: string;
+        field: string;
+        value: string;
+    };
+} | {
+    delete_field: {
+        key: string;
+        field: string;
+    };
+} | {
+    push: {
+        key: string;
+        value: string;
+    };
+} | {
+    push_between: {
+        key: string;
+        value: string;
+        after: string | null;
+        before: string | null;
+    };
+} | {
+    pull: {
+        key: string;
+        place: string;
+    };
+};
+/**
+ * A condition of a batch.
+ */
+export type Condition = {
+    absent: string;
+} | {
+    present: string;
+} | {
+    equals: {
+        key: string;
+        value: string;
+    };
+} | {
+    version: {
+        key: string;
+        any_of: string[];
+    };
+} | {
+    not_version: {
+        key: string;
+        any_of: string[];
+    };
+} | {
+    holder: {
+        key: string;
+        holder: string;
+    };
+};
+/**
+ * A write replaces all values that the answering replica has. With the `context` of a read, it replaces only
+ * the values that this read has seen.
+ */
+export type WriteOptions = {
+    context?: string;
+};
+/**
+ * A `fresh` read reflects every ordered update that was acknowledged before, and needs a majority.
+ */
+export type ReadOptions = {
+    fresh?: boolean;
+};
+/**
+ * A value expires after `ttlMs`. A write with `ifVersion` or `ifAbsent` is ordered, and needs a majority.
+ */
+export type PutOptions = {
+    ttlMs?: number;
+    ifVersion?: string;
+    ifAbsent?: boolean;
+};
+/**
+ * A lock expires `ttlMs` after a crash, by default 10,000. `waitMs` and `signal` end the wait for it.
+ */
+export type LockOptions = {
+    ttlMs?: number;
+    waitMs?: number;
+    signal?: AbortSignal;
+};
+/**
+ * A held lock. Its lease is renewed until `release`. The guarded writes `put`, `delete` and `batch` take
+ * effect only while this object holds the lock, and otherwise reject with `LockLostError`.
  */
 export type Lock = {
     /**
-     * The text of the key while this object holds the lock.
+     * The first value of the lock's key while this object holds the lock.
      */
     holder: string;
     /**
      * The fencing number. It is greater than that of every earlier holder.
      */
-    fence: bigint;
+    fence: number;
     /**
-     * Whether a renewal was declined, or `ttlMs` has passed since the last successful one was sent.
+     * Whether this object holds the lock no more, after a loss or a release.
      */
     lost: boolean;
     /**
-     * Aborts when the lease is lost, with an error that has the code `lock_lost`.
+     * Aborts when this object holds the lock no more.
      */
     signal: AbortSignal;
     /**
-     * Frees the lock, and rejects with `lock_lost` if its lease was lost. Without a majority, the lease expires later.
+     * Throws `LockLostError` unless this object holds the lock.
+     */
+    check: () => void;
+    put: (key: string, value: string | Uint8Array, options?: PutOptions) => Promise<Receipt>;
+    delete: (key: string, options?: {
+        ifVersion?: string;
+    }) => Promise<Receipt>;
+    batch: (changes: Change[], options?: {
+        conditions?: Condition[];
+    }) => Promise<Receipt>;
+    /**
+     * Rejects with `LockLostError` or `ReleaseUnconfirmedError`, unless
+     * the next holder is sure to see the session's writes.
      */
     release: () => Promise<void>;
 };
 /**
- * A replica. `has_session` tells whether it has everything that the session has seen.
+ * After `disconnected`, the data can be out of date, because the server is gone or has no contact with a
+ * majority. The client connects again by itself.
  */
-export type Replica = {
-    replica: number;
-    answers: boolean;
-    has_session: boolean;
+export type Contact = {
+    kind: "disconnected";
+    reason: string;
+} | {
+    kind: "connected";
 };
 /**
- * A change, or the first answer. `docs/http.md` of chinwag describes it.
+ * An event of `watch`. `complete` follows the events of the first load of all keys, and of each later one.
+ */
+export type WatchEvent = ({
+    kind: "changed";
+} & Item) | {
+    kind: "absent";
+    key: string;
+} | {
+    kind: "complete";
+} | Contact;
+/**
+ * The answer to a query, with the updates that have changed it.
  */
 export type Notification = {
-    kind: string;
+    kind: "started" | "changed" | "too_old" | "progress";
     updates: {
         id: string;
-        op: any;
+        op: unknown;
     }[];
-    answer: any;
-    more?: boolean;
+    answer: unknown;
     position: string;
 };
+/**
+ * A stream of events. It runs while it is read, until `close` or the end of a loop over it.
+ */
+export type Events<T> = AsyncGenerator<T, void> & {
+    close(): void;
+};
+/**
+ * One try of a request at one server. `mayTakeEffect` stays true after a try with an unknown outcome.
+ */
+export type Attempt = {
+    url: string;
+    signal?: AbortSignal;
+    mayTakeEffect: boolean;
+    onAlive?: () => void;
+};
+/**
+ * One try of a request at one server. `mayTakeEffect` stays true after a try with an unknown outcome.
+ */
+export type Patience = {
+    timeoutMs?: number;
+    began?: number;
+    signal?: AbortSignal;
+};
+export type Rule = [expected: string, test: (value: any) => boolean];

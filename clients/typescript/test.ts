@@ -1,7 +1,7 @@
 // Tests the TypeScript client with a running cluster of the store, whose URLs are the arguments.
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
-import { ChinwagError, Client, ImportError, type Value } from "chinwag";
+import { ChinwagError, Client, DeclinedError, type Value, type WatchEvent } from "chinwag";
 
 const [first, second, third] = process.argv.slice(2) as [string, string, string];
 // A wait that never ends fails the test.
@@ -18,12 +18,12 @@ assert((await reader.replicas()).every((replica) => replica.answers));
 
 // A server that does not answer is left out, and each update is applied once.
 const client = new Client(["http://127.0.0.1:1", second]);
-const visit = () => client.update({ add: { key: "js/visits", amount: 2n ** 60n } });
+const visit = () => client.add("js/visits", 2n ** 60n);
 await Promise.all([visit(), visit(), visit()]);
 assert.deepEqual(await client.get("js/visits"), [{ counter: (3n * 2n ** 60n).toString() }]);
 
 const keys = Array.from({ length: 100 }, (_, n) => `js/many/${String(n).padStart(3, "0")}`);
-await Promise.all(keys.map((key) => client.put(key, "x".repeat(500))));
+await Promise.all(keys.map((key) => client.put(key, "x".repeat(500), { ttlMs: 3_600_000 })));
 const found: string[] = [];
 for await (const [key] of client.entries("js/many/")) found.push(key);
 assert.deepEqual(found, keys);
@@ -34,15 +34,15 @@ for await (const page of client.elements("js/fields")) pages.push(Object.keys(pa
 assert.deepEqual(pages, ["01", "23", "4"]);
 
 // A watcher gets each change, and continues at another server.
-const changes = reader.watch({ key: "js/door" });
-assert.deepEqual((await changes.next()).value.answer, { values });
+const changes = reader.subscribe({ get: "js/door" });
+assert.deepEqual(((await changes.next()).value as any).answer, { values });
 await writer.put("js/door", "shut");
-const change = (await changes.next()).value;
+const change: any = (await changes.next()).value;
 assert.deepEqual(change.updates[0].op, { put: { key: "js/door", value: "shut" } });
 await changes.return(undefined);
 await writer.put("js/door", "ajar");
-for await (const { answer } of client.watch({ key: "js/door" }, { since: change.position })) {
-  assert.deepEqual(answer, { values: [{ text: "ajar" }] });
+for await (const event of client.subscribe({ get: "js/door" }, { since: change.position })) {
+  assert.deepEqual("answer" in event && event.answer, { values: [{ text: "ajar" }] });
   break;
 }
 
@@ -66,7 +66,7 @@ const realFetch = fetch;
 
 // Bytes, time to lives and versions.
 await client.put("js/v/bytes", Buffer.from([0, 128, 255]), { ttlMs: 3_600_000 });
-assert((await client.put("js/v/text", "A", { ifAbsent: true })).position! > 0n);
+assert((await client.put("js/v/text", "A", { ifAbsent: true })).position! > 0);
 await assert.rejects(client.put("js/v/text", "B", { ifAbsent: true }), declined);
 const items = await client.read(["js/v/bytes", "js/v/none", "js/v/text"]);
 assert.deepEqual(
@@ -78,9 +78,46 @@ const ifVersion = items.get("js/v/text")!.version;
 await client.put("js/v/text", "A", { ifVersion });
 await assert.rejects(client.put("js/v/text", "B", { ifVersion }), declined);
 await assert.rejects(client.delete("js/v/text", { ifVersion }), declined);
-await assert.rejects(client.put("js/v/text", { a: 1 } as any), TypeError);
-await assert.rejects(client.put("js/v/text", "B", { ttl: 10 } as any), TypeError);
-await assert.rejects(client.put("js/v/text", "B", { ifVersion: undefined }), TypeError);
+
+// No argument gets a silent meaning.
+const loose: any = client;
+const bytes = Uint8Array.of(1);
+for (const [method, ...rest] of [
+  ["put", "k", { a: 1 }], ["put", bytes, "v"], ["put", "k", "\ud800"], ["put", "k", "v", 30],
+  ["put", "k", "v", { ttl: 10 }], ["put", "k", "v", { ttlMs: NaN }], ["put", "k", "v", { ttlMs: null }],
+  ["put", "k", "v", { ifVersion: undefined }], ["put", "k", "v", { context: "0", ifAbsent: true }],
+  ["delete", undefined], ["delete", "a", "b"], ["deletePrefix", ""], ["deleteAll", "a/"], ["read", "keys"],
+  ["compareAndSet", "k", "old"], ["add", "k", 2 ** 53], ["insert", "k", "a", "b"], ["batch", "changes"],
+  ["batch", [{ put: { key: "k", value: bytes } }]], ["batch", [], { conditions: undefined }],
+  ["update", { compare_and_set: { key: "k", value: undefined } }], ["update", { put: new Map() }],
+  ["watch", { prefix: undefined }], ["watch", { keys: "ab" }], ["importLines", "text"], ["lock", "k", { wait: 1 }],
+] as [string, ...unknown[]][]) {
+  await assert.rejects(async () => loose[method](...rest), { name: "TypeError", message: /must be/ }, method);
+}
+assert.throws(() => new Client("localhost:8080"), /like http:/);
+// @ts-expect-error
+await assert.rejects(client.batch([], { conditions: [7] }), { code: "invalid_request" });
+// @ts-expect-error
+await assert.rejects(client.batch([{ incr: 1 }]), { code: "invalid_request" });
+await assert.rejects(client.update({ put: { key: 7n, value: "v" } }), { code: "invalid_request" });
+
+// Counters, sets, maps and lists. Writes that nobody awaits take effect in the order of their calls.
+const numbers = [..."0123456789"];
+await Promise.all([
+  ...numbers.flatMap((n) => [client.put("js/t/last", n), client.push("js/t/list", n), client.add("js/t/sum", 1)]),
+  ...[client.insert("js/t/set", "a"), client.insert("js/t/set", "b"), client.remove("js/t/set", "a")],
+  ...[client.setField("js/t/map", "a", "1"), client.setField("js/t/map", "b", "2"), client.deleteField("js/t/map", "a")],
+  ...[client.put("js/u/old", "1"), client.deletePrefix("js/u/"), client.put("js/u/new", "2")],
+]);
+await client.pull("js/t/list", (await client.getList("js/t/list"))[0][0]);
+assert.deepEqual(await client.get("js/t/last"), [{ text: "9" }]);
+assert.deepEqual((await client.getList("js/t/list")).map(([, text]) => text), numbers.slice(1));
+assert.deepEqual([await client.getCounter("js/t/sum"), await client.getSet("js/t/set")], [10, new Set("b")]);
+assert.deepEqual(await client.getMap("js/t/map"), new Map([["b", "2"]]));
+assert.deepEqual(await all(client.entries("js/u/")), [["js/u/new", [{ text: "2" }]]]);
+await assert.rejects(client.getCounter("js/t/last"), { code: "wrong_type" });
+await Promise.all(numbers.map(() => client.modify("js/t/text", ([value]) => `${value?.text ?? ""}x`)));
+assert.deepEqual(await client.get("js/t/text"), [{ text: "x".repeat(10) }]);
 
 // Ordered updates have rising positions, and a fresh read needs a majority.
 const one = await client.compareAndSet("js/v/text", "A", "B");
@@ -98,37 +135,24 @@ await assert.rejects(client.batch(both, { conditions: [{ present: "js/v/none" }]
 assert.equal((await client.batch(both)).position, undefined);
 assert.deepEqual([await client.get("js/v/one"), await client.get("js/v/two")], [[{ text: "1" }], [{ counter: "2" }]]);
 
-// One watch follows several keys, and another gets only the updates, also the expiry of a key. A signal ends them.
-const stop = new AbortController();
-const several = client.watch({ keys: ["js/v/one", "js/v/two"] }, { signal: stop.signal });
-assert.equal((await several.next()).value.answer.items.length, 2);
-const updates = client.watch({ changes: "js/v/" }, { signal: stop.signal });
-assert.deepEqual((await updates.next()).value.answer, { keys: [] });
-await client.put("js/v/brief", "here", { ttlMs: 1 });
-await until(async () => (await updates.next()).value.updates.some(({ op }: any) => op.tick?.expired.includes("js/v/brief")));
-assert.deepEqual(await client.get("js/v/brief"), []);
-await client.deletePrefix("js/v/");
-await until(async () => (await several.next()).value.answer?.items.length === 0);
-const ends = Promise.all([all(several), all(updates)]);
-stop.abort();
-await ends;
-
-// An update leaves the value that its session has not seen, unless it replaces all.
-const unaware = new Client(first, { session: client.session });
-await client.put("js/shared", "theirs");
-await until(async () => (await client.replicas()).every((replica) => replica.has_session));
-await new Client(first, { session: unaware.session }).delete("js/shared");
-assert.deepEqual(await new Client(first).get("js/shared"), [{ text: "theirs" }]);
-await unaware.delete("js/shared", { replaceAll: true });
-assert.deepEqual(await unaware.get("js/shared"), []);
+// A plain write replaces a value that its session has not seen. With a context, it keeps that value.
+const [ann, bob] = [new Client(first), new Client(first)];
+const { context } = await bob.lookup("js/shared");
+await ann.put("js/shared", "a");
+await bob.put("js/shared", "b", { context });
+const merge = (values: Value[]) => values.map(({ text }) => text).sort().join();
+assert.deepEqual(await bob.resolve("js/shared", merge), { text: "a,b" });
+assert.deepEqual(await bob.get("js/shared"), [{ text: "a,b" }]);
+await ann.delete("js/shared");
+assert.deepEqual(await ann.get("js/shared"), []);
 
 // Holders exclude each other, see the writes of their predecessors, and get rising fencing numbers.
 const long = { ttlMs: 3_600_000 };
-const fences: bigint[] = [];
+const fences: number[] = [];
 const countUnderLock = (own: Client) =>
-  own.withLock("js/lock", long, async ({ fence }) => {
-    fences.push(fence);
-    await own.put("js/guarded", `${(await own.get("js/guarded"))[0]?.text ?? ""}x`);
+  own.withLock("js/lock", long, async (lock) => {
+    fences.push(lock.fence);
+    await lock.put("js/guarded", `${(await own.get("js/guarded"))[0]?.text ?? ""}x`);
   });
 await Promise.all([first, second, third].map((url) => countUnderLock(new Client(url))));
 assert.deepEqual(await client.get("js/guarded", { fresh: true }), [{ text: "xxx" }]);
@@ -139,20 +163,18 @@ await assert.rejects(client.withLock("js/lock", long, () => writer.lock("js/lock
 await client.put("js/lock", "crashed", { ttlMs: 200, ifAbsent: true });
 await writer.withLock("js/lock", long, () => {});
 
-// The holder renews its lease, and reports a declined renewal. On a slow machine, the lease can run out before.
-for (let ttlMs = 1_500; ; ttlMs *= 10) {
-  const key = `js/lock/${ttlMs}`;
-  const lock = await client.lock(key, { ttlMs });
-  const version = async () => (await client.read([key])).get(key)?.version;
-  const acquired = await version();
-  await until(async () => lock.lost || (await version()) !== acquired);
-  if (lock.lost && ttlMs < 100_000) continue;
-  assert(!lock.lost && (await client.compareAndSet(key, lock.holder, "thief")));
-  await until(() => lock.signal.aborted);
-  await assert.rejects(lock.release(), { code: "lock_lost" });
-  assert.deepEqual(await client.get(key), [{ text: "thief" }]);
-  break;
-}
+// A released lock does not act as a held one, and a false condition is not the loss of the lock.
+const released = await client.lock("js/lock", long);
+await assert.rejects(released.put("js/guarded", "", { ifAbsent: true }), DeclinedError);
+await released.release();
+assert(released.lost && released.signal.aborted);
+await assert.rejects(released.put("js/guarded", ""), { name: "LockLostError" });
+
+// A guarded write has no effect after the lease was ended by force.
+const robbed = await client.lock("js/lock", long);
+await client.delete("js/lock", { ifVersion: (await client.lookup("js/lock")).version! });
+await assert.rejects(robbed.delete("js/guarded"), { name: "LockLostError" });
+await assert.rejects(robbed.release(), { name: "LockLostError" });
 
 // A holder that was paused for the time to live has lost its lease, without a word from the cluster.
 const realNow = performance.now.bind(performance);
@@ -183,55 +205,76 @@ const small = [
   { key: "js/x/set", values: [{ set: Array.from({ length: 1001 }, (_, n) => String(1000 + n)) }] },
   { key: "js/x/text", values: [{ text: "é\n" }] },
 ].map((line) => `${JSON.stringify(line)}\n`);
-await client.update({ insert: { key: "js/x/set", element: "replaced" } });
-const steps: number[] = [];
-const progress = (step: number) => void steps.push(step);
-assert.equal(await client.importLines(small, { progress }), 6);
-assert.deepEqual(await all(client.exportLines("js/x/", { progress })), small);
-assert.deepEqual(steps.slice(-7), [6, 1, 2, 3, 4, 5, 6]);
+await client.insert("js/x/set", "replaced");
+assert.equal(await client.importLines(small), 6);
+assert.deepEqual(await all(client.exportLines("js/x/")), small);
 const large = [..."01234"].map((digit) => digit.repeat(900_000));
 await client.importLines([JSON.stringify({ key: "js/y", values: [{ list: large }] })]);
 const parts = await all(client.exportLines("js/y"));
 assert.deepEqual(parts.map((line) => JSON.parse(line).continued), [undefined, true, true, true, true]);
 assert.equal(await client.importLines(parts), 1);
-assert((await all(client.elements("js/y"))).flatMap((page) => page.list!.map(([, text]) => text)).join() === large.join());
-await assert.rejects(client.importLines([...parts, '{"continued": true}'], { startLine: 5 }), { line: 6, resumeLine: 1 });
+assert((await client.getList("js/y")).map(([, text]) => text).join() === large.join());
 
 // The JSON of this value exceeds the limit of other requests.
 const escapes = { key: "js/y", values: [{ text: "\x01".repeat(400_000) }] };
-await client.importLines([JSON.stringify(escapes, null, 1)]);
+await client.importLines([JSON.stringify(escapes)]);
 assert((await all(client.exportLines("js/y"))).join() === `${JSON.stringify(escapes)}\n`);
 await client.delete("js/y");
 
 // An import that may have taken effect is not repeated.
 globalThis.fetch = async (url, request) => {
-  if (!String(url).endsWith("/import")) return realFetch(url, request);
+  if (!String(url).includes("/import")) return realFetch(url, request);
   globalThis.fetch = realFetch;
   return new Response("<html>", { status: 502 });
 };
-await assert.rejects(client.importLines(small), { code: "no_answer", mayTakeEffect: true, resumeLine: 1 });
+await assert.rejects(client.importLines(small), { code: "no_answer", mayTakeEffect: true, line: 1 });
 
 // A bad line has its number, and the import continues from there.
 const lines = [1, 2, 3, 4, 5, 6].map((n) => JSON.stringify({ key: `js/z/${n}`, values: [{ text: n === 3 ? 7 : "ok" }] }));
 lines[4] = "{";
 for (const [startLine, line, stored] of [[1, 3, "12"], [4, 5, "124"]] as const) {
-  await assert.rejects(client.importLines(lines, { startLine }), { name: "ImportError", line, resumeLine: line });
+  await assert.rejects(client.importLines(lines, { startLine }), { name: "ImportFailedError", line });
   assert.equal((await all(client.scan("js/z/"))).map(({ key }) => key.at(-1)).join(""), stored);
 }
 assert.equal(await client.importLines(lines, { startLine: 6 }), 1);
-assert.match(new ImportError(new ChinwagError(0, "no_answer", "", true), 1, 1).message, /when all replicas answer/);
+
+// A watch keeps a copy of more keys than a page has. A renewal is no event, and `close` ends a wait.
+const watch = client.watch({ prefix: "js/many/" });
+const next = async () => (await watch.next()).value as WatchEvent;
+for (const _ of keys) assert.equal((await next()).kind, "changed");
+assert.deepEqual([await next(), [...watch.items.keys()]], [{ kind: "complete" }, keys]);
+await client.put(keys[0], "x".repeat(500), long);
+await client.delete(keys[1]);
+assert.deepEqual(await next(), { kind: "absent", key: keys[1] });
+const end = watch.next();
+watch.close();
+assert((await end).done);
+
+// A reload that breaks off and begins again reports only the differences.
+const page = (position: string | null, cleared: string[], ...names: string[]) => {
+  const items = names.map((key) => ({ key, version: "1", values: [], ttl_ms: null }));
+  return `data: ${JSON.stringify({ cleared, absent: [], items, position })}\n\n`;
+};
+const responses = [page("t-1", [""], "a", "b", "c") + page(null, [""], "x"), page(null, [""], "a") + page("t-2", [], "c")];
+globalThis.fetch = async () => new Response(responses.shift());
+const story: string[] = [];
+for await (const event of new Client(first).watch({ prefix: "" })) {
+  if (story.push("key" in event ? `${event.kind} ${event.key}` : event.kind) === 8) break;
+}
+assert.deepEqual(story.slice(3), ["complete", "disconnected", "connected", "absent b", "complete"]);
 
 // A watcher leaves an isolated server, although its connection stays open.
 globalThis.fetch = async () => {
   globalThis.fetch = realFetch;
   return new Response(new ReadableStream({ start: (body) => body.enqueue(Buffer.from("event: isolated\ndata: {}\n\n")) }));
 };
-const reports: boolean[] = [];
-for await (const _ of new Client([first, second]).watch({ key: "k" }, { onIsolated: (is) => reports.push(is) })) break;
-assert.deepEqual(reports.slice(0, 2), [true, false]);
+const moving = new Client([first, second]).watch({ key: "k" });
+for (const kind of ["disconnected", "connected", "complete"]) assert.equal((await moving.next()).value?.kind, kind);
+moving.close();
 
 // The response to an update is lost, and a query advances the session before the repetition.
 globalThis.fetch = async (...request) => {
+  if (!String(request[0]).endsWith("/update")) return realFetch(...request);
   globalThis.fetch = realFetch;
   await fetch(...request);
   await client.get("js/once");
@@ -246,7 +289,7 @@ await assert.rejects(client.watch({ key: "js/once" }).next(), { code: "service_f
 
 // The error page of a proxy keeps its status.
 globalThis.fetch = async () => new Response("<html>", { status: 502 });
-await assert.rejects(new Client(first, { timeout: 1 }).get("js/once"), { status: 502, code: "no_answer" });
+await assert.rejects(new Client(first, { timeoutMs: 50 }).get("js/once"), { status: 502, code: "no_answer" });
 
 // A lost session is reported once.
 globalThis.fetch = async () => Response.json({ code: "session_lost", may_take_effect: false }, { status: 410 });

@@ -15,7 +15,7 @@ use crate::{
 use chinwag_proto::{
     ClusterSecret, GAP_NUMBERS, Gap, Membership, ReplicaManager, Timeline, Timelines,
 };
-use chinwag_services::{Bank, BankOp, Counter};
+use chinwag_services::{BankAccount, BankOp, Counter};
 
 const START: Duration = Duration::ZERO;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -196,11 +196,12 @@ fn later_update_depends_on_an_abandoned_one() {
 #[test]
 fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
     let sent_after = |first: BankOp, is_abandoned: bool| {
-        let codec = Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<Bank>());
+        let codec = Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<BankAccount>());
         let mut session =
             Session::new(ClientSetup { codec, ..setup(Some(1)) }, codec.membership.zero());
         let submit = |session: &mut Session, op| {
-            let id = session.submit(START, Operation::Update(ErasedOp::new::<Bank>(op))).unwrap();
+            let id =
+                session.submit(START, Operation::Update(ErasedOp::new::<BankAccount>(op))).unwrap();
             (id, sent_updates(session))
         };
         session.share();
