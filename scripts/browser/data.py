@@ -60,7 +60,7 @@ def edits_and_follows(page, other, pictures):
     page.wait("document.querySelectorAll('#entries .mark').length === 0")
     page.evaluate(f"""document.querySelector('{row("doors/front")} button').focus();
         getSelection().selectAllChildren(document.querySelector('{row("lamps/hall")} .content'))""")
-    other.put("doors/front", "ajar", replace_all=True)
+    other.put("doors/front", "ajar")
     other.update({"add": {"key": "visits", "amount": 42}})
     page.wait(says(row("doors/front"), "ajar"))
     page.wait(f"document.querySelector('{row('doors/front')} .mark')")

@@ -11,16 +11,17 @@ const MARKED_MS = 4000;
 const PREVIEW_LENGTH = 300;
 
 const seen = new Set(); // the session tokens of the page
-const rows = new Map(); // by key: the table row, its item, the session that read it, and the time of its change
+const rows = new Map(); // by key: the table row, its item, the context of its read, and the time of its change
 let after = null; // the last key of the page before this one
 let last = null; // the last key of this page
 let looks = 0; // counts the requests for the table, so that a late response does not replace a newer one
 let isNewPage = true; // the rows of a new page are not changes
 let isRefused = false; // the token may not read this page, so polling pauses
-let editing = null; // the item in the form, and the session that read it
+let editing = null; // the item in the form, and the context of its read
 
-/** Sends a request. Returns its content, and the session token that covers it. */
-async function ask(path, body, sent = [...seen]) {
+/** Sends a request in the session of the page, and returns the content of its response. */
+async function ask(path, body) {
+  const sent = [...seen];
   const token = sessionStorage.getItem('token');
   const headers = { 'Chinwag-Session': sent.join(','), ...(token ? { Authorization: `Bearer ${token}` } : {}) };
   const request = body ? { method: 'POST', body: JSON.stringify(body) } : {};
@@ -31,13 +32,13 @@ async function ask(path, body, sent = [...seen]) {
   if (session) seen.add(session);
   $('access').hidden = !token && status !== 401;
   const content = await response.json().catch(() => null);
-  if (response.ok && content) return { ...content, session };
+  if (response.ok && content) return content;
   throw Object.assign(new Error(content?.message ?? `The server or a proxy answers with status ${status}.`), { status });
 }
 
 async function read(key) {
-  const { answer, session } = await ask('query', { read: [key] });
-  return { item: answer.items[0] ?? { key, values: [], ttl_ms: null }, session };
+  const { answer, context } = await ask('query', { read: [key] });
+  return { item: answer.items[0] ?? { key, values: [], ttl_ms: null }, context };
 }
 
 /** Changes a text only if it differs, so that a selection stays and a screen reader does not repeat it. */
@@ -72,7 +73,7 @@ function preview(value, ttlMs) {
 }
 
 /** Updates the table in place, because a new row would lose the selection and the keyboard focus. */
-function showRows(items, session) {
+function showRows(items, context) {
   const now = performance.now();
   const keys = new Set(items.map(({ key }) => key));
   for (const [key, { element }] of rows) {
@@ -87,7 +88,7 @@ function showRows(items, session) {
       row.element.lastChild.replaceChildren(...item.values.map((value) => preview(value, item.ttl_ms)));
       row.changedAt = isNewPage ? -Infinity : now;
     }
-    Object.assign(row, { item, session, content });
+    Object.assign(row, { item, context, content });
     if (row.element.classList.toggle('new', now - row.changedAt < MARKED_MS)) row.element.firstChild.append(row.mark);
     else row.mark.remove();
     const there = $('entries').children[place] ?? null;
@@ -111,9 +112,9 @@ async function look() {
   const prefix = filter.value;
   const start = prefix ? ` that begin with “${prefix}”` : '';
   try {
-    const { answer: { items }, session } = await ask('query', { scan: { prefix, after, limit: ROWS } });
+    const { answer: { items }, context } = await ask('query', { scan: { prefix, after, limit: ROWS } });
     if (own !== looks) return;
-    showRows(items, session);
+    showRows(items, context);
     isNewPage = false;
     last = items.at(-1)?.key ?? after;
     $('first').disabled = after === null;
@@ -144,8 +145,8 @@ async function lookAgain() {
 
 const isText = ({ values }) => values.every((value) => 'text' in value);
 
-/** Fills the form. A change replaces only these values, because it is sent with the session that read them. */
-function edit({ item, session }, news = '') {
+/** Fills the form. A change replaces only these values, because it is sent with the context of their read. */
+function edit({ item, context }, news = '') {
   const { key, values } = item;
   const texts = values.map((value) => describe(value)[0]);
   const original = isText(item) ? texts.at(-1) ?? '' : texts.join('\n');
@@ -153,7 +154,7 @@ function edit({ item, session }, news = '') {
   form.text.value = original;
   form.ttl.value = item.ttl_ms === null ? '' : item.ttl_ms / 1000;
   // A field drops the line breaks of a key.
-  editing = { item, session, original, shownKey: form.key.value };
+  editing = { item, context, original, shownKey: form.key.value };
   enableForm();
   const note = !isText(item) ? 'This page edits only texts. You can delete the key.'
     : values.length > 1 ? `The key has ${values.length} concurrent values. Saving replaces them.` : '';
@@ -211,7 +212,8 @@ async function change(isDeletion) {
       if (!await confirmed(`“${key}” has a value already (${kinds}). Replace it?`, 'Replace')) return;
     }
     const write = ttlMs === null ? { put: { key, value: text } } : { write: { key, value: { text }, ttl_ms: ttlMs } };
-    await ask('update', isDeletion ? { delete: key } : write, base ? [base.session] : []);
+    const update = isDeletion ? { delete: key } : write;
+    await ask('update', base ? { with_context: { context: base.context, changes: [update] } } : update);
     const news = `${isDeletion ? 'Deleted' : 'Saved'} “${key}”.`;
     const now = await read(key).catch(() => null);
     editing = null;
