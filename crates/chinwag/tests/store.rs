@@ -642,6 +642,27 @@ fn changes_beyond_one_answer_arrive_in_pages() {
 }
 
 #[test]
+fn next_page_brings_the_changes_of_earlier_pages() {
+    let cluster = Cluster::<Store>::new(1);
+    let mut writer = cluster.client();
+    let large = "v".repeat(40_000);
+    writer
+        .update(batch([put("p/a", ""), put("p/b", &large), put("p/c", &large), put("p/d", "")]))
+        .unwrap();
+    let mut watcher = Watcher::new(&cluster);
+    watcher.move_to(0);
+    watcher.read(1);
+
+    writer
+        .update(batch([StoreOp::Delete("p/a".into()), put("p/b", "new"), put("p/d", "new")]))
+        .unwrap();
+    watcher.move_to(0);
+
+    assert_eq!(watcher.read(usize::MAX), 2);
+    assert_eq!(watcher.versions(), versions(&scan(&cluster.value(0))));
+}
+
+#[test]
 fn subscription_to_a_page_is_refused() {
     let mut client = Cluster::<Store>::new(1).client();
 
