@@ -394,12 +394,12 @@ fn print_changes(
     client.subscribe(query, since).map_err(CliError::usage)?;
     let is_prefix =
         service.table.is::<Store>() && matches!(query.get::<Store>(), StoreQuery::Changes(_));
-    let mut is_lost = false;
+    let (mut has_begun, mut is_lost) = (false, false);
     while !stop.load(Ordering::Relaxed) {
         let news = match client.next_notification(STOP_POLL) {
             Ok(Some(news)) => news,
             Ok(None) => continue,
-            Err(error) if ends_watch(&error) => return Err(to_cli_error(&error)),
+            Err(error) if !has_begun || ends_watch(&error) => return Err(to_cli_error(&error)),
             Err(error) => {
                 if !std::mem::replace(&mut is_lost, true) {
                     eprintln!(
@@ -410,6 +410,7 @@ fn print_changes(
                 continue;
             }
         };
+        has_begun = true;
         if std::mem::take(&mut is_lost) {
             eprintln!("{}: the watch continues", program_name());
         }
