@@ -7,11 +7,12 @@ pub const EXIT_CODES: &str = "Exit codes:
   0  success
   1  failed, without effect. A replica can succeed at the next start
   2  error in the command line, the configuration or the data directory
-  3  no reply to an update or to a change of the cluster: it may or may not take effect
+  3  no reply to an update, a release or a change of the cluster: it may or may not take effect
   4  the replica stopped: error of the disk or the system, or a bug in the program
   5  the replica stopped: it has lost data, or was removed as lost
   6  no effect: some updates that the session has seen are not available
-  7  `lock` has lost its lease";
+  7  `lock` has lost its lease
+  75 `lock` has not got the lock in time";
 
 /// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]

@@ -265,7 +265,10 @@ fn every_command_prints_its_result_as_json() {
     let [answer] = &objects(&one, &["query", "get", "k", "--token", token, "--json"])[..] else {
         panic!()
     };
-    assert_eq!(answer, &json!({ "answer": { "values": [{ "text": "v" }] }, "token": token }));
+    assert_eq!(
+        answer,
+        &json!({ "answer": { "values": [{ "text": "v" }] }, "context": "0.1", "token": token })
+    );
     let (code, _, said) = one.says(&["query", "get", "k", "--token", "nonsense"]);
     assert!(code == 2 && said.contains("--token: not a session token"), "{said}");
 

@@ -139,7 +139,7 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     let said = |word: &str| {
         lines.iter().any(|line| line["message"].as_str().is_some_and(|text| text.contains(word)))
     };
-    assert!(said("serving kv 5 at") && said("stopped, with") && said("arrived"), "{}", lines[0]);
+    assert!(said("serving kv 6 at") && said("stopped, with") && said("arrived"), "{}", lines[0]);
 }
 
 #[test]

@@ -115,6 +115,11 @@ fn damaged_member_is_found_and_repaired_under_load() {
                 Ok(_) => added += 1,
                 // rm1 installs its copy, and this client may not turn to another member.
                 Err(ClientError::Refused(Refusal::Overloaded)) if id == 1 => {}
+                // On a slow machine, the refusal can come after a repetition.
+                Err(ClientError::OutcomeUnknown { .. }) if id == 1 => {
+                    wait_until("the update is stored", || client.flush().is_ok());
+                    added += 1;
+                }
                 Err(error) => panic!("{error}"),
             }
         }

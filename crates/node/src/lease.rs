@@ -68,7 +68,7 @@ pub enum Next {
     /// Make the next attempt.
     Retry,
     /// Pass the next answer for the key to [`Acquisition::on_queue`], or make the next attempt at this time.
-    /// The answer must reflect the last attempt, because the client can have been first with an earlier place.
+    /// The answer must reflect the last attempt, because an earlier place can have been the first one.
     Watch(Instant),
 }
 

@@ -68,8 +68,8 @@ pub enum LeaseError {
     NoMajority(String),
     /// No majority has confirmed the release.
     #[error(
-        "the release of the lock {0:?} is not confirmed, so the next holder can miss the writes that were not \
-         guarded. The lock stays until its lease ends. Cause: {1}"
+        "the release of the lock {0:?} is not confirmed, so the next holder can miss the writes that were \
+         not guarded. The lock stays until its lease ends. Cause: {1}"
     )]
     Unconfirmed(String, ClientError),
     /// A request has failed. If it has taken the lock, the lease ends after its time to live.

@@ -215,8 +215,8 @@ impl<S: Service> Client<S> {
 }
 
 impl Client<Store> {
-    /// Returns an answer with its context. An update [with this context](chinwag_services::StoreOp::with_context)
-    /// replaces only the values that the answer reflects, and keeps those that were written since.
+    /// Returns an answer with its context. An update with this context replaces only the values that the
+    /// answer reflects: see [`StoreOp::with_context`](chinwag_services::StoreOp::with_context).
     pub fn query_with_context(
         &mut self,
         query: StoreQuery,

@@ -215,8 +215,8 @@ impl Service for Store {
             let is_own_lock = |condition: &Condition| matches!(condition, Condition::Holder { key, .. } if change.changed_keys().contains(key));
             if conditions.iter().any(is_own_lock) {
                 return Err(format!(
-                    "change {number} would replace the queue of its own lock: give the lock a key apart \
-                     from the data"
+                    "change {number} would replace the queue of its own lock: give the lock a key \
+                     apart from the data"
                 ));
             }
             check_change(change)
