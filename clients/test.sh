@@ -1,16 +1,15 @@
 #!/usr/bin/env bash
-# Installs the clients for Python and TypeScript as users do, and tests them with a cluster of three replicas.
-# Installs curl, Python and Node.js if they are absent, on Debian.
+# Installs the clients for Python and TypeScript as users do, and runs scenarios.py with all clients.
+# Installs Python and Node.js if they are absent, on Debian.
 #
 #   clients/test.sh [--write]      --write generates clients/typescript/index.d.ts
+#
+# CHINWAG and DRIVER name the program and its example `driver`, if this script is not to build them.
 set -euo pipefail
 cd "$(dirname "$0")"
-if ! command -v curl >/dev/null || ! command -v npm >/dev/null || ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
-  sudo=
-  [[ $(id -u) == 0 ]] || sudo=sudo
-  $sudo apt-get update -qq
-  $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends curl nodejs npm python3-venv
-fi
+export PYTHONDONTWRITEBYTECODE=1
+../scripts/install.sh npm=nodejs,npm openssl=openssl python3=python3
+python3 -c 'import ensurepip' 2>/dev/null || ../scripts/install.sh ensurepip=python3-venv
 
 work=$(mktemp -d)
 cluster=
@@ -32,24 +31,40 @@ if [[ ${1:-} == --write ]]; then
 fi
 diff -u typescript/index.d.ts "$work/types/index.d.ts" || { echo "run clients/test.sh --write" >&2; exit 1; }
 
-cargo build --locked --quiet --bin chinwag
-chinwag=$(cargo metadata --locked --format-version 1 --no-deps |
-  python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')/debug/chinwag
-mkfifo "$work/started"
-"$chinwag" cluster --service kv --dir "$work/cluster" --json >"$work/started" 2>"$work/log" &
-cluster=$!
-read -r started <"$work/started"
-mapfile -t urls < <(python3 -c 'import json, sys
-for replica in json.loads(sys.argv[1])["replicas"]: print(replica["api"].removesuffix("/v1"))' "$started")
-
+if [[ -z ${CHINWAG:-} || -z ${DRIVER:-} ]]; then
+  cargo build --locked --quiet --workspace --profile test --bin chinwag --example driver
+  programs=$(cargo metadata --locked --format-version 1 --no-deps |
+    python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')/debug
+  : "${CHINWAG:=$programs/chinwag}" "${DRIVER:=$programs/examples/driver}"
+fi
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check ./python mypy
-"$work/venv/bin/mypy" --strict --cache-dir "$work/mypy" python/chinwag
-"$work/venv/bin/python" python/test.py "${urls[@]}"
-
 npm install --prefix "$work/js" --silent --no-audit --no-fund ./typescript
+"$work/venv/bin/python" scenarios.py "$CHINWAG" "$DRIVER"
+
+mkfifo "$work/started"
+"$CHINWAG" cluster --service kv --dir "$work/cluster" --json >"$work/started" 2>"$work/log" &
+cluster=$!
+read -r started <"$work/started"
+url=$(python3 -c 'import json, sys; print(json.load(sys.stdin)["replicas"][0]["api"][:-3])' <<<"$started")
+
+# Prints the example in the README of a client, with the address of this cluster.
+example() {
+  sed -n '/^```[a-z]/,/^```$/p' "$1/README.md" | sed "/^\`\`\`/d; s|http://localhost:8080|$url|"
+}
+
+# The copies find the installed packages, and not the sources beside the originals.
+cp python/test.py "$work/"
+example python >"$work/example.py"
+(cd python && "$work/venv/bin/mypy" --strict --cache-dir "$work/mypy" chinwag test.py "$work/example.py")
+"$work/venv/bin/python" "$work/test.py" "$url"
+"$work/venv/bin/python" "$work/example.py" | grep complete
+
 cp typescript/test.ts "$work/js/"
-(cd "$work/js" && "$tsc" --strict --target es2022 --module nodenext --types node test.ts && node test.js "${urls[@]}")
+example typescript >"$work/js/example.js"
+(cd "$work/js" && "$tsc" --strict --target es2022 --module nodenext --types node test.ts)
+node "$work/js/test.js" "$url"
+node "$work/js/example.js" | grep doors/front
 
 # Last, because it changes and deletes any key.
-./schemathesis.sh "${urls[0]}"
+./schemathesis.sh "$url"

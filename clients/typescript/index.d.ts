@@ -680,6 +680,7 @@ export type Attempt = {
     url: string;
     signal?: AbortSignal;
     mayTakeEffect: boolean;
+    wasRefused?: boolean;
     onAlive?: () => void;
 };
 /**
@@ -689,5 +690,6 @@ export type Patience = {
     timeoutMs?: number;
     began?: number;
     signal?: AbortSignal;
+    url?: string;
 };
 export type Rule = [expected: string, test: (value: any) => boolean];

@@ -11,6 +11,9 @@ const PAUSE = 100;
 /** If all servers refuse connections for this time, a request fails before its timeout. */
 const RESTART_TIME = 5_000;
 
+/** A server gets this many tries in a row after broken connections, because each can be a stale one. */
+const STALE_MAX = 16;
+
 /** The time for a probe of the first server, and the shortest pause between two probes. */
 const PROBE_TIME = 1_000;
 
@@ -545,7 +548,7 @@ export class Client {
    */
   async lock(key, options = {}) {
     const { ttlMs = 10_000, waitMs = Infinity, signal } = only(options, "ttlMs", "waitMs", "signal");
-    const lease = new Lease(this, this.#session, text(key, "key"), ttlMs);
+    const lease = new Lease(this.#order, this.#session, text(key, "key"), ttlMs);
     await lease.acquire(now() + waitMs, signal);
     return lease;
   }
@@ -724,8 +727,9 @@ export class Client {
 
 /**
  * One try of a request at one server. `mayTakeEffect` stays true after a try with an unknown outcome.
- * @typedef {{ url: string, signal?: AbortSignal, mayTakeEffect: boolean, onAlive?: () => void }} Attempt
- * @typedef {{ timeoutMs?: number, began?: number, signal?: AbortSignal }} Patience
+ * @typedef {{ url: string, signal?: AbortSignal, mayTakeEffect: boolean, wasRefused?: boolean,
+ *   onAlive?: () => void }} Attempt
+ * @typedef {{ timeoutMs?: number, began?: number, signal?: AbortSignal, url?: string }} Patience
  */
 
 /** The tokens of a session, the choice of its server, and the repetition of its requests. */
@@ -788,7 +792,7 @@ class Session {
           "Idempotency-Key": `${series.name};n=${++series.number}`,
         };
       }
-      return this.send(attempt, "/v1/update", sent, { body, headers, isUpdate: true });
+      return this.send(attempt, "/v1/update", sent, { body, headers, isUpdate: true, isIdempotent });
     }, patience).catch((error) => {
       if (error instanceof DeclinedError) this.#reuse(series);
       throw error;
@@ -802,14 +806,13 @@ class Session {
    * @template T
    * @param {(attempt: Attempt) => Promise<T>} request @param {Patience} [patience] @returns {Promise<T>}
    */
-  async repeat(request, { timeoutMs = this.timeoutMs, began = now(), signal } = {}) {
+  async repeat(request, { timeoutMs = this.timeoutMs, began = now(), signal, url = this.url } = {}) {
     this.#probe();
     const end = began + timeoutMs;
-    let url = this.url;
     let mayTakeEffect = false;
     let reachedAt = now();
     let problem = new ChinwagError("no_answer", "the time ran out before the request could be sent");
-    for (let tries = 1, refusals = 0; now() < end; tries++) {
+    for (let tries = 1, refusals = 0, broken = 0; now() < end; tries++) {
       const time = Math.min(end - now(), Math.max(timeoutMs / this.#urls.length, PAUSE));
       const limit = new Limit(signal).after(time);
       const onAlive = () => limit.after(Math.min(end - now(), Math.max(time, VOTE_TIME)));
@@ -830,12 +833,12 @@ class Session {
         refusals = error.code === "no_answer" && !error.status ? refusals + 1 : 0;
         if (!refusals) reachedAt = now();
         if (refusals >= 2 * this.#urls.length && now() > reachedAt + RESTART_TIME && !mayTakeEffect) break;
-        // The first broken connection to a server can be a stale one, so the same server gets another try.
-        if (isRenewable || refusals % 2) continue;
+        if (isRenewable || (refusals && !attempt.wasRefused && ++broken < STALE_MAX)) continue;
       } finally {
         limit.clear();
       }
       url = this.#after(url);
+      broken = 0;
       await sleep(PAUSE, signal);
     }
     throw errorOf({ ...problem, message: problem.message, may_take_effect: mayTakeEffect });
@@ -879,9 +882,9 @@ class Session {
   /**
    * Sends a request once, and returns a successful response before its body.
    * @param {Attempt} attempt @param {string} path @param {string[]} sent
-   * @param {any} [request] The options of `fetch`, and `isUpdate`.
+   * @param {any} [request] The options of `fetch`, and `isUpdate` and `isIdempotent`.
    */
-  async open(attempt, path, sent, { isUpdate = false, headers, ...request } = {}) {
+  async open(attempt, path, sent, { isUpdate = false, isIdempotent = false, headers, ...request } = {}) {
     const wasInDoubt = attempt.mayTakeEffect;
     attempt.mayTakeEffect ||= isUpdate;
     const authorization = this.#token && { Authorization: `Bearer ${this.#token}` };
@@ -894,7 +897,8 @@ class Session {
       redirect: "manual",
       ...request,
     }).catch((error) => {
-      if (wasNeverSent(error)) attempt.mayTakeEffect = wasInDoubt;
+      attempt.wasRefused = wasNeverSent(error);
+      if (attempt.wasRefused) attempt.mayTakeEffect = wasInDoubt;
       throw noAnswer(attempt, error);
     });
     if (response.ok) return response;
@@ -903,7 +907,8 @@ class Session {
       problem = foreignProblem(response, isUpdate && response.status >= 500);
     }
     if (problem.code === "session_lost") for (const token of sent) this.seen.delete(token);
-    this.#replace(sent, response.headers.get("Chinwag-Session"));
+    // The next try must not depend on this server, which may be cut off.
+    if (!isIdempotent) this.#replace(sent, response.headers.get("Chinwag-Session"));
     // All tries of an ordered update have one outcome, so a refusal also decides the earlier ones.
     attempt.mayTakeEffect = problem.may_take_effect || (wasInDoubt && problem.code !== "declined");
     throw errorOf({ ...problem, status: response.status, may_take_effect: attempt.mayTakeEffect });
@@ -1103,8 +1108,10 @@ class WriteOrder {
 class Lease {
   holder = `${globalThis.location?.host ?? `pid ${Object(globalThis).process?.pid}`} ${randomName()}`;
   fence = 0;
-  #client;
+  #order;
   #session;
+  /** The session of the renewals. The holder's updates begin at its server, which had a majority last. */
+  #renewer;
   #key;
   #ttlMs;
   /** When the last confirmed update of the lock was sent. The lease lasts at least `ttlMs` from here. */
@@ -1113,10 +1120,10 @@ class Lease {
   /** @type {Promise<void> | undefined} */
   #release;
 
-  /** @param {Client} client @param {Session} session @param {string} key @param {number} ttlMs */
-  constructor(client, session, key, ttlMs) {
-    this.#client = client;
-    this.#session = session;
+  /** @param {WriteOrder} order @param {Session} session @param {string} key @param {number} ttlMs */
+  constructor(order, session, key, ttlMs) {
+    this.#order = order;
+    this.#session = this.#renewer = session;
     this.#key = key;
     this.#ttlMs = ttlMs;
   }
@@ -1152,7 +1159,10 @@ class Lease {
     this.check();
     try {
       const guard = { holder: { key: this.#key, holder: this.holder } };
-      return await this.#client.batch(changes, { conditions: [guard, ...conditions] });
+      const operation = { batch: { conditions: [guard, ...conditions], changes: array(changes, "changes") } };
+      const body = json(operation);
+      const { url } = this.#renewer;
+      return await this.#order.run(operation, (began) => this.#session.update(body, { began, url }));
     } catch (error) {
       if (!(error instanceof DeclinedError)) throw error;
       if (conditions.length && (await this.#place({})) === 0) throw error;
@@ -1178,7 +1188,8 @@ class Lease {
       throw error;
     }
     // In their own session, renewals do not depend on writes that only an isolated replica has.
-    this.#renew(this.#session.fork());
+    this.#renewer = this.#session.fork();
+    this.#renew();
   }
 
   /** @param {number} end @param {AbortSignal} [signal] */
@@ -1192,7 +1203,7 @@ class Lease {
     try {
       for (;;) {
         try {
-          if (now() >= this.#renewalTime()) await this.#extend(this.#session, null, patience());
+          if (now() >= this.#renewalTime()) await this.#extend(null, patience());
           const place = await this.#place(patience());
           if (place === 0 && this.#remaining() > 0) return;
           if (place <= 0) this.#sentAt = -Infinity;
@@ -1217,14 +1228,13 @@ class Lease {
     }
   }
 
-  /** @param {Session} session */
-  async #renew(session) {
+  async #renew() {
     const { signal } = this;
     while (!this.lost) {
       try {
         await sleep(Math.max(this.#renewalTime() - now(), Math.min(PAUSE, this.#ttlMs / 10)), signal);
-        const timeoutMs = Math.min(this.#remaining(), session.timeoutMs);
-        if (!this.lost) await this.#extend(session, String(this.fence), { timeoutMs, signal });
+        const timeoutMs = Math.min(this.#remaining(), this.#session.timeoutMs);
+        if (!this.lost) await this.#extend(String(this.fence), { timeoutMs, signal });
       } catch (error) {
         if (error instanceof DeclinedError) this.#lose();
       }
@@ -1233,14 +1243,13 @@ class Lease {
 
   /**
    * Joins the queue, or renews the place in it.
-   * @param {Session} session
    * @param {string | null} fence The fencing number of a holder.
    * @param {Patience} patience
    */
-  async #extend(session, fence, patience) {
+  async #extend(fence, patience) {
     const sentAt = now();
     const body = json({ lock: { key: this.#key, holder: this.holder, ttl_ms: this.#ttlMs, fence } });
-    const { outcome, position } = await session.update(body, { ...patience, isIdempotent: true });
+    const { outcome, position } = await this.#renewer.update(body, { ...patience, isIdempotent: true });
     if (fence === null) this.fence = Number(Object(outcome).lock?.fence ?? position);
     if (fence === null || !this.lost) this.#sentAt = sentAt;
   }
@@ -1262,7 +1271,8 @@ class Lease {
    * @param {number} timeoutMs
    */
   #unlock(timeoutMs) {
-    return this.#session.update(json({ unlock: { key: this.#key, holder: this.holder } }), { timeoutMs });
+    const body = json({ unlock: { key: this.#key, holder: this.holder } });
+    return this.#session.update(body, { timeoutMs, url: this.#renewer.url });
   }
 
   /**

@@ -37,6 +37,9 @@ class AsyncLock(AsyncWrites):
         #: The fencing number. It is greater than that of every earlier holder.
         self.fence = 0
         self._session = session
+        #: The session of the renewals: a fork, so that they depend on no writes that only an isolated
+        #: replica has. The holder's updates begin at its server, which had a majority last.
+        self._renewer = session
         self._ttl, self._ttl_ms = ttl, ttl_ms(ttl)
         self._wait = math.inf if wait is None else seconds("wait", wait, may_be_zero=True)
         self._on_lost = on_lost if on_lost is None else checked("on_lost", on_lost, Callable)  # type: ignore
@@ -95,7 +98,7 @@ class AsyncLock(AsyncWrites):
         body = to_json(operation(changes, [{"holder": self._place}, *conditions], context, is_batch))
         self.check()
         try:
-            return await self._session.run(self._session.update(body))
+            return await self._session.run(self._session.update(body, near=self._renewer))
         except Declined:
             if conditions and (await self._session.run(self._queue()))[:1] == [self.holder]:
                 raise
@@ -110,12 +113,13 @@ class AsyncLock(AsyncWrites):
             await self._session.run(self._wait_for_turn(monotonic() + self._wait))
         except BaseException as error:
             # If this fails, the place expires. Only a cluster that has just answered is worth waiting for.
-            leaving = self._session.start(self._send({"unlock": self._place}, _ATTEMPT))
+            leaving = self._session.start(self._leave(_ATTEMPT))
             if isinstance(error, LockHeld):
                 with suppress(Error):
                     await self._session.wait(leaving)
             raise
-        self._renewal = self._session.start(self._renew())
+        self._renewer = self._session.fork()
+        self._renewal = self._renewer.start(self._renew())
         return self
 
     async def _wait_for_turn(self, end: float) -> None:
@@ -190,7 +194,7 @@ class AsyncLock(AsyncWrites):
     async def _unlock(self, was_lost: bool) -> None:
         try:
             # In the holder's session, so that the next holder sees the writes of this one.
-            await self._send({"unlock": self._place}, max(self._remaining(), _ATTEMPT))
+            await self._leave(max(self._remaining(), _ATTEMPT))
         except Error as error:
             if not was_lost and not isinstance(error, Declined):
                 message = f"the release of the lock {self.key!r} is not confirmed, so the next holder"
@@ -201,10 +205,11 @@ class AsyncLock(AsyncWrites):
             raise self._loss()
 
     async def _lock(self, fence: str | None, timeout: float) -> Receipt:
-        return await self._send({"lock": {**self._place, "ttl_ms": self._ttl_ms, "fence": fence}}, timeout)
+        body = to_json({"lock": {**self._place, "ttl_ms": self._ttl_ms, "fence": fence}})
+        return await self._renewer.update(body, timeout, is_idempotent=True)
 
-    async def _send(self, update: Any, timeout: float) -> Receipt:
-        return await self._session.update(to_json(update), timeout)
+    async def _leave(self, timeout: float) -> Receipt:
+        return await self._session.update(to_json({"unlock": self._place}), timeout, near=self._renewer)
 
     async def _queue(self, timeout: float = math.inf) -> list[Any]:
         reply = await self._session.query(to_json({"get": self.key}), timeout=timeout)

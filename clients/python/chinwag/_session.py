@@ -1,9 +1,10 @@
 """A session with any service: its tokens, the choice of a server, and the repetition of requests.
 
-Except for `start`, `run` and `wait`, the methods run in the thread of `_loop`, so they need no locks.
+Except for `fork`, `start`, `run` and `wait`, the methods run in the thread of `_loop`, so they need no locks.
 """
 
 import asyncio
+import copy
 import io
 import json
 import math
@@ -16,7 +17,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 from urllib.parse import urlencode, urlsplit
 
 import aiohttp
@@ -33,6 +34,9 @@ PAUSE = 0.1
 
 #: Seconds after which a request fails if no server accepts a connection. A restart takes less.
 _REFUSED = 5.0
+
+#: A server gets this many tries in a row after broken connections, because each can be a stale one.
+_STALE_MAX = 16
 
 #: Seconds without any sign of a server that follows changes. It gives one every 15 seconds.
 _SILENCE = 25.0
@@ -78,6 +82,12 @@ class Session:
         self._returned_at = -math.inf
         self._loop: Loop | None = None
 
+    def fork(self) -> Self:
+        """Returns a session that continues from here on its own."""
+        other = copy.copy(self)
+        other._loop = None
+        return other
+
     def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Begins work in the thread of the loop."""
         if self._loop is not (own := loop()):
@@ -106,24 +116,33 @@ class Session:
     async def replicas(self) -> Any:
         return await self._repeat(lambda url: self._ask(url, "replicas"))
 
-    async def update(self, body: bytes, timeout: float = math.inf) -> Receipt:
+    async def update(
+        self, body: bytes, timeout: float = math.inf, is_idempotent: bool = False, near: Self | None = None
+    ) -> Receipt:
+        """Applies an update once, unless it `is_idempotent`. It begins at the server of `near`."""
         # A key acknowledges the lower numbers of its series, so each update in progress needs its own series.
-        name, number = self._idle_series.pop() if self._idle_series else (uuid.uuid4().hex, 1)
-        headers = {"Idempotency-Key": f"{name};n={number}"}
+        name, number = self._idle_series.pop() if self._idle_series else (uuid.uuid4().hex, 0)
+        headers = {}
         sent = covered = Tokens()
         is_in_doubt = False
 
         async def attempt(url: str) -> Any:
-            nonlocal sent, covered, is_in_doubt
+            nonlocal sent, covered, is_in_doubt, number
             # With another token or time, the request is another update. So no earlier one may be in effect.
             was_in_doubt = is_in_doubt
-            if not was_in_doubt:
+            # An idempotent one begins again, because only a server that is cut off may satisfy its token.
+            if not was_in_doubt or is_idempotent:
                 covered = await self._tokens()
                 sent = Tokens([await self._token(url, covered)])
+                number += 1
+                headers["Idempotency-Key"] = f"{name};n={number}"
                 headers["Chinwag-Time"] = str(time.time_ns() // 1_000_000)
             is_in_doubt = True
             try:
-                return await _json(url, await self._open(url, "update", sent, body, headers, covered))
+                response = await self._open(url, "update", sent, body, headers, covered, not is_idempotent)
+                if is_idempotent:
+                    self._replace(covered, response.headers.get("Chinwag-Session"))
+                return await _json(url, response)
             except Error as error:
                 is_in_doubt = was_in_doubt or error.may_take_effect
                 if error.code == "token_expired" and not is_in_doubt:
@@ -131,11 +150,11 @@ class Session:
                 raise
 
         try:
-            reply = await self._repeat(attempt, timeout, lambda: is_in_doubt)
+            reply = await self._repeat(attempt, timeout, lambda: is_in_doubt, near)
             is_in_doubt = False
         finally:
-            if not is_in_doubt and number < _KEY_NUMBER_MAX:
-                self._idle_series.append((name, number + 1))
+            if not is_in_doubt and number < _KEY_NUMBER_MAX // 2:
+                self._idle_series.append((name, number))
         position = reply.get("position")
         return Receipt(reply["id"], None if position is None else int(position), reply.get("outcome"))
 
@@ -224,15 +243,16 @@ class Session:
         attempt: Callable[[str], Awaitable[T]],
         timeout: float = math.inf,
         is_in_doubt: Callable[[], bool] = lambda: False,
+        near: Self | None = None,
     ) -> T:
         """Tries the servers in turn, until one completes the request or refuses it for good."""
         timeout = min(timeout, self.timeout)
         reached_at = monotonic()
         end = reached_at + timeout
-        first = index = self._current
+        first = index = (near or self)._current
         self._probe_later()
         reported: Error | None = None
-        may_reopen = True
+        broken = 0
         while True:
             url = self.urls[index % len(self.urls)]
             try:
@@ -252,11 +272,10 @@ class Session:
                 # The words of a server tell more than a timeout, and both more than a refused connection.
                 if not reported or error.status or not (is_refused or reported.status):
                     reported = error
-                # The server may have closed an idle connection just when the request was sent.
-                if may_reopen and error.code == "no_answer" and not error.status and not is_refused:
-                    may_reopen = False
+                broken += 1
+                if broken < _STALE_MAX and error.code == "no_answer" and not error.status and not is_refused:
                     continue
-            index, may_reopen = index + 1, True
+            index, broken = index + 1, 0
             rounds, rest = divmod(index - first, len(self.urls))
             pause = 0 if rest else PAUSE * min(rounds, 5)
             are_all_gone = not rest and monotonic() > reached_at + _REFUSED
@@ -290,7 +309,8 @@ class Session:
             with suppress(TimeoutError):
                 try:
                     async with asyncio.timeout(2 * _PROBE_PAUSE):
-                        await _json(url, await self._open(url, "query", await self._tokens(), EMPTY_QUERY))
+                        tokens = await self._tokens()
+                        await _json(url, await self._open(url, "query", tokens, EMPTY_QUERY, adopts=False))
                 except Error as error:
                     # Another service than the store refuses the query, which shows that its server answers.
                     if error.code != "invalid_request":
@@ -350,8 +370,8 @@ class Session:
             response = await loop().http.request(
                 method, f"{url}/v1/{path}", data=body, headers=headers, ssl=self._tls, allow_redirects=False
             )
-            if adopts and (token := response.headers.get("Chinwag-Session")):
-                self._replace(sent | covered, token)
+            if adopts:
+                self._replace(sent | covered, response.headers.get("Chinwag-Session"))
             if response.status == 200:
                 return response
             error = failure(url, response.status, await response.read())
@@ -359,8 +379,9 @@ class Session:
             self.seen -= sent | covered
         raise error
 
-    def _replace(self, earlier: Tokens, token: str) -> None:
-        self.seen = (self.seen - earlier) | {token}
+    def _replace(self, earlier: Tokens, token: str | None) -> None:
+        if token:
+            self.seen = (self.seen - earlier) | {token}
 
 
 def failure(url: str, status: int, content: bytes) -> Error:

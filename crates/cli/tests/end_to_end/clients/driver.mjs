@@ -1,4 +1,5 @@
-// Sends the requests of script.rs with the JavaScript client, and prints each result as a line of JSON.
+// Makes calls with the JavaScript client, and prints each result as a line of JSON. It gets the requests of
+// script.rs, or the calls of clients/rig.py, which have the names and the units of the Python client.
 
 import { webcrypto } from "node:crypto";
 import { createInterface } from "node:readline";
@@ -19,10 +20,47 @@ async function send(client, { update, query }) {
   }
 }
 
+const objects = new Map();
+
+async function resultOf({ on, call, args, options }) {
+  const camel = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+  const convert = ([name, value]) =>
+    ["timeout", "ttl", "wait"].includes(name) ? [`${name}Ms`, 1000 * value] : [camel(name), value];
+  if (Object.keys(options).length) args.push(Object.fromEntries(Object.entries(options).map(convert)));
+  if (call === "connect") return new Client(...args);
+  if (call === "resolve") args.push((values) => values.map(({ text }) => text).sort().join("+"));
+  const object = objects.get(on);
+  const member = object[camel(call)];
+  const result = await (typeof member === "function" ? member.apply(object, args) : member);
+  if (!["export_lines", "scan"].includes(call)) return call === "next" ? result.value : result;
+  const lines = [];
+  for await (const line of result) lines.push(line);
+  return lines;
+}
+
+async function answer(order) {
+  const { id, call } = order;
+  const plain = (_, data) =>
+    data instanceof Map ? Object.fromEntries(data) : data instanceof Set ? [...data] : data;
+  try {
+    const result = await resultOf(order);
+    objects.set(id, result);
+    const isObject = ["connect", "lock", "watch", "subscribe"].includes(call);
+    console.log(JSON.stringify({ id, result: isObject ? null : (result ?? null) }, plain));
+  } catch ({ name, message }) {
+    const error = { TypeError: "Invalid", ChinwagError: "Error" }[name] ?? name.replace(/Error$/, "");
+    console.log(JSON.stringify({ id, error, message }));
+  }
+}
+
 let lasting;
 let settings;
 for await (const line of createInterface({ input: process.stdin })) {
   const order = JSON.parse(line);
+  if (order.call) {
+    answer(order);
+    continue;
+  }
   // The time limit and the servers of a client are fixed, so another client continues the session.
   const wanted = JSON.stringify([order.seconds, [...order.urls].sort()]);
   if (wanted !== settings) {

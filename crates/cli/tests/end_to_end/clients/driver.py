@@ -1,14 +1,20 @@
-"""Sends the requests of script.rs with the Python client, and prints each result as a line of JSON."""
+"""Makes calls with the Python client, and prints each result as a line of JSON.
 
+It gets the requests of script.rs, or with the argument `threads` or `asyncio` the calls of clients/rig.py.
+"""
+
+import asyncio
+import inspect
 import json
 import os
 import sys
+import threading
 from pathlib import Path
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).parents[5] / "clients" / "python"))
 
-from chinwag import Client, Error
+from chinwag import AsyncClient, Client, Error
 
 
 def connect(order, session=""):
@@ -28,22 +34,62 @@ def send(client, order):
     print(json.dumps(result), flush=True)
 
 
-lasting = None
-settings = None
-for line in sys.stdin:
-    order = json.loads(line)
-    # The time limit and the servers of a client are fixed, so another client continues the session.
-    wanted = (order["seconds"], sorted(order["urls"]))
-    if wanted != settings:
-        settings = wanted
-        lasting = connect(order, lasting.session if lasting else "")
-    if order["mode"] == "Same":
-        send(lasting, order)
-    elif order["mode"] == "New":
-        with connect(order) as client:
-            send(client, order)
-    elif os.fork() == 0:
-        send(lasting, order)
-        os._exit(0)
-    else:
-        os.wait()
+def serve_requests():
+    lasting = settings = None
+    for order in map(json.loads, sys.stdin):
+        # The time limit and the servers of a client are fixed, so another client continues the session.
+        wanted = (order["seconds"], sorted(order["urls"]))
+        if wanted != settings:
+            settings = wanted
+            lasting = connect(order, lasting.session if lasting else "")
+        if order["mode"] == "Same":
+            send(lasting, order)
+        elif order["mode"] == "New":
+            with connect(order) as client:
+                send(client, order)
+        elif os.fork() == 0:
+            send(lasting, order)
+            os._exit(0)
+        else:
+            os.wait()
+
+
+def serve_calls(is_async):
+    objects = {}
+
+    async def result_of(on, name, args, options):
+        if name == "connect":
+            return (AsyncClient if is_async else Client)(*args, **options)
+        if name == "next":
+            return await anext(objects[on]) if is_async else next(objects[on])
+        if name == "resolve":
+            args.append(lambda values: "+".join(sorted(values)))
+        result = getattr(objects[on], name)
+        result = result(*args, **options) if callable(result) else result
+        if name in ("export_lines", "scan"):
+            return [line async for line in result] if is_async else list(result)
+        return await result if inspect.isawaitable(result) else result
+
+    def plain(data):
+        return sorted(data) if isinstance(data, set) else getattr(data, "__dict__", None) or dict(data)
+
+    async def answer(id, on, call, args, options):
+        try:
+            objects[id] = await result_of(on, call, args, options)
+            reply = {"result": None if call in ("connect", "lock", "watch", "subscribe") else objects[id]}
+        except Exception as error:
+            kind = "Invalid" if isinstance(error, ValueError) else type(error).__name__
+            reply = {"error": kind, "message": str(error)}
+        with printing:
+            print(json.dumps({"id": id, **reply}, default=plain), flush=True)
+
+    printing, loop = threading.Lock(), asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+    for order in map(json.loads, sys.stdin):
+        if is_async:
+            objects["task", order["id"]] = asyncio.run_coroutine_threadsafe(answer(**order), loop)
+        else:
+            threading.Thread(target=asyncio.run, args=[answer(**order)], daemon=True).start()
+
+
+serve_calls(sys.argv[1] == "asyncio") if sys.argv[1:] else serve_requests()

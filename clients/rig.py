@@ -1,0 +1,510 @@
+"""Gives all clients the methods of the Python client, and runs the scenarios of scenarios.py with each.
+
+A driver gets lines `{"id", "on", "call", "args", "options"}`, where `on` is the `id` of the call that has
+made a client, lock or watch. It answers in any order with `{"id", "result"}` or `{"id", "error", "message"}`.
+"""
+
+import asyncio
+import itertools
+import json
+import os
+import random
+import re
+import signal
+import socket
+import sys
+import tempfile
+import time
+import traceback
+from asyncio.subprocess import DEVNULL, PIPE
+from contextlib import AsyncExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+import aiohttp
+
+DRIVERS = Path(__file__).parents[1] / "crates/cli/tests/end_to_end/clients"
+HOST = "127.0.0.1"
+
+#: Seconds after which a scenario counts as hanging.
+PATIENCE = 90
+
+#: Bytes in a line of a client.
+LINE_MAX = 1 << 26
+
+numbers = itertools.count()
+
+
+class Failure(Exception):
+    """An error of a client. The arguments are the name of its class in Python, and its message."""
+
+
+@contextmanager
+def fails(*kinds):
+    try:
+        yield
+    except Failure as failure:
+        if failure.args[0] not in kinds:
+            raise
+    else:
+        raise AssertionError(f"success in the place of {kinds}")
+
+
+async def until(is_true):
+    while not await is_true():
+        await asyncio.sleep(0.1)
+
+
+def plain(values):
+    """Returns texts and counters as the Python client does."""
+    tagged = (value if isinstance(value, dict) else {"text": value} for value in values)
+    return [int(value["counter"]) if "counter" in value else value["text"] for value in tagged]
+
+
+class Door:
+    """Stands between a client or a peer and one replica, for TCP and UDP. It is `open`, `hung` or `dead`."""
+
+    def __init__(self, stack, replica):
+        self.state, self.requests = "dead", 0
+        #: If set, the door awaits this function before it passes on a reply.
+        self.before_reply = None
+        #: The status and body with which the door itself answers the next request for each path.
+        self.responses = {}
+        self._stack, self._replica = stack, replica
+        self._server, self._writers, self._stale, self._routes = None, [], [], {}
+        # This socket keeps the port while the door refuses connections.
+        reserved = stack.enter_context(socket.socket())
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        reserved.bind((HOST, 0))
+        self.tcp_port = reserved.getsockname()[1]
+        stack.push_async_callback(self.become, "dead")
+
+    async def become(self, state):
+        self.state = state
+        if state != "dead" and not self._server:
+            self._server = await asyncio.start_server(self._serve, HOST, self.tcp_port, reuse_port=True)
+        elif state == "dead" and self._server:
+            for part in [self._server, *self._writers]:
+                part.close()
+            self._server = None
+
+    def forget_connections(self):
+        """Acts like a NAT after a pause: TCP ends with the next request, and UDP gets another port."""
+        self._stale, self._routes = list(self._writers), {}
+
+    async def _serve(self, reader, writer):
+        with suppress(OSError, asyncio.CancelledError):
+            back_reader, back = await asyncio.open_connection(HOST, self._replica["api_port"])
+            self._writers += [writer, back]
+
+            async def copy(source, target):
+                with suppress(OSError):
+                    while (data := await source.read(1 << 16)) and writer not in self._stale:
+                        if paths := [path for path in self.responses if f" /v1/{path}".encode() in data]:
+                            status, body = self.responses.pop(paths[0])
+                            head = f"HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {len(body)}"
+                            writer.write(f"{head}\r\n\r\n{body}".encode())
+                            await source.read()
+                        elif await self._passes(is_reply=target is writer):
+                            target.write(data)
+                        elif self.state == "dead":
+                            break
+                writer.close(), back.close()
+
+            await asyncio.gather(copy(reader, back), copy(back_reader, writer))
+
+    async def on_datagram(self, data, client):
+        async def reply(data, _):
+            if await self._passes(is_reply=True):
+                self._replica["front"].sendto(data, client)
+
+        if await self._passes(is_reply=False):
+            self._routes[client] = self._routes.get(client) or udp_socket(self._stack, reply)
+            self._routes[client].sendto(data, (HOST, self._replica["udp_port"]))
+
+    async def _passes(self, is_reply):
+        self.requests += not is_reply
+        if is_reply and self.before_reply and self.state == "open":
+            await self.before_reply()
+        return self.state == "open"
+
+
+def udp_socket(stack, handle):
+    """Returns a socket that passes each datagram and its sender to `handle`."""
+    udp = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+    udp.setblocking(False)
+    udp.bind((HOST, 0))
+
+    async def receive():
+        while True:
+            with suppress(OSError):
+                await handle(*await asyncio.get_running_loop().sock_recvfrom(udp, 1 << 16))
+
+    async def end(task):
+        task.cancel()
+        await asyncio.wait([task])
+
+    stack.push_async_callback(end, asyncio.create_task(receive()))
+    return udp
+
+
+def owner(port, processes):
+    """Returns the process that has the UDP socket with this port, or `None`."""
+    rows = [line.split() for file in Path("/proc/net").glob("udp*") for line in file.read_text().splitlines()]
+    sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
+    for process in processes:
+        with suppress(OSError):
+            if any(os.readlink(file) in sockets for file in os.scandir(f"/proc/{process.pid}/fd")):
+                return process
+
+
+class Driver:
+    """The process of a client."""
+
+    def __init__(self, process):
+        self._process, self._replies = process, {}
+        self._reader = asyncio.create_task(self._read())
+
+    async def call(self, on, call, *args, **options):
+        """Returns the number of the call, and its result."""
+        id = next(numbers)
+        self._replies[id] = asyncio.get_running_loop().create_future()
+        order = {"id": id, "on": on, "call": call, "args": args, "options": options}
+        self._process.stdin.write(json.dumps(order).encode() + b"\n")
+        reply = await asyncio.shield(self._replies[id])
+        if "error" in reply:
+            raise Failure(reply["error"], reply["message"])
+        return id, reply["result"]
+
+    async def _read(self):
+        async for line in self._process.stdout:
+            reply = json.loads(line)
+            self._replies.pop(reply["id"]).set_result(reply)
+
+
+class Object:
+    """A client, lock or watch of Python or JavaScript. Each attribute is a call of the driver."""
+
+    def __init__(self, driver, id):
+        self._driver, self._id = driver, id
+
+    def __getattr__(self, name):
+        return partial(self._call, name)
+
+    async def _call(self, name, *args, **options):
+        id, result = await self._driver.call(self._id, name, *args, **options)
+        return type(self)(self._driver, id) if name in ("lock", "watch", "subscribe") else result
+
+    async def get(self, key, **options):
+        return plain(await self._call("get", key, **options))
+
+    async def items(self):
+        return {key: plain(item["values"]) for key, item in (await self._call("items")).items()}
+
+    async def notification(self):
+        return await self._call("next")
+
+    async def next(self):
+        """Returns the keys in the next event of a watch, or `disconnected`."""
+        event = await self._call("next")
+        return [event["key"]] if "key" in event else ["disconnected"] * (event["kind"] == "disconnected")
+
+
+class Native(Object):
+    """Rust and the command line, which return answers as they are."""
+
+    async def get(self, key, **options):
+        return plain((await self.query({"get": key}, **options))["answer"]["values"])
+
+    async def lookup(self, key):
+        reply = await self.query({"read": [key]})
+        return {"context": reply["context"], **next(iter(reply["answer"]["items"]), {})}
+
+    async def _collection(self, kind, key):
+        return (await self.query({"get": key}))["answer"]["values"][0][kind]
+
+    def __getattr__(self, name):
+        if name.startswith("get_"):
+            return partial(self._collection, name.removeprefix("get_"))
+        return partial(self._write if name in WRITES else self._call, name)
+
+
+#: The fields of each write in JSON, and its word on the command line.
+WRITES = {
+    "put": ("key value", "put"),
+    "delete": ("", "delete"),
+    "delete_prefix": ("", "delete-prefix"),
+    "delete_all": ("", "delete-all"),
+    "add": ("key amount", "add"),
+    "insert": ("key element", "insert"),
+    "remove": ("key element", "remove"),
+    "set_field": ("key field value", "set"),
+    "delete_field": ("key field", "unset"),
+    "push": ("key value", "push"),
+    "pull": ("key place", "pull"),
+    "compare_and_set": ("key expected value", "replace"),
+}
+
+
+def keys_in(changes):
+    return [*changes["cleared"], *changes["absent"], *(item["key"] for item in changes["items"])]
+
+
+class Rust(Native):
+    async def _write(self, name, *args, ttl=None, context=None, if_version=None):
+        fields = WRITES[name][0].split()
+        op = {name: dict(zip(fields, args)) if fields else args[0]} if args else name
+        if ttl:
+            op = {"write": {"key": args[0], "value": {"text": args[1]}, "ttl_ms": int(1000 * ttl)}}
+        if context:
+            op = {"with_context": {"context": context, "changes": [op]}}
+        if if_version:
+            condition = {"version": {"key": args[0], "any_of": [if_version]}}
+            op = {"batch": {"conditions": [condition], "changes": [op]}}
+        await self.update(op)
+
+    async def next(self):
+        with suppress(Failure):
+            event = await self._call("next")
+            if event["kind"] != "isolated":
+                return keys_in(event["answer"]["changes"]) if event["answer"] else []
+        return ["disconnected"]
+
+
+class CommandLine(Native):
+    """Runs one command for each call. The commands of a lock have the environment that it has given."""
+
+    ERRORS = {1: "Unavailable", 2: "Invalid", 3: "OutcomeUnknown", 7: "LockLost", 75: "LockHeld"}
+
+    def __init__(self, site, doors, timeout, process=None, env=None):
+        self._site, self.doors, self._timeout = site, doors, timeout
+        self._session = site.directory / f"session{next(numbers)}"
+        self._process, self._env, self._copy = process, env, {}
+
+    async def _start(self, command, *args, stderr=PIPE, **options):
+        flags = [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
+        words = [self._site.program, command, f"--config={self._site.config}", *flags, *map(str, args)]
+        return await self._site.spawn(self.doors, *words, stderr=stderr, env=self._env)
+
+    async def _end(self, process, input=b"", errors={}):
+        process.stdin.write(input)
+        process.stdin.close()
+        output, message = (text.decode() for text in await process.communicate())
+        if process.returncode:
+            kind = (self.ERRORS | errors).get(process.returncode, "Error")
+            raise Failure("Declined" if kind == "Unavailable" and "declined" in message else kind, message)
+        return output
+
+    async def _ask(self, *args, **options):
+        options |= {"session": self._session, "timeout_ms": 1000 * self._timeout}
+        return json.loads(await self._end(await self._start(*args, "--json", **options)))
+
+    async def _write(self, name, *args, ttl=None, **options):
+        await self._ask("update", WRITES[name][1], *args, **options, **({"ttl": f"{ttl}s"} if ttl else {}))
+
+    async def query(self, query, fresh=False):
+        return await self._ask("query", json.dumps(query), *["--fresh"] * fresh)
+
+    async def export_lines(self, prefix):
+        return re.findall(".*\n", await self._end(await self._start("export", prefix=prefix)))
+
+    async def import_lines(self, lines):
+        await self._end(await self._start("import", "-"), "".join(lines).encode())
+
+    async def lock(self, key, **times):
+        script = 'echo "$CHINWAG_FENCE"; printf "%s\\n" "$CHINWAG_GUARDS"; exec cat'
+        times = {name: f"{seconds}s" for name, seconds in times.items()}
+        process = await self._start("lock", key, "--", "sh", "-c", script, **times)
+        fence, guards = [(await process.stdout.readline()).decode().strip() for _ in range(2)]
+        if not fence:
+            await self._end(process)
+        env = {"CHINWAG_FENCE": fence, "CHINWAG_GUARDS": guards}
+        return CommandLine(self._site, self.doors, self._timeout, process, env)
+
+    async def fence(self):
+        return int(self._env["CHINWAG_FENCE"])
+
+    async def lost(self):
+        return self._process.returncode is not None
+
+    async def release(self):
+        await self._end(self._process, errors={3: "ReleaseUnconfirmed"})
+
+    async def watch(self, prefix):
+        options = {"timeout_ms": 1000 * self._timeout, "stderr": asyncio.subprocess.STDOUT}
+        process = await self._start("watch", "changes", prefix, "--json", **options)
+        return CommandLine(self._site, self.doors, self._timeout, process)
+
+    async def next(self):
+        line = (await self._process.stdout.readuntil()).decode()
+        if not line.startswith("{"):
+            return ["disconnected"] * bool(re.search("interrupted|no contact", line))
+        page = json.loads(line)
+        for key in list(self._copy):
+            if key.startswith(tuple(page["cleared"])) or key in page["absent"]:
+                del self._copy[key]
+        self._copy |= {item["key"]: plain(item["values"]) for item in page["items"]}
+        return keys_in(page)
+
+    async def items(self):
+        return self._copy
+
+
+class Site:
+    """A cluster of three replicas with one kind of client. `stack` ends everything of the present scenario.
+
+    All processes learn the same UDP addresses from the cluster, so the sender of a datagram selects its door.
+    `chinwag cluster cut` would not do, because clients and the APIs of replicas still reach all replicas.
+    """
+
+    def __init__(self, kind, program, driver):
+        self.kind, self.program, self.is_cut = kind, program, False
+        self._command, self._doors, self._owners = driver, {}, {}
+        self._replicas = [{"udp_port": free_port(), "api_port": free_port()} for _ in range(3)]
+
+    async def start(self, stack):
+        self.stack, self.directory = stack, Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self._http = await stack.enter_async_context(aiohttp.ClientSession())
+        for number, replica in enumerate(self._replicas):
+            replica["front"] = udp_socket(stack, partial(self._on_datagram, number))
+        addresses = ["%s:%d" % replica["front"].getsockname() for replica in self._replicas]
+        self.config = self.directory / "cluster.toml"
+        self.config.write_text(f"cluster = 'scenarios'\nservice = 'kv'\nreplicas = {addresses}\n")
+        self._links = [[Door(stack, replica) for replica in self._replicas] for _ in range(3)]
+        for number, replica in enumerate(self._replicas):
+            config = self.directory / f"rm{number}.toml"
+            own = f"id = {number}\ndata_dir = 'rm{number}'\nlisten = '{HOST}:{replica['udp_port']}'"
+            config.write_text(f"{self.config.read_text()}[replica]\n{own}\napi = '{replica['api_port']}'")
+            start = partial(self.spawn, self._links[number], self.program, stderr=DEVNULL)
+            assert await (await start("init", "--config", config)).wait() == 0
+            await start("serve", "--config", config)
+            # The replicas get their numbers in the order in which they join.
+            await self.heal(number + 1)
+        if self.kind not in ("Rust", "command line"):
+            self._driver = Driver(await self.spawn([], *self._command))
+
+    async def spawn(self, doors, *command, **options):
+        """Starts a process that reaches the replicas through these doors."""
+        options |= {"stdin": PIPE, "stdout": PIPE, "limit": LINE_MAX}
+        process = await asyncio.create_subprocess_exec(*command, **options)
+        self._doors[process] = doors
+
+        @self.stack.push_async_callback
+        async def end():
+            if process.returncode is None:
+                with suppress(ProcessLookupError):
+                    os.kill(process.pid, signal.SIGKILL)
+            process.stdin.close()
+            await process.wait()
+            del self._doors[process]
+
+        return process
+
+    async def client(self, *reachable, timeout=30):
+        """Returns a new client with `doors`. It reaches only these replicas, and prefers the first."""
+        doors = [Door(self.stack, replica) for replica in self._replicas]
+        for number in reachable:
+            await doors[number].become("open")
+        if self.kind == "command line":
+            return CommandLine(self, doors, timeout)
+        if self.kind == "Rust":
+            kind, driver, target = Rust, Driver(await self.spawn(doors, *self._command)), str(self.config)
+        else:
+            kind, driver = Object, self._driver
+            target = [f"http://{HOST}:{doors[number].tcp_port}" for number in reachable]
+        client = kind(driver, (await driver.call(None, "connect", target, timeout=timeout))[0])
+        client.doors = doors
+        return client
+
+    async def send(self, replica, path, body):
+        """Asks a replica directly, without a client and without a session."""
+        url = f"http://{HOST}:{self._replicas[replica]['api_port']}/v1/{path}"
+        async with self._http.post(url, json=body) as response:
+            assert response.ok, await response.text()
+            return await response.json()
+
+    async def values(self, replica, key):
+        return plain((await self.send(replica, "query", {"get": key}))["answer"]["values"])
+
+    def cut(self):
+        """Cuts replica 0 off from the others."""
+        self.is_cut = True
+        for other in (1, 2):
+            self._links[0][other].state = self._links[other][0].state = "hung"
+
+    async def heal(self, replicas=3):
+        """Returns when each replica can complete an ordered update."""
+
+        async def has_majority(replica):
+            with suppress(AssertionError, aiohttp.ClientError):
+                batch = {"conditions": [{"absent": "none"}], "changes": [{"delete": "none"}]}
+                return await self.send(replica, "update", {"batch": batch})
+
+        self.is_cut = False
+        for door in itertools.chain(*self._links):
+            door.state = "open"
+        async with asyncio.timeout(PATIENCE):
+            for replica in range(replicas):
+                await until(partial(has_majority, replica))
+
+    async def _on_datagram(self, replica, data, sender):
+        process = self._owners.get(sender)
+        if not process or process.returncode is not None:
+            process = self._owners[sender] = owner(sender[1], self._doors)
+        if process:
+            await self._doors[process][replica].on_datagram(data, sender)
+
+
+def free_port(unused=iter(random.sample(range(20_000, 30_000), 1000))):
+    """Returns a port below those that the system assigns, so that it stays free until a replica starts."""
+    for port in unused:
+        with suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            tcp.bind((HOST, port)), udp.bind((HOST, port))
+            return port
+
+
+async def run(kind, driver, program, scenarios):
+    """Runs the scenarios with one kind of client, and returns the result of each."""
+    async with AsyncExitStack() as stack:
+        site = Site(kind, program, driver)
+        await site.start(stack)
+        return [await attempt(site, scenario) for scenario in scenarios]
+
+
+async def attempt(site, scenario):
+    if site.kind in scenario.skipped:
+        return "skipped"
+    began = time.monotonic()
+    try:
+        async with AsyncExitStack() as site.stack, asyncio.timeout(PATIENCE):
+            await scenario(site, f"{scenario.__name__}/")
+        return f"ok {time.monotonic() - began:.0f} s"
+    except Exception:
+        print(f"{scenario.__name__} has failed with {site.kind}:\n{traceback.format_exc()}", flush=True)
+        return "FAILED"
+    finally:
+        if site.is_cut:
+            await site.heal()
+
+
+async def main(scenarios, program, rust_driver, *words):
+    drivers = {
+        "Rust": [rust_driver],
+        "command line": None,
+        "Python": [sys.executable, DRIVERS / "driver.py", "threads"],
+        "asyncio": [sys.executable, DRIVERS / "driver.py", "asyncio"],
+        "JavaScript": ["node", DRIVERS / "driver.mjs"],
+    }
+    kinds = [kind for kind in drivers if kind in words] or list(drivers)
+    parts = [word for word in words if word not in drivers] or [""]
+    scenarios = [scenario for scenario in scenarios if any(part in scenario.__name__ for part in parts)]
+    assert scenarios, f"no scenario has one of {parts} in its name"
+    columns = await asyncio.gather(*(run(kind, drivers[kind], program, scenarios) for kind in kinds))
+
+    rows = [("", *kinds), *zip((scenario.__name__ for scenario in scenarios), *columns)]
+    for name, *cells in rows:
+        print(f"{name:56}", *(f"{cell:12}" for cell in cells))
+    for scenario in scenarios:
+        for kind, reason in scenario.skipped.items():
+            print(f"skipped: {scenario.__name__} with {kind}, because {reason}")
+    return any("FAILED" in column for column in columns)

@@ -1,0 +1,548 @@
+"""The behaviour that all clients share. clients/test.sh runs it, and rig.py translates it for each client.
+
+Arguments: the program `chinwag`, the example `driver`, and optionally clients and parts of scenario names.
+A scenario gets a cluster and a key of its own, which also serves as a prefix.
+"""
+
+import asyncio
+import json
+import sys
+
+from rig import fails, main, until
+
+SCENARIOS = []
+
+#: Seconds of a lease that outlasts each scenario.
+LONG = 600
+
+
+def scenario(rust=None, command_line=None):
+    """Adds a scenario. An argument is the reason why it cannot apply to this client."""
+
+    def add(function):
+        reasons = {"Rust": rust, "command line": command_line}
+        function.skipped = {kind: reason for kind, reason in reasons.items() if reason}
+        SCENARIOS.append(function)
+
+    return add
+
+
+async def has(site, replica, key, *values):
+    """Waits until a replica has exactly these values."""
+
+    async def is_there():
+        return sorted(await site.values(replica, key)) == list(values)
+
+    await until(is_there)
+
+
+async def reach(watch, copy):
+    """Reads events until the watch has this copy, and returns their keys."""
+    keys = []
+    while await watch.items() != copy:
+        keys += await watch.next()
+    return keys
+
+
+async def queue_has(site, key, length):
+    async def is_so_long():
+        return len(await site.values(1, key)) == length
+
+    await until(is_so_long)
+
+
+async def take_away(site, key):
+    """Ends the lease of the holder behind its back."""
+    await queue_has(site, key, 1)
+    await site.send(1, "update", {"unlock": {"key": key, "holder": (await site.values(1, key))[0]}})
+
+
+# ---- writes ----
+
+
+@scenario()
+async def writes_replace_values_that_the_session_has_not_seen(site, key):
+    ann, bob = await site.client(0), await site.client(0)
+    await ann.put(key, "old")
+
+    await bob.put(key, "bob")
+    await ann.put(key, "ann")
+    assert await ann.get(key) == ["ann"]
+
+    await bob.put(key, "bob")
+    await ann.delete(key)
+    assert await ann.get(key) == []
+
+
+@scenario()
+async def writes_replace_values_after_a_failover(site, key):
+    ann, bob = await site.client(0, 1), await site.client(1)
+    await ann.put(key, "old")
+    await has(site, 1, key, "old")
+    await ann.doors[0].become("dead")
+
+    await bob.put(key, "bob")
+    await ann.put(key, "ann")
+
+    assert await ann.get(key) == ["ann"]
+
+
+@scenario()
+async def write_with_a_context_keeps_unread_values(site, key):
+    ann, bob = await site.client(0), await site.client(0)
+    await bob.put(key, "read")
+    context = (await ann.lookup(key))["context"]
+    await bob.put(key, "unread", context="0")
+
+    await ann.put(key, "ann", context=context)
+
+    assert sorted(await ann.get(key)) == ["ann", "unread"]
+
+
+@scenario(rust="it has no such helper", command_line="it has no such helper")
+async def resolve_keeps_a_value_that_arrives_meanwhile(site, key):
+    ann, bob = await site.client(0), await site.client(0)
+    for value in "ab":
+        await bob.put(key, value, context="0")
+
+    async def write_before_the_answer_arrives():
+        ann.doors[0].before_reply = None
+        await bob.put(key, "c", context="0")
+
+    ann.doors[0].before_reply = write_before_the_answer_arrives
+    await ann.resolve(key)
+
+    assert sorted(await ann.get(key)) == ["a+b", "c"]
+
+
+@scenario()
+async def writes_on_both_sides_of_a_cut_stay(site, key):
+    ann, bob = await site.client(0), await site.client(1)
+    site.cut()
+
+    await asyncio.gather(ann.put(key, "ann"), bob.put(key, "bob"))
+    assert [await ann.get(key), await bob.get(key)] == [["ann"], ["bob"]]
+    await site.heal()
+
+    await has(site, 0, key, "ann", "bob")
+    assert sorted(await ann.get(key)) == ["ann", "bob"]
+
+
+@scenario()
+async def counters_sets_maps_and_lists(site, key):
+    client = await site.client(0)
+
+    for text in "ab":
+        await client.add(key + "counter", -2)
+        await client.insert(key + "set", text)
+        await client.set_field(key + "map", text, "é")
+        await client.push(key + "list", text)
+    await client.remove(key + "set", "a")
+    await client.delete_field(key + "map", "a")
+    await client.pull(key + "list", (await client.get_list(key + "list"))[0][0])
+
+    assert await client.get_counter(key + "counter") == -4
+    assert await client.get_set(key + "set") == ["b"]
+    assert await client.get_map(key + "map") == {"b": "é"}
+    assert [text for _, text in await client.get_list(key + "list")] == ["b"]
+
+
+@scenario()
+async def false_condition_declines_a_write(site, key):
+    client, reader = await site.client(0), await site.client(2)
+    await client.put(key, "first")
+    version = (await client.lookup(key))["version"]
+
+    await client.put(key, "second", if_version=version)
+    with fails("Declined"):
+        await client.delete(key, if_version=version)
+
+    assert await reader.get(key, fresh=True) == ["second"]
+
+
+@scenario()
+async def empty_prefix_deletes_nothing(site, key):
+    client = await site.client(0)
+    await client.put(key, "kept")
+
+    with fails("Invalid"):
+        await client.delete_prefix("")
+    assert await client.get(key) == ["kept"]
+
+    await client.delete_all()
+    assert await client.get(key) == []
+
+
+@scenario()
+async def import_restores_an_export_with_concurrent_values(site, key):
+    client = await site.client(0)
+    contents = {
+        "bytes": {"values": [{"bytes": "AP8="}], "ttl_ms": "3600000"},
+        "counter": {"values": [{"counter": str(-(2**65))}]},
+        "list": {"values": [{"list": [str(number) for number in range(120)]}]},
+        "map": {"values": [{"map": {"a": "1"}}]},
+        "set": {"values": [{"set": [f"{number:04}" for number in range(1001)]}]},
+    }
+    lines = [{"key": key + name, **content} for name, content in contents.items()]
+    await client.import_lines([json.dumps(line) + "\n" for line in lines])
+    for value in ("one\n\u2028", "two"):
+        await client.put(key + "texts", value, context="0")
+    exported = await client.export_lines(key)
+
+    await client.put(key + "texts", "replaced")
+    await client.import_lines(exported)
+
+    assert [json.loads(line) for line in exported[:-1]] == lines and len(exported[-1].splitlines()) == 1
+    assert sorted(await client.get(key + "texts")) == ["one\n\u2028", "two"]
+    assert (await client.export_lines(key))[:-1] == exported[:-1]
+
+
+# ---- connections ----
+
+
+async def add_without_reply(site, key, client, then):
+    """Adds 1 at replica 0, whose door dies before the reply. Then the door with the number `then` opens."""
+    first = client.doors[0]
+
+    async def die_after_the_update():
+        if await site.values(0, key):
+            first.before_reply = None
+            await first.become("dead")
+            lost.set()
+
+    async def open_a_door():
+        await lost.wait()
+        if then is not None:
+            await client.doors[then].become("open")
+
+    lost, first.before_reply = asyncio.Event(), die_after_the_update
+    await client.doors[1].become("dead")
+    await asyncio.gather(client.add(key, 1), open_a_door())
+
+
+@scenario()
+async def update_without_a_reply_is_applied_once(site, key):
+    for then in (0, 1):
+        client = await site.client(0, 1)
+
+        await add_without_reply(site, f"{key}{then}", client, then)
+
+        # The ordered update makes the read see the updates of all replicas.
+        await client.doors[0].become("open")
+        assert await client.get(f"{key}{then}", fresh=True) == [1]
+
+
+@scenario()
+async def update_that_never_gets_a_reply_has_an_unknown_outcome(site, key):
+    with fails("OutcomeUnknown"):
+        await add_without_reply(site, key, await site.client(0, 1, timeout=5), then=None)
+
+
+@scenario(command_line="each command has its own connections")
+async def stale_connection_is_no_failed_server(site, key):
+    client = await site.client(0, 1)
+    await client.doors[1].become("hung")
+    # Concurrent requests leave several connections.
+    await asyncio.gather(*(client.add(key, 1) for _ in range(4)))
+
+    for request in (lambda: client.add(key, 1), lambda: client.get(key)):
+        client.doors[0].forget_connections()
+        await request()
+
+    assert await client.get(key) == [5]
+    # The Rust client measures all replicas.
+    assert site.kind == "Rust" or client.doors[1].requests == 0
+
+
+@scenario()
+async def dead_or_hung_first_server_is_left_out(site, key):
+    for state in ("dead", "hung"):
+        client = await site.client(0, 1, 2, timeout=12)
+        await client.doors[0].become(state)
+
+        await client.add(key + state, 1)
+
+        assert await client.get(key + state) == [1]
+
+
+@scenario(rust="it prefers no replica, but takes the fastest", command_line="it prefers no replica")
+async def client_returns_to_its_first_server(site, key):
+    client = await site.client(0, 1)
+    first, second, _ = client.doors
+    await first.become("dead")
+    await client.put(key, "away")
+
+    await first.become("open")
+
+    async def reads_at_the_first():
+        requests = second.requests
+        return await client.get(key) == ["away"] and second.requests == requests
+
+    await until(reads_at_the_first)
+
+
+@scenario()
+async def ordered_updates_without_a_majority_block_no_others(site, key):
+    client = await site.client(0, timeout=LONG)
+    await client.put(key + "cas", "old")
+    site.cut()
+
+    # Commands with the same session file run one after the other.
+    other = await site.client(0, timeout=LONG) if site.kind == "command line" else client
+    swap = asyncio.ensure_future(other.compare_and_set(key + "cas", "old", "new"))
+    lock = asyncio.ensure_future(client.lock(key + "lock", ttl=10))
+    with fails("Unavailable", *["LockHeld"] * (site.kind == "command line")):
+        await client.lock(key + "other", ttl=10, wait=1)
+    await client.put(key, "causal")
+    assert await client.get(key) == ["causal"] and not swap.done() and not lock.done()
+
+    await site.heal()
+    await swap
+    await (await lock).release()
+    await has(site, 1, key + "cas", "new")
+
+
+# ---- HTTP ----
+
+http_scenario = scenario(rust="it does not use HTTP", command_line="it does not use HTTP")
+
+
+def problem(status, code):
+    return status, json.dumps({"status": status, "code": code, "message": "", "may_take_effect": False})
+
+
+@http_scenario
+async def errors_of_servers_and_proxies_have_their_meaning(site, key):
+    client = await site.client(0)
+    responses = client.doors[0].responses
+
+    for response in (problem(428, "token_expired"), problem(429, "overloaded"), (502, "<html>")):
+        responses["update"] = response
+        await client.add(key, 1)
+    assert await client.get(key) == [3]
+
+    responses["query"] = problem(410, "session_lost")
+    with fails("SessionLost"):
+        await client.get(key)
+    assert await client.session() == ""
+
+    responses["watch"] = 200, f"event: failed\ndata: {problem(500, 'service_failed')[1]}\n\n"
+    with fails("Error"):
+        await reach(await client.watch(key=key), {key: [3]})
+
+
+@http_scenario
+async def import_is_not_repeated_but_continues_at_a_line(site, key):
+    client = await site.client(0)
+    lines = [json.dumps({"key": f"{key}{n}", "values": [{"text": 7 if n == 2 else "ok"}]}) for n in (1, 2, 3)]
+
+    client.doors[0].responses["import"] = 502, "<html>"
+    with fails("ImportFailed"):
+        await client.import_lines(lines[:1])
+    with fails("ImportFailed"):
+        await client.import_lines(lines)
+    assert await client.import_lines(lines, start_line=3) == 1
+
+    assert [item["key"] for item in await client.scan(key)] == [key + "1", key + "3"]
+
+
+@http_scenario
+async def many_tokens_and_pages_stay_hidden(site, key):
+    client = await site.client(0)
+    names, large = [f"{key}{number:02}" for number in range(50)], "x" * 2000
+
+    await asyncio.gather(*(client.put(name, large) for name in names))
+    await asyncio.gather(*(client.set_field(key + "map", name, 20 * large) for name in names[:5]))
+
+    assert [item["key"] for item in await client.scan(key)] == [*names, key + "map"]
+    assert list(await client.get_map(key + "map")) == names[:5] and (await client.session()).count(",") < 32
+
+
+@http_scenario
+async def subscription_continues_at_another_server(site, key):
+    ann, bob = await site.client(0), await site.client(1)
+    position = (await (await ann.subscribe({"get": key})).notification())["position"]
+
+    await ann.put(key, "missed")
+
+    news = await (await bob.subscribe({"get": key}, since=position)).notification()
+    assert [update["op"] for update in news["updates"]] == [{"put": {"key": key, "value": "missed"}}]
+
+
+# ---- locks ----
+
+
+@scenario()
+async def waiters_get_a_lock_in_order_and_see_earlier_writes(site, key):
+    async def take_turn(number):
+        client = await site.client(number % 3)
+        lock = await client.lock(key, ttl=LONG)
+        fences.append(await lock.fence())
+        await client.put(key + "turns", "".join(await client.get(key + "turns")) + str(number))
+        await lock.release()
+
+    fences, waiters, client = [], [], await site.client(0)
+    first = await client.lock(key, ttl=LONG)
+    for number in range(4):
+        waiters.append(asyncio.create_task(take_turn(number)))
+        await queue_has(site, key, number + 2)
+    with fails("LockHeld"):
+        await client.lock(key, ttl=LONG, wait=0)
+
+    await first.release()
+    await asyncio.gather(*waiters)
+
+    assert await client.get(key + "turns", fresh=True) == ["0123"] and fences == sorted(set(fences))
+    await queue_has(site, key, 0)
+
+
+@scenario()
+async def lock_of_a_silent_holder_expires(site, key):
+    holder, waiter = await site.client(0), await site.client(1)
+    lock = await holder.lock(key, ttl=4)
+
+    await holder.doors[0].become("hung")
+    await (await waiter.lock(key, ttl=LONG)).release()
+
+    await until(lock.lost)
+
+
+@scenario()
+async def guarded_write_fails_after_a_lost_lease(site, key):
+    client = await site.client(0)
+    lock = await client.lock(key, ttl=LONG)
+    await lock.put(key + "guarded", "held")
+
+    await take_away(site, key)
+
+    with fails("LockLost"):
+        await lock.put(key + "guarded", "lost")
+    with fails("LockLost"):
+        await lock.release()
+    assert await client.get(key + "guarded", fresh=True) == ["held"]
+
+
+@scenario(rust="`release` consumes the lease")
+async def released_lock_does_not_act(site, key):
+    client = await site.client(0)
+    lock = await client.lock(key, ttl=LONG)
+
+    await lock.release()
+
+    with fails("LockLost"):
+        await lock.put(key + "guarded", "released")
+    assert await lock.lost() and await client.get(key + "guarded", fresh=True) == []
+
+
+@scenario()
+async def unconfirmed_release_is_an_error(site, key):
+    client = await site.client(0, timeout=5)
+    lock = await client.lock(key, ttl=10)
+    site.cut()
+
+    with fails("ReleaseUnconfirmed"):
+        await lock.release()
+
+
+@scenario()
+async def lease_outlasts_a_cut_of_its_first_server(site, key):
+    holder, neighbour = await site.client(0, 1, 2), await site.client(0)
+    lock = await holder.lock(key, ttl=10)
+    site.cut()
+    await neighbour.put(key + "local", "only at replica 0")
+
+    # The cluster measures a time that a lease without renewals does not last.
+    await (await site.client(1)).put(key + "timer", "runs", ttl=10)
+    await has(site, 1, key + "timer")
+
+    assert not await lock.lost() and len(await site.values(1, key)) == 1
+    await lock.put(key + "guarded", "at the majority")
+    await lock.release()
+
+
+# ---- watches ----
+
+
+@scenario()
+async def watch_keeps_a_copy_of_several_pages(site, key):
+    client = await site.client(0)
+    copy = {f"{key}{number % 2}/{number}": ["x" * 20_000] for number in range(20)}
+    for name, [value] in copy.items():
+        await site.send(0, "update", {"put": {"key": name, "value": value}})
+    watch = await (await site.client(1)).watch(prefix=key)
+    await reach(watch, copy)
+
+    await client.delete_prefix(key + "0/")
+    await client.delete(key + "1/1")
+    await client.add(key + "new", 1)
+    copy = {name: values for name, values in copy.items() if name > key + "1/1"}
+    await reach(watch, {**copy, key + "new": [1]})
+
+    await client.put(key + "new", "expires", ttl=1)
+    await reach(watch, copy)
+
+
+@scenario()
+async def watch_gets_no_renewals(site, key):
+    client = await site.client(0)
+    await client.put(key + "ann", "here", ttl=LONG)
+    watch = await (await site.client(0)).watch(prefix=key)
+    await reach(watch, {key + "ann": ["here"]})
+
+    for _ in range(3):
+        await client.put(key + "ann", "here", ttl=LONG)
+    await client.put(key + "bob", "here")
+
+    assert await reach(watch, {key + "ann": ["here"], key + "bob": ["here"]}) == [key + "bob"]
+
+
+@scenario()
+async def watch_reports_a_lost_connection_and_continues_elsewhere(site, key):
+    client, watcher = await site.client(2), await site.client(0, 1, timeout=4)
+    await watcher.doors[1].become("dead")
+    await client.put(key + "old", "before")
+    watch = await watcher.watch(prefix=key)
+    await reach(watch, {key + "old": ["before"]})
+
+    await watcher.doors[0].become("dead")
+    while "disconnected" not in await watch.next():
+        pass
+    await client.delete(key + "old")
+    await client.put(key + "new", "meanwhile")
+    await watcher.doors[1].become("open")
+
+    await reach(watch, {key + "new": ["meanwhile"]})
+
+
+@scenario()
+async def watch_reports_that_its_server_is_cut_off(site, key):
+    client = await site.client(2)
+    await client.put(key, "before")
+    watch = await (await site.client(0)).watch(prefix=key)
+    await reach(watch, {key: ["before"]})
+
+    site.cut()
+    await client.put(key, "after")
+    while "disconnected" not in await watch.next():
+        pass
+    await site.heal()
+
+    await reach(watch, {key: ["after"]})
+
+
+@scenario(rust="it stays with a replica that replies", command_line="it stays with a replica that replies")
+async def watch_leaves_a_server_that_is_cut_off(site, key):
+    client, watcher = await site.client(2), await site.client(0, 1)
+    await watcher.doors[1].become("dead")
+    await client.put(key, "before")
+    watch = await watcher.watch(prefix=key)
+    await reach(watch, {key: ["before"]})
+
+    site.cut()
+    await watcher.doors[1].become("open")
+    await client.put(key, "after")
+
+    await reach(watch, {key: ["after"]})
+
+
+sys.exit(asyncio.run(main(SCENARIOS, *sys.argv[1:])))
