@@ -530,7 +530,7 @@ async def watch_reports_that_its_server_is_cut_off(site, key):
     await reach(watch, {key: ["after"]})
 
 
-@scenario(rust="it stays with a replica that replies", command_line="it stays with a replica that replies")
+@scenario()
 async def watch_leaves_a_server_that_is_cut_off(site, key):
     client, watcher = await site.client(2), await site.client(0, 1)
     await watcher.doors[1].become("dead")

@@ -113,12 +113,14 @@ pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
     start.search(&[&in_turn, &in_turn[..8], &steps(&causal, &[Step::WithContext])], &|_| Ok(()))?;
     check_locks(&start)?;
 
-    let conditional =
-        StoreOp::Batch { conditions: vec![Condition::Absent(KEY.into())], changes: causal };
-    ensure!(validate::<Store>(&conditional).is_ok(), "refuses {conditional:?}");
+    let in_context = |op: StoreOp| op.with_context(Context::default());
+    let conditional = batch(causal.clone()).only_if(Condition::Absent(KEY.into()));
+    let guarded = write("b", "x", None).only_if(is_holder("ann"));
+    for op in [conditional.clone(), guarded, in_context(batch(causal)), lock("ann", None)] {
+        ensure!(validate::<Store>(&op).is_ok(), "refuses {op:?}");
+    }
     let tick = Tick { now_ms: 1, swept_ms: 1, started: Vec::new(), expired: Vec::new() };
     ensure!(validate::<Store>(&StoreOp::Tick(tick)).is_err(), "takes a tick from a client");
-    let in_context = |op: StoreOp| op.with_context(Context::default());
     for op in [
         batch(vec![swap(None, None)]),
         batch(vec![conditional.clone()]),

@@ -378,6 +378,23 @@ impl Replicas {
         *penalty = (*penalty * 2).clamp(PENALTY_MIN, PENALTY_MAX);
     }
 
+    /// Turns away from a replica without a majority, once another member has shown that it has a majority and
+    /// all updates in `seen`. At a site that is cut off, the session so stays with the only replica in reach.
+    pub fn leave_isolated(&mut self, isolated: Contact, seen: &Timestamp) {
+        let members = self.directory.members().count();
+        let is_better = |(replica, status): (Contact, &Status)| {
+            replica != isolated
+                && self.directory.is_member(replica)
+                && 2 * status.lost.len() < members
+                && status.value_ts.covers(seen)
+        };
+        if self.statuses().any(is_better) {
+            self.penalise(isolated);
+        } else {
+            self.request_all_statuses();
+        }
+    }
+
     /// Returns the time after which an answer counts as late, by the estimate that TCP uses. `None` if the
     /// response time of the replica is unknown.
     pub fn late_after(&self, replica: Contact) -> Option<Duration> {

@@ -227,6 +227,9 @@ impl Subscription {
         let is_near =
             state.reported.is_some_and(|last| updates < last + u128::from(PROGRESS_INTERVAL_MIN));
         let is_isolated = matches!(result, PollResult::ServedInIsolation);
+        if is_isolated && cx.replicas.route() == Route::Fastest {
+            cx.replicas.leave_isolated(replica, &state.poll.ts);
+        }
         let contact = (std::mem::replace(&mut state.is_isolated, is_isolated) != is_isolated)
             .then(|| Notification::of_contact(is_isolated, notification.position.clone()));
         if notification.kind != NotificationKind::Progress || !is_near {

@@ -67,7 +67,7 @@ struct Facts {
     is_present: bool,
     /// The text, if it is the only value.
     text: Option<String>,
-    /// `None` without a value, and after a change in the same proposal, whose version no client knows yet.
+    /// `None` without a value, and after a change in the same proposal whose version no client knows yet.
     version: Option<Version>,
 }
 
@@ -188,6 +188,10 @@ impl Facts {
         let present =
             |text: Option<&String>| Self { is_present: true, text: text.cloned(), version: None };
         match change {
+            StoreOp::Write { value, ttl_ms: Some(ttl_ms), .. } => {
+                let text = if let Blob::Text(text) = value { Some(text) } else { None };
+                Some(Self { version: Some(Version::of_expiring(value, *ttl_ms)), ..present(text) })
+            }
             StoreOp::Put { value, .. }
             | StoreOp::Write { value: Blob::Text(value), .. }
             | StoreOp::CompareAndSet { value: Some(value), .. } => Some(present(Some(value))),

@@ -212,7 +212,10 @@ impl Service for Store {
                      conditions and changes in the outer batch"
                 ));
             }
-            let is_own_lock = |condition: &Condition| matches!(condition, Condition::Holder { key, .. } if change.changed_keys().contains(key));
+            let is_own_lock = |condition: &Condition| {
+                matches!(condition, Condition::Holder { .. })
+                    && change.changed_keys().contains(condition.key())
+            };
             if conditions.iter().any(is_own_lock) {
                 return Err(format!(
                     "change {number} would replace the queue of its own lock: give the lock a key \
