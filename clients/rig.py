@@ -32,6 +32,9 @@ PATIENCE = 90
 #: Bytes in a line of a client.
 LINE_MAX = 1 << 26
 
+#: The largest value of the cluster. It is small, so that a scenario exceeds the limit of a body cheaply.
+VALUE_BYTES_MAX = 128 << 10
+
 numbers = itertools.count()
 
 
@@ -68,7 +71,7 @@ class Door:
         self.state, self.requests = "dead", 0
         #: If set, the door awaits this function before it passes on a reply.
         self.before_reply = None
-        #: The status and body with which the door itself answers the next request for each path.
+        #: For each path, the statuses and bodies with which the door itself answers the next requests.
         self.responses = {}
         self._stack, self._replica = stack, replica
         self._server, self._writers, self._stale, self._routes = None, [], [], {}
@@ -100,8 +103,9 @@ class Door:
             async def copy(source, target):
                 with suppress(OSError):
                     while (data := await source.read(1 << 16)) and writer not in self._stale:
-                        if paths := [path for path in self.responses if f" /v1/{path}".encode() in data]:
-                            status, body = self.responses.pop(paths[0])
+                        paths = [path for path in self.responses if f" /v1/{path}".encode() in data]
+                        if paths and self.responses[paths[0]]:
+                            status, body = self.responses[paths[0]].pop(0)
                             head = f"HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {len(body)}"
                             writer.write(f"{head}\r\n\r\n{body}".encode())
                             await source.read()
@@ -369,7 +373,8 @@ class Site:
             replica["front"] = udp_socket(stack, partial(self._on_datagram, number))
         addresses = ["%s:%d" % replica["front"].getsockname() for replica in self._replicas]
         self.config = self.directory / "cluster.toml"
-        self.config.write_text(f"cluster = 'scenarios'\nservice = 'kv'\nreplicas = {addresses}\n")
+        settings = f"cluster = 'scenarios'\nservice = 'kv'\nvalue_bytes_max = {VALUE_BYTES_MAX}\n"
+        self.config.write_text(f"{settings}replicas = {addresses}\n")
         self._links = [[Door(stack, replica) for replica in self._replicas] for _ in range(3)]
         for number, replica in enumerate(self._replicas):
             config = self.directory / f"rm{number}.toml"
@@ -400,7 +405,7 @@ class Site:
 
         return process
 
-    async def client(self, *reachable, timeout=30):
+    async def client(self, *reachable, timeout=30, **options):
         """Returns a new client with `doors`. It reaches only these replicas, and prefers the first."""
         doors = [Door(self.stack, replica) for replica in self._replicas]
         for number in reachable:
@@ -412,7 +417,7 @@ class Site:
         else:
             kind, driver = Object, self._driver
             target = [f"http://{HOST}:{doors[number].tcp_port}" for number in reachable]
-        client = kind(driver, (await driver.call(None, "connect", target, timeout=timeout))[0])
+        client = kind(driver, (await driver.call(None, "connect", target, timeout=timeout, **options))[0])
         client.doors = doors
         return client
 

@@ -8,7 +8,7 @@ import asyncio
 import json
 import sys
 
-from rig import fails, main, until
+from rig import VALUE_BYTES_MAX, fails, main, until
 
 SCENARIOS = []
 
@@ -317,18 +317,47 @@ async def errors_of_servers_and_proxies_have_their_meaning(site, key):
     responses = client.doors[0].responses
 
     for response in (problem(428, "token_expired"), problem(429, "overloaded"), (502, "<html>")):
-        responses["update"] = response
+        responses["update"] = [response]
         await client.add(key, 1)
     assert await client.get(key) == [3]
 
-    responses["query"] = problem(410, "session_lost")
+    responses["query"] = [problem(410, "session_lost")]
     with fails("SessionLost"):
         await client.get(key)
     assert await client.session() == ""
 
-    responses["watch"] = 200, f"event: failed\ndata: {problem(500, 'service_failed')[1]}\n\n"
+    responses["watch"] = [(200, f"event: failed\ndata: {problem(500, 'service_failed')[1]}\n\n")]
     with fails("Error"):
         await reach(await client.watch(key=key), {key: [3]})
+
+
+@http_scenario
+async def expired_token_ends_an_update_in_doubt(site, key):
+    """With a new token, the request would be a second update, and the first can be in effect."""
+    client = await site.client(0)
+    client.doors[0].responses["update"] = [(502, "<html>"), problem(428, "token_expired")]
+
+    with fails("OutcomeUnknown"):
+        await client.add(key, 1)
+
+    assert await client.get(key) == []
+
+
+@http_scenario
+async def import_and_export_exceed_the_limit_of_a_body(site, key):
+    client = await site.client(0)
+    large = [digit * (VALUE_BYTES_MAX * 9 // 10) for digit in "01234"]
+    escapes = {"key": key + "text", "values": [{"text": "\x01" * (VALUE_BYTES_MAX * 4 // 10)}]}
+    line = json.dumps({"key": key + "list", "values": [{"list": large}]})
+
+    await client.import_lines([line, json.dumps(escapes, indent=1)])
+    exported = await client.export_lines(key)
+    assert await client.import_lines(exported) == 2
+
+    assert [json.loads(line).get("continued") for line in exported[:-1]] == [None, True, True, True, True]
+    assert json.loads(exported[-1]) == escapes
+    assert [text for _, text in await client.get_list(key + "list")] == large
+    await client.delete_prefix(key)
 
 
 @http_scenario
@@ -336,7 +365,7 @@ async def import_is_not_repeated_but_continues_at_a_line(site, key):
     client = await site.client(0)
     lines = [json.dumps({"key": f"{key}{n}", "values": [{"text": 7 if n == 2 else "ok"}]}) for n in (1, 2, 3)]
 
-    client.doors[0].responses["import"] = 502, "<html>"
+    client.doors[0].responses["import"] = [(502, "<html>")]
     with fails("ImportFailed"):
         await client.import_lines(lines[:1])
     with fails("ImportFailed"):
@@ -356,6 +385,51 @@ async def many_tokens_and_pages_stay_hidden(site, key):
 
     assert [item["key"] for item in await client.scan(key)] == [*names, key + "map"]
     assert list(await client.get_map(key + "map")) == names[:5] and (await client.session()).count(",") < 32
+
+
+@http_scenario
+async def replicas_tell_whether_they_have_the_session(site, key):
+    async def states():
+        return [(one["replica"], one["answers"], one["has_session"]) for one in await client.replicas()]
+
+    async def all_have_it():
+        return await states() == [(number, True, True) for number in range(3)]
+
+    client = await site.client(0)
+    site.cut()
+
+    await client.put(key, "only at replica 0")
+    assert await states() == [(0, True, True), (1, False, False), (2, False, False)]
+
+    await site.heal()
+    await until(all_have_it)
+
+
+@http_scenario
+async def watch_follows_several_keys_and_no_others(site, key):
+    client = await site.client(0)
+    await client.put(key + "a", "first")
+    watch = await client.watch(keys=[key + "a", key + "b"])
+    await reach(watch, {key + "a": ["first"]})
+
+    await client.put(key + "ab", "other")
+    await client.put(key + "b", "second")
+    assert await reach(watch, {key + "a": ["first"], key + "b": ["second"]}) == [key + "b"]
+
+    await client.delete_prefix(key)
+    await reach(watch, {})
+
+
+@http_scenario
+async def watch_leaves_a_server_that_lacks_the_session(site, key):
+    writer = await site.client(0)
+    site.cut()
+    await writer.put(key, "only at replica 0")
+
+    watcher = await site.client(1, 0, timeout=6, session=await writer.session())
+    watch = await watcher.watch(prefix=key)
+
+    assert "disconnected" in await reach(watch, {key: ["only at replica 0"]})
 
 
 @http_scenario
@@ -405,6 +479,22 @@ async def lock_of_a_silent_holder_expires(site, key):
     await (await waiter.lock(key, ttl=LONG)).release()
 
     await until(lock.lost)
+
+
+@scenario()
+async def silent_waiter_loses_its_place_early(site, key):
+    holder, waiter = await site.client(0), await site.client(1)
+    lock = await holder.lock(key, ttl=LONG)
+    waiting = asyncio.ensure_future(waiter.lock(key, ttl=LONG))
+    site.stack.callback(waiting.cancel)
+    await queue_has(site, key, 2)
+
+    await waiter.doors[1].become("hung")
+    await queue_has(site, key, 1)
+
+    # The holder has joined before the waiter, so only its renewal has kept its place.
+    await lock.put(key + "guarded", "held")
+    await lock.release()
 
 
 @scenario()

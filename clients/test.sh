@@ -48,6 +48,14 @@ cluster=$!
 read -r started <"$work/started"
 url=$(python3 -c 'import json, sys; print(json.load(sys.stdin)["replicas"][0]["api"][:-3])' <<<"$started")
 
+# Runs the commands in the book's chapter with the address of this cluster, and compares their output.
+mkdir "$work/book"
+ln -s "$PWD" "$work/book/clients"
+echo '{}' >"$work/book/package.json" # Otherwise npm looks for a project in the directories above.
+console=$(sed -n '/^```console/,/^```$/p' ../docs/clients.md)
+commands=$(sed -En "s|http://localhost:808.|$url|g; s/^[\$>] ?//p" <<<"$console")
+(cd "$work/book" && bash -ec "$commands") | diff -u <(grep -Ev '^([$>]|```|\.\.\.$)' <<<"$console") -
+
 # Prints the example in the README of a client, with the address of this cluster.
 example() {
   sed -n '/^```[a-z]/,/^```$/p' "$1/README.md" | sed "/^\`\`\`/d; s|http://localhost:8080|$url|"

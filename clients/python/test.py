@@ -4,6 +4,7 @@ import asyncio
 import os
 import pickle
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -14,7 +15,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 from unittest import TestCase, mock
 
-from chinwag import AsyncClient, Client, Declined, LockLost, Unavailable
+from chinwag import AsyncClient, Client, Declined, Error, LockLost, Unavailable
 
 # A wait that never ends fails the test.
 signal.alarm(300)
@@ -46,6 +47,15 @@ client.put("python/bytes", bytes(range(256)), ttl=3600)
 client.add("python/sum", 2**62)
 items = client.read(["python/bytes", "python/none", "python/sum"])
 assert [(item.values, item.ttl) for item in items.values()] == [([bytes(range(256))], 3600), ([2**62], None)]
+
+# A request that is too large and a read of another type have their codes.
+for wrong, code in [
+    (lambda: client.put("python/large", "x" * 30_000_000), "request_too_large"),
+    (lambda: client.get_set("python/sum"), "wrong_type"),
+]:
+    with raises(Error) as refused:
+        wrong()
+    assert (refused.exception.code, refused.exception.may_take_effect) == (code, False)
 
 # An error crosses a process pool.
 with raises(Declined) as caught:
@@ -110,6 +120,27 @@ async def with_asyncio() -> None:
 
 
 asyncio.run(with_asyncio())
+
+
+def interrupt_a_request() -> None:
+    with hanging.accept()[0] as connection:
+        connection.recv(1)
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+        while connection.recv(1 << 16):
+            pass
+
+
+# Ctrl-C ends a request and closes its connection, so that no later request gets its response.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+with socket.create_server(("127.0.0.1", 0)) as hanging:
+    interrupted = Client([f"http://127.0.0.1:{hanging.getsockname()[1]}", sys.argv[1]], timeout=3600)
+    thread = threading.Thread(target=interrupt_a_request)
+    with raises(KeyboardInterrupt):
+        thread.start()
+        interrupted.add("python/interrupted")
+    thread.join()
+interrupted.add("python/interrupted")
+assert interrupted.get("python/interrupted") == [1]
 
 
 class Empty(BaseHTTPRequestHandler):

@@ -32,6 +32,9 @@ const ISOLATED_STAY = 10_000;
 /** A running server gets this time for a vote, also if the wait for a lock or its lease ends earlier. */
 const VOTE_TIME = 2_000;
 
+/** The longest time to live of a place in a lock's queue, because a dead waiter blocks all behind it. */
+const WAITER_TTL_MAX = 10_000;
+
 /** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
 const TOKENS_MAX = 32;
 
@@ -656,7 +659,10 @@ export class Client {
     let cause;
     async function* encoded() {
       try {
-        for await (const line of lines) yield new TextEncoder().encode(text(line, "line").trimEnd() + "\n");
+        for await (const line of lines) {
+          // JSON treats both characters alike, and the server counts only the first as the end of a line.
+          yield new TextEncoder().encode(text(line, "line").trimEnd().replaceAll("\n", "\r") + "\n");
+        }
       } catch (error) {
         throw (cause = error);
       }
@@ -1113,6 +1119,8 @@ class Lease {
   /** The session of the renewals. The holder's updates begin at its server, which had a majority last. */
   #renewer;
   #key;
+  #holderTtlMs;
+  /** The time to live in the last confirmed update of the lock. The holder's first renewal raises it. */
   #ttlMs;
   /** When the last confirmed update of the lock was sent. The lease lasts at least `ttlMs` from here. */
   #sentAt = -Infinity;
@@ -1125,7 +1133,8 @@ class Lease {
     this.#order = order;
     this.#session = this.#renewer = session;
     this.#key = key;
-    this.#ttlMs = ttlMs;
+    this.#holderTtlMs = ttlMs;
+    this.#ttlMs = Math.min(ttlMs, WAITER_TTL_MAX);
   }
 
   get signal() {
@@ -1230,9 +1239,10 @@ class Lease {
 
   async #renew() {
     const { signal } = this;
-    while (!this.lost) {
+    for (let pause = 0; !this.lost; pause = Math.min(PAUSE, this.#ttlMs / 10)) {
       try {
-        await sleep(Math.max(this.#renewalTime() - now(), Math.min(PAUSE, this.#ttlMs / 10)), signal);
+        const dueInMs = this.#ttlMs < this.#holderTtlMs ? 0 : this.#renewalTime() - now();
+        await sleep(Math.max(dueInMs, pause), signal);
         const timeoutMs = Math.min(this.#remaining(), this.#session.timeoutMs);
         if (!this.lost) await this.#extend(String(this.fence), { timeoutMs, signal });
       } catch (error) {
@@ -1248,10 +1258,11 @@ class Lease {
    */
   async #extend(fence, patience) {
     const sentAt = now();
-    const body = json({ lock: { key: this.#key, holder: this.holder, ttl_ms: this.#ttlMs, fence } });
+    const ttlMs = fence === null ? this.#ttlMs : this.#holderTtlMs;
+    const body = json({ lock: { key: this.#key, holder: this.holder, ttl_ms: ttlMs, fence } });
     const { outcome, position } = await this.#renewer.update(body, { ...patience, isIdempotent: true });
     if (fence === null) this.fence = Number(Object(outcome).lock?.fence ?? position);
-    if (fence === null || !this.lost) this.#sentAt = sentAt;
+    if (fence === null || !this.lost) [this.#sentAt, this.#ttlMs] = [sentAt, ttlMs];
   }
 
   async #free() {

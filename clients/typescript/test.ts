@@ -39,6 +39,11 @@ assert.deepEqual(
 );
 await assert.rejects(client.getCounter("js/sum"), RangeError);
 
+// A request that is too large and a read of another type have their codes.
+const large = "x".repeat(30_000_000);
+await assert.rejects(client.put("js/large", large), { code: "request_too_large", mayTakeEffect: false });
+await assert.rejects(client.getSet("js/sum"), { code: "wrong_type", mayTakeEffect: false });
+
 // Writes that nobody awaits take effect in the order of their calls.
 const numbers = [..."0123456789"];
 await Promise.all([

@@ -171,8 +171,8 @@ pub trait Service: Datum + Default {
     /// The format of the data. Another format needs a new [`Service::VERSION`], as another type does.
     const ENCODING: Encoding = Encoding::SelfDescribing;
 
-    /// Whether a causal update depends on all that its replica has when the call begins, and not only on what
-    /// its session has seen. A write then replaces the values of other clients too, as in the store.
+    /// Whether an update depends on all that its replica has when the call begins, and not only on what its
+    /// session has seen. A write then replaces the values of other clients too, as in the store.
     ///
     /// This costs each update a further round trip to the nearest replica.
     const REPLACES_LATEST: bool = false;

@@ -21,6 +21,9 @@ from ._writes import UNSET, AsyncWrites, operation
 #: Seconds that a request gets even if the wait or the lease ends earlier.
 _ATTEMPT = 2.0
 
+#: The longest time to live of a place in the queue, in seconds, because a dead waiter blocks all behind it.
+_WAITER_TTL_MAX = 10.0
+
 
 class AsyncLock(AsyncWrites):
     """A lock, which `await` or `async with` acquires once. Its lease is renewed until its release.
@@ -40,7 +43,9 @@ class AsyncLock(AsyncWrites):
         #: The session of the renewals: a fork, so that they depend on no writes that only an isolated
         #: replica has. The holder's updates begin at its server, which had a majority last.
         self._renewer = session
-        self._ttl, self._ttl_ms = ttl, ttl_ms(ttl)
+        self._holder_ttl, self._holder_ttl_ms = ttl, ttl_ms(ttl)
+        #: The time to live in the last confirmed request. The holder's first renewal raises it.
+        self._ttl = min(ttl, _WAITER_TTL_MAX)
         self._wait = math.inf if wait is None else seconds("wait", wait, may_be_zero=True)
         self._on_lost = on_lost if on_lost is None else checked("on_lost", on_lost, Callable)  # type: ignore
         self._place = {"key": key, "holder": self.holder}
@@ -177,14 +182,15 @@ class AsyncLock(AsyncWrites):
 
     async def _renew(self) -> None:
         while True:
-            await asyncio.sleep(self._remaining() - self._ttl * 2 / 3)
+            if self._ttl == self._holder_ttl:
+                await asyncio.sleep(self._remaining() - self._ttl * 2 / 3)
             if self.lost:
                 break
             sent_at = monotonic()
             try:
                 await self._lock(str(self.fence), self._remaining())
                 if not self.lost:
-                    self._sent_at = sent_at
+                    self._sent_at, self._ttl = sent_at, self._holder_ttl
             except Error as error:
                 self._is_lost |= error.code == "declined"
                 await asyncio.sleep(min(PAUSE, self._remaining()))
@@ -205,7 +211,9 @@ class AsyncLock(AsyncWrites):
             raise self._loss()
 
     async def _lock(self, fence: str | None, timeout: float) -> Receipt:
-        body = to_json({"lock": {**self._place, "ttl_ms": self._ttl_ms, "fence": fence}})
+        """Joins the queue or renews a waiter's place. With a `fence`, it renews the holder's lease."""
+        lasts_ms = ttl_ms(self._ttl) if fence is None else self._holder_ttl_ms
+        body = to_json({"lock": {**self._place, "ttl_ms": lasts_ms, "fence": fence}})
         return await self._renewer.update(body, timeout, is_idempotent=True)
 
     async def _leave(self, timeout: float) -> Receipt:

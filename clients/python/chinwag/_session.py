@@ -218,23 +218,30 @@ class Session:
     ) -> AsyncIterator[tuple[str, Any]]:
         """Yields `connected`, and then the name and data of each event. A comment has the empty name."""
         path = "watch?" + urlencode({**selection, "since": since} if since else selection)
+        share = min(self.timeout / len(self.urls), _SILENCE)
         with _translated(url):
-            async with asyncio.timeout(self.timeout / len(self.urls)):
+            async with asyncio.timeout(share):
                 # A position takes the place of the session.
                 response = await self._open(url, path, Tokens() if since else await self._tokens())
             async with response:
                 yield "connected", None
+                # A replica that lacks updates of the session sends only comments, and never the first event.
+                first_event_by = math.inf if since else monotonic() + share
                 name = "message"
                 async for lines in _lines(url, response, _SILENCE):
-                    for field, _, value in (line.partition(b":") for line in lines):
+                    for field, colon, value in (line.partition(b":") for line in lines):
                         if field == b"event":
                             name = value.decode().strip()
                         elif field == b"data" and name == "failed":
                             raise failure(url, 500, value)
                         elif field == b"data":
+                            if name == "message":
+                                first_event_by = math.inf
                             yield name, json.loads(value)
                             name = "message"
                         elif not field:
+                            if colon and monotonic() > first_event_by:
+                                raise TimeoutError
                             yield "", None
         raise Error("no_answer", f"{url} has ended the watch")
 

@@ -8,7 +8,7 @@ use chinwag_node::{lease::is_declined_by, session::ClientError};
 use chinwag_runtime::client::{Lease, LeaseError};
 use chinwag_services::Condition;
 use clap::Args;
-use rustix::process::{Pid, Signal, kill_current_process_group, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, getpid, kill_process, kill_process_group};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU};
 use std::{
@@ -20,7 +20,7 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
-        mpsc::{self, RecvTimeoutError},
+        mpsc,
     },
     thread,
     time::{Duration, Instant},
@@ -33,7 +33,7 @@ guarded: it needs a majority, and takes effect only while the lock is held. For 
 gets the fencing number in CHINWAG_FENCE. It is greater than that of every earlier holder.
 
 If the lease cannot be renewed, or this process dies, the command's process group gets SIGTERM. SIGKILL \
-follows after two seconds or a fifth of --ttl, before the lease ends.
+follows after two seconds or a fifth of --ttl, before the lease ends, or at once under an outer lock.
 
 Exit codes: that of the command, 3 if the release is not confirmed, 7 if the lease is lost, 75 if the lock \
 was not taken in time.";
@@ -87,14 +87,14 @@ pub struct GuardianArgs {
 struct Order {
     /// The time until the command must have ended.
     remaining: Duration,
-    /// The command, unless it is in the process group of the guardian.
+    /// The command, once it runs.
     pid: Option<i32>,
 }
 
 /// The guardian, which leads the process group of the command. Dropping this value lets it stop the command.
 struct Guardian {
     process: Child,
-    /// The command, unless it is in the process group of the guardian.
+    /// The command, once it runs.
     pid: Option<Pid>,
 }
 
@@ -114,7 +114,8 @@ pub fn lock(args: &LockArgs) -> Result<ExitCode, CliError> {
     // The next holder then also sees the updates that the command has sent through other clients.
     let caught_up = client.catch_up();
     lease.release(&mut client).map_err(lease_error)?;
-    caught_up.map_err(|cause| lease_error(LeaseError::Unconfirmed(args.key.clone(), cause)))?;
+    caught_up
+        .map_err(|cause| lease_error(LeaseError::Unconfirmed(args.key.clone(), cause.into())))?;
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     Ok(code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from))
 }
@@ -155,7 +156,8 @@ fn run(
     stop: &AtomicBool,
 ) -> io::Result<Option<ExitStatus>> {
     let grace = GRACE_MAX.min(args.ttl / GRACES_PER_TTL);
-    let mut guardian = Guardian::start(grace)?;
+    // Under an outer lock, this process can be killed at the very end of that lease.
+    let mut guardian = Guardian::start(if guards.len() > 1 { Duration::ZERO } else { grace })?;
     let mut command = Command::new(&args.command[0]);
     command.args(&args.command[1..]).env("CHINWAG_FENCE", lease.fence().to_string());
     command.env(GUARDS, serde_json::to_string(guards)?);
@@ -172,7 +174,7 @@ fn run(
     let Some(mut known) = remaining() else { return Ok(None) };
     guardian.tell(known)?;
     let mut child = command.spawn()?;
-    guardian.pid = args.foreground.then(|| Pid::from_child(&child));
+    guardian.pid = Some(Pid::from_child(&child));
     let mut told = remaining().map_or(Ok(()), |remaining| guardian.tell(remaining));
     while let (Some(remaining), Ok(())) = (remaining(), &told) {
         if guardian.process.try_wait()?.is_some() {
@@ -216,13 +218,21 @@ impl Guardian {
         writeln!(input, "{}", serde_json::to_string(&order)?)
     }
 
-    /// Sends a signal to the command. An error means that it has ended.
     fn signal(&self, signal: Signal) {
-        let _ = match self.pid {
-            Some(pid) => kill_process(pid, signal),
-            None => kill_process_group(Pid::from_child(&self.process), signal),
-        };
+        signal_command(self.pid, Pid::from_child(&self.process), signal);
     }
+}
+
+/// Sends a signal once to the command and to its children. These are in the group of the guardian, unless the
+/// command has made its own one, as `timeout` does. An error means that a process has ended.
+fn signal_command(command: Option<Pid>, guardian: Pid, signal: Signal) {
+    if let Some(command) = command {
+        if getpgid(Some(command)).is_ok_and(|group| group != command && group != guardian) {
+            let _ = kill_process(command, signal);
+        }
+        let _ = kill_process_group(command, signal);
+    }
+    let _ = kill_process_group(guardian, signal);
 }
 
 /// Runs the guardian.
@@ -242,19 +252,12 @@ pub fn guard(args: &GuardianArgs) -> Result<(), CliError> {
     let Ok(mut order) = orders.recv() else { return Ok(()) };
     let grace = Duration::from_millis(args.grace_ms);
     let mut end = Instant::now() + order.remaining;
-    loop {
-        match orders
-            .recv_timeout(end.saturating_duration_since(Instant::now()).saturating_sub(grace))
-        {
-            Ok(next) => order = next,
-            Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
-        }
+    while let Ok(next) = orders.recv_timeout(end.saturating_duration_since(Instant::now() + grace))
+    {
+        order = next;
         end = Instant::now() + order.remaining;
     }
-    let signal = |signal| match order.pid.and_then(Pid::from_raw) {
-        Some(pid) => _ = kill_process(pid, signal),
-        None => _ = kill_current_process_group(signal),
-    };
+    let signal = |signal| signal_command(order.pid.and_then(Pid::from_raw), getpid(), signal);
     signal(Signal::TERM);
     // This lets a suspended command handle SIGTERM.
     signal(Signal::CONT);

@@ -4,7 +4,7 @@ use crate::common::processes::{Cluster, Process, TIMEOUT, text, wait_until};
 use chinwag_node::session::Route;
 use chinwag_proto::ReplicaId;
 use chinwag_runtime::client::{AsyncClient, AsyncLease, Client, Lease, LeaseError};
-use chinwag_services::{Store, StoreOp};
+use chinwag_services::{Store, StoreOp, StoreQuery};
 use rustix::process::Signal;
 use serde::Deserialize;
 use std::{
@@ -76,10 +76,13 @@ fn lock_stops_its_command_after_losing_the_lease() {
 #[test]
 fn child_that_ignores_sigterm_ends_before_the_next_holder_begins() {
     let cluster = Cluster::start::<Store>(1, 0);
-    let script = "(trap '' TERM; exec flock \"$0\" sh -c 'echo 0; exec sleep 600') & wait";
-    for (key, signal) in [("killed", Signal::KILL), ("paused", Signal::STOP)] {
-        let mut command = cluster.command(&["lock", "--ttl", "4s", key, "--", "sh", "-c", script]);
-        let (first, _) = Process::spawn_json(command.arg(cluster.file(key)));
+    let child = "(trap '' TERM; exec flock \"$0\" sh -c 'echo 0; exec sleep 600') & wait";
+    // `timeout` makes a process group of its own.
+    let cases = [("killed", Signal::KILL, &["timeout", "600"][..]), ("paused", Signal::STOP, &[])];
+    for (key, signal, wrapper) in cases {
+        let mut command = cluster.command(&["lock", "--ttl", "4s", key, "--"]);
+        command.args(wrapper).args(["sh", "-c", child]).arg(cluster.file(key));
+        let (first, _) = Process::spawn_json(&mut command);
 
         first.signal(signal);
 
@@ -151,16 +154,42 @@ fn release_passes_on_the_session() {
     let [mut ann, mut bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));
     let lease = Lease::acquire(&cluster.config, &mut ann, "printer", HOUR, None).unwrap();
     ann.merge_token(&write_everywhere(&cluster).token()).unwrap();
+    for _ in 0..50 {
+        ann.post(StoreOp::Add { key: "pages".into(), amount: 1 }).unwrap();
+    }
 
     lease.release(&mut ann).unwrap();
     let _next = Lease::acquire(&cluster.config, &mut bob, "printer", HOUR, None).unwrap();
 
+    ann.flush().unwrap();
     assert!(
         bob.connection().seen().covers(ann.connection().seen()),
         "{:?} {:?}",
         bob.connection().seen(),
         ann.connection().seen()
     );
+}
+
+#[test]
+fn guarded_deletion_removes_a_value_that_the_leader_lacks() {
+    let cluster = quiet_cluster();
+    let mut holder = cluster.client::<Store>(TIMEOUT);
+    let lease = Lease::acquire(&cluster.config, &mut holder, "printer", HOUR, None).unwrap();
+    for id in cluster.ids() {
+        let mut writer = cluster.client::<Store>(TIMEOUT);
+        for client in [&mut writer, &mut holder] {
+            client.set_route(Route::Only(ReplicaId(id)));
+        }
+        writer.update(StoreOp::Put { key: "login".into(), value: "ann".into() }).unwrap();
+
+        lease.update(&mut holder, StoreOp::Delete("login".into())).unwrap();
+
+        assert_eq!(
+            holder.query(StoreQuery::Get("login".into())).unwrap().texts(),
+            [""; 0],
+            "rm{id}"
+        );
+    }
 }
 
 #[test]

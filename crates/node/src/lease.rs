@@ -19,6 +19,9 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The pause after the queue has declined a client, because it is full.
 const FULL_QUEUE_PAUSE: Duration = Duration::from_secs(1);
 
+/// Maximum time to live of a waiting place, in milliseconds. A waiter that dies delays the others so long.
+const WAITING_TTL_MS_MAX: u64 = 10_000;
+
 /// The time for an attempt, however short the wait is. It allows for an election.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(4);
 
@@ -37,7 +40,7 @@ pub enum Failure {
     /// The last attempt got no decision.
     NoMajority(String),
     /// No majority has confirmed the release, for this reason.
-    Unconfirmed(String, ClientError),
+    Unconfirmed(String, Box<ClientError>),
     /// A request has failed.
     Request(ClientError),
 }
@@ -120,7 +123,7 @@ impl Acquisition {
         now: Instant,
         result: Result<Acknowledged<StoreOp>, ClientError>,
     ) -> Result<Next, Failure> {
-        let rest = (self.sent + self.terms.ttl()).saturating_duration_since(now);
+        let rest = self.end().saturating_duration_since(now);
         match result {
             Ok(Acknowledged { ts, outcome, .. }) if !rest.is_zero() => {
                 let fence = match outcome {
@@ -159,8 +162,8 @@ impl Acquisition {
         let StoreAnswer::Values(values) = answer else { return Next::Retry };
         let own = StoreValue::from(&self.terms.holder);
         match (self.stage, values.iter().position(|value| *value == own)) {
-            (Stage::Queued { fence, .. }, Some(0)) if now < self.sent + self.terms.ttl() => {
-                Next::Hold(Arc::new(Holding::new(self.terms.clone(), fence, self.sent)))
+            (Stage::Queued { fence, .. }, Some(0)) if now < self.end() => {
+                Next::Hold(Arc::new(Holding::new(self.terms.clone(), fence, self.end())))
             }
             (Stage::Queued { renew_at, .. }, Some(_)) => self.watch_until(renew_at),
             (Stage::Declined { retry_at }, _) => self.watch_until(retry_at),
@@ -173,6 +176,11 @@ impl Acquisition {
     pub fn leave(&self) -> Option<Request> {
         let request = Request { op: self.terms.unlock(), timeout: ATTEMPT_TIMEOUT_MIN };
         matches!(self.stage, Stage::Queued { .. }).then_some(request)
+    }
+
+    /// Returns the time until which the place of the last attempt is certain to last.
+    fn end(&self) -> Instant {
+        self.sent + Duration::from_millis(self.terms.waiting_ttl_ms())
     }
 
     fn watch_until(&self, time: Instant) -> Next {
@@ -196,8 +204,8 @@ struct Validity {
 }
 
 impl Holding {
-    fn new(terms: Terms, fence: u64, sent: Instant) -> Self {
-        let validity = Validity { end: Some(sent + terms.ttl()), pause_min: Duration::ZERO };
+    fn new(terms: Terms, fence: u64, end: Instant) -> Self {
+        let validity = Validity { end: Some(end), pause_min: Duration::ZERO };
         Self { terms, fence, validity: Mutex::new(validity) }
     }
 
@@ -275,7 +283,7 @@ impl Holding {
         if !was_held || matches!(result, Err(ClientError::Declined(_))) {
             return Err(Failure::Lost(self.terms.key.clone()));
         }
-        result.map_err(|cause| Failure::Unconfirmed(self.terms.key.clone(), cause))
+        result.map_err(|cause| Failure::Unconfirmed(self.terms.key.clone(), cause.into()))
     }
 
     /// Finishes the `Debug` output of a type that wraps this one.
@@ -309,8 +317,14 @@ impl Terms {
         Duration::from_millis(self.ttl_ms)
     }
 
+    fn waiting_ttl_ms(&self) -> u64 {
+        self.ttl_ms.min(WAITING_TTL_MS_MAX)
+    }
+
+    /// Only the holder names its fencing number.
     fn lock(&self, fence: Option<u64>) -> StoreOp {
         let Self { key, holder, ttl_ms } = self.clone();
+        let ttl_ms = if fence.is_some() { ttl_ms } else { self.waiting_ttl_ms() };
         StoreOp::Lock { key, holder, ttl_ms, fence }
     }
 
@@ -324,14 +338,14 @@ mod tests {
     use super::*;
     use chinwag_proto::{RequestId, Timestamp};
 
-    const MINUTE: Duration = Duration::from_secs(60);
+    const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns a client with a place of ten minutes whose confirmation took one, and the time of its request.
+    /// Returns a client with a place of ten seconds whose confirmation took one, and the time of its request.
     fn queued(outcome: Option<StoreOp>) -> (Acquisition, Instant) {
         let start = Instant::now();
-        let mut acquisition = Acquisition::new(start, "k", "ann".into(), 10 * MINUTE, None);
+        let mut acquisition = Acquisition::new(start, "k", "ann".into(), 10 * SECOND, None);
         let done = Acknowledged { id: RequestId::in_model(0, 0), ts: Timestamp::zero(1), outcome };
-        acquisition.on_reply(start + MINUTE, Ok(done)).unwrap();
+        acquisition.on_reply(start + SECOND, Ok(done)).unwrap();
         (acquisition, start)
     }
 
@@ -343,7 +357,7 @@ mod tests {
         let renewal =
             StoreOp::Lock { key: "k".into(), holder: "ann".into(), ttl_ms: 1, fence: Some(7) };
         let (acquisition, start) = queued(Some(renewal));
-        let Next::Hold(holding) = acquisition.on_queue(start + MINUTE, &queue(&["ann", "bob"]))
+        let Next::Hold(holding) = acquisition.on_queue(start + SECOND, &queue(&["ann", "bob"]))
         else {
             panic!("not held")
         };
@@ -356,36 +370,47 @@ mod tests {
         let (acquisition, start) = queued(None);
 
         let next =
-            [(2, &["bob", "ann"][..]), (2, &["bob"]), (10, &["ann"])].map(|(minutes, holders)| {
-                acquisition.on_queue(start + minutes * MINUTE, &queue(holders))
+            [(2, &["bob", "ann"][..]), (2, &["bob"]), (10, &["ann"])].map(|(seconds, holders)| {
+                acquisition.on_queue(start + seconds * SECOND, &queue(holders))
             });
 
         assert!(matches!(next, [Next::Watch(_), Next::Retry, Next::Watch(_)]));
     }
 
     #[test]
+    fn long_lease_begins_with_the_short_time_of_a_waiter() {
+        let start = Instant::now();
+        let mut acquisition = Acquisition::new(start, "k", "ann".into(), 3_600 * SECOND, None);
+
+        let join = acquisition.attempt(start).unwrap().op;
+
+        assert!(matches!(join, StoreOp::Lock { ttl_ms: 10_000, .. }), "{join:?}");
+        assert_eq!(acquisition.end(), start + 10 * SECOND);
+    }
+
+    #[test]
     fn first_lease_counts_from_its_sending() {
         let (holding, start) = holding();
 
-        assert_eq!([9, 10].map(|minutes| holding.is_held(start + minutes * MINUTE)), [true, false]);
+        assert_eq!([9, 10].map(|seconds| holding.is_held(start + seconds * SECOND)), [true, false]);
     }
 
     #[test]
     fn renewal_counts_from_its_sending() {
         let (holding, start) = holding();
-        let sent = start + 5 * MINUTE;
+        let sent = start + 5 * SECOND;
 
-        holding.on_renewal(sent + MINUTE, sent, Ok(()));
+        holding.on_renewal(sent + SECOND, sent, Ok(()));
 
-        assert_eq!([9, 10].map(|minutes| holding.is_held(sent + minutes * MINUTE)), [true, false]);
+        assert_eq!([9, 10].map(|seconds| holding.is_held(sent + seconds * SECOND)), [true, false]);
     }
 
     #[test]
     fn late_renewal_does_not_revive_a_lease() {
         let (holding, start) = holding();
-        let end = start + 10 * MINUTE;
+        let end = start + 10 * SECOND;
 
-        holding.on_renewal(end, end - MINUTE, Ok(()));
+        holding.on_renewal(end, end - SECOND, Ok(()));
 
         assert!(!holding.is_held(end));
     }

@@ -245,20 +245,20 @@ impl PlainStore {
 
     /// Returns `None` if the update of a lock is declined.
     fn decide_lock(&self, op: &StoreOp) -> Option<StoreOp> {
-        let fence_of = |holder: &str| {
-            self.keys.get(op.key())?.iter().find(|write| write.is_place_of(holder))?.fence
-        };
+        let place_of =
+            |holder: &str| self.keys.get(op.key())?.iter().find(|write| write.is_place_of(holder));
         match op.clone() {
-            StoreOp::Unlock { holder, .. } => fence_of(&holder).map(|_| op.clone()),
+            StoreOp::Unlock { holder, .. } => place_of(&holder).map(|_| op.clone()),
             StoreOp::Lock { key, holder, ttl_ms, fence: asked } => {
-                let fence = fence_of(&holder);
+                let place = place_of(&holder);
+                let fence = place.and_then(|place| place.fence);
+                let least_ms = place.filter(|_| asked.is_none()).and_then(|place| place.ttl_ms);
+                let ttl_ms = ttl_ms.max(least_ms.unwrap_or(0));
                 let is_known = fence < Some(UNKNOWN_FENCES_FROM);
-                (is_known && (asked.is_none() || asked == fence)).then_some(StoreOp::Lock {
-                    key,
-                    holder,
-                    ttl_ms,
-                    fence,
-                })
+                let is_first =
+                    self.holds(&Condition::Holder { key: key.clone(), holder: holder.clone() });
+                (is_known && (asked.is_none() || asked == fence && is_first))
+                    .then_some(StoreOp::Lock { key, holder, ttl_ms, fence })
             }
             _ => None,
         }

@@ -111,6 +111,8 @@ pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
 
     check_small_steps(&start, &causal)?;
     start.search(&[&in_turn, &in_turn[..8], &steps(&causal, &[Step::WithContext])], &|_| Ok(()))?;
+    let ahead = StoreOp::DeleteAll.with_context(Context::of(Timestamp::from_iter([1])));
+    start.search(&[&in_turn, &[Step::Concurrent(ahead)]], &|_| Ok(()))?;
     check_locks(&start)?;
 
     let in_context = |op: StoreOp| op.with_context(Context::default());
@@ -130,6 +132,7 @@ pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
         in_context(conditional),
         StoreOp::DeleteAll.only_if(is_holder("ann")),
         lock("", None),
+        StoreOp::Lock { key: String::new(), holder: "ann".into(), ttl_ms: 1, fence: None },
     ] {
         ensure!(validate::<Store>(&op).is_err(), "accepts {op:?}, which has no safe meaning");
     }
@@ -167,7 +170,8 @@ fn check_locks(start: &Run) -> Result<(), String> {
 }
 
 fn lock(holder: &str, fence: Option<u64>) -> StoreOp {
-    StoreOp::Lock { key: KEY.into(), holder: holder.into(), ttl_ms: 1_000, fence }
+    let ttl_ms = if fence.is_some() { 2_000 } else { 1_000 };
+    StoreOp::Lock { key: KEY.into(), holder: holder.into(), ttl_ms, fence }
 }
 
 fn is_holder(holder: &str) -> Condition {

@@ -508,6 +508,12 @@ impl Session {
         self.requests.build_on_latest(builds_on_latest);
     }
 
+    /// Turns [`Service::REPLACES_LATEST`](chinwag_proto::Service::REPLACES_LATEST) off. The renewals of a
+    /// lease need this, because they must not depend on updates that only an isolated replica has.
+    pub fn replace_only_seen(&mut self) {
+        self.requests.replace_only_seen();
+    }
+
     /// Lets the first request wait for the first replica that tells its status, and go there. This costs one
     /// round trip to the nearest replica. Otherwise, the client's identifier decides until it has measured.
     pub fn begin_at_nearest(&mut self) {

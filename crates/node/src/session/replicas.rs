@@ -378,14 +378,18 @@ impl Replicas {
         *penalty = (*penalty * 2).clamp(PENALTY_MIN, PENALTY_MAX);
     }
 
+    /// Returns whether the member with this status has contact with a majority.
+    pub fn has_majority(&self, status: &Status) -> bool {
+        2 * status.lost.len() < self.directory.members().count()
+    }
+
     /// Turns away from a replica without a majority, once another member has shown that it has a majority and
     /// all updates in `seen`. At a site that is cut off, the session so stays with the only replica in reach.
     pub fn leave_isolated(&mut self, isolated: Contact, seen: &Timestamp) {
-        let members = self.directory.members().count();
         let is_better = |(replica, status): (Contact, &Status)| {
             replica != isolated
                 && self.directory.is_member(replica)
-                && 2 * status.lost.len() < members
+                && self.has_majority(status)
                 && status.value_ts.covers(seen)
         };
         if self.statuses().any(is_better) {

@@ -4,7 +4,7 @@ use super::{AsyncClient, LeaseError, lease::begin};
 use chinwag_node::{
     config::Config,
     lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Request},
-    session::{Acknowledged, ClientError},
+    session::{Acknowledged, ClientError, Session},
     wire::Since,
 };
 use chinwag_services::{Store, StoreOp, StoreQuery};
@@ -35,7 +35,7 @@ pub struct AsyncLease {
 
 impl AsyncLease {
     /// Takes the lock on a key, as [`Lease::acquire`](crate::client::Lease::acquire) does. If the future is
-    /// dropped, its place in the queue stays for one time to live.
+    /// dropped, its place in the queue stays for up to ten seconds.
     pub async fn acquire(
         config: &Config,
         client: &AsyncClient<Store>,
@@ -44,6 +44,7 @@ impl AsyncLease {
         wait: Option<Duration>,
     ) -> Result<Self, LeaseError> {
         let own = AsyncClient::connect(config).await?;
+        own.connection().with_session(Session::replace_only_seen);
         own.merge_token(&client.token())?;
         // Otherwise a wrong configuration would look like a lock that is never free.
         own.catch_up_nearest().await?;

@@ -71,7 +71,7 @@ pub enum LeaseError {
         "the release of the lock {0:?} is not confirmed, so the next holder can miss the writes that were \
          not guarded. The lock stays until its lease ends. Cause: {1}"
     )]
-    Unconfirmed(String, ClientError),
+    Unconfirmed(String, Box<ClientError>),
     /// A request has failed. If it has taken the lock, the lease ends after its time to live.
     #[error(transparent)]
     Request(#[from] ClientError),
@@ -114,6 +114,7 @@ impl Lease {
         wait: Option<Duration>,
     ) -> Result<Self, LeaseError> {
         let mut own = Client::connect(config)?;
+        own.connection.session.replace_only_seen();
         own.merge_token(&client.token())?;
         // Otherwise a wrong configuration would look like a lock that is never free.
         own.catch_up_nearest()?;

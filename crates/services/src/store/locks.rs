@@ -12,7 +12,7 @@ pub const LOCK_QUEUE_MAX: usize = 1_000;
 
 /// A register ranks its values by their times. A place has this time plus its fencing number, so that it
 /// keeps its rank when it is renewed, and comes after every ordinary value of the key.
-const PLACES_FROM_MS: u64 = 1 << 63;
+pub(super) const PLACES_FROM_MS: u64 = 1 << 63;
 
 /// The values of a key, for a decision.
 #[derive(Default)]
@@ -26,6 +26,7 @@ struct Place {
     holder: Blob,
     /// `None` if the client has joined in the same proposal, whose positions are not known yet.
     fence: Option<u64>,
+    ttl_ms: u64,
 }
 
 impl Store {
@@ -35,8 +36,13 @@ impl Store {
         let changes = so_far.iter().flat_map(StoreOp::changes);
         for change in changes.filter(|change| change.changed_keys().contains(key)) {
             match change {
-                StoreOp::Lock { holder, fence: None, .. } => {
-                    queue.places.push(Place { holder: Blob::Text(holder.clone()), fence: None });
+                StoreOp::Lock { holder, ttl_ms, fence: None, .. } => {
+                    let holder = Blob::Text(holder.clone());
+                    queue.places.push(Place { holder, fence: None, ttl_ms: *ttl_ms });
+                }
+                StoreOp::Lock { ttl_ms, fence, .. } => {
+                    let renewed = queue.places.iter_mut().filter(|place| place.fence == *fence);
+                    renewed.for_each(|place| place.ttl_ms = *ttl_ms);
                 }
                 StoreOp::Unlock { holder, .. } => {
                     queue.places.retain(|place| !place.holder.is_text(holder));
@@ -57,7 +63,10 @@ impl Queue {
         for (time_ms, timed) in content.text.times().zip(content.text.values()) {
             match time_ms.checked_sub(PLACES_FROM_MS) {
                 None => queue.is_blocked = true,
-                fence => queue.places.push(Place { holder: timed.value.clone(), fence }),
+                fence => {
+                    let ttl_ms = timed.ttl_ms().unwrap_or_default();
+                    queue.places.push(Place { holder: timed.value.clone(), fence, ttl_ms });
+                }
             }
         }
         queue
@@ -72,9 +81,16 @@ impl Queue {
         let mut decided = op.clone();
         let place_of = |holder: &str| self.places.iter().find(|place| place.holder.is_text(holder));
         let is_granted = match &mut decided {
-            StoreOp::Lock { holder, fence, .. } => match place_of(holder) {
+            StoreOp::Lock { holder, ttl_ms, fence, .. } => match place_of(holder) {
                 None => fence.is_none() && self.places.len() < LOCK_QUEUE_MAX,
-                Some(place) => Some(*fence.get_or_insert(place.fence?)) == place.fence,
+                // A client that wrongly takes itself for the holder must learn of it.
+                Some(place) if fence.is_some() => *fence == place.fence && self.is_held_by(holder),
+                Some(place) => {
+                    // A late request from the wait must not shorten the lease that its client has by now.
+                    *ttl_ms = place.ttl_ms.max(*ttl_ms);
+                    *fence = place.fence;
+                    fence.is_some()
+                }
             },
             StoreOp::Unlock { holder, .. } => place_of(holder).is_some(),
             _ => true,

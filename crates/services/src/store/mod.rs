@@ -813,6 +813,9 @@ impl Content {
         collections: &mut Collections,
         zone_rows: usize,
     ) {
+        // No clock of a client can make an ordinary value a place in a queue.
+        let original =
+            AppliedUpdate { time_ms: original.time_ms.min(locks::PLACES_FROM_MS - 1), ..original };
         // A context limits what the update replaces. Texts and lists keep the order of their updates.
         let update = AppliedUpdate { prev: seen, ..original };
         match update.op {
@@ -917,6 +920,7 @@ fn check_change(op: &StoreOp) -> Result<(), String> {
         StoreOp::PushBetween { after, before, .. } => {
             after.iter().chain(before).try_for_each(|place| check_neighbour(place))
         }
+        StoreOp::Lock { key, .. } if key.is_empty() => Err("the key of the lock is empty".into()),
         StoreOp::Lock { holder, .. } if holder.is_empty() || holder.len() > HOLDER_BYTES_MAX => {
             Err(format!("the holder of a lock is a text of 1 to {HOLDER_BYTES_MAX} bytes"))
         }

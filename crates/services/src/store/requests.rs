@@ -92,8 +92,8 @@ pub enum StoreOp {
         /// The only text that the key may have now. `None`: it must have no value.
         #[serde(default)]
         expected: Option<String>,
-        /// The new text. `None` deletes the key.
-        #[serde(default)]
+        /// The new text. `None` deletes the key, so JSON must not leave the field out.
+        #[serde(deserialize_with = "Option::deserialize")]
         value: Option<String>,
     },
     /// The refusal of a condition on this key. It changes nothing.
@@ -147,7 +147,7 @@ pub enum StoreOp {
         /// The time after which the place expires, in milliseconds.
         ttl_ms: u64,
         /// The fencing number: the position of the update with which the client has joined. With a number,
-        /// the update is declined if the place is lost. Without one, the outcome has it after a renewal.
+        /// the update is declined unless the client holds the lock. Without one, the outcome has it after a renewal.
         #[serde(default)]
         fence: Option<u64>,
     },

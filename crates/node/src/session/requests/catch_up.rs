@@ -196,7 +196,11 @@ impl CatchUp {
             let is_direct = is_ordered && status.leads;
             let weight = if is_late { status.value_ts.weight() } else { 0 };
             let rank = (!status.full, status.value_ts.covers(target), weight, is_direct);
-            (is_able && (is_late || reached.covers(target))).then_some((replica, rank))
+            // No leader could get the updates that only an isolated replica has.
+            let is_cut_off =
+                is_ordered && self.scope == Scope::Nearest && !replicas.has_majority(status);
+            (is_able && (is_late || reached.covers(target) && !is_cut_off))
+                .then_some((replica, rank))
         };
         let ranked: Vec<_> = replicas.statuses().filter_map(rank).collect();
         let best = ranked.iter().map(|(_, rank)| *rank).max()?;

@@ -51,6 +51,8 @@ pub(super) struct Requests {
     has_caught_up: bool,
     /// Whether the first update of a session that has seen nothing catches up with the whole cluster.
     builds_on_latest: bool,
+    /// Whether each update catches up with the nearest replica.
+    replaces_latest: bool,
     /// Whether the timeouts of further operations grow with the round trip.
     allows_for_distance: bool,
     /// During a keyed update: the identifier of the session's next request.
@@ -107,6 +109,7 @@ impl Requests {
             catch_up_serves: None,
             has_caught_up: false,
             builds_on_latest: false,
+            replaces_latest: setup.codec.service.replaces_latest,
             allows_for_distance: false,
             own_id: None,
             token_period: 0,
@@ -131,6 +134,10 @@ impl Requests {
 
     pub fn build_on_latest(&mut self, builds_on_latest: bool) {
         self.builds_on_latest = builds_on_latest;
+    }
+
+    pub fn replace_only_seen(&mut self) {
+        self.replaces_latest = false;
     }
 
     pub fn allow_for_distance(&mut self, allows_for_distance: bool) {
@@ -477,7 +484,7 @@ impl Requests {
         order: Order,
     ) -> Result<bool, ClientError> {
         let is_served = self.has_caught_up && Some(id) <= self.catch_up_serves;
-        let replaces = cx.setup.codec.service.replaces_latest && order == Order::Causal;
+        let replaces = self.replaces_latest && self.open[&id].kind != Kind::Fence;
         if self.catch_up.as_ref().map_or(self.needs_catch_up(), CatchUp::is_of_cluster) {
             return self.poll_catch_up(cx, Some(order), Scope::Cluster);
         }

@@ -102,7 +102,8 @@ fn longest_line_of_an_export_can_be_imported() {
     let mut response = begin(&cluster.urls[0], "POST import", "", &longest);
 
     assert_eq!(read_until(&mut response, "{"), r#"{"keys":"1"}"#);
-    assert!(cluster.ask(0, "GET kv/a?raw=true", &[], "").text() == text);
+    let raw = super::common::send(&format!("GET {}/kv/a?raw=true", cluster.urls[0]), &[], b"");
+    assert!(raw.text() == text);
 }
 
 #[test]
