@@ -164,6 +164,7 @@ fn check_locks(start: &Run) -> Result<(), String> {
     let start = Run { map: None, ..start.clone() };
     start.search(&[&any[..2], &any, &any], &|run| {
         check_behind(run, &[])?;
+        check_behind(run, &[StoreOp::Remove { key: KEY.into(), element: "e".into() }])?;
         let mut earlier = requests.iter().chain(&others).map(|op| [run.store.decide(&[], op)]);
         earlier.try_for_each(|so_far| check_behind(run, &so_far))
     })

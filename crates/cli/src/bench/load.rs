@@ -22,7 +22,7 @@ pub trait Target {
     /// Returns the client whose request this message answers, if any.
     fn reply(&mut self, bytes: &[u8]) -> Option<usize>;
 
-    /// Returns a client whose request the last message has refused, with the request to send in its place.
+    /// Returns a client whose request the last message has refused or prepared, with the one to send next.
     fn take_replacement(&mut self) -> Option<(usize, Vec<u8>)> {
         None
     }

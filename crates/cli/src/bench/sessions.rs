@@ -15,6 +15,11 @@ const ID_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 pub struct Sessions {
     /// Whether each request begins a new session.
     pub is_short_lived: bool,
+    /// Whether each update first asks its replica for its timestamp, as the clients of the store do.
+    pub catches_up: bool,
+    /// The clients that wait for a status, by the round of their request, and the last round.
+    rounds: HashMap<u32, usize>,
+    last_round: u32,
     codec: Codec,
     addresses: Vec<SocketAddr>,
     last_id: u64,
@@ -37,6 +42,9 @@ impl Sessions {
         let places = clients.iter().map(|(front_end, ..)| front_end.id).zip(0..).collect();
         Self {
             is_short_lived: false,
+            catches_up: false,
+            rounds: HashMap::new(),
+            last_round: 0,
             codec,
             addresses,
             last_id: first,
@@ -46,11 +54,17 @@ impl Sessions {
         }
     }
 
-    fn encode(&self, client: usize, message: Message) -> Vec<u8> {
+    /// Returns the next request of a client.
+    fn begin(&mut self, client: usize) -> Packet {
+        let (front_end, state, work) = &mut self.clients[client];
+        let mut fx = Effects::default();
+        front_end.handle(state, Input::Request(work.clone()), &mut fx);
+        Packet::Message(fx.sends.pop().expect("no earlier request is under way").1)
+    }
+
+    fn encode(&self, client: usize, packet: &Packet) -> Vec<u8> {
         let sender = Sender::FrontEnd(self.clients[client].0.id);
-        self.codec
-            .encode(sender, &Packet::Message(message))
-            .expect("the first request was admitted")
+        self.codec.encode(sender, packet).expect("the first request was admitted")
     }
 }
 
@@ -64,14 +78,24 @@ impl Target for Sessions {
             state.next = 0;
             self.places.insert(front_end.id, client);
         }
-        let mut fx = Effects::default();
-        front_end.handle(state, Input::Request(work.clone()), &mut fx);
-        let (_, message) = fx.sends.pop().expect("no earlier request is under way");
-        (self.addresses[client % self.addresses.len()], self.encode(client, message))
+        let packet = if self.catches_up && matches!(work, Request::Update(_)) {
+            self.last_round = self.last_round.wrapping_add(1);
+            self.rounds.insert(self.last_round, client);
+            Packet::StatusRequest { round: self.last_round, hurries_gossip: false }
+        } else {
+            self.begin(client)
+        };
+        (self.addresses[client % self.addresses.len()], self.encode(client, &packet))
     }
 
     fn reply(&mut self, bytes: &[u8]) -> Option<usize> {
         let (sender, packet) = self.codec.decode(bytes).ok()?;
+        if let Packet::Status(round, status) = &packet {
+            let client = self.rounds.remove(round)?;
+            self.clients[client].1.ts.merge(&status.value_ts);
+            let update = self.begin(client);
+            self.replacement = Some((client, self.encode(client, &update)));
+        }
         let Packet::Message(message) = packet else { return None };
         let (Message::UpdateReply { id, .. }
         | Message::QueryReply { id, .. }
@@ -87,7 +111,7 @@ impl Target for Sessions {
         front_end.handle(state, Input::Message(sender, message), &mut fx);
         if is_refused {
             let renewed = front_end.renew(state, id.serial.number)?;
-            self.replacement = Some((client, self.encode(client, renewed)));
+            self.replacement = Some((client, self.encode(client, &Packet::Message(renewed))));
         }
         let done = fx.events.iter().any(|event| match event {
             Event::Acknowledged { id: done, .. } | Event::Answered { id: done, .. } => *done == id,
