@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn one_block_is_repaired_anywhere_and_larger_damage_stays() {
-        let intact: Vec<_> = (0..30_000_u32).map(|at| crc(at, b"x") as u8).collect();
+        let intact: Vec<_> = (0..30_000_u32).map(|at| crc(at, b"x").to_le_bytes()[0]).collect();
         let mut parity = Parity::default();
         intact.chunks(777).for_each(|frame| parity.extend(frame));
 

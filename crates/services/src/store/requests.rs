@@ -147,7 +147,8 @@ pub enum StoreOp {
         /// The time after which the place expires, in milliseconds.
         ttl_ms: u64,
         /// The fencing number: the position of the update with which the client has joined. With a number,
-        /// the update is declined unless the client holds the lock. Without one, the outcome has it after a renewal.
+        /// the update is declined unless the client holds the lock. Without one, the outcome has it after a
+        /// renewal.
         #[serde(default)]
         fence: Option<u64>,
     },
