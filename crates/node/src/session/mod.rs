@@ -508,7 +508,7 @@ impl Session {
         self.requests.build_on_latest(builds_on_latest);
     }
 
-    /// Turns [`Service::REPLACES_LATEST`](chinwag_proto::Service::REPLACES_LATEST) off. The renewals of a
+    /// Turns [`Service::REPLACES_LATEST`] off. The renewals of a
     /// lease need this, because they must not depend on updates that only an isolated replica has.
     pub fn replace_only_seen(&mut self) {
         self.requests.replace_only_seen();
