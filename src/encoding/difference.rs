@@ -20,6 +20,44 @@ pub(super) fn check(read: &[u8], written: &[u8]) -> Result<(), DataError> {
     Err(explain(read, written, LEVELS_MAX)?)
 }
 
+/// Checks that `extended` differs from `base` only by further fields.
+pub(super) fn check_extension(base: &[u8], extended: &[u8]) -> Result<(), DataError> {
+    let mut known = BTreeSet::new();
+    let whole = digest_of_fields(&mut Decoder::new(base), 0, &mut |field| {
+        known.insert(field);
+        true
+    })?;
+    let part =
+        digest_of_fields(&mut Decoder::new(extended), 0, &mut |field| known.contains(&field))?;
+    if whole == part { Ok(()) } else { Err(explain(base, extended, LEVELS_MAX)?) }
+}
+
+/// Returns a digest of the fields for which `counts` holds. It gets the hash of the names that lead to each
+/// field, which is `path` for the input itself.
+fn digest_of_fields(
+    input: &mut Decoder<'_>,
+    path: u64,
+    counts: &mut dyn FnMut(u64) -> bool,
+) -> Result<u64, DataError> {
+    let token = Token::read(input)?;
+    let mut sum = if token == Token::Some { digest_of_fields(input, path, counts)? } else { 0 };
+    while matches!(token, Token::Array | Token::Map) {
+        let next = Token::read(&mut input.clone())?;
+        if next == Token::End {
+            Token::read(input)?;
+            break;
+        }
+        let key = if token == Token::Map { digest_of_fields(input, !path, counts)? } else { 0 };
+        let is_field = token == Token::Map && matches!(next, Token::Text(_));
+        let inner = if is_field { hash((path, key)) } else { path };
+        let value = digest_of_fields(input, inner, counts)?;
+        if !is_field || counts(inner) {
+            sum = sum.wrapping_add(hash((key, value)));
+        }
+    }
+    Ok(hash((without_sign_of_zero(token), sum)))
+}
+
 /// An entry of a map, or an element of an array.
 struct Child<'a> {
     /// Empty for an element.

@@ -39,13 +39,16 @@ pub enum Origin {
     Client,
     /// The bytes come from a replica or from its storage.
     Replica,
+    /// The bytes are an answer for a client. They can have further fields, because the replica can run a
+    /// later, compatible version of the service.
+    Answer,
 }
 
 impl Origin {
     fn depth_max(self) -> usize {
         match self {
             Self::Client => REQUEST_DEPTH_MAX,
-            Self::Replica => DEPTH_MAX,
+            Self::Replica | Self::Answer => DEPTH_MAX,
         }
     }
 }
@@ -69,8 +72,9 @@ pub fn encode_sorted<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataErr
     encode::<S, T>(value)
 }
 
-/// Decodes data of a service. The self-describing encoding also fails if the type would drop, add or convert
-/// any part of the data.
+/// Decodes data of a service. The self-describing encoding also fails if the type would drop or convert any
+/// part of the data, or would add one although the service has no [compatible](Service::COMPATIBLE_SINCE)
+/// version.
 pub fn decode<S: Service, T: Datum>(bytes: &[u8]) -> Result<T, DataError> {
     whole(take::<S, T>(bytes, Origin::Replica)?)
 }
@@ -181,14 +185,18 @@ pub fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Result<(T, &[
         }
     })?;
     // The schema of a compact service is complete, so the other replica has exactly the same types.
-    if is_compact::<S>() && origin == Origin::Replica {
+    if is_compact::<S>() && origin != Origin::Client {
         return Ok((value, rest));
     }
     let read = &bytes[..bytes.len() - rest.len()];
     let mut again = Vec::with_capacity(read.len());
     append::<S, T>(&value, &mut again)?;
     if again != read {
-        if !is_compact::<S>() {
+        if origin == Origin::Answer {
+            difference::check_extension(&again, read)?;
+        } else if !is_compact::<S>() && S::fills_defaults() {
+            difference::check_extension(read, &again)?;
+        } else if !is_compact::<S>() {
             difference::check(read, &again)?;
         }
         if origin == Origin::Client {

@@ -157,4 +157,9 @@ impl<const IS_COMPACT: bool> Service for Format<IS_COMPACT> {
     fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
 
     fn answer(&self, (): &()) {}
+
+    /// An upgrade does not write the rows again, so they can come from any compatible version.
+    fn fills_defaults() -> bool {
+        true
+    }
 }

@@ -16,7 +16,7 @@ pub use panics::panic_message;
 pub use panics::validate;
 pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic, Unanswered};
 pub use request_id::{ClientId, RecordKey, RequestId, Serial};
-pub use samples::{Completed, Model, Property, Samples, model};
+pub use samples::{Completed, Model, ModelStep, Property, Samples, SearchSettings, model};
 pub use service::reason_to_decline;
 pub use service::{
     AppliedUpdate, Datum, Encoding, Hashable, Migrations, Order, Refresh, Request, Service,
@@ -28,5 +28,6 @@ pub use table::{
 };
 pub use table::{
     EncodedKeys, EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Remains, Rows, Table, Tables,
+    TupleKey,
 };
 pub use timestamp::{ReplicaId, Timestamp};

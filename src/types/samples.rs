@@ -1,11 +1,13 @@
-//! The description of a service for its checks: operations, queries, properties and models. `testing/search`
-//! runs them.
+//! The description of a service for its checks: operations, queries, properties and models. The crate
+//! `chinwag-search` runs them.
 
 use crate::{ClientId, Request, RequestId, Serial, Service};
 use derive_where::derive_where;
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 type Operations<S> = Arc<dyn Fn(&S, u64) -> Vec<<S as Service>::Op> + Send + Sync>;
+type Computation<S> = Arc<dyn Fn(&S) -> Option<<S as Service>::Op> + Send + Sync>;
+type Reference<Op, Query, Answer> = Arc<dyn Fn(&[Completed<Op>], &Query) -> Answer + Send + Sync>;
 type ValueTest<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
 type EndTest<S> = Arc<dyn Fn(&S, &[Completed<<S as Service>::Op>]) -> bool + Send + Sync>;
 
@@ -27,7 +29,7 @@ type EndTest<S> = Arc<dyn Fn(&S, &[Completed<<S as Service>::Op>]) -> bool + Sen
 /// ```
 #[derive_where(Clone, Default)]
 pub struct Samples<S: Service> {
-    /// The operations of a client, by the value that it sees and by its number.
+    /// The operations of a client, by the value that it sees and by its number as an author.
     #[doc(hidden)]
     pub operations: Option<Operations<S>>,
     /// Whether the operations depend on the number of the client.
@@ -42,12 +44,26 @@ pub struct Samples<S: Service> {
     /// The scripts that the user has written.
     #[doc(hidden)]
     pub models: Vec<Model<S>>,
-    /// The size of the generated scripts. With `None`, their number decides it.
+    /// The extent of the search.
     #[doc(hidden)]
+    pub settings: SearchSettings,
+}
+
+/// The parts of [`Samples`] that have no data of the service.
+#[derive(Clone, Debug, Default)]
+pub struct SearchSettings {
+    /// The size of the generated scripts. With `None`, their number decides it.
     pub updates: Option<usize>,
     /// The number of longer, random histories.
-    #[doc(hidden)]
     pub random_histories: Option<u64>,
+    /// The seed of the random histories.
+    pub seed: u64,
+    /// The time limits of the service.
+    pub durations: Vec<Duration>,
+    /// The names of the variants that no run needs to have.
+    pub excluded: Vec<String>,
+    /// Whether the user has selected a part of the samples, so that any variant can be missing.
+    pub is_partial: bool,
 }
 
 /// A statement about the values of a service.
@@ -59,6 +75,8 @@ pub enum Property<S: Service> {
     Sometimes(ValueTest<S>),
     /// The value has it when all updates of a run are applied.
     Finally(EndTest<S>),
+    /// After updates without concurrency, the value gives the answers of this function.
+    Reference(Reference<S::Op, S::Query, S::Answer>),
 }
 
 /// An update of a run with its result, for a property of the end of the run.
@@ -70,9 +88,30 @@ pub struct Completed<Op> {
     pub op: Op,
     /// The operation that the replicas have applied, or the reason why the service has declined the update.
     pub outcome: Result<Op, String>,
+    /// The [time](crate::AppliedUpdate::time_ms) of the update, by the clock of its client.
+    pub time_ms: u64,
+    /// All updates that this one depends on, directly or through others.
+    pub seen: Vec<RequestId>,
 }
 
-/// Clients with fixed requests, for a scenario that is longer than the generated scripts.
+impl<Op> Completed<Op> {
+    /// Returns whether this update depends on another one. Two updates are concurrent if neither has seen the
+    /// other.
+    pub fn has_seen(&self, other: &Self) -> bool {
+        self.seen.contains(&other.id)
+    }
+}
+
+/// A step of a client in a [`Model`].
+#[derive_where(Clone)]
+pub enum ModelStep<S: Service> {
+    /// A request that is the same in every run.
+    Fixed(Request<S>),
+    /// The client reads the value, and computes an update from it.
+    Computed(Computation<S>),
+}
+
+/// Clients with given requests, for a scenario that is longer than the generated scripts.
 ///
 /// A client waits for the reply to each of its requests before the next one, and can use any replica for
 /// each. A query makes its later updates depend on the updates in the answer.
@@ -100,7 +139,7 @@ pub struct Model<S: Service> {
     pub replicas: Option<u16>,
     /// The requests of each client, in order.
     #[doc(hidden)]
-    pub clients: Vec<Vec<Request<S>>>,
+    pub clients: Vec<Vec<ModelStep<S>>>,
     /// Further queries by which values are compared.
     #[doc(hidden)]
     pub queries: Vec<S::Query>,
@@ -145,13 +184,33 @@ macro_rules! property_methods {
         }
 
         /// Adds a property of the end of every run, such as "each buyer has another seat". It gets the final
-        /// value, and each update with its outcome.
+        /// value, and each update with its outcome and with the updates that it had seen.
         pub fn finally(
             mut self,
             name: impl Into<String>,
             holds: impl Fn(&S, &[Completed<S::Op>]) -> bool + Send + Sync + 'static,
         ) -> Self {
             self.properties.push((name.into(), Property::Finally(Arc::new(holds))));
+            self
+        }
+
+        /// Compares the service with a plain sequential type `R`, such as a `BTreeSet` for a replicated set.
+        ///
+        /// In each run without concurrency, `apply` gets the updates in their order, except for the declined
+        /// ones. `answer` must then give the answers of the service.
+        pub fn reference<R: Default>(
+            mut self,
+            apply: impl Fn(&mut R, &Completed<S::Op>) + Send + Sync + 'static,
+            answer: impl Fn(&R, &S::Query) -> S::Answer + Send + Sync + 'static,
+        ) -> Self {
+            let expected = move |updates: &[Completed<S::Op>], query: &S::Query| {
+                let mut reference = R::default();
+                for update in updates.iter().filter(|update| update.outcome.is_ok()) {
+                    apply(&mut reference, update);
+                }
+                answer(&reference, query)
+            };
+            self.properties.push(("the reference".into(), Property::Reference(Arc::new(expected))));
             self
         }
     };
@@ -170,8 +229,9 @@ impl<S: Service> Samples<S> {
         self
     }
 
-    /// Lists the operations of the client with this number, for operations that name their author. No two
-    /// updates of a generated script have the same client.
+    /// Lists the operations of the client with this number, for operations that name their author.
+    ///
+    /// The numbers are below 200. An author can make several updates, and then sees its earlier ones.
     pub fn operations_of(
         mut self,
         list: impl Fn(&S, u64) -> Vec<S::Op> + Send + Sync + 'static,
@@ -198,13 +258,33 @@ impl<S: Service> Samples<S> {
     /// Searches all scripts with up to this number of updates, however long that takes. A repetition counts
     /// as an update. The default is 3, or more if there are few operations.
     pub fn updates(mut self, updates: usize) -> Self {
-        self.updates = Some(updates);
+        self.settings.updates = Some(updates);
         self
     }
 
-    /// Sets the number of random histories, which are longer than the scripts. The default is 300.
+    /// Sets the number of random histories, which are longer than the scripts. The default is 1,000.
     pub fn random_histories(mut self, histories: u64) -> Self {
-        self.random_histories = Some(histories);
+        self.settings.random_histories = Some(histories);
+        self
+    }
+
+    /// Selects other random histories. The default is 0, and equal seeds give equal histories.
+    pub fn seed(mut self, seed: u64) -> Self {
+        self.settings.seed = seed;
+        self
+    }
+
+    /// Names the time limits of the service, such as the life of a tombstone. Random histories then also have
+    /// pauses of these lengths, and of a millisecond more or less.
+    pub fn durations(mut self, durations: impl IntoIterator<Item = Duration>) -> Self {
+        self.settings.durations.extend(durations);
+        self
+    }
+
+    /// Names variants of operations and queries that no run needs to have, such as `"Debug"`. Any other
+    /// variant that no run has had fails the check.
+    pub fn excluding<'a>(mut self, variants: impl IntoIterator<Item = &'a str>) -> Self {
+        self.settings.excluded.extend(variants.into_iter().map(str::to_owned));
         self
     }
 
@@ -220,7 +300,22 @@ impl<S: Service> Samples<S> {
 impl<S: Service> Model<S> {
     /// Adds a client with these requests.
     pub fn client(mut self, requests: impl IntoIterator<Item = Request<S>>) -> Self {
-        self.clients.push(requests.into_iter().collect());
+        self.clients.push(requests.into_iter().map(ModelStep::Fixed).collect());
+        self
+    }
+
+    /// Adds a request to the last client: it reads the value, and sends the operation that `compute` makes of
+    /// it. With `None`, the client waits for another value.
+    ///
+    /// # Panics
+    ///
+    /// If the model has no client yet. `.client([])` adds one without requests.
+    pub fn then_update(
+        mut self,
+        compute: impl Fn(&S) -> Option<S::Op> + Send + Sync + 'static,
+    ) -> Self {
+        let steps = self.clients.last_mut().expect("call `client` before `then_update`");
+        steps.push(ModelStep::Computed(Arc::new(compute)));
         self
     }
 
@@ -235,7 +330,7 @@ impl<S: Service> Model<S> {
     /// Returns the queries by which values are compared, each one once.
     #[doc(hidden)]
     pub fn all_queries(&self) -> Vec<S::Query> {
-        let asked = self.clients.iter().flatten().filter_map(|request| match request {
+        let asked = self.fixed_requests().filter_map(|request| match request {
             Request::Query(query) => Some(query),
             Request::Update(_) | Request::Independent(_) | Request::Tell { .. } => None,
         });
@@ -248,11 +343,10 @@ impl<S: Service> Model<S> {
         queries
     }
 
-    /// Returns the operations of all clients, in order.
-    fn all_operations(&self) -> impl Iterator<Item = &S::Op> {
-        self.clients.iter().flatten().filter_map(|request| match request {
-            Request::Update(op) | Request::Independent(op) => Some(op),
-            Request::Query(_) | Request::Tell { .. } => None,
+    fn fixed_requests(&self) -> impl Iterator<Item = &Request<S>> {
+        self.clients.iter().flatten().filter_map(|step| match step {
+            ModelStep::Fixed(request) => Some(request),
+            ModelStep::Computed(_) => None,
         })
     }
 
@@ -260,13 +354,14 @@ impl<S: Service> Model<S> {
     #[doc(hidden)]
     pub fn problem(&self) -> Option<String> {
         let is_message = |request: &Request<S>| matches!(request, Request::Tell { .. });
+        let is_query = |step: &ModelStep<S>| matches!(step, ModelStep::Fixed(Request::Query(_)));
         let problem = if !(1..=REPLICAS_MAX).contains(&self.replicas.unwrap_or(1)) {
             format!("use 1 to {REPLICAS_MAX} replicas")
         } else if !(1..=CLIENTS_MAX).contains(&self.clients.len()) {
             format!("use 1 to {CLIENTS_MAX} clients")
-        } else if self.clients.iter().flatten().any(is_message) {
+        } else if self.fixed_requests().any(is_message) {
             "clients can send updates and queries, and no messages to each other".into()
-        } else if self.all_operations().next().is_none() {
+        } else if self.clients.iter().flatten().all(is_query) {
             "at least one client must send an update".into()
         } else if self.all_queries().is_empty() {
             "it has no query, so no values can be compared. Add one to a client or to the samples"
@@ -293,7 +388,7 @@ impl<S: Service> fmt::Debug for Samples<S> {
 
 impl<S: Service> fmt::Debug for Model<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: clients {:?}", self.name, self.clients)
+        write!(f, "{:?} with {} clients", self.name, self.clients.len())
     }
 }
 

@@ -162,11 +162,17 @@ pub trait Service: Datum + Default {
     /// together, so set it before you rename the type.
     const NAME: &'static str = "";
 
-    /// The version of the types of this service. Increase it whenever you change any of them, and write a
-    /// migration from the version before.
+    /// The version of the types of this service. Increase it whenever you change any of them, or their
+    /// meaning. Then set [`Service::COMPATIBLE_SINCE`], or write a [migration](Service::migrations).
     ///
     /// Replicas refuse stored data, peers and clients that have the same version but other types.
     const VERSION: u32 = 1;
+
+    /// The oldest version whose data and requests this one reads without a migration.
+    ///
+    /// Since then, the types may only have gained variants, and fields with `#[serde(default)]`. A replica
+    /// checks that at its start. It cannot check that the earlier operations still have the same effect.
+    const COMPATIBLE_SINCE: u32 = Self::VERSION;
 
     /// The format of the data. Another format needs a new [`Service::VERSION`], as another type does.
     const ENCODING: Encoding = Encoding::SelfDescribing;
@@ -432,7 +438,7 @@ pub trait Service: Datum + Default {
         vec![Keys::ALL]
     }
 
-    /// Returns how data of earlier versions are read. Without it, a replica refuses them.
+    /// Returns how data from before [`Service::COMPATIBLE_SINCE`] are read. Without it, a replica refuses them.
     fn migrations() -> Migrations<Self> {
         Migrations::none()
     }
@@ -448,6 +454,12 @@ pub trait Service: Datum + Default {
     #[doc(hidden)]
     fn encoding() -> Encoding {
         Self::ENCODING
+    }
+
+    /// Returns whether data can come from a compatible version, and so can lack fields.
+    #[doc(hidden)]
+    fn fills_defaults() -> bool {
+        Self::COMPATIBLE_SINCE < Self::VERSION
     }
 }
 

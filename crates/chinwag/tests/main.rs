@@ -18,4 +18,5 @@ mod migration;
 mod mistakes;
 mod panics;
 mod polls;
+mod reports;
 mod store;

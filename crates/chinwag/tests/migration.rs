@@ -20,6 +20,7 @@ use chinwag_runtime::{
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, path::Path, time::Duration};
 
+mod compatible;
 mod tables;
 
 /// Defines a service whose value is the list of its operations.

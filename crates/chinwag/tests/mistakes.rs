@@ -58,6 +58,9 @@ enum Bug {
     CausalTick,
     SendableTick,
     TickRemovesConcurrent,
+    MigrationDropsTicks,
+    TenOrders,
+    WinnerByClient,
 }
 
 thread_local! {
@@ -139,6 +142,7 @@ impl Service for Inventory {
                 self.cache.0 += pieces;
                 self.stock = self.cache.0;
             }
+            Op::Restock(_) if has(Bug::TenOrders) && self.orders == 10 => {}
             Op::Restock(pieces) => {
                 self.stock += pieces;
                 self.orders += 1;
@@ -148,6 +152,9 @@ impl Service for Inventory {
                 if update.time_ms > self.plain_price.0 {
                     self.plain_price = (update.time_ms, *price);
                 }
+            }
+            Op::SetPrice(price) if has(Bug::WinnerByClient) => {
+                self.plain_price = self.plain_price.max((update.id.client.0, *price));
             }
             Op::SetPrice(price) if has(Bug::HiddenAssignment) => self.hidden = *price,
             Op::SetPrice(price) => self.price.set(update, *price),
@@ -269,8 +276,11 @@ impl Service for Inventory {
         chinwag::migrations_from::<Dozens, _>()
     }
 
+    /// Each test adds a few of the operations.
     fn samples() -> Samples<Self> {
-        Samples::new().queries([()])
+        let mut samples = Samples::new().queries([()]);
+        samples.settings.is_partial = true;
+        samples
     }
 }
 
@@ -355,7 +365,7 @@ fn mistake_in(samples: Samples<Inventory>) -> Mistake {
         panic!("{:?} is not found", BUG.get())
     };
     println!("{:?}, after {:?}: {found}\n", BUG.get(), began.elapsed());
-    assert!(found.to_string().lines().count() <= 18, "{found}");
+    assert!(found.to_string().lines().count() <= 22, "{found}");
     found.mistake
 }
 
@@ -425,6 +435,101 @@ fn counterexample_names_a_pause_that_matters() {
     let reason = samples(|_| vec![Op::Touch]).find_mistake().unwrap_err().to_string();
 
     assert!(reason.contains("b is made 1000 days after a."), "{reason}");
+}
+
+#[test]
+fn remedy_fits_the_cause() {
+    let cases: [(_, Operations, _); 5] = [
+        (Bug::Assignment, prices, "overwrites the other one"),
+        (Bug::FloatSum, weights, "Add integers"),
+        (Bug::LastWriterWithoutTieBreak, prices, "Equal times"),
+        (Bug::Overflow, numbers, "wrapping arithmetic"),
+        (Bug::ExpectAfterRemoval, items, "a missing entry"),
+    ];
+
+    for (bug, operations, expected) in cases {
+        BUG.set(bug);
+        let reason = samples(operations).find_mistake().unwrap_err().to_string();
+
+        assert!(reason.replace('\n', " ").contains(expected), "{reason}");
+    }
+}
+
+#[test]
+fn counterexample_shows_the_part_of_the_values_that_differs() {
+    BUG.set(Bug::Assignment);
+
+    let Err(Failure::Mistake(found)) = samples(prices).find_mistake() else { panic!("it passes") };
+
+    let values = &found.observations[found.observations.len() - 2..];
+    assert!(
+        values.iter().all(|line| line.contains("plain_price") && !line.contains("seats")),
+        "{found}"
+    );
+    assert_eq!(format!("{found:#}").matches("seats").count(), 4, "{found:#}");
+}
+
+#[test]
+fn variant_without_a_run_fails_unless_it_is_excluded() {
+    let all = |inventory: &Inventory| {
+        [numbers, prices, weights, items, seats].iter().flat_map(|list| list(inventory)).collect()
+    };
+    let samples = Samples::new().operations(all).queries([()]).updates(1).random_histories(100);
+
+    let forgotten = samples.clone().find_mistake();
+    let excluded = samples.excluding(["Tag"]).check();
+
+    assert!(
+        matches!(&forgotten, Err(Failure::Untried(names)) if names == &["Tag"]),
+        "{forgotten:?}"
+    );
+    assert_eq!(excluded.untried[0], "the variants Tag");
+}
+
+/// The inventory never creates a removed item again, unlike a plain set.
+#[test]
+fn reference_judges_only_histories_without_concurrency() {
+    let with_reference = |operations| {
+        let apply = |plain: &mut Inventory, update: &Completed<Op>| match &update.op {
+            Op::SetPrice(price) => plain.plain_price.1 = *price,
+            Op::Create(item) => _ = plain.items.entry(item.clone()).or_default(),
+            Op::Use(item) => *plain.items.entry(item.clone()).or_default() += 1,
+            Op::Remove(item) => _ = plain.items.remove(item),
+            Op::Restock(pieces) => {
+                (plain.stock, plain.orders) = (plain.stock + pieces, plain.orders + 1)
+            }
+            _ => {}
+        };
+        let answer = |plain: &Inventory, (): &()| {
+            let mut answer = Inventory { plain_price: (0, 0), ..plain.clone() }.answer(&());
+            answer.0.extend(Some(i64::from(plain.plain_price.1)).filter(|price| *price > 0));
+            answer
+        };
+        samples(operations).reference(apply, answer)
+    };
+
+    with_reference(prices).check();
+
+    assert_eq!(mistake_in(with_reference(items)), Mistake::Reference);
+}
+
+#[test]
+fn dependency_on_identifiers_is_noted() {
+    BUG.set(Bug::WinnerByClient);
+
+    let coverage = samples(prices).updates(1).random_histories(50).check();
+
+    assert!(coverage.notes.concat().contains("the identifiers of clients"), "{coverage}");
+}
+
+#[test]
+fn long_history_finds_a_limit_of_ten() {
+    BUG.set(Bug::TenOrders);
+    let samples = samples(|_| vec![Op::Restock(1), Op::Restock(2)]).random_histories(300);
+
+    let Err(Failure::Mistake(found)) = samples.find_mistake() else { panic!("it passes") };
+
+    assert_eq!(found.updates.len(), 11, "{found}");
 }
 
 #[test]
@@ -525,7 +630,7 @@ fn random_histories_find_a_longer_mistake() {
     };
     let mut samples =
         samples(operations).updates(2).finally("no seat is given twice", is_free_when_given);
-    samples.random_histories = None;
+    samples.settings.random_histories = None;
     BUG.set(Bug::SeatByCount);
 
     let Err(Failure::Mistake(found)) = samples.find_mistake() else {
@@ -600,6 +705,7 @@ fn description_with_nothing_to_compare_is_refused() {
         (samples(|_| Vec::new()), "no operation for a client"),
         (samples(|_| vec![Op::Restock(0), Op::SoldOut]), "no client can send the sample SoldOut"),
         (samples(|_| vec![Op::Weigh(-1.0)]), "nothing to compare"),
+        (Inventory::samples().model(model("idle").client([]).then_update(|_| None)), "to its end"),
         (Samples::new().model(model("blind").client([Request::Update(Op::Touch)])), "has no query"),
     ];
 
@@ -613,9 +719,9 @@ fn description_with_nothing_to_compare_is_refused() {
     }
 }
 
-/// The person in a room, until the report expires.
+/// The person in a room, until the report expires. Version 2 adds 100 to the numbers of version 1.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Room(Expiring<u8>);
+struct Room<const VERSION: u32 = 1>(Expiring<u8>);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum RoomOp {
@@ -623,7 +729,24 @@ enum RoomOp {
     Tick(Tick),
 }
 
-impl Service for Room {
+impl MigrateFrom<Room> for Room<2> {
+    fn migrate_value(old: Room) -> Self {
+        Self(old.0.map_values(|person| person + 100))
+    }
+
+    fn migrate_op(old: RoomOp) -> RoomOp {
+        match old {
+            RoomOp::Report(person) => RoomOp::Report(person + 100),
+            RoomOp::Tick(tick) if has(Bug::MigrationDropsTicks) => {
+                RoomOp::Tick(Tick { expired: Vec::new(), ..tick })
+            }
+            tick @ RoomOp::Tick(_) => tick,
+        }
+    }
+}
+
+impl<const VERSION: u32> Service for Room<VERSION> {
+    const VERSION: u32 = VERSION;
     type Op = RoomOp;
     type Query = ();
     type Answer = Option<u8>;
@@ -654,15 +777,36 @@ impl Service for Room {
     fn answer(&self, (): &()) -> Option<u8> {
         self.0.get(&String::new())
     }
+
+    fn migrations() -> Migrations<Self> {
+        Migrations::new(chinwag::migrations_from::<Room, Room<2>>().last.filter(|_| VERSION == 2))
+    }
+
+    fn samples() -> Samples<Self> {
+        Samples::new().operations(|_| vec![RoomOp::Report(1), RoomOp::Report(2)]).queries([()])
+    }
+}
+
+#[test]
+fn migration_meets_ticks_in_scripts_and_in_random_histories() {
+    for (updates, histories) in [(3, 0), (1, 100)] {
+        let samples = || Room::<2>::samples().updates(updates).random_histories(histories);
+        BUG.set(Bug::None);
+        samples().check();
+        BUG.set(Bug::MigrationDropsTicks);
+
+        let reason = samples().find_mistake().unwrap_err().to_string();
+
+        assert!(reason.contains(Mistake::Migration.title()), "{reason}");
+    }
 }
 
 #[test]
 fn mistakes_with_ticks_are_found() {
     let found = |bug| {
         BUG.set(bug);
-        let reports = |_: &Room| vec![RoomOp::Report(1), RoomOp::Report(2)];
         let has_expired = |room: &Room| room.answer(&()).is_none() && *room != Room::default();
-        let samples = Samples::new().operations(reports).queries([()]).updates(3);
+        let samples = Room::samples().updates(3);
         let samples = samples.random_histories(3).sometimes("a report expires", has_expired);
         samples.find_mistake().map(drop).map_err(|failure| failure.to_string())
     };

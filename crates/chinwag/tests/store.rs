@@ -738,10 +738,6 @@ impl Service for Lifts {
 
     chinwag::data_fields!(0);
 
-    fn tables(&mut self, tables: &mut chinwag::Tables<'_>) {
-        self.0.add_to(tables, "calls");
-    }
-
     fn tick(&self, elapsed_ms: u64) -> Option<LiftOp> {
         assert!(self.0.get(&13).is_none(), "a panic in `tick`");
         self.0.tick(elapsed_ms).map(LiftOp::Tick)

@@ -3,7 +3,9 @@
 use crate::{CliError, output, services};
 use chinwag_proto::{Samples, Service};
 use chinwag_reflect::erased::ErasedService;
-use chinwag_search::{self as search, Failure, Mistake, Options, Searched};
+use chinwag_search::{
+    self as search, Counterexample, Coverage, Failure, Mistake, Options, Searched,
+};
 use clap::Args;
 use indicatif::HumanCount;
 use serde_json::{Value, json};
@@ -14,8 +16,8 @@ use std::{
     num::NonZeroUsize,
     panic::{self, AssertUnwindSafe},
     path::{Path, PathBuf},
-    process::ExitCode,
-    sync::OnceLock,
+    process::{self, ExitCode},
+    sync::{Mutex, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -23,15 +25,12 @@ use std::{
 pub const EXIT_CODES: &str = "Exit codes:
   0  no mistake in these runs
   1  a mistake
-  2  error in the command line, or the samples have nothing to compare
+  2  error in the command line, or the samples leave out a variant or have nothing to compare
   3  cut off: the timeout has expired, or a model is too large
   4  internal error, or the output could not be written";
 
 /// The name and the version of the format of `--json`.
 const JSON_FORMAT: &str = "chinwag-check/1";
-
-/// The width at which notes are wrapped.
-const COLUMNS: usize = 100;
 
 /// The parameters of the ANSI sequences for colours.
 const GREEN: &str = "32";
@@ -51,6 +50,15 @@ pub struct CheckArgs {
     /// Search the generated scripts up to this number of updates [default: 3, or more if that is quick].
     #[arg(long, value_name = "N", conflicts_with = "models")]
     updates: Option<NonZeroUsize>,
+    /// Try this number of random histories [default: 1000].
+    #[arg(long, value_name = "N", conflicts_with = "models")]
+    histories: Option<u64>,
+    /// Select other random histories [default: 0].
+    #[arg(long, value_name = "N", conflicts_with = "models")]
+    seed: Option<u64>,
+    /// Show the whole value after each step of a counterexample.
+    #[arg(long)]
+    verbose: bool,
     /// Stop after this time.
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     timeout: Option<Duration>,
@@ -75,15 +83,7 @@ pub fn check(args: &CheckArgs) -> Result<ExitCode, CliError> {
             "the ready-made services have no samples. Run `check` with the program of your own service",
         ));
     };
-    let printer = Printer::new(args);
-    // The file is created before the search, which can take minutes.
-    let file = match &args.json {
-        Some(path) if !printer.uses_stderr => Some(
-            File::create(path)
-                .map_err(|error| CliError::usage(format!("--json {}: {error}", path.display())))?,
-        ),
-        _ => None,
-    };
+    let printer = Printer::new(args)?;
     // The search catches the panics of the service, and repeats them to shorten the counterexample.
     panic::set_hook(Box::new(|info| {
         PANIC.get_or_init(|| info.to_string().replace('\n', " "));
@@ -91,80 +91,57 @@ pub fn check(args: &CheckArgs) -> Result<ExitCode, CliError> {
     let searched = panic::catch_unwind(AssertUnwindSafe(|| {
         service.table.scope(|| search_and_print(args, &printer))
     }));
-    let (code, report) =
-        searched.map_err(|_| CliError::new(4, format!("internal: {}", first_panic())))??;
-    if let Some(mut file) = file {
-        output::line(&mut file, format_args!("{report:#}"));
-    } else if printer.uses_stderr {
-        println!("{report:#}");
-    }
+    let code = searched.map_err(|_| CliError::new(4, format!("internal: {}", first_panic())))??;
     // Other commands exit with 1 if their output is lost, but here that code means a mistake.
     output::check().map_err(|error| CliError::new(if code == 0 { 4 } else { code }, error))?;
     Ok(ExitCode::from(code))
 }
 
-/// Returns the exit code, and the report for `--json`.
-fn search_and_print(args: &CheckArgs, printer: &Printer) -> Result<(u8, Value), CliError> {
+/// Returns the exit code.
+fn search_and_print(args: &CheckArgs, printer: &Printer) -> Result<u8, CliError> {
     let samples = chosen_samples(args)?;
     let began = Instant::now();
-    let mut searches = Vec::new();
+    let service = ErasedService::name();
+    let searches = Mutex::new(Vec::new());
+    let searches = || searches.lock().unwrap_or_else(PoisonError::into_inner);
     let mut print = |searched: &Searched, took: Duration| {
-        if searches.is_empty() {
+        if searches().is_empty() {
             printer.row(["search", "updates", "histories", "values", "stored", "time"]);
         }
         let Searched { name, updates, histories, values, stored_values } = searched;
         let counts = [*updates as u64, *histories, *values, *stored_values];
         let [a, b, c, d] = counts.map(|count| HumanCount(count).to_string());
         printer.row([name, &a, &b, &c, &d, &duration_text(took)]);
-        searches.push(json!({
+        searches().push(json!({
             "name": name, "updates": updates, "histories": histories, "values": values,
             "stored_values": stored_values,
         }));
     };
-    let deadline = args.timeout.and_then(|timeout| began.checked_add(timeout));
-    let result = search::check(samples, Options { deadline, on_searched: Some(&mut print) });
-    if !searches.is_empty() {
-        printer.line("");
-    }
-    let service = ErasedService::name();
-    let (code, details) = match result {
-        Ok(coverage) => {
-            for note in &coverage.notes {
-                printer.paragraph(&format!("Note: {note}"));
-            }
-            let passed = printer.coloured(GREEN, "PASSED");
-            let took = duration_text(began.elapsed());
-            printer.line(&format!("{passed} in {took}: {service} has no mistake in these runs."));
-            (0, json!({ "notes": coverage.notes }))
+    let conclude = |result: Result<Coverage, Failure>| {
+        if !searches().is_empty() {
+            printer.line("");
         }
-        Err(Failure::Mistake(found)) => {
-            printer.line(&format!("{} {found}", printer.coloured(BOLD_RED, "MISTAKE:")));
-            if found.mistake == Mistake::Panic {
-                printer.line(&printer.coloured(DIM, &format!("({})", first_panic())));
-            }
-            let details = json!({
-                "mistake": found.mistake.title(), "updates": found.updates,
-                "observations": found.observations, "remedy": found.mistake.remedy(),
-            });
-            (1, details)
-        }
-        Err(Failure::CutOff(reason)) => {
-            printer.line(&format!("{} {reason}", printer.coloured(YELLOW, "CUT OFF:")));
-            (3, json!({ "cut_off": reason }))
-        }
-        Err(Failure::Description(problem)) => return Err(CliError::usage(problem)),
+        let (code, details) = printer.verdict(service, result, began.elapsed())?;
+        printer.report(&json!({
+            "format": JSON_FORMAT, "command": "service", "service": service, "exit": code,
+            "searches": *searches(), "result": details,
+        }));
+        Ok(code)
     };
-    let report = json!({
-        "format": JSON_FORMAT, "command": "service", "service": service, "exit": code,
-        "searches": searches, "result": details,
-    });
-    Ok((code, report))
+    let on_hang =
+        |found: Counterexample| process::exit(conclude(Err(found.into())).unwrap_or(1).into());
+    let deadline = args.timeout.and_then(|timeout| began.checked_add(timeout));
+    let options = Options { deadline, on_searched: Some(&mut print), on_hang: Some(&on_hang) };
+    conclude(search::check(samples, options))
 }
 
 /// Returns the samples of the service, or the part of them that the options select.
 fn chosen_samples(args: &CheckArgs) -> Result<Samples<ErasedService>, CliError> {
     let mut samples = ErasedService::samples();
-    samples.updates = args.updates.map(NonZeroUsize::get).or(samples.updates);
+    let settings = &mut samples.settings;
+    settings.updates = args.updates.map(NonZeroUsize::get).or(settings.updates);
+    settings.random_histories = args.histories.or(settings.random_histories);
+    settings.seed = args.seed.unwrap_or(settings.seed);
     if args.models.is_empty() {
         return Ok(samples);
     }
@@ -178,22 +155,87 @@ fn chosen_samples(args: &CheckArgs) -> Result<Samples<ErasedService>, CliError> 
     Ok(search::only_models(samples))
 }
 
-/// Prints the report for people.
+/// Prints the report for people, and writes that of `--json`.
 struct Printer {
+    json_file: Option<File>,
+    is_verbose: bool,
     /// Whether the text goes to standard error, because standard output is for JSON.
     uses_stderr: bool,
     has_colours: bool,
 }
 
 impl Printer {
-    fn new(args: &CheckArgs) -> Self {
+    fn new(args: &CheckArgs) -> Result<Self, CliError> {
         let is_stdout = |path: &Path| path == Path::new("-") || path == Path::new("/dev/stdout");
         let uses_stderr = args.json.as_deref().is_some_and(is_stdout);
         let is_terminal =
             if uses_stderr { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
         let no_color =
             args.no_color || env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        Self { uses_stderr, has_colours: is_terminal && !no_color }
+        // The file is created before the search, which can take minutes.
+        let json_file = args.json.as_ref().filter(|_| !uses_stderr).map(|path| {
+            File::create(path)
+                .map_err(|error| CliError::usage(format!("--json {}: {error}", path.display())))
+        });
+        let json_file = json_file.transpose()?;
+        Ok(Self {
+            json_file,
+            is_verbose: args.verbose,
+            uses_stderr,
+            has_colours: is_terminal && !no_color,
+        })
+    }
+
+    /// Prints the result. Returns the exit code, and the result for `--json`.
+    fn verdict(
+        &self,
+        service: &str,
+        result: Result<Coverage, Failure>,
+        took: Duration,
+    ) -> Result<(u8, Value), CliError> {
+        match result {
+            Ok(Coverage { notes, untried, .. }) => {
+                for note in &notes {
+                    self.line(&(search::wrapped(&format!("Note: {note}")) + "\n"));
+                }
+                self.line(&format!("Not tried:\n- {}\n", untried.join("\n- ")));
+                let passed = self.coloured(GREEN, "PASSED");
+                let took = duration_text(took);
+                self.line(&format!("{passed} in {took}: {service} has no mistake in these runs."));
+                Ok((0, json!({ "notes": notes, "untried": untried })))
+            }
+            Err(Failure::Mistake(found)) => {
+                let text = if self.is_verbose { format!("{found:#}") } else { found.to_string() };
+                self.line(&format!("{} {text}", self.coloured(BOLD_RED, "MISTAKE:")));
+                if found.mistake == Mistake::Panic {
+                    self.line(&self.coloured(DIM, &format!("({})", first_panic())));
+                }
+                let Counterexample { mistake, updates, observations, steps, remedy } = found;
+                let details = json!({
+                    "mistake": mistake.title(), "updates": updates, "observations": observations,
+                    "steps": steps, "remedy": remedy,
+                });
+                Ok((1, details))
+            }
+            Err(ref failure @ Failure::Untried(ref variants)) => {
+                let text = search::wrapped(&failure.to_string());
+                self.line(&format!("{} {text}", self.coloured(YELLOW, "INCOMPLETE:")));
+                Ok((2, json!({ "untried_variants": variants })))
+            }
+            Err(Failure::CutOff(reason)) => {
+                self.line(&format!("{} {reason}", self.coloured(YELLOW, "CUT OFF:")));
+                Ok((3, json!({ "cut_off": reason })))
+            }
+            Err(Failure::Description(problem)) => Err(CliError::usage(problem)),
+        }
+    }
+
+    fn report(&self, report: &Value) {
+        if let Some(mut file) = self.json_file.as_ref() {
+            output::line(&mut file, format_args!("{report:#}"));
+        } else if self.uses_stderr {
+            println!("{report:#}");
+        }
     }
 
     fn line(&self, text: &str) {
@@ -206,20 +248,8 @@ impl Printer {
 
     fn row(&self, [name, updates, histories, values, stored, time]: [&str; 6]) {
         self.line(&format!(
-            "{name:<28} {updates:>7} {histories:>11} {values:>11} {stored:>7} {time:>8}"
+            "{name:<36} {updates:>7} {histories:>11} {values:>11} {stored:>7} {time:>8}"
         ));
-    }
-
-    /// Prints a wrapped text, and an empty line after it.
-    fn paragraph(&self, text: &str) {
-        let mut lines: Vec<String> = Vec::new();
-        for word in text.split_whitespace() {
-            match lines.last_mut() {
-                Some(line) if line.len() + word.len() < COLUMNS => line.extend([" ", word]),
-                _ => lines.push(word.to_owned()),
-            }
-        }
-        self.line(&(lines.join("\n") + "\n"));
     }
 
     fn coloured(&self, colour: &str, text: &str) -> String {

@@ -249,7 +249,8 @@ fn exit_code(error: &HostError) -> u8 {
         HostError::State(error) => match error {
             StateError::Unreadable { .. }
             | StateError::OtherVersion { .. }
-            | StateError::ChangedTypes { .. } => 2,
+            | StateError::ChangedTypes { .. }
+            | StateError::Incompatible { .. } => 2,
             StateError::Unwritable(_)
             | StateError::Panicked { .. }
             | StateError::ServiceFailed(_) => 4,

@@ -12,15 +12,33 @@ fn run(name: &str, words: &[&str]) -> Output {
 
 #[test]
 fn check_searches_scripts_models_and_the_upgrade() {
-    let output = text(&run("todo", &["check", "--updates", "3", "--json", "-"]));
+    let output = text(&run(
+        "todo",
+        &["check", "--updates", "3", "--histories", "50", "--seed", "7", "--json", "-"],
+    ));
 
     let report: serde_json::Value = serde_json::from_str(&output).unwrap();
     let searches = report["searches"].as_array().unwrap();
     let names: Vec<_> = searches.iter().map(|search| search["name"].as_str().unwrap()).collect();
     assert_eq!(
         names,
-        ["all scripts", "random histories", "model two-editors", "upgrade from version 1"]
+        [
+            "all scripts",
+            "random histories",
+            "model two-editors",
+            "upgrade from version 1",
+            "upgrade from version 1, random"
+        ]
     );
+    assert_eq!(searches[1]["histories"], 50);
+    assert!(report["result"]["untried"][0].as_str().unwrap().ends_with("(seed 7)"), "{report}");
+}
+
+#[test]
+fn mail_service_passes() {
+    let output = text(&run("mail", &["check", "--updates", "3", "--histories", "200"]));
+
+    assert!(output.contains("PASSED"), "{output}");
 }
 
 #[test]

@@ -56,23 +56,32 @@ const LENGTHS: [usize; 5] = [16, 0, 20, 32, 64];
 
 /// Returns the text of the schema of a service.
 pub fn describe_service<S: Service>() -> String {
-    let encoding = S::encoding();
-    let parts = [
-        format!("encoding: {encoding:?}\n"),
-        describe::<S>("value", encoding),
-        describe::<S::Op>("operation", encoding),
-        describe::<S::Query>("query", encoding),
-        describe::<S::Answer>("answer", encoding),
-    ];
-    parts.concat()
+    format!("encoding: {:?}\n{}", S::encoding(), walk_service::<S>(None).text)
 }
 
-/// Describes a type with one line for each place.
-fn describe<T: DeserializeOwned>(name: &str, encoding: Encoding) -> String {
-    let run = |tracer: &mut Tracer| drop(T::deserialize(tracer));
-    let mut walk = Walk { run, encoding, text: String::new(), described: BTreeMap::new() };
-    walk.visit(name, &[], Vec::new());
-    walk.text
+/// Returns the places of all fields that have a default, such as `operation.Add.urgent`.
+pub fn optional_fields<S: Service>() -> Vec<String> {
+    walk_service::<S>(Some(Vec::new())).optional_fields.unwrap_or_default()
+}
+
+fn walk_service<S: Service>(optional_fields: Option<Vec<String>>) -> Walk {
+    let parts: [(_, fn(&mut Tracer)); 4] = [
+        ("value", run::<S>),
+        ("operation", run::<S::Op>),
+        ("query", run::<S::Query>),
+        ("answer", run::<S::Answer>),
+    ];
+    let mut walk = Walk { optional_fields, ..Walk::new(run::<S>, S::encoding()) };
+    for (name, run) in parts {
+        walk.run = run;
+        walk.described.clear();
+        walk.visit(name, &[], Vec::new());
+    }
+    walk
+}
+
+fn run<T: DeserializeOwned>(tracer: &mut Tracer) {
+    let _ = T::deserialize(tracer);
 }
 
 /// A search through all places of a type.
@@ -82,9 +91,21 @@ struct Walk {
     text: String,
     /// The places of all structs and enums so far, and of the other types around the present place.
     described: BTreeMap<(&'static str, String), String>,
+    /// `None` if the walk does not look for them, which takes further runs.
+    optional_fields: Option<Vec<String>>,
 }
 
 impl Walk {
+    fn new(run: fn(&mut Tracer), encoding: Encoding) -> Self {
+        Self {
+            run,
+            encoding,
+            text: String::new(),
+            described: BTreeMap::new(),
+            optional_fields: None,
+        }
+    }
+
     fn visit(&mut self, place: &str, path: &[usize], choices: Vec<Choice>) {
         let Some((shape, visitor, choices)) = self.reach(path, choices) else {
             self.text += &format!("{place}: {OPAQUE}\n");
@@ -101,6 +122,14 @@ impl Walk {
             self.described.insert(key.clone(), place.into());
         }
         for (index, part) in shape.parts().iter().enumerate() {
+            if let (Shape::Struct(_) | Shape::StructVariant(_), Some(optional)) =
+                (shape, &mut self.optional_fields)
+            {
+                let without = trace(self.run, self.encoding, path, choices.clone(), Some(index));
+                if without.is_none_or(|tracer| !tracer.is_required) {
+                    optional.push(format!("{place}.{part}"));
+                }
+            }
             self.visit(&format!("{place}.{part}"), &[path, &[index]].concat(), choices.clone());
         }
         if !matches!(shape, Shape::Struct(_) | Shape::Enum(_)) {

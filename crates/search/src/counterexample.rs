@@ -2,14 +2,14 @@
 
 use super::{
     Failure,
-    history::{History, Record},
-    replay::{Event, ReplayError, Subject, first_difference, is_same},
-    surroundings::changed,
-    values::Variant,
+    causes::{self, Retime},
+    history::Record,
+    properties::{Named, violation},
+    replay::{Event, Path, ReplayError, Subject, changed, first_difference, is_same},
 };
-use chinwag_proto::{Completed, Order, reason_to_decline};
-use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedService};
-use std::{fmt, rc::Rc};
+use chinwag_proto::{Order, ServicePanic};
+use chinwag_reflect::erased::{ErasedAnswer, ErasedService};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 /// How often a run is repeated to find chance in it. Two entries of a `HashMap` keep their order in all of
 /// these repetitions less than once in a billion times.
@@ -18,8 +18,14 @@ const REPETITIONS: usize = 32;
 /// Maximum length of an operation, a value or an answer in a counterexample, in characters.
 const TEXT_MAX: usize = 200;
 
+/// The number of equal characters that are shown on each side of the difference between two long texts.
+const CONTEXT: usize = 30;
+
 /// The width of the remedy, in characters.
 const COLUMNS: usize = 100;
+
+/// The names of two replicas in a counterexample.
+const REPLICAS: [&str; 2] = ["One replica", "Another one"];
 
 /// A kind of mistake in a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +52,8 @@ pub enum Mistake {
     TimestampLength,
     /// The service panics.
     Panic,
+    /// A call of the service does not return.
+    Hang,
     /// `decide` ignores the earlier decisions of its proposal.
     EarlierDecisions,
     /// `decide` has a rule for a causal operation.
@@ -64,6 +72,8 @@ pub enum Mistake {
     Sometimes,
     /// A property with `finally` is violated.
     Finally,
+    /// The answers differ from those of the reference.
+    Reference,
 }
 
 /// A short run that shows a mistake.
@@ -75,6 +85,10 @@ pub struct Counterexample {
     pub updates: Vec<String>,
     /// The values and answers that show the mistake.
     pub observations: Vec<String>,
+    /// The value after each step of the replicas.
+    pub steps: Vec<String>,
+    /// Advice, if the run has the signs of a known cause.
+    pub remedy: Option<&'static str>,
 }
 
 /// The events of one replica, and its answers afterwards.
@@ -86,20 +100,10 @@ impl Mistake {
         self.texts().0
     }
 
-    /// Returns the usual remedy.
-    pub fn remedy(self) -> &'static str {
-        self.texts().1
-    }
-
+    /// Returns the title and the remedy. The remedy is empty if it depends on the run: see `causes.rs`.
     fn texts(self) -> (&'static str, &'static str) {
         match self {
-            Self::Commutativity => (
-                "concurrent updates do not commute",
-                "Replicas apply concurrent updates in any order. Keep an assigned value in a \
-                 `chinwag::data::Register`, and add integers instead of `f64`. If `apply` tests a \
-                 condition on the value, remove that, or make the operation an ordered one with \
-                 `Service::order`.",
-            ),
+            Self::Commutativity => ("concurrent updates do not commute", ""),
             Self::ForcedCommutativity => (
                 "a forced update does not commute with a concurrent causal one",
                 "Forced updates have an order only among themselves. Return `Order::Immediate` for this \
@@ -107,9 +111,10 @@ impl Mistake {
             ),
             Self::Repetition => (
                 "an update that two replicas have recorded has different effects",
-                "A repeated update has several timestamps, and the value must store all of them. If it has \
-                 types of `chinwag::data`, add `chinwag::data_fields!(…);` with these fields to `impl \
-                 Service`. If you store `update.ts`, implement `Service::merge_duplicate`.",
+                "A repeated update has several timestamps, and the value must store all of them. Name each \
+                 field with a type of `chinwag::data` in `chinwag::data_fields!`, and keep rows of such types \
+                 in a `DataTable` instead of a `Table`. If you store `update.ts`, implement \
+                 `Service::merge_duplicate`.",
             ),
             Self::Determinism => (
                 "`apply` is not deterministic",
@@ -140,17 +145,14 @@ impl Mistake {
             Self::Migration => (
                 "the migration does not commute with the updates",
                 "Replicas are upgraded at different times. An old update must have the same effect before \
-                 `migrate_value` and after `migrate_op`. Compare the units and defaults of both.",
+                 `migrate_value` and after `migrate_op`. Compare the units and defaults of both, and pass ticks on.",
             ),
             Self::TimestampLength => (
                 "the value depends on the number of entries in timestamps",
                 "A new member adds an entry. Store each `Timestamp` whole, and compare it with `covers`.",
             ),
-            Self::Panic => (
-                "the service panics",
-                "Any sampled operation can meet any value, because a concurrent update can come first. \
-                 Handle missing entries, and use wrapping arithmetic or a wider type.",
-            ),
+            Self::Panic => ("the service panics", ""),
+            Self::Hang => ("a call of the service does not return", ""),
             Self::EarlierDecisions => (
                 "`decide` ignores the earlier decisions in `so_far`",
                 "The leader decides several updates before it applies them. Count the operations in `so_far` \
@@ -179,21 +181,16 @@ impl Mistake {
                 "Return more keys from `Service::keys_of_query` or `Service::keys_of_update`, \
                  or `None` from `Service::concerns`.",
             ),
-            Self::Always => (
-                "a property is violated",
-                "Concurrent causal updates do not see each other. If the property needs that, make the \
-                 operations ordered ones, and test the condition in `Service::decide`.",
-            ),
+            Self::Always => ("a property is violated", ""),
             Self::Sometimes => (
                 "no value has a property with `sometimes`",
                 "Correct the service, or add the operations that lead there. A model can have more updates \
                  than the generated scripts.",
             ),
-            Self::Finally => (
-                "a property of the end of a run is violated",
-                "Look at the outcomes above. Concurrent causal updates do not see each other, and `decide` \
-                 must count the operations in `so_far`.",
-            ),
+            Self::Finally => ("a property of the end of a run is violated", ""),
+            Self::Reference => {
+                ("without concurrency, an answer differs from that of the reference", "")
+            }
         }
     }
 }
@@ -203,7 +200,21 @@ impl Counterexample {
     pub(super) fn new(mistake: Mistake, events: &[Event], observations: Vec<String>) -> Self {
         let observations: Vec<_> =
             observations.iter().map(|line| cut(line, 2 * TEXT_MAX)).collect();
-        Self { mistake, updates: Names::of(events).lines(&observations), observations }
+        let updates = Names::of(events).lines(&observations);
+        let remedy = Some(mistake.texts().1).filter(|remedy| !remedy.is_empty());
+        Self { mistake, updates, observations, steps: Vec::new(), remedy }
+    }
+
+    /// Describes a call that still runs. This must not call the service, which could hang again.
+    pub(super) fn of_hang(path: &Path, method: &str, time: Duration) -> Self {
+        let events = path.events();
+        let is_last_step = events.last().is_some_and(|event| event.method() == method);
+        let moment = if is_last_step { "In the last step" } else { "Then" };
+        let seen = vec![
+            format!("A replica {}.", Names::of(&events).story(&events)),
+            format!("{moment}, `{method}` has not returned after {} s.", time.as_secs()),
+        ];
+        Self::new(Mistake::Hang, &events, seen)
     }
 
     pub(super) fn of_trouble(subject: &Subject, events: &[Event], trouble: ReplayError) -> Failure {
@@ -217,32 +228,47 @@ impl Counterexample {
             }
             (Err(_), None) => {}
         }
-        let (mistake, last) = match trouble {
-            ReplayError::Panic(panic) => (
-                Mistake::Panic,
-                format!("`{}` panics for {}: {}", panic.method, panic.input, panic.message),
-            ),
-            ReplayError::Unstorable(error) => (Mistake::Storage, error.to_string()),
+        let mut found = match trouble {
+            ReplayError::Panic(ServicePanic { method, input, message }) => {
+                seen.push(format!("`{method}` panics for {input}: {message}"));
+                let remedy = causes::of_panic(&message, events);
+                Self { remedy, ..Self::new(Mistake::Panic, events, seen) }
+            }
+            ReplayError::Unstorable(error) => {
+                seen.push(error.to_string());
+                Self::new(Mistake::Storage, events, seen)
+            }
         };
-        seen.push(last);
-        Self::new(mistake, events, seen).into()
+        found.steps = Names::of(events).steps(subject, "A replica", events);
+        found.into()
     }
 
     pub(super) fn of_property(
-        mistake: Mistake,
-        name: &str,
         subject: &Subject,
-        variant: &Variant,
+        named: &Named,
+        value: &ErasedService,
+        events: &[Event],
+        (mistake, objection): (Mistake, String),
     ) -> Failure {
-        let events = variant.path.events();
-        let mut seen = vec![format!("A replica {}.", Names::of(&events).story(&events))];
-        let answers = subject.answers(&variant.value).unwrap_or_default();
+        let names = Names::of(events);
+        let mut seen = vec![format!("A replica {}.", names.story(events))];
+        let answers = subject.answers(value).unwrap_or_default();
         for (query, answer) in subject.queries.iter().zip(&answers).take(3) {
             seen.push(format!("  {} answers {}", short(query), short(answer)));
         }
-        seen.push(format!("  its value is {}", short(&variant.value)));
-        seen.push(format!("This violates {name:?}."));
-        Self::new(mistake, &events, seen).into()
+        seen.push(format!("  its value is {}", short(value)));
+        seen.push(objection);
+        let remains = |retime: Retime<'_>| {
+            let events = changed(events, retime);
+            let Ok(value) = subject.replay(&events) else { return true };
+            let judge = || violation(subject, named, &value, &events).is_some();
+            ServicePanic::catch("a property", &named.0, judge).unwrap_or(true)
+        };
+        let (times, remedy) = causes::of_times(&names, &remains);
+        seen.extend(times);
+        let remedy = remedy.or_else(|| causes::of_property(mistake, events));
+        let steps = names.steps(subject, "A replica", events);
+        Self { remedy, steps, ..Self::new(mistake, events, seen) }.into()
     }
 
     /// Describes two runs with the same records and different answers.
@@ -291,50 +317,60 @@ impl Counterexample {
         let names = Names::of(&runs[0].0);
         let place = first_difference(&runs[0].1, &runs[1].1).expect("the runs differ");
         let query = short(&subject.queries[place]);
+        let answers = differing_parts(runs.each_ref().map(|run| &run.1[place]));
         let mut seen = Vec::new();
-        for (who, (events, answers)) in ["One replica", "Another one"].into_iter().zip(runs) {
+        let mut steps = Vec::new();
+        for ((who, (events, _)), answer) in REPLICAS.into_iter().zip(runs).zip(answers) {
             seen.push(format!("{who} {}.", names.story(events)));
-            seen.push(format!("  {query} answers {}", short(&answers[place])));
+            seen.push(format!("  {query} answers {answer}"));
+            steps.extend(names.steps(subject, who, events));
         }
-        if matches!(mistake, Mistake::Commutativity | Mistake::ForcedCommutativity) {
-            seen.extend(decisive_pause(subject, runs, &names));
+        seen.extend(first_different_values(subject, runs, &names));
+        let mut remedy = None;
+        if matches!(
+            mistake,
+            Mistake::Commutativity | Mistake::ForcedCommutativity | Mistake::Repetition
+        ) {
+            let remains = |retime: Retime<'_>| {
+                let [one, other] =
+                    runs.each_ref().map(|run| subject.answers_after(&changed(&run.0, retime)));
+                one.zip(other).is_none_or(|(one, other)| first_difference(&one, &other).is_some())
+            };
+            let (times, of_times) = causes::of_times(&names, &remains);
+            seen.extend(times);
+            remedy = of_times.or_else(|| causes::of_order(subject, runs, place));
         }
-        Self::new(mistake, &runs[0].0, seen).into()
+        let found = Self::new(mistake, &runs[0].0, seen);
+        Self { remedy: found.remedy.or(remedy), steps, ..found }.into()
     }
 }
 
+/// With `{:#}`, the text also has the value after each step.
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.mistake.title())?;
-        for lines in
-            [&self.updates, &self.observations].into_iter().filter(|lines| !lines.is_empty())
-        {
-            writeln!(f, "\n  {}", lines.join("\n  "))?;
-        }
-        let mut line = "Remedy:".to_owned();
-        for word in self.mistake.remedy().split(' ') {
-            if line.len() + word.len() >= COLUMNS {
-                write!(f, "\n{}", std::mem::take(&mut line))?;
+        f.write_str(self.mistake.title())?;
+        let steps = if f.alternate() { &self.steps[..] } else { &[] };
+        for lines in [&self.updates, &self.observations, steps] {
+            if !lines.is_empty() {
+                write!(f, "\n\n  {}", lines.join("\n  "))?;
             }
-            line = format!("{line} {word}").trim_start().to_owned();
         }
-        write!(f, "\n{line}")
+        self.remedy
+            .iter()
+            .try_for_each(|remedy| write!(f, "\n\n{}", wrapped(&format!("Remedy: {remedy}"))))
     }
 }
 
-/// Returns the updates of a history with their outcomes.
-pub(super) fn completed(history: &History) -> Vec<Completed<ErasedOp>> {
-    let with_outcome = |record: &Rc<Record>| {
-        let decided = record.decided.op.clone();
-        let reason =
-            if record.is_ordered() { reason_to_decline::<ErasedService>(&decided) } else { None };
-        Completed {
-            id: record.id,
-            op: record.sent.op.clone(),
-            outcome: reason.map_or(Ok(decided), Err),
+/// Breaks a text into lines that fit a terminal.
+pub fn wrapped(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < COLUMNS => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
         }
-    };
-    history.updates().map(with_outcome).collect()
+    }
+    lines.join("\n")
 }
 
 /// Removes the restarts, the calls of `settled` and the upgrade, as far as the answers stay the same.
@@ -344,31 +380,78 @@ fn without_needless_events(subject: &Subject, (mut events, answers): Run) -> Run
             continue;
         }
         let fewer = [&events[..index], &events[index + 1..]].concat();
-        let other = subject.replay(&fewer).and_then(|value| subject.answers(&value));
-        if other.is_ok_and(|other| first_difference(&answers, &other).is_none()) {
+        if subject
+            .answers_after(&fewer)
+            .is_some_and(|other| first_difference(&answers, &other).is_none())
+        {
             events = fewer;
         }
     }
     (events, answers)
 }
 
-/// Describes the days between the updates of two runs, if the runs have equal answers without these days.
-fn decisive_pause(subject: &Subject, runs: &[Run; 2], names: &Names) -> Option<String> {
-    const DAY_MS: u64 = 86_400_000;
-    let timed = || names.0.iter().filter(|record| record.time_ms > 0);
-    let first = timed().min_by_key(|record| record.time_ms)?;
-    let last = timed().max_by_key(|record| record.time_ms)?;
-    let days_of = |record: &Record| record.time_ms.saturating_sub(first.time_ms) / DAY_MS;
-    let [one, other] = runs.each_ref().map(|(events, _)| {
-        let events = changed(events, 0, |record| record.time_ms -= days_of(record) * DAY_MS);
-        subject.replay(&events).and_then(|value| subject.answers(&value)).ok()
-    });
-    first_difference(&one?, &other?).is_none().then(|| {
-        format!("{} is made {} days after {}.", names.name(last), days_of(last), names.name(first))
+/// Describes the first point at which two runs have the same records but different values. The cause of
+/// different answers can lie before the last step.
+fn first_different_values(
+    subject: &Subject,
+    [one, other]: &[Run; 2],
+    names: &Names,
+) -> Vec<String> {
+    let names_in = |events: &[Event]| -> BTreeSet<_> {
+        events.iter().filter_map(Event::record).map(|record| names.name(record)).collect()
+    };
+    let is_end =
+        |events: &[Event], end: usize| events.get(end).is_none_or(|next| next.record().is_some());
+    for end in (0..=one.0.len()).filter(|end| is_end(&one.0, *end)) {
+        let applied = names_in(&one.0[..end]);
+        let Some(other_end) =
+            (0..=other.0.len()).rfind(|end| names_in(&other.0[..*end]) == applied)
+        else {
+            continue;
+        };
+        let parts = [&one.0[..end], &other.0[..other_end]];
+        let is_upgraded =
+            |events: &[Event]| events.iter().any(|event| matches!(event, Event::Migrate));
+        // A part without the upgrade would be replayed with the types of the wrong version.
+        if parts.map(is_upgraded) != [&one.0[..], &other.0].map(is_upgraded) {
+            continue;
+        }
+        if let [Ok(a), Ok(b)] = parts.map(|events| subject.replay(events))
+            && !is_same(&a, &b)
+        {
+            let applied = applied.into_iter().collect::<Vec<_>>().join(", ");
+            let [a, b] = differing_parts([&a, &b]);
+            return vec![
+                format!("Their values first differ after {{{applied}}}:"),
+                format!("  {a}"),
+                format!("  {b}"),
+            ];
+        }
+    }
+    Vec::new()
+}
+
+/// Prints two values. Of long ones, it leaves out most of the equal beginning and end.
+fn differing_parts(pair: [&impl fmt::Debug; 2]) -> [String; 2] {
+    let [one, other] = pair.map(|data| format!("{data:?}").chars().collect::<Vec<_>>());
+    let start = one.iter().zip(&other).take_while(|(a, b)| a == b).count();
+    let end = one[start..]
+        .iter()
+        .rev()
+        .zip(other[start..].iter().rev())
+        .take_while(|(a, b)| a == b)
+        .count();
+    let is_long = one.len().max(other.len()) > COLUMNS;
+    let [before, after] =
+        [start, end].map(|equal| if is_long { equal.saturating_sub(CONTEXT) } else { 0 });
+    let dots = |omitted| if omitted > 0 { "..." } else { "" };
+    [one, other].map(|text| {
+        let part: String = text[before..text.len() - after].iter().collect();
+        cut(&format!("{}{part}{}", dots(before), dots(after)), TEXT_MAX)
     })
 }
 
-fn applied(run: &Run) -> Vec<&Rc<Record>> {
+fn applied(run: &Run) -> Vec<&Arc<Record>> {
     let first_records = run.0.iter().filter(|event| matches!(event, Event::Apply(_)));
     first_records.filter_map(Event::record).collect()
 }
@@ -387,7 +470,7 @@ fn has_swapped_forced_update([one, other]: &[Run; 2]) -> bool {
 }
 
 /// The records of a run, causes first. An update is named by a letter, and its repetition also by a prime.
-struct Names(Vec<Rc<Record>>);
+pub(super) struct Names(pub Vec<Arc<Record>>);
 
 impl Names {
     fn of(events: &[Event]) -> Self {
@@ -396,7 +479,7 @@ impl Names {
         Self(records)
     }
 
-    fn name(&self, record: &Record) -> String {
+    pub fn name(&self, record: &Record) -> String {
         let mut ids: Vec<_> = self.0.iter().map(|other| other.id).collect();
         ids.dedup();
         let place = ids.iter().position(|id| *id == record.id).unwrap_or_default();
@@ -411,7 +494,7 @@ impl Names {
         let ops = self.0.iter().map(|record| format!("{:?}", record.decided.op));
         let texts: Vec<_> = ops.chain(observations.iter().cloned()).collect();
         let is_mentioned = |word: String| texts.iter().any(|text| text.contains(&word));
-        let line = |record: &Rc<Record>| {
+        let line = |record: &Arc<Record>| {
             let mut remarks = Vec::new();
             if self.name(record).len() > 1 {
                 return format!(
@@ -428,12 +511,19 @@ impl Names {
             if record.sent.bytes != record.decided.bytes {
                 remarks.push(format!("decided as {}", short(&record.decided.op)));
             }
+            let earlier = self
+                .0
+                .iter()
+                .rfind(|other| other.id.client == record.id.client && other.id < record.id);
+            remarks
+                .extend(earlier.map(|earlier| format!("by the client of {}", self.name(earlier))));
             remarks.extend(self.direct_causes(record).map(|causes| format!("after {causes}")));
             remarks.extend(
                 is_mentioned(format!("{:?}", record.id)).then(|| format!("is {:?}", record.id)),
             );
             remarks.extend(
-                is_mentioned(record.time_ms.to_string()).then(|| format!("at {}", record.time_ms)),
+                (record.time_ms > 0 && is_mentioned(record.time_ms.to_string()))
+                    .then(|| format!("at {}", record.time_ms)),
             );
             let op = short(record.sent.old.as_ref().unwrap_or(&record.sent.op));
             format!("{:<3}{op}   {}", self.name(record), remarks.join(", ")).trim_end().to_owned()
@@ -444,9 +534,19 @@ impl Names {
     fn direct_causes(&self, record: &Record) -> Option<String> {
         let causes: Vec<_> = self.0.iter().filter(|other| record.prev.covers(&other.ts)).collect();
         let is_direct =
-            |cause: &&&Rc<Record>| !causes.iter().any(|later| later.prev.covers(&cause.ts));
+            |cause: &&&Arc<Record>| !causes.iter().any(|later| later.prev.covers(&cause.ts));
         let names: Vec<_> = causes.iter().filter(is_direct).map(|cause| self.name(cause)).collect();
         (!names.is_empty()).then(|| names.join(" and "))
+    }
+
+    /// Returns a line with the whole value after each event.
+    fn steps(&self, subject: &Subject, who: &str, events: &[Event]) -> Vec<String> {
+        let upgrade = events.iter().position(|event| matches!(event, Event::Migrate)).unwrap_or(0);
+        let line = |last: usize| {
+            let value = subject.replay(&events[..=last]).ok()?;
+            Some(format!("{who} {}: {value:?}", self.story(&events[last..=last])))
+        };
+        (upgrade..events.len()).map_while(line).collect()
     }
 
     /// `applies a, b, restarts, applies c`.

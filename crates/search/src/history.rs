@@ -6,7 +6,7 @@ use chinwag_proto::{
     encoding::{self, DataError},
 };
 use chinwag_reflect::erased::{ErasedOp, ErasedService};
-use std::rc::Rc;
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Some records of a history, one bit each.
@@ -26,7 +26,7 @@ pub struct Operation {
     pub kind: String,
     /// The encoding of `op`.
     pub bytes: Vec<u8>,
-    hash: u64,
+    pub hash: u64,
 }
 
 /// An update as one replica, or the vote, has recorded it.
@@ -37,10 +37,14 @@ pub struct Record {
     pub prev: Timestamp,
     pub ts: Timestamp,
     pub time_ms: u64,
+    /// The number of the client for the samples.
+    pub author: u64,
+    /// The time that passes, if the record is a tick. A tick has no time of day.
+    pub tick_ms: Option<u64>,
     /// The operation of the client.
-    pub sent: Rc<Operation>,
+    pub sent: Arc<Operation>,
     /// The operation that replicas apply. It differs from `sent` only for an ordered update.
-    pub decided: Rc<Operation>,
+    pub decided: Arc<Operation>,
 }
 
 /// The records that a replica can have applied between two steps, and its value timestamp.
@@ -59,7 +63,7 @@ pub struct History {
 
 #[derive(Clone, Debug)]
 struct Entry {
-    record: Rc<Record>,
+    record: Arc<Record>,
     /// The records that every replica applies before this one.
     dependencies: Set,
     hash: u64,
@@ -80,6 +84,11 @@ impl Record {
         self.origin == ReplicaId::SEQUENCER
     }
 
+    /// Returns whether this record depends on another one.
+    pub fn has_seen(&self, other: &Self) -> bool {
+        self.prev.covers(&other.ts)
+    }
+
     /// Returns the update as the service gets it, with this form of its operation.
     pub fn update<'a>(&'a self, op: &'a ErasedOp) -> AppliedUpdate<'a, ErasedOp> {
         AppliedUpdate { op, id: self.id, prev: &self.prev, ts: &self.ts, time_ms: self.time_ms }
@@ -89,6 +98,7 @@ impl Record {
     fn hash(&self, replicas: &[ReplicaId]) -> u64 {
         let mut hash = mix(self.sent.hash, self.decided.hash);
         hash = mix(mix(hash, self.id.client.0), self.id.serial.number);
+        hash = mix(mix(hash, self.author), self.time_ms);
         for replica in replicas {
             hash = mix(hash, self.prev.get(*replica) << 32 | self.ts.get(*replica));
         }
@@ -113,23 +123,32 @@ impl History {
         Timestamp::zero(self.replicas.into())
     }
 
-    pub fn records(&self) -> impl DoubleEndedIterator<Item = &Rc<Record>> {
+    pub fn records(&self) -> impl DoubleEndedIterator<Item = &Arc<Record>> {
         self.entries.iter().map(|entry| &entry.record)
     }
 
     /// Returns the records in a set, each with its bit.
-    pub fn members(&self, set: Set) -> impl DoubleEndedIterator<Item = (Set, &Rc<Record>)> {
+    pub fn members(&self, set: Set) -> impl DoubleEndedIterator<Item = (Set, &Arc<Record>)> {
         self.entries_in(set).map(|(bit, entry)| (bit, &entry.record))
     }
 
     /// Returns the first record of each update.
-    pub fn updates(&self) -> impl Iterator<Item = &Rc<Record>> {
+    pub fn updates(&self) -> impl Iterator<Item = &Arc<Record>> {
         let all = self.members(self.all());
         all.filter(|(bit, record)| !self.has_update(bit - 1, record.id)).map(|(_, record)| record)
     }
 
     pub fn has_update(&self, set: Set, id: RequestId) -> bool {
         self.members(set).any(|(_, record)| record.id == id)
+    }
+
+    /// Returns the last update of each client that can continue its session after reading this set.
+    pub fn sessions_in(&self, set: Set) -> impl Iterator<Item = &Arc<Record>> {
+        self.updates().filter(move |last| {
+            let is_later =
+                |other: &Arc<Record>| other.id.client == last.id.client && other.id > last.id;
+            last.tick_ms.is_none() && self.has_update(set, last.id) && !self.records().any(is_later)
+        })
     }
 
     /// Returns the records of a set that a replica can have applied last.
@@ -165,7 +184,7 @@ impl History {
         }
         let dependencies = self.view_from(awaited).set;
         let hash = record.hash(&(0..self.replicas).map(ReplicaId).collect::<Vec<_>>());
-        let entry = Entry { record: Rc::new(record), dependencies, hash };
+        let entry = Entry { record: Arc::new(record), dependencies, hash };
         Self { replicas: self.replicas, entries: [&self.entries[..], &[entry]].concat() }
     }
 

@@ -8,34 +8,47 @@
 //! |---|---|
 //! | `history` | records and their timestamps |
 //! | `scripts` | the records that can come next, and decisions |
+//! | `random`, `shrink` | random histories, and a shorter one with the same mistake |
 //! | `values` | the values after each set of records, and their comparison |
-//! | `replay` | the calls of the service |
+//! | `properties` | the properties of the samples |
+//! | `replay`, `watchdog` | the calls of the service, and those that hang |
 //! | `surroundings` | tests with a later clock and a larger cluster |
-//! | `shrink` | a shorter history with the mistake of a random one |
-//! | `counterexample` | the kind of a mistake, and its description |
+//! | `variants` | the variants that no run has had |
+//! | `counterexample`, `causes` | the kind of a mistake, its description and its remedy |
 
+mod causes;
 mod counterexample;
 mod history;
+mod properties;
+mod random;
 mod replay;
 mod scripts;
 mod shrink;
 mod surroundings;
 mod values;
+mod variants;
+mod watchdog;
 
-pub use counterexample::{Counterexample, Mistake};
+pub use counterexample::{Counterexample, Mistake, wrapped};
 
 use self::{
-    history::{History, RECORDS_MAX, Record, View, merged},
+    history::{History, RECORDS_MAX},
+    properties::Named,
+    random::Generator,
     replay::Subject,
-    scripts::{Decisions, Scripts},
+    scripts::{Decisions, REPETITIONS_MAX, Scripts},
     values::{Findings, Mode, Values},
+    variants::Variants,
 };
-use chinwag_proto::{Model, Order, Property, Samples, Service, encoding::check_request, validate};
+use chinwag_proto::{
+    Model, Order, Property, Samples, SearchSettings, Service, encoding::check_request, validate,
+};
 use chinwag_reflect::erased::{ErasedService, Migration, ServiceTable, erase_samples};
-use quickcheck::Gen;
 use std::{
     collections::{BTreeSet, HashSet},
     fmt,
+    io::{self, Write},
+    process,
     time::{Duration, Instant},
 };
 
@@ -55,16 +68,10 @@ const UPDATES_WANTED_MAX: usize = 6;
 const KEPT_HISTORIES_MAX: usize = 2_000_000;
 
 /// The number of random histories, unless the samples have another one.
-const RANDOM_HISTORIES: u64 = 300;
+const RANDOM_HISTORIES: u64 = 1_000;
 
-/// The number of records in a random history, and how many of them can be repetitions.
-const RANDOM_RECORDS: usize = 12;
-const RANDOM_REPETITIONS_MAX: usize = 3;
-
-/// One random history in this number has all kinds of operations. The others are shorter and have two or
-/// three kinds, which then meet more often.
-const ALL_KINDS_ONE_IN: u64 = 6;
-const FEW_KINDS_RECORDS: usize = 8;
+/// The size of the scripts of a first pass, which finds a plain mistake of a migration before the long searches.
+const FIRST_PASS_UPDATES: usize = 2;
 
 /// Everything that a check has tried without finding a mistake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,6 +80,8 @@ pub struct Coverage {
     pub searches: Vec<Searched>,
     /// Observations that deserve a look, but are no certain mistakes.
     pub notes: Vec<String>,
+    /// The things that the check has not tried.
+    pub untried: Vec<String>,
 }
 
 /// The size of one search.
@@ -99,6 +108,13 @@ pub enum Failure {
     /// The service has a mistake.
     #[error("{0}")]
     Mistake(Counterexample),
+    /// No run has had these variants of operations and queries.
+    #[error(
+        "no run has had the variants {}. Add operations and queries that lead to them, or exclude them \
+         with `.excluding({:?})` in the samples",
+        .0.join(", "), .0
+    )]
+    Untried(Vec<String>),
     /// The search has met a limit, which the text names.
     #[error("{0}")]
     CutOff(String),
@@ -107,6 +123,9 @@ pub enum Failure {
 /// Gets each finished search with its duration.
 pub type Progress<'a> = &'a mut dyn FnMut(&Searched, Duration);
 
+/// Gets a call that does not return, on another thread. Only the end of the process can stop that call.
+pub type OnHang<'a> = &'a (dyn Fn(Counterexample) + Sync);
+
 /// The limits of a check, and its progress.
 #[derive(Default)]
 pub struct Options<'a> {
@@ -114,6 +133,8 @@ pub struct Options<'a> {
     pub deadline: Option<Instant>,
     /// The receiver of the progress.
     pub on_searched: Option<Progress<'a>>,
+    /// The receiver of a hanging call. The default prints it, and exits as after a failed test.
+    pub on_hang: Option<OnHang<'a>>,
 }
 
 impl Options<'_> {
@@ -146,7 +167,8 @@ pub trait Check<S: Service>: Sized {
     ///
     /// # Panics
     ///
-    /// With a counterexample, or if the samples could not show any mistake.
+    /// With a counterexample, if the samples could not show any mistake, or if they leave out a variant. If a
+    /// call of the service hangs, the process prints the counterexample and exits.
     #[track_caller]
     fn check(self) -> Coverage {
         match self.find_mistake() {
@@ -177,6 +199,7 @@ impl<S: Service> Check<S> for Model<S> {
 /// Returns samples for which only the models are searched.
 pub fn only_models<S: Service>(mut samples: Samples<S>) -> Samples<S> {
     samples.operations = None;
+    samples.settings.is_partial = true;
     samples.properties.retain(|(_, property)| !matches!(property, Property::Sometimes(_)));
     samples
 }
@@ -184,20 +207,34 @@ pub fn only_models<S: Service>(mut samples: Samples<S>) -> Samples<S> {
 /// Runs all searches for the service that erased data stand for: the generated scripts, random histories, the
 /// models, and each upgrade.
 pub fn check(samples: Samples<ErasedService>, options: Options<'_>) -> Result<Coverage, Failure> {
-    let mut check = Search { options, ..Search::default() };
-    check.run(&samples)?;
-    let Search { searches, notes, .. } = check;
-    Ok(Coverage { searches, notes: notes.into_iter().map(str::to_owned).collect() })
+    let exit = |found: Counterexample| {
+        // The test harness would keep the output of `eprintln!` until the test ends.
+        let _ = writeln!(io::stderr(), "{found}");
+        process::exit(101)
+    };
+    watchdog::guard(options.on_hang.unwrap_or(&exit), options.deadline, || {
+        let mut search =
+            Search { options, settings: samples.settings.clone(), ..Search::default() };
+        search.run(&samples)?;
+        let untried = search.untried(&samples)?;
+        Ok(Coverage {
+            searches: search.searches,
+            notes: search.notes.into_iter().collect(),
+            untried,
+        })
+    })
 }
 
 /// The knowledge of all searches so far.
 #[derive(Default)]
 struct Search<'a> {
     options: Options<'a>,
+    settings: SearchSettings,
     searches: Vec<Searched>,
-    notes: BTreeSet<&'static str>,
+    notes: BTreeSet<String>,
     reached: BTreeSet<String>,
     decisions: Decisions,
+    variants: Variants,
     has_seen_effect: bool,
 }
 
@@ -216,17 +253,29 @@ impl Search<'_> {
             let subject = Subject { queries: samples.queries.clone(), migration: None };
             let values = || Values::new(subject.clone(), samples.properties.clone());
             let scripts = || Scripts::generated(values(), samples.clone(), None);
+            if Migration::last(ServiceTable::current()).is_some() {
+                let updates = FIRST_PASS_UPDATES.min(self.settings.updates.unwrap_or(usize::MAX));
+                let settings = SearchSettings {
+                    updates: Some(updates),
+                    random_histories: Some(0),
+                    ..SearchSettings::default()
+                };
+                let mut first_pass = Search { settings, ..Search::default() };
+                first_pass.search_all("all scripts", scripts(), REPLICAS, Some(updates))?;
+                first_pass.search_upgrades(samples, false)?;
+            }
             let findings =
-                self.search_all("all scripts", scripts(), (REPLICAS, samples.updates))?;
+                self.search_all("all scripts", scripts(), REPLICAS, self.settings.updates)?;
             early.push((subject.clone(), findings.early));
-            self.search_some(scripts(), samples.random_histories.unwrap_or(RANDOM_HISTORIES))?;
+            self.search_some("random histories", scripts())?;
         }
         for (model, own) in models.iter().zip(&samples.models) {
             let subject = Subject { queries: model.all_queries(), migration: None };
             let scripts =
-                Scripts::fixed(Values::new(subject.clone(), model.properties.clone()), model)?;
-            let size = (model.replicas.unwrap_or(REPLICAS), None);
-            let findings = self.search_all(&format!("model {}", model.name), scripts, size)?;
+                Scripts::fixed(Values::new(subject.clone(), model.properties.clone()), model);
+            let name = format!("model {}", model.name);
+            let findings =
+                self.search_all(&name, scripts, model.replicas.unwrap_or(REPLICAS), None)?;
             require_reached(&own.properties, &findings.reached)?;
             early.push((subject, findings.early));
         }
@@ -237,14 +286,18 @@ impl Search<'_> {
                            Add queries that show the data of the operations";
             return Err(Failure::Description(problem.into()));
         }
-        self.search_upgrades(samples)?;
+        self.search_upgrades(samples, true)?;
         early
             .iter()
             .try_for_each(|(subject, early)| surroundings::test_early_values(subject, early, began))
     }
 
     /// Searches histories with clients and replicas of two versions, for this migration and all earlier ones.
-    fn search_upgrades(&mut self, samples: &Samples<ErasedService>) -> Result<(), Failure> {
+    fn search_upgrades(
+        &mut self,
+        samples: &Samples<ErasedService>,
+        has_models: bool,
+    ) -> Result<(), Failure> {
         let Some(migration) = Migration::last(ServiceTable::current()) else { return Ok(()) };
         if samples.operations.is_none() {
             return Ok(());
@@ -257,13 +310,83 @@ impl Search<'_> {
                  operations and queries in the module of that version"
             )));
         }
-        let subject = Subject { queries: samples.queries.clone(), migration: Some(migration) };
-        let mut values = Values::new(subject, samples.properties.clone());
-        values.old_queries.clone_from(&old.queries);
-        let scripts = Scripts::generated(values, samples.clone(), Some(old.clone()));
-        let size = (REPLICAS, Some(samples.updates.unwrap_or(UPDATES_MIN)));
-        self.search_all(&format!("upgrade from version {version}"), scripts, size)?;
-        migration.old.scope(|| self.search_upgrades(&old))
+        let values = || {
+            let subject = Subject { queries: samples.queries.clone(), migration: Some(migration) };
+            let mut values = Values::new(subject, samples.properties.clone());
+            values.old_queries.clone_from(&old.queries);
+            values
+        };
+        let scripts = || Scripts::generated(values(), samples.clone(), Some(old.clone()));
+        let name = format!("upgrade from version {version}");
+        self.search_all(
+            &name,
+            scripts(),
+            REPLICAS,
+            Some(self.settings.updates.unwrap_or(UPDATES_MIN)),
+        )?;
+        self.search_some(&format!("{name}, random"), scripts())?;
+        for model in old.models.iter().filter(|_| has_models) {
+            let scripts = Scripts::fixed(values(), model);
+            self.search_all(
+                &format!("{name}, {}", model.name),
+                scripts,
+                model.replicas.unwrap_or(REPLICAS),
+                None,
+            )?;
+        }
+        migration.old.scope(|| self.search_upgrades(&old, has_models))
+    }
+
+    /// Describes the limits of all searches. Fails if they have left out a variant that the samples do not
+    /// exclude.
+    fn untried(&mut self, samples: &Samples<ErasedService>) -> Result<Vec<String>, Failure> {
+        let queries =
+            samples.models.iter().flat_map(Model::all_queries).chain(samples.queries.clone());
+        queries.for_each(|query| self.variants.add(&query));
+        ErasedService::fence().iter().for_each(|fence| self.variants.add(fence));
+        let SearchSettings { excluded, is_partial, seed, .. } = &self.settings;
+        let missing = self.variants.missing();
+        let forgotten: Vec<_> =
+            missing.iter().filter(|name| !excluded.contains(name)).cloned().collect();
+        if !forgotten.is_empty() && !is_partial {
+            return Err(Failure::Untried(forgotten));
+        }
+        let mut untried = Vec::new();
+        if !missing.is_empty() {
+            untried.push(format!("the variants {}", missing.join(", ")));
+        }
+        if self.variants.is_incomplete {
+            untried.push(
+                "whether the runs had all variants, because JSON cannot express some samples"
+                    .into(),
+            );
+        }
+        untried.push(match (&samples.operations, self.searches.first()) {
+            (Some(_), Some(Searched { updates, .. })) => {
+                format!(
+                    "histories of more than {updates} updates, except for random ones (seed {seed})"
+                )
+            }
+            _ => "any history outside the models".into(),
+        });
+        let mut properties =
+            samples.properties.iter().chain(samples.models.iter().flat_map(|m| &m.properties));
+        if properties.all(|(_, property)| matches!(property, Property::Sometimes(_))) {
+            untried.push(
+                "whether the answers are right: the samples have no property and no reference"
+                    .into(),
+            );
+        }
+        let ServiceTable { version, compatible_since, .. } = ServiceTable::current();
+        if compatible_since < version {
+            untried.push(format!(
+                "whether version {compatible_since} is compatible: the program has no copy of it"
+            ));
+        }
+        if samples.operations.is_none() && Migration::last(ServiceTable::current()).is_some() {
+            untried.push("the migration".into());
+        }
+        Ok(untried)
     }
 
     /// Searches all histories, the shortest first.
@@ -271,11 +394,12 @@ impl Search<'_> {
         &mut self,
         name: &str,
         mut scripts: Scripts,
-        (replicas, size): (u16, Option<usize>),
+        replicas: u16,
+        size: Option<usize>,
     ) -> Result<Findings, Failure> {
         let began = Instant::now();
         let planned = scripts.planned_updates();
-        let size = planned.map(|updates| updates + scripts.repetitions_max).or(size);
+        let size = planned.map(|updates| updates + REPETITIONS_MAX).or(size);
         if size.is_some_and(|size| size == 0 || size > RECORDS_MAX) {
             return Err(Failure::Description(format!(
                 "{name}: use 1 to {} updates",
@@ -283,23 +407,25 @@ impl Search<'_> {
             )));
         }
         let mut shorter = vec![History::new(replicas)];
-        scripts.values.judge(&shorter[0], false)?;
+        scripts.judge(&shorter[0], false)?;
         let mut histories = 0;
         let mut length = 0;
+        let mut has_end = false;
         while !shorter.is_empty() {
             let is_last = length + 1 == size.unwrap_or(UPDATES_WANTED_MAX);
             let mut keys = HashSet::new();
             let mut longer = Vec::new();
             for history in &shorter {
                 self.check_limits(name, longer.len())?;
-                for record in scripts.next_records(history, &history.views())? {
+                for record in scripts.next_records(history)? {
                     let history = history.with(record);
                     if !keys.insert(history.key()) {
                         continue;
                     }
                     let is_complete =
                         planned.is_none_or(|updates| history.updates().count() == updates);
-                    scripts.values.judge(&history, is_complete)?;
+                    scripts.judge(&history, is_complete)?;
+                    has_end |= is_complete;
                     // The next length has about twice the growth of this one.
                     let expected = 2 * keys.len() * keys.len() / shorter.len();
                     let is_wanted = size.is_some()
@@ -316,6 +442,10 @@ impl Search<'_> {
             length += usize::from(!keys.is_empty());
             shorter = longer;
         }
+        if planned.is_some() && !has_end {
+            let problem = "no run comes to its end, because a function of `then_update` never has an operation";
+            return Err(Failure::Description(format!("{name}: {problem}")));
+        }
         if histories == 0 {
             let problem = "the samples have no operation for a client that sees the initial value";
             return Err(Failure::Description(problem.into()));
@@ -323,33 +453,28 @@ impl Search<'_> {
         Ok(self.finish(name, scripts, length, histories, began))
     }
 
-    /// Searches some orders of longer histories. They are the same in every check.
-    fn search_some(&mut self, mut scripts: Scripts, histories: u64) -> Result<(), Failure> {
+    /// Searches some orders of longer histories, which depend only on the seed.
+    fn search_some(&mut self, name: &str, mut scripts: Scripts) -> Result<(), Failure> {
         let began = Instant::now();
-        scripts.values.restart(Mode::Random);
-        scripts.repetitions_max = RANDOM_REPETITIONS_MAX;
-        let name = "random histories";
-        let mut random = Gen::from_size_and_seed(RANDOM_RECORDS, 0);
-        let all_kinds: Vec<_> = self.decisions.sent_kinds.iter().cloned().collect();
-        for number in 0..histories {
+        let SearchSettings { random_histories, seed, durations, .. } = &self.settings;
+        let histories = random_histories.unwrap_or(RANDOM_HISTORIES);
+        let kinds = self.decisions.sent_kinds.iter().cloned().collect();
+        let mut generator = Generator::new(*seed, durations, kinds);
+        let mut longest = 0;
+        for _ in 0..histories {
             self.check_limits(name, 0)?;
-            // A kind that only a long history allows is not known yet, and so is never avoided.
-            let mut avoided = BTreeSet::new();
-            let mut length = RANDOM_RECORDS;
-            if number % ALL_KINDS_ONE_IN != 0 {
-                let chosen: Vec<_> = (0..3).filter_map(|_| random.choose(&all_kinds)).collect();
-                avoided.extend(all_kinds.iter().filter(|kind| !chosen.contains(kind)));
-                length = FEW_KINDS_RECORDS;
-            }
+            // Random histories share no values, because their identifiers differ.
+            scripts.values.restart(Mode::Random);
             let mut history = History::new(REPLICAS);
-            match extend_randomly(&mut history, length, &avoided, &mut scripts, &mut random) {
+            match generator.fill(&mut history, &mut scripts) {
                 Err(Failure::Mistake(found)) => {
                     return Err(shrink::shrink(&mut scripts, history, found, &self.options).into());
                 }
                 result => result?,
             }
+            longest = history.len().max(longest);
         }
-        self.finish(name, scripts, RANDOM_RECORDS, histories, began);
+        self.finish(name, scripts, longest, histories, began);
         Ok(())
     }
 
@@ -376,6 +501,9 @@ impl Search<'_> {
         // Old operations have other names, and a migration can turn them into decisions.
         if scripts.values.subject.migration.is_none() {
             self.decisions.sent_kinds.extend(sent_kinds);
+            for op in scripts.used.values().flat_map(|of_kind| of_kind.values()) {
+                self.variants.add(op);
+            }
             for (kind, path) in sendable {
                 self.decisions.sendable.entry(kind).or_insert(path);
             }
@@ -383,7 +511,12 @@ impl Search<'_> {
         self.decisions.declined = self.decisions.declined.take().or(declined);
         self.decisions.has_accepted |= has_accepted;
         let findings = scripts.values.findings;
-        self.notes.extend(&findings.notes);
+        self.notes.extend(findings.notes.iter().map(|note| (*note).to_owned()));
+        for (cause, (_, example)) in &findings.dependencies {
+            self.notes.insert(format!(
+                "Even without concurrency, the answers depend on {cause}. {example}"
+            ));
+        }
         self.reached.extend(findings.reached.iter().cloned());
         self.has_seen_effect |= findings.has_seen_effect;
         let searched = Searched {
@@ -453,10 +586,7 @@ fn problem_of(samples: &Samples<ErasedService>) -> Option<String> {
     })
 }
 
-fn require_reached(
-    properties: &[values::Named],
-    reached: &BTreeSet<String>,
-) -> Result<(), Failure> {
+fn require_reached(properties: &[Named], reached: &BTreeSet<String>) -> Result<(), Failure> {
     for (name, property) in properties {
         if matches!(property, Property::Sometimes(_)) && !reached.contains(name) {
             let seen = format!("No value has the property {name:?}.");
@@ -466,61 +596,12 @@ fn require_reached(
     Ok(())
 }
 
-/// Adds random records to a history until it has this length, and judges it after each one.
-fn extend_randomly(
-    history: &mut History,
-    length: usize,
-    avoided: &BTreeSet<&String>,
-    scripts: &mut Scripts,
-    random: &mut Gen,
-) -> Result<(), Failure> {
-    while history.len() < length {
-        let records = scripts.next_records(history, &some_views(history, random))?;
-        let Some(record) = any_record(history, records, avoided, random) else { break };
-        *history = history.with(record);
-        scripts.values.judge(history, true)?;
-    }
-    Ok(())
-}
-
-/// Chooses the next record of a random history: sometimes a repetition, and otherwise an operation whose
-/// kind is not avoided, if there is any.
-fn any_record(
-    history: &History,
-    records: Vec<Record>,
-    avoided: &BTreeSet<&String>,
-    random: &mut Gen,
-) -> Option<Record> {
-    let (repeated, new): (Vec<_>, Vec<_>) =
-        records.iter().partition(|record| history.has_update(history.all(), record.id));
-    if !repeated.is_empty() && random.choose(&[0, 1, 2, 3, 4, 5]) == Some(&0) {
-        return random.choose(&repeated).copied().cloned();
-    }
-    let possible: BTreeSet<_> = new.iter().map(|record| &record.sent.kind).collect();
-    let mut wanted: Vec<_> = possible.difference(avoided).collect();
-    if wanted.is_empty() {
-        wanted.extend(&possible);
-    }
-    let kind = random.choose(&wanted)?;
-    let of_kind: Vec<_> =
-        new.iter().copied().filter(|record| record.sent.kind == ***kind).collect();
-    random.choose(&of_kind).copied().cloned()
-}
-
-/// Returns the whole history, and two random parts of it.
-fn some_views(history: &History, random: &mut Gen) -> Vec<View> {
-    let stamps: Vec<_> =
-        history.records().map(|record| record.ts.clone()).chain([history.zero()]).collect();
-    let mut any = || random.choose(&stamps).expect("the zero timestamp is there").clone();
-    let all = [history.timestamp_of(history.all()), any(), merged(&any(), &any())];
-    all.into_iter().map(|ts| history.view_from(ts)).collect()
-}
-
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Searched { name, updates, histories, .. } in &self.searches {
             writeln!(f, "{name}: {histories} histories of up to {updates} updates")?;
         }
-        self.notes.iter().try_for_each(|note| writeln!(f, "Note: {note}"))
+        self.notes.iter().try_for_each(|note| writeln!(f, "Note: {note}"))?;
+        self.untried.iter().try_for_each(|untried| writeln!(f, "Not tried: {untried}"))
     }
 }

@@ -1,20 +1,20 @@
 //! The events that lead to a value of the service, and the calls of the service for each of them.
 
-use super::history::Record;
+use super::{history::Record, watchdog::watch};
 use chinwag_proto::{
     Datum, Service, ServicePanic, Timestamp,
     encoding::{self, DataError},
 };
 use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Migration};
-use std::rc::Rc;
+use std::sync::Arc;
 
 /// A step of one replica.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The replica applies the first record of an update that it gets.
-    Apply(Rc<Record>),
+    Apply(Arc<Record>),
     /// The replica gets a further record of an applied update.
-    Repeat(Rc<Record>),
+    Repeat(Arc<Record>),
     /// The replica tells the service that these updates are settled.
     Settle(Timestamp),
     /// The replica stores its value, and reads it again.
@@ -25,7 +25,7 @@ pub enum Event {
 
 /// The events so far. Paths share their beginnings.
 #[derive(Clone, Debug, Default)]
-pub struct Path(Option<Rc<(Path, Event)>>);
+pub struct Path(Option<Arc<(Path, Event)>>);
 
 /// The reason why an event or a query has no result.
 #[derive(Debug)]
@@ -54,7 +54,18 @@ pub enum Form {
 }
 
 impl Event {
-    pub fn record(&self) -> Option<&Rc<Record>> {
+    /// Returns the method of the service that the event calls.
+    pub fn method(&self) -> &'static str {
+        match self {
+            Self::Apply(_) => "apply",
+            Self::Repeat(_) => "merge_duplicate",
+            Self::Settle(_) => "settled",
+            Self::Restart => "serialize",
+            Self::Migrate => "migrate_value",
+        }
+    }
+
+    pub fn record(&self) -> Option<&Arc<Record>> {
         match self {
             Self::Apply(record) | Self::Repeat(record) => Some(record),
             Self::Settle(_) | Self::Restart | Self::Migrate => None,
@@ -64,7 +75,7 @@ impl Event {
 
 impl Path {
     pub fn then(&self, event: Event) -> Self {
-        Self(Some(Rc::new((self.clone(), event))))
+        Self(Some(Arc::new((self.clone(), event))))
     }
 
     pub fn events(&self) -> Vec<Event> {
@@ -142,10 +153,19 @@ impl Subject {
         let form =
             |index| if migration.is_some_and(|at| index <= at) { Form::Old } else { Form::Decoded };
         let mut value = self.start(form(0))?;
+        let mut path = Path::default();
         for (index, event) in events.iter().enumerate() {
-            value = self.after(&value, event, form(index))?;
+            path = path.then(event.clone());
+            value = watch(&path, event.method(), || self.after(&value, event, form(index)))?;
         }
         Ok(value)
+    }
+
+    /// Returns the answers after these events, or `None` if the service fails.
+    pub fn answers_after(&self, events: &[Event]) -> Option<Vec<ErasedAnswer>> {
+        let value = self.replay(events).ok()?;
+        let path = events.iter().fold(Path::default(), |path, event| path.then(event.clone()));
+        watch(&path, "answer", || self.answers(&value)).ok()
     }
 
     /// Returns the answer to each query.
@@ -153,6 +173,17 @@ impl Subject {
         let answer = |query| Ok(ServicePanic::catch("answer", query, || value.answer(query))?);
         self.queries.iter().map(answer).collect()
     }
+}
+
+/// Returns the same events with changed records.
+pub fn changed(events: &[Event], mut change: impl FnMut(&mut Record)) -> Vec<Event> {
+    let mut events = events.to_vec();
+    for event in &mut events {
+        if let Event::Apply(record) | Event::Repeat(record) = event {
+            change(Arc::make_mut(record));
+        }
+    }
+    events
 }
 
 fn operation(record: &Record, form: Form) -> Result<ErasedOp, DataError> {

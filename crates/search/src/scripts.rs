@@ -7,20 +7,21 @@ use super::{
     history::{History, Operation, Record, View, merged},
     replay::{Event, Path, ReplayError, is_same},
     values::{Node, Values, Variant},
+    watchdog::watch,
 };
 use chinwag_proto::{
-    Model, Order, ReplicaId, Request, RequestId, Samples, Service, ServicePanic, Timestamp,
-    encoding, reason_to_decline, validate,
+    Model, ModelStep, Order, ReplicaId, Request, RequestId, Samples, Service, ServicePanic,
+    Timestamp, encoding, reason_to_decline, validate,
 };
 use chinwag_reflect::erased::{ErasedOp, ErasedService};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    rc::Rc,
+    sync::Arc,
 };
 
 /// The time of the first record of each replica, in the year 2001. So two updates can have the same time, and
 /// an update can be older than its dependencies.
-const FIRST_TIME_MS: u64 = 1_000_000_000_000;
+pub const FIRST_TIME_MS: u64 = 1_000_000_000_000;
 
 /// The pauses between the generated records of a replica, in turn. The second one has 1,000 days, so that
 /// even a short script has updates on both sides of a time limit of the service.
@@ -36,13 +37,19 @@ const ORDERED_CLIENTS: u64 = 100;
 /// because a history has too few records to reach a deadline second by second.
 const TICKS_MS: [u64; 2] = [1_000, 86_400_000];
 
+/// Maximum number of repetitions in a script.
+pub const REPETITIONS_MAX: usize = 1;
+
+/// Maximum number of operations of one kind that are kept to list their variants.
+const USED_OF_KIND_MAX: usize = 2_000;
+
 /// Makes the records of one search.
 pub struct Scripts {
     pub values: Values,
     source: Source,
-    /// Maximum number of repetitions in a history.
-    pub repetitions_max: usize,
     pub decisions: Decisions,
+    /// The operations and decisions in the judged histories, by their kinds and hashes.
+    pub used: BTreeMap<String, BTreeMap<u64, ErasedOp>>,
     /// The kinds of causal operations that `decide` has accepted unchanged.
     accepted_causal: BTreeSet<String>,
 }
@@ -50,17 +57,27 @@ pub struct Scripts {
 enum Source {
     /// The samples, and those of the earlier version.
     Generated(Samples<ErasedService>, Option<Box<Samples<ErasedService>>>),
-    /// The updates of each client of a model.
-    Fixed(Vec<Vec<Planned>>),
+    /// The updates of each client of a model, and whether the model belongs to the earlier version.
+    Fixed { clients: Vec<Vec<Planned>>, is_old: bool },
 }
 
 /// An update of a model.
+#[derive(Clone)]
 struct Planned {
     id: RequestId,
-    operation: Rc<Operation>,
+    step: ModelStep<ErasedService>,
     /// Whether the client reads directly before the update.
     follows_query: bool,
     is_independent: bool,
+}
+
+/// The sender of a generated update.
+#[derive(Clone, Copy)]
+pub struct Client {
+    pub id: RequestId,
+    /// The number of the client for the samples.
+    pub author: u64,
+    pub time_ms: u64,
 }
 
 /// The knowledge about ordered updates that can be judged only after the search.
@@ -77,10 +94,9 @@ pub struct Decisions {
 
 /// The parts of a record that its client chooses.
 struct Sent<'a> {
-    id: RequestId,
-    time_ms: u64,
+    client: Client,
     prev: &'a Timestamp,
-    operation: &'a Rc<Operation>,
+    operation: &'a Arc<Operation>,
 }
 
 impl Scripts {
@@ -93,82 +109,133 @@ impl Scripts {
         Self::new(values, source)
     }
 
-    pub fn fixed(values: Values, model: &Model<ErasedService>) -> Result<Self, Failure> {
-        let mut scripts = Self::new(values, Source::Fixed(Vec::new()));
+    /// Returns the scripts of a model. In a search with a migration, the model is one of the earlier version.
+    pub fn fixed(values: Values, model: &Model<ErasedService>) -> Self {
         let mut clients = Vec::new();
-        for (client, requests) in (0..).zip(&model.clients) {
+        for (client, steps) in (0..).zip(&model.clients) {
             let mut updates = Vec::new();
             let mut follows_query = false;
-            for (number, request) in (0..).zip(requests) {
-                if let Request::Update(op) | Request::Independent(op) = request {
-                    let operation = scripts.sendable(&Path::default(), op.clone(), None)?;
-                    let is_independent =
-                        matches!(request, Request::Independent(_)) && !follows_query;
-                    let id = RequestId::in_model(client, number);
-                    updates.push(Planned { id, operation, follows_query, is_independent });
+            for (number, step) in (0..).zip(steps) {
+                if matches!(step, ModelStep::Fixed(Request::Query(_))) {
+                    follows_query = true;
+                    continue;
                 }
-                follows_query = matches!(request, Request::Query(_));
+                follows_query |= matches!(step, ModelStep::Computed(_));
+                let is_independent =
+                    matches!(step, ModelStep::Fixed(Request::Independent(_))) && !follows_query;
+                let id = RequestId::in_model(client, number);
+                updates.push(Planned { id, step: step.clone(), follows_query, is_independent });
+                follows_query = false;
             }
             clients.push(updates);
         }
-        scripts.source = Source::Fixed(clients);
-        Ok(scripts)
+        let is_old = values.subject.migration.is_some();
+        Self::new(values, Source::Fixed { clients, is_old })
     }
 
     fn new(values: Values, source: Source) -> Self {
         let decisions = Decisions::default();
-        Self { values, source, repetitions_max: 1, decisions, accepted_causal: BTreeSet::new() }
+        Self { values, source, decisions, used: BTreeMap::new(), accepted_causal: BTreeSet::new() }
     }
 
     /// Returns the number of updates in a model.
     pub fn planned_updates(&self) -> Option<usize> {
         match &self.source {
             Source::Generated(..) => None,
-            Source::Fixed(clients) => Some(clients.iter().map(Vec::len).sum()),
+            Source::Fixed { clients, .. } => Some(clients.iter().map(Vec::len).sum()),
         }
     }
 
-    /// Returns all records that can be made next, if clients and leaders see one of these views.
-    pub fn next_records(
-        &mut self,
-        history: &History,
-        views: &[View],
-    ) -> Result<Vec<Record>, Failure> {
+    /// Judges a history of which all records but the last one were judged before.
+    pub fn judge(&mut self, history: &History, is_complete: bool) -> Result<(), Failure> {
+        for operation in history.records().next_back().iter().flat_map(|r| [&r.sent, &r.decided]) {
+            if !self.used.contains_key(&operation.kind) {
+                self.used.insert(operation.kind.clone(), BTreeMap::new());
+            }
+            if let Some(of_kind) = self.used.get_mut(&operation.kind)
+                && of_kind.len() < USED_OF_KIND_MAX
+            {
+                of_kind.entry(operation.hash).or_insert_with(|| operation.op.clone());
+            }
+        }
+        self.values.judge(history, is_complete)
+    }
+
+    /// Returns all records that can be made next in an exhaustive search.
+    pub fn next_records(&mut self, history: &History) -> Result<Vec<Record>, Failure> {
+        let views = history.views();
         let mut records = Vec::new();
         match &self.source {
             Source::Generated(..) => {
-                for view in views {
-                    self.add_generated(history, view, views, &mut records)?;
-                    self.add_ticks(history, view, &mut records)?;
+                for view in &views {
+                    self.add_generated(history, view, &views, &mut records)?;
+                    records.extend(self.ticks(history, view, &TICKS_MS)?);
                 }
             }
-            Source::Fixed(clients) => {
-                let mut next = Vec::new();
-                for updates in clients {
-                    let is_due = |update: &&Planned| !history.has_update(history.all(), update.id);
-                    let Some(update) = updates.iter().find(is_due) else { continue };
-                    for prev in dependencies_of(update, history, views) {
-                        next.push((update.id, prev, Rc::clone(&update.operation)));
-                    }
-                }
-                for (id, prev, operation) in &next {
+            Source::Fixed { clients, is_old } => {
+                let is_due = |update: &&Planned| !history.has_update(history.all(), update.id);
+                let due = clients.iter().filter_map(|updates| updates.iter().find(is_due));
+                let is_old = *is_old;
+                for update in due.cloned().collect::<Vec<_>>() {
+                    let id = update.id;
                     let time_ms = FIRST_TIME_MS + MODEL_PAUSE_MS * id.serial.number;
-                    let sent = Sent { id: *id, time_ms, prev, operation };
-                    if operation.order == Order::Causal {
-                        records.extend(history.origins().map(|at| causal(history, at, &sent)));
-                    } else {
-                        self.add_ordered(history, views, &sent, &mut records)?;
+                    let client = Client { id, author: id.client.0, time_ms };
+                    for prev in &dependencies_of(&update, history, &views) {
+                        if let Some(operation) =
+                            &self.planned(history, &update.step, prev, is_old)?
+                        {
+                            self.add_records(
+                                history,
+                                &views,
+                                &Sent { client, prev, operation },
+                                &mut records,
+                            )?;
+                        }
                     }
                 }
             }
         }
-        if history.len() - history.updates().count() < self.repetitions_max {
+        if history.len() - history.updates().count() < REPETITIONS_MAX {
             records.extend(repetitions(history));
         }
         Ok(records)
     }
 
-    /// Adds the records of a new client that has read one view.
+    /// Returns the records of each sampled operation of a client that has read one view. Leaders see at least
+    /// one of the views in `leaders`.
+    pub fn updates_of(
+        &mut self,
+        history: &History,
+        client: &Client,
+        view: &View,
+        leaders: &[View],
+    ) -> Result<Vec<Record>, Failure> {
+        let node = self.values.node(history, view.set)?;
+        let mut records = Vec::new();
+        for operation in self.operations(&node, client.author)?.iter() {
+            let sent = Sent { client: *client, prev: &view.ts, operation };
+            self.add_records(history, leaders, &sent, &mut records)?;
+        }
+        Ok(records)
+    }
+
+    /// Adds the record of an update at each replica, or after each decision.
+    fn add_records(
+        &mut self,
+        history: &History,
+        leaders: &[View],
+        sent: &Sent<'_>,
+        records: &mut Vec<Record>,
+    ) -> Result<(), Failure> {
+        if sent.operation.order != Order::Causal {
+            return self.add_ordered(history, leaders, sent, records);
+        }
+        records.extend(history.origins().map(|origin| causal(history, origin, sent)));
+        Ok(())
+    }
+
+    /// Adds the records of the clients that have read one view: a new one, and each that can continue its
+    /// session.
     fn add_generated(
         &mut self,
         history: &History,
@@ -177,36 +244,75 @@ impl Scripts {
         records: &mut Vec<Record>,
     ) -> Result<(), Failure> {
         let node = self.values.node(history, view.set)?;
+        // Sessions multiply the scripts. Unless operations name their author, only random histories have them.
+        let sessions = history.sessions_in(if self.needs_client() { view.set } else { 0 });
+        let continued =
+            |last: &Arc<Record>| RequestId::in_model(last.author, last.id.serial.number + 1);
+        let sessions: Vec<_> = sessions.map(continued).collect();
         for origin in history.origins().chain([ReplicaId::SEQUENCER]) {
             let is_ordered = origin == ReplicaId::SEQUENCER;
             let earlier = history.next_number(origin) - 1;
             // The client follows from the place of the record, so that equal histories have equal clients.
             let replicas = history.zero().len() as u64;
-            let client = if is_ordered {
+            let new = if is_ordered {
                 ORDERED_CLIENTS + earlier
             } else {
                 earlier * replicas + u64::from(origin.0)
             };
-            let id = RequestId::in_model(client, 0);
-            for operation in self.operations(&node, client)?.iter() {
-                let sent = Sent { id, time_ms: time_ms(earlier), prev: &view.ts, operation };
-                match (operation.order == Order::Causal, is_ordered) {
-                    (true, false) => records.push(causal(history, origin, &sent)),
-                    (false, true) => self.add_ordered(history, views, &sent, records)?,
-                    (true, true) | (false, false) => {}
+            for id in sessions.iter().copied().chain([RequestId::in_model(new, 0)]) {
+                let client = Client { id, author: id.client.0, time_ms: time_ms(earlier) };
+                for operation in self.operations(&node, client.author)?.iter() {
+                    let sent = Sent { client, prev: &view.ts, operation };
+                    match (operation.order == Order::Causal, is_ordered) {
+                        (true, false) => records.push(causal(history, origin, &sent)),
+                        (false, true) => self.add_ordered(history, views, &sent, records)?,
+                        (true, true) | (false, false) => {}
+                    }
                 }
             }
         }
         Ok(())
     }
 
+    fn needs_client(&self) -> bool {
+        let Source::Generated(samples, old_samples) = &self.source else { return false };
+        samples.needs_client || old_samples.iter().any(|old| old.needs_client)
+    }
+
+    /// Returns the operation of a step of a model, for a client with these dependencies.
+    fn planned(
+        &mut self,
+        history: &History,
+        step: &ModelStep<ErasedService>,
+        prev: &Timestamp,
+        is_old: bool,
+    ) -> Result<Option<Arc<Operation>>, Failure> {
+        let mut path = Path::default();
+        let op = match step {
+            ModelStep::Fixed(Request::Update(op) | Request::Independent(op)) => Some(op.clone()),
+            ModelStep::Fixed(Request::Query(_) | Request::Tell { .. }) => None,
+            ModelStep::Computed(compute) => {
+                let node = self.values.node(history, history.view_from(prev.clone()).set)?;
+                let Some(seen) = if is_old { &node.old } else { &node.variants }.first() else {
+                    return Ok(None);
+                };
+                path = seen.path.clone();
+                self.values.call(&path, "then_update", &seen.value, || compute(&seen.value))?
+            }
+        };
+        let Some(op) = op else { return Ok(None) };
+        if is_old {
+            return self.sendable(&path, self.migrated(&path, &op)?, Some(op)).map(Some);
+        }
+        self.sendable(&path, op, None).map(Some)
+    }
+
     /// Returns the operations of a client of either version that sees a value.
-    fn operations(&mut self, node: &Node, client: u64) -> Result<Rc<[Rc<Operation>]>, Failure> {
-        let Source::Generated(samples, old_samples) = &self.source else { return Ok(Rc::new([])) };
-        let needs_client = samples.needs_client || old_samples.iter().any(|old| old.needs_client);
-        let client = if needs_client { client } else { 0 };
+    fn operations(&mut self, node: &Node, client: u64) -> Result<Arc<[Arc<Operation>]>, Failure> {
+        let Source::Generated(samples, old_samples) = &self.source else { return Ok(Arc::new([])) };
+        let client = if self.needs_client() { client } else { 0 };
         if let Some(known) = node.operations.borrow().get(&client) {
-            return Ok(Rc::clone(known));
+            return Ok(Arc::clone(known));
         }
         let list = |samples: &Samples<ErasedService>, Variant { value, path, .. }: &Variant| {
             let Some(list) = &samples.operations else { return Ok(Vec::new()) };
@@ -228,8 +334,8 @@ impl Scripts {
             }
             operations.push(operation);
         }
-        let operations: Rc<[_]> = operations.into();
-        node.operations.borrow_mut().insert(client, Rc::clone(&operations));
+        let operations: Arc<[_]> = operations.into();
+        node.operations.borrow_mut().insert(client, Arc::clone(&operations));
         Ok(operations)
     }
 
@@ -244,8 +350,10 @@ impl Scripts {
         path: &Path,
         op: ErasedOp,
         old: Option<ErasedOp>,
-    ) -> Result<Rc<Operation>, Failure> {
-        if let (Err(reason), None) = (validate::<ErasedService>(&op), &old) {
+    ) -> Result<Arc<Operation>, Failure> {
+        let validity =
+            self.values.call(path, "validate", &op, || validate::<ErasedService>(&op))?;
+        if let (Err(reason), None) = (validity, &old) {
             return Err(Failure::Description(format!(
                 "no client can send the sample {op:?}: {reason}"
             )));
@@ -268,11 +376,11 @@ impl Scripts {
         op: ErasedOp,
         old: Option<ErasedOp>,
         order: Order,
-    ) -> Result<Rc<Operation>, Failure> {
+    ) -> Result<Arc<Operation>, Failure> {
         let stored = encoding::check_request::<ErasedService, _>(&op);
         let operation = stored.and_then(|()| Operation::new(op, old, order));
         operation
-            .map(Rc::new)
+            .map(Arc::new)
             .map_err(|reason| self.values.failure(path, ReplayError::Unstorable(reason)))
     }
 
@@ -282,9 +390,8 @@ impl Scripts {
     /// panic for such an operation or always decline it, as the last arm of a `match` does.
     fn test_causal(&mut self, seen: &Variant, operation: &Operation) -> Result<(), Failure> {
         let Operation { op, kind, .. } = operation;
-        let Ok(decided) = ServicePanic::catch("decide", op, || seen.value.decide(&[], op)) else {
-            return Ok(());
-        };
+        let decide = || ServicePanic::catch("decide", op, || seen.value.decide(&[], op));
+        let Ok(decided) = watch(&seen.path, "decide", decide) else { return Ok(()) };
         if is_same(&decided, op) {
             self.accepted_causal.insert(kind.clone());
             return Ok(());
@@ -326,9 +433,9 @@ impl Scripts {
         for first in (0..ordered.len()).rev() {
             let proposal = &ordered[first..];
             let leader = history.view_from(proposal[0].prev.clone());
-            let has_same_value = |record: &&Rc<Record>| {
-                // A tick, which has no time of day, is alone in its proposal.
-                record.time_ms > 0
+            let has_same_value = |record: &&Arc<Record>| {
+                // A tick is alone in its proposal.
+                record.tick_ms.is_none()
                     && record.sent.order == Order::Forced
                     && record.prev.counts().eq(leader.ts.counts())
             };
@@ -345,46 +452,64 @@ impl Scripts {
         Ok(())
     }
 
-    /// Adds the ticks of a leader with this view, if that has all ordered updates and a deadline.
-    fn add_ticks(
+    /// Returns the ticks of a leader of either version with this view, if that has all ordered updates and a
+    /// deadline.
+    pub fn ticks(
         &mut self,
         history: &History,
         leader: &View,
-        records: &mut Vec<Record>,
-    ) -> Result<(), Failure> {
+        times_ms: &[u64],
+    ) -> Result<Vec<Record>, Failure> {
         let position = history.next_number(ReplicaId::SEQUENCER);
+        let mut records = Vec::new();
         if leader.ts.ordered() + 1 < position {
-            return Ok(());
+            return Ok(records);
         }
         let node = self.values.node(history, leader.set)?;
-        let Variant { value, path, .. } = &node.variants[0];
-        for elapsed_ms in TICKS_MS {
-            let tick = self.values.call(path, "tick", &elapsed_ms, || value.tick(elapsed_ms))?;
-            let Some(op) = tick else { continue };
-            if self.values.call(path, "order", &op, || ErasedService::order(&op))? != Order::Forced
-            {
-                return Err(Failure::Description(format!(
-                    "the tick {op:?} is not forced. Return `Order::Forced` for it from `Service::order`"
-                )));
+        for &elapsed_ms in times_ms {
+            let tick = |Variant { value, path, .. }: &Variant| {
+                self.values.call(path, "tick", &elapsed_ms, || value.tick(elapsed_ms))
+            };
+            let path = &node.variants[0].path;
+            let mut operations = Vec::new();
+            if let Some(old) = node.old.first().map(tick).transpose()?.flatten() {
+                operations.push(self.storable(
+                    path,
+                    self.migrated(path, &old)?,
+                    Some(old),
+                    Order::Forced,
+                )?);
             }
-            if validate::<ErasedService>(&op).is_ok() {
-                return Err(Failure::Description(format!(
-                    "a client could send the tick {op:?}, and so end every deadline. Return `true` for it \
-                     from `Service::is_decision`"
-                )));
+            if let Some(op) = tick(&node.variants[0])? {
+                self.test_tick(path, &op)?;
+                operations.push(self.storable(path, op, None, Order::Forced)?);
             }
-            let operation = self.storable(path, op, None, Order::Forced)?;
-            // Random histories choose among these kinds.
-            self.decisions.sent_kinds.insert(operation.kind.clone());
-            records.push(Record {
+            records.extend(operations.into_iter().map(|operation| Record {
                 id: RequestId::in_model(ORDERED_CLIENTS + position - 1, 0),
                 origin: ReplicaId::SEQUENCER,
                 prev: leader.ts.clone(),
                 ts: leader.ts.with(ReplicaId::SEQUENCER, position),
                 time_ms: 0,
-                sent: Rc::clone(&operation),
+                author: 0,
+                tick_ms: Some(elapsed_ms),
+                sent: Arc::clone(&operation),
                 decided: operation,
-            });
+            }));
+        }
+        Ok(records)
+    }
+
+    fn test_tick(&self, path: &Path, op: &ErasedOp) -> Result<(), Failure> {
+        if self.values.call(path, "order", op, || ErasedService::order(op))? != Order::Forced {
+            return Err(Failure::Description(format!(
+                "the tick {op:?} is not forced. Return `Order::Forced` for it from `Service::order`"
+            )));
+        }
+        if validate::<ErasedService>(op).is_ok() {
+            return Err(Failure::Description(format!(
+                "a client could send the tick {op:?}, and so end every deadline. Return `true` for it from \
+                 `Service::is_decision`"
+            )));
         }
         Ok(())
     }
@@ -394,7 +519,7 @@ impl Scripts {
         &mut self,
         history: &History,
         leader: &View,
-        proposal: &[&Rc<Record>],
+        proposal: &[&Arc<Record>],
         sent: &Sent<'_>,
     ) -> Result<Record, Failure> {
         let node = self.values.node(history, leader.set)?;
@@ -411,7 +536,7 @@ impl Scripts {
             let so_far: Vec<_> = proposal.iter().map(|record| record.decided.op.clone()).collect();
             let decided = self.values.call(path, "decide", op, || value.decide(&so_far, op))?;
             if decided == *op && old.is_none() {
-                Rc::clone(sent.operation)
+                Arc::clone(sent.operation)
             } else {
                 self.storable(path, decided, None, *order)?
             }
@@ -419,12 +544,14 @@ impl Scripts {
         let position = history.next_number(ReplicaId::SEQUENCER);
         let prev = leader.ts.with(ReplicaId::SEQUENCER, position - 1);
         let record = Record {
-            id: sent.id,
+            id: sent.client.id,
             origin: ReplicaId::SEQUENCER,
             ts: prev.with(ReplicaId::SEQUENCER, position),
             prev,
-            time_ms: sent.time_ms,
-            sent: Rc::clone(sent.operation),
+            time_ms: sent.client.time_ms,
+            author: sent.client.author,
+            tick_ms: None,
+            sent: Arc::clone(sent.operation),
             decided,
         };
         if proposal.is_empty() {
@@ -435,13 +562,13 @@ impl Scripts {
 
     fn note_decision(&mut self, before: &Path, record: &Record) -> Result<(), Failure> {
         let op = &record.decided.op;
-        let path = || before.then(Event::Apply(Rc::new(record.clone())));
+        let path = || before.then(Event::Apply(Arc::new(record.clone())));
         if self.values.call(before, "refusal", op, || ErasedService::refusal(op))?.is_some() {
             self.decisions.declined.get_or_insert_with(path);
             return Ok(());
         }
         self.decisions.has_accepted = true;
-        let is_new = !Rc::ptr_eq(&record.sent, &record.decided) && record.decided.old.is_none();
+        let is_new = !Arc::ptr_eq(&record.sent, &record.decided) && record.decided.old.is_none();
         if is_new
             && ErasedService::fence().as_ref() != Some(op)
             && validate::<ErasedService>(op).is_ok()
@@ -458,7 +585,7 @@ impl Scripts {
         &mut self,
         history: &History,
         leader: &View,
-        proposal: &[&Rc<Record>],
+        proposal: &[&Arc<Record>],
         sent: &Sent<'_>,
         record: &Record,
     ) -> Result<(), Failure> {
@@ -480,8 +607,8 @@ impl Scripts {
             return Ok(());
         }
         let mut events = path.events();
-        events.extend(proposal.iter().map(|earlier| Event::Apply(Rc::clone(earlier))));
-        events.push(Event::Apply(Rc::new(record.clone())));
+        events.extend(proposal.iter().map(|earlier| Event::Apply(Arc::clone(earlier))));
+        events.push(Event::Apply(Arc::new(record.clone())));
         let seen = vec![
             format!("With earlier decisions in `so_far`, the last update becomes {together:?}."),
             format!("With all of them in the value, the last update becomes {:?}.", apart.op),
@@ -492,18 +619,20 @@ impl Scripts {
 
 fn causal(history: &History, origin: ReplicaId, sent: &Sent<'_>) -> Record {
     Record {
-        id: sent.id,
+        id: sent.client.id,
         origin,
         prev: sent.prev.clone(),
         ts: history.next_timestamp(origin, sent.prev),
-        time_ms: sent.time_ms,
-        sent: Rc::clone(sent.operation),
-        decided: Rc::clone(sent.operation),
+        time_ms: sent.client.time_ms,
+        author: sent.client.author,
+        tick_ms: None,
+        sent: Arc::clone(sent.operation),
+        decided: Arc::clone(sent.operation),
     }
 }
 
 /// Returns a further record of each causal update, at each replica that has none of it.
-fn repetitions(history: &History) -> impl Iterator<Item = Record> {
+pub fn repetitions(history: &History) -> impl Iterator<Item = Record> {
     history.updates().filter(|first| !first.is_ordered()).flat_map(move |first| {
         let has_record = move |at| history.records().any(|r| r.id == first.id && r.origin == at);
         history.origins().filter(move |at| !has_record(*at)).map(move |origin| Record {

@@ -4,13 +4,10 @@ use super::{
     Failure,
     counterexample::{Counterexample, Mistake, Run, short},
     history::Record,
-    replay::{Event, Path, Subject, first_difference},
+    replay::{Event, Path, Subject, changed, first_difference},
 };
 use chinwag_reflect::erased::{ErasedAnswer, ErasedService};
-use std::{
-    rc::Rc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// After this time, every clock that counts seconds has moved.
 const CLOCK_STEP: Duration = Duration::from_millis(1_050);
@@ -68,10 +65,8 @@ fn compared_clock(subject: &Subject, (events, answers): &Run) -> Option<Vec<Stri
     if numbers_in(&texts).any(|number| number >= TIME_MIN) {
         return None;
     }
-    let [past, future] = SHIFTS_MS.map(|shift| {
-        let shifted = changed(events, 0, |record| record.time_ms += shift);
-        subject.replay(&shifted).and_then(|value| subject.answers(&value)).ok()
-    });
+    let [past, future] = SHIFTS_MS
+        .map(|shift| subject.answers_after(&changed(events, |record| record.time_ms += shift)));
     let future = future?;
     let place = first_difference(answers, &future)?;
     first_difference(answers, &past?).is_none().then(|| {
@@ -97,7 +92,8 @@ fn stored_length(
         record.prev = record.prev.widened(entries);
         record.ts = record.ts.widened(entries);
     };
-    let wider = subject.replay(&changed(events, events.len() / 2, widen)).ok()?;
+    let (before, after) = events.split_at(events.len() / 2);
+    let wider = subject.replay(&[before, &changed(after, widen)].concat()).ok()?;
     // A value can also differ by chance, for example in the order of a list that `answer` sorts.
     let is_longer = format!("{wider:?}").len() > format!("{value:?}").len();
     let is_stable = || (0..2).all(|_| subject.replay(events).is_ok_and(|again| again == *value));
@@ -109,15 +105,17 @@ fn stored_length(
     })
 }
 
-/// Returns the same events with changed records, from the event `first` on.
-pub fn changed(events: &[Event], first: usize, change: impl Fn(&mut Record)) -> Vec<Event> {
-    let mut events = events.to_vec();
-    for event in &mut events[first..] {
-        if let Event::Apply(record) | Event::Repeat(record) = event {
-            change(Rc::make_mut(record));
-        }
-    }
-    events
+/// Returns a text without the numbers that can be times or identifiers.
+pub fn without_large_numbers(text: &str) -> String {
+    let pieces = text.split_inclusive(|c: char| !c.is_ascii_digit());
+    let is_large = |piece: &str| numbers_in(piece).any(|number| number >= TIME_MIN);
+    pieces
+        .map(
+            |piece| {
+                if is_large(piece) { piece.trim_start_matches(char::is_numeric) } else { piece }
+            },
+        )
+        .collect()
 }
 
 fn operations_of(events: &[Event]) -> String {

@@ -6,9 +6,11 @@
 
 use super::{
     Failure,
-    counterexample::{self, Counterexample, Mistake},
+    counterexample::{Counterexample, Mistake},
     history::{History, Operation, Record, Set, merged},
+    properties::{self, Named},
     replay::{Event, Form, Path, ReplayError, Subject, first_difference, is_same},
+    watchdog::watch,
 };
 use chinwag_proto::{
     ClientId, Order, Property, ReplicaId, RequestId, Service, ServicePanic, Timestamp, encoding,
@@ -22,6 +24,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     rc::Rc,
+    sync::Arc,
 };
 
 /// Maximum number of sets whose values are kept. They are computed again if they are needed later.
@@ -48,9 +51,6 @@ const THOROUGH_NODES_MAX: u64 = 10_000;
 
 /// The number of the first values, which are computed again after the clock has moved.
 const EARLY_VALUES: usize = 300;
-
-/// A property with its name.
-pub type Named = (String, Property<ErasedService>);
 
 /// The values of all sets so far, in one search.
 pub struct Values {
@@ -95,6 +95,8 @@ pub struct Findings {
     /// because the first values lack an operation that needs an earlier one.
     early_kinds: BTreeSet<Vec<String>>,
     pub notes: BTreeSet<&'static str>,
+    /// The shortest example for each needless dependency of the answers, with its length.
+    pub dependencies: BTreeMap<&'static str, (usize, String)>,
 }
 
 /// The values after one set of records.
@@ -108,7 +110,7 @@ pub struct Node {
     /// The first value after a restart, if the set has got the slow tests.
     restarted: Option<Variant>,
     /// The operations of a client that sees this value, by its number.
-    pub operations: RefCell<BTreeMap<u64, Rc<[Rc<Operation>]>>>,
+    pub operations: RefCell<BTreeMap<u64, Arc<[Arc<Operation>]>>>,
 }
 
 #[derive(Clone)]
@@ -170,20 +172,39 @@ impl Values {
         if !is_complete {
             return Ok(());
         }
-        for (name, property) in self.properties.iter() {
-            let Property::Finally(holds) = property else { continue };
-            let completed = counterexample::completed(history);
-            let Variant { value, path, .. } = &node.variants[0];
-            if !self.call(path, "finally", name, || holds(value, &completed))? {
-                return Err(Counterexample::of_property(
-                    Mistake::Finally,
-                    name,
-                    &self.subject,
-                    &node.variants[0],
-                ));
+        let first = &node.variants[0];
+        for named in &self.properties {
+            if matches!(named.1, Property::Finally(_) | Property::Reference(_)) {
+                self.require(named, first)?;
+            }
+        }
+        if self.mode == Mode::Random && self.subject.migration.is_none() {
+            let found =
+                properties::needless_dependency(&self.subject, &first.path.events(), &node.answers);
+            if let Some((cause, example)) = found {
+                let shortest =
+                    self.findings.dependencies.entry(cause).or_insert((usize::MAX, String::new()));
+                *shortest = (history.len(), example).min(shortest.clone());
             }
         }
         Ok(())
+    }
+
+    /// Fails if a value violates a property.
+    fn require(&self, named: &Named, Variant { value, path, .. }: &Variant) -> Result<(), Failure> {
+        let events =
+            if matches!(named.1, Property::Always(_)) { Vec::new() } else { path.events() };
+        let judge = || properties::violation(&self.subject, named, value, &events);
+        match self.call(path, "a property", &named.0, judge)? {
+            Some(violation) => Err(Counterexample::of_property(
+                &self.subject,
+                named,
+                value,
+                &path.events(),
+                violation,
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Returns the values after a set that has the dependencies of each of its records.
@@ -248,7 +269,8 @@ impl Values {
             self.test_fence(history, set, &node)?;
         }
         let kinds = history.members(set).map(|(_, record)| record.decided.kind.clone());
-        let has_new_kinds = is_thorough && self.findings.early_kinds.insert(kinds.collect());
+        let has_new_kinds =
+            is_thorough && is_exhaustive && self.findings.early_kinds.insert(kinds.collect());
         if has_new_kinds || self.findings.early.len() < EARLY_VALUES {
             self.findings.early.push((node.variants[0].path.clone(), node.answers.clone()));
         }
@@ -263,11 +285,12 @@ impl Values {
     pub fn call<T>(
         &self,
         path: &Path,
-        method: &str,
+        method: &'static str,
         input: &impl std::fmt::Debug,
         call: impl FnOnce() -> T,
     ) -> Result<T, Failure> {
-        ServicePanic::catch(method, input, call).map_err(|panic| self.failure(path, panic.into()))
+        watch(path, method, || ServicePanic::catch(method, input, call))
+            .map_err(|panic| self.failure(path, panic.into()))
     }
 
     pub fn failure(&self, path: &Path, trouble: ReplayError) -> Failure {
@@ -286,7 +309,8 @@ impl Values {
     fn begin(&mut self, node: &mut Node) -> Result<(), Failure> {
         let path = Path::default();
         let start = |form| {
-            let value = self.subject.start(form).map_err(|reason| self.failure(&path, reason))?;
+            let value = watch(&path, "default", || self.subject.start(form))
+                .map_err(|reason| self.failure(&path, reason))?;
             Ok::<_, Failure>(Variant { value, path: path.clone(), settled: None })
         };
         if self.subject.migration.is_some() {
@@ -330,12 +354,13 @@ impl Values {
     }
 
     fn after(&self, variant: &Variant, event: Event, form: Form) -> Result<Variant, Failure> {
-        let value = self.subject.after(&variant.value, &event, form);
         let settled = match (&event, &variant.settled) {
             (Event::Settle(ts), earlier) => Some(merged(ts, earlier.as_ref().unwrap_or(ts))),
             (_, earlier) => earlier.clone(),
         };
-        let path = variant.path.then(event);
+        let path = variant.path.then(event.clone());
+        let value =
+            watch(&path, event.method(), || self.subject.after(&variant.value, &event, form));
         let value = value.map_err(|reason| self.failure(&path, reason))?;
         Ok(Variant { value, path, settled })
     }
@@ -356,25 +381,18 @@ impl Values {
         if is_known {
             return Ok(());
         }
-        for (name, property) in &self.properties {
-            let call = |holds: &dyn Fn(&ErasedService) -> bool| {
-                self.call(&variant.path, "a property", name, || holds(&variant.value))
-            };
+        for named @ (name, property) in &self.properties {
             match property {
-                Property::Always(holds) if !call(&**holds)? => {
-                    return Err(Counterexample::of_property(
-                        Mistake::Always,
-                        name,
-                        &self.subject,
-                        &variant,
-                    ));
-                }
+                Property::Always(_) => self.require(named, &variant)?,
                 Property::Sometimes(holds)
-                    if !self.findings.reached.contains(name) && call(&**holds)? =>
+                    if !self.findings.reached.contains(name)
+                        && self.call(&variant.path, "a property", name, || {
+                            holds(&variant.value)
+                        })? =>
                 {
                     self.findings.reached.insert(name.clone());
                 }
-                Property::Always(_) | Property::Sometimes(_) | Property::Finally(_) => {}
+                Property::Sometimes(_) | Property::Finally(_) | Property::Reference(_) => {}
             }
         }
         let variants_max =
@@ -391,7 +409,7 @@ impl Values {
     }
 
     fn compare(&self, node: &mut Node, variant: &Variant) -> Result<(), Failure> {
-        let answers = self.subject.answers(&variant.value);
+        let answers = watch(&variant.path, "answer", || self.subject.answers(&variant.value));
         let answers = answers.map_err(|reason| self.failure(&variant.path, reason))?;
         let Some(first) = node.variants.first() else {
             node.answers = answers;
@@ -458,20 +476,22 @@ impl Values {
         let Some(fence) = ErasedService::fence() else { return Ok(()) };
         let first = &node.variants[0];
         let fence = Operation::new(fence, None, Order::Forced);
-        let fence = Rc::new(fence.map_err(|reason| self.failure(&first.path, reason.into()))?);
+        let fence = Arc::new(fence.map_err(|reason| self.failure(&first.path, reason.into()))?);
         let prev = history.timestamp_of(set);
-        let record = Rc::new(Record {
+        let record = Arc::new(Record {
             id: RequestId::in_model(ClientId::LEADER.0, 0),
             origin: ReplicaId::SEQUENCER,
             ts: prev.with(ReplicaId::SEQUENCER, prev.ordered() + 1),
             prev,
             time_ms: 0,
-            sent: Rc::clone(&fence),
+            author: 0,
+            tick_ms: None,
+            sent: Arc::clone(&fence),
             decided: fence,
         });
-        let next = self.after(first, Event::Apply(Rc::clone(&record)), Form::Original)?;
-        let answers =
-            self.subject.answers(&next.value).map_err(|reason| self.failure(&next.path, reason))?;
+        let next = self.after(first, Event::Apply(Arc::clone(&record)), Form::Original)?;
+        let answers = watch(&next.path, "answer", || self.subject.answers(&next.value));
+        let answers = answers.map_err(|reason| self.failure(&next.path, reason))?;
         self.test_effect(node, &record, &answers).map_err(|failure| {
             let run = (first.path.events(), node.answers.clone());
             Counterexample::of_chance(&self.subject, &run).unwrap_or(failure)
@@ -482,11 +502,11 @@ impl Values {
     fn test_effect(
         &self,
         before: &Node,
-        record: &Rc<Record>,
+        record: &Arc<Record>,
         after: &[ErasedAnswer],
     ) -> Result<(), Failure> {
         let op = &record.decided.op;
-        let path = before.variants[0].path.then(Event::Apply(Rc::clone(record)));
+        let path = before.variants[0].path.then(Event::Apply(Arc::clone(record)));
         let is_declined = record.is_ordered() && reason_to_decline::<ErasedService>(op).is_some();
         for (query, (old, new)) in self.subject.queries.iter().zip(before.answers.iter().zip(after))
         {
@@ -541,7 +561,7 @@ impl Values {
 }
 
 /// Returns the step in which a replica with the records of `set` gets a further one.
-fn event_after(history: &History, set: Set, record: &Rc<Record>) -> Event {
-    let record = Rc::clone(record);
+fn event_after(history: &History, set: Set, record: &Arc<Record>) -> Event {
+    let record = Arc::clone(record);
     if history.has_update(set, record.id) { Event::Repeat(record) } else { Event::Apply(record) }
 }

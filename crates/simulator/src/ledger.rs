@@ -232,7 +232,7 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
     type Answer = Reading;
 
     fn migrations() -> Migrations<Self> {
-        if VERSION == 1 { Migrations::none() } else { erased::migrations_from::<First, _>() }
+        Migrations::new(erased::migrations_from::<First, Second>().last.filter(|_| VERSION > 1))
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, Entry>) {

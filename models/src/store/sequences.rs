@@ -15,7 +15,7 @@ use chinwag_reflect::ValueDigest;
 use chinwag_services::{
     Blob, Condition, Context, ElementPage, FOLD_AFTER_MS, Page, Store, StoreOp, StoreQuery,
     Version,
-    data::{Data, Expiring, Place, Tick},
+    data::{Expiring, Field, Place, Tick},
 };
 
 const KEY: &str = "a";
@@ -292,7 +292,7 @@ impl Run {
             }
             let update = AppliedUpdate { op, id, prev, ts: &ts, time_ms };
             match (&mut self.map, op) {
-                (Some(map), _) if record > 0 => map.merge_duplicate(id, &ts),
+                (Some(map), _) if record > 0 => map.add_timestamp(id, &ts),
                 (Some(map), StoreOp::Write { key, value, ttl_ms }) => {
                     map.set(update, key.clone(), value.clone(), *ttl_ms)
                 }

@@ -1,6 +1,7 @@
 //! The keys of a table, and their encoding on disk.
 
 use crate::{ClientId, RecordKey, ReplicaId, RequestId, Serial};
+use std::ops::Bound;
 
 /// Maximum size of the encoded key of a [`Table`](super::Table), in bytes. A text takes its length and one
 /// more byte, an integer its size, and a `Vec` one more byte for each element and for its end.
@@ -43,6 +44,33 @@ pub trait Key: Ord {
     fn decode(bytes: &mut &[u8]) -> Option<Self>
     where
         Self: Sized;
+}
+
+/// A tuple of keys, whose first part selects the rows of [`Table::with_prefix`](super::Table::with_prefix).
+pub trait TupleKey: Key + Sized {
+    /// The type of the first part.
+    type First;
+
+    /// Returns the first part.
+    fn first(&self) -> &Self::First;
+}
+
+/// Returns a range that has all keys with this first part. It can also have a few greater ones.
+///
+/// Keys compare as their bytes do, so the least key with a beginning is the one in which zeros follow.
+pub(super) fn range_of<K: Key>(first: &(impl Key + ?Sized)) -> (Bound<K>, Bound<K>) {
+    const ZEROS: [u8; 1_024] = [0; _];
+    let least = |bytes: &[u8]| K::decode(&mut &[bytes, &ZEROS].concat()[..]);
+    let mut bytes = Vec::new();
+    first.encode(&mut bytes);
+    let start = least(&bytes).expect("`with_prefix` needs a `Key::decode` that accepts zeros");
+    while let Some(last) = bytes.pop() {
+        let next = last.checked_add(1).and_then(|next| least(&[&bytes[..], &[next]].concat()));
+        if let Some(end) = next {
+            return (Bound::Included(start), Bound::Excluded(end));
+        }
+    }
+    (Bound::Included(start), Bound::Unbounded)
 }
 
 /// Returns the size of an encoded key, in bytes.
@@ -149,6 +177,14 @@ macro_rules! tuples {
                 Some(($($type::decode(bytes)?,)*))
             }
         }
+
+        impl<$($type: Key),*> TupleKey for ($($type,)*) {
+            type First = A;
+
+            fn first(&self) -> &A {
+                &self.0
+            }
+        }
     )*};
 }
 tuples!((0 A, 1 B) (0 A, 1 B, 2 C) (0 A, 1 B, 2 C, 3 D));
@@ -178,6 +214,7 @@ structs! {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::ops::RangeBounds;
 
     type Sample = (String, i16, Vec<u8>, bool);
 
@@ -198,6 +235,14 @@ mod tests {
             assert_eq!(bytes.cmp(&other_bytes), one.cmp(&other));
             assert_eq!(size(&one), bytes.len());
             assert_eq!(Sample::decode(&mut bytes.as_slice()), Some(one));
+        }
+
+        #[test]
+        fn range_of_a_prefix_has_exactly_its_keys(first in sample(), other in sample(), rest in sample()) {
+            let range = range_of::<(Sample, Sample)>(&first);
+
+            assert!(range.contains(&(first.clone(), rest.clone())));
+            assert_eq!(range.contains(&(other.clone(), rest)), other == first);
         }
     }
 }

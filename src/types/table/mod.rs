@@ -10,7 +10,7 @@ mod merge;
 mod stored;
 
 pub use empty_ranges::{EmptyRanges, Jump};
-pub use key::{KEY_BYTES_MAX, Key};
+pub use key::{KEY_BYTES_MAX, Key, TupleKey};
 pub use merge::Merge;
 pub use stored::{EncodedKeys, EncodedRows, ReadFailure, Remains, Rows};
 pub use stored::{Stored, keys_with};
@@ -256,6 +256,22 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         keys: R,
     ) -> impl DoubleEndedIterator<Item = Row<'_, K, V>> + use<'_, K, V, R> {
         self.between((keys.start_bound(), keys.end_bound()))
+    }
+
+    /// Returns the rows whose keys are tuples with this first part, as [`Table::range`] does. For example,
+    /// `letters.with_prefix("ann")` returns one mailbox of a `Table<(String, Place), Letter>`.
+    ///
+    /// # Panics
+    ///
+    /// If another part of the key has your own [`Key::decode`], and that does not read zeros as its least key.
+    pub fn with_prefix<'a, 'p, Q: Key + ?Sized>(
+        &'a self,
+        first: &'p Q,
+    ) -> impl DoubleEndedIterator<Item = Row<'a, K, V>> + use<'a, 'p, K, V, Q>
+    where
+        K: TupleKey<First: Borrow<Q>>,
+    {
+        self.range(key::range_of::<K>(first)).filter(move |(key, _)| key.first().borrow() == first)
     }
 
     /// Converts all rows, for a [migration](super::MigrateFrom). Rows on disk are converted while the new

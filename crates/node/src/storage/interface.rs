@@ -256,13 +256,14 @@ impl StorageError {
 fn describe_types(service: &str, written: u32, now: u32, change: &str) -> String {
     let remedy = match written.cmp(&now) {
         Ordering::Less => format!(
-            "this is {service} {now}, which cannot read them. Return a migration from version {written}, \
-             with exactly its types, in `Service::migrations`"
+            "this is {service} {now}, which cannot read them. If the types have only gained variants, and \
+             fields with defaults, add `const COMPATIBLE_SINCE: u32 = {written};` to the service. Otherwise \
+             return a migration from version {written}, with exactly its types, in `Service::migrations`"
         ),
         Ordering::Greater => format!("this is {service} {now}. Use the newer program"),
         Ordering::Equal => format!(
             "since then the types of the service have changed, but not its version: {change}. Increase \
-             `Service::VERSION` and write a migration, or undo the change"
+             `Service::VERSION`, or undo the change"
         ),
     };
     format!("The data were written by {service} {written}, and {remedy}")

@@ -71,8 +71,17 @@ pub fn conversion(
     } else {
         Some(Earlier::find(service, found).ok_or(unknown)?)
     };
-    let own = Schema::of_table(earlier.as_ref().map_or(service, Earlier::table));
-    if !stored.types().fits(own.types()) {
+    let reader = earlier.as_ref().map_or(service, Earlier::table);
+    let own = Schema::of_table(reader);
+    if found != reader.version {
+        if let Some(change) = stored.breaking_change_to(reader) {
+            return Err(StateError::Incompatible {
+                service: service.name(),
+                version: found,
+                change,
+            });
+        }
+    } else if !stored.types().fits(own.types()) {
         return Err(StateError::ChangedTypes {
             service: service.name(),
             version: found,

@@ -101,6 +101,19 @@ pub enum StateError {
         /// The place and the problem.
         reason: String,
     },
+    /// The program declares a version as compatible, but its types have not only grown.
+    #[error(
+        "the data were written by {service} {version}, which `Service::COMPATIBLE_SINCE` includes, but \
+         {change}. Correct the type, or write a migration"
+    )]
+    Incompatible {
+        /// The service's name.
+        service: &'static str,
+        /// The version of the data.
+        version: u32,
+        /// The first change that is no addition.
+        change: String,
+    },
     /// The program has other types for a version of the service than the stored data.
     #[error(
         "the data were written by {service} {version}, and this program has other types for that \

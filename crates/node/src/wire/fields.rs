@@ -232,7 +232,11 @@ impl<'a> Reader<'a> {
             _ if self.is_changed => Err(DecodeError::ServiceVersion),
             version if version == self.service.version => Ok(None),
             version => Earlier::find(self.service, version)
-                .filter(|earlier| Schema::of_table(earlier.table()).types().fits(self.types()))
+                .filter(|earlier| {
+                    // The program does not know the fingerprints of compatible versions.
+                    let known = Schema::of_table(earlier.table()).types();
+                    known.version != version || known.fits(self.types())
+                })
                 .map(Some)
                 .ok_or(DecodeError::ServiceVersion),
         }
@@ -256,12 +260,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads an answer, which must be of this version.
+    /// Reads an answer, which the replica must have written for this version.
     pub fn answer(&mut self) -> Result<ErasedAnswer, DecodeError> {
-        if self.types().version != self.service.version {
+        let service = self.service;
+        if self.types().version != service.version {
             return Err(DecodeError::ServiceVersion);
         }
-        self.own_data()
+        self.data(|bytes, _| service.take(bytes, Origin::Answer))
     }
 
     pub fn take<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {

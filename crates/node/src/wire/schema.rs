@@ -5,7 +5,7 @@ use chinwag_proto::{Encoding, Service, ServiceTypes};
 use chinwag_reflect::{erased::ServiceTable, tracer::OPAQUE};
 use std::{
     any::TypeId,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, Mutex, PoisonError},
 };
@@ -61,6 +61,20 @@ impl Schema {
         }
     }
 
+    /// Describes a change from this stored schema to the types of a program that is no mere addition.
+    pub(crate) fn breaking_change_to(&self, service: &ServiceTable) -> Option<String> {
+        let program = Self::of_table(service);
+        let mut comparison = Comparison {
+            old: self.places().collect(),
+            new: program.places().collect(),
+            optional_fields: (service.optional_fields)(),
+            is_compact: service.encoding == Encoding::Compact,
+            compared: BTreeSet::new(),
+        };
+        let parts = ["encoding", "value", "operation", "query", "answer"];
+        parts.into_iter().find_map(|part| comparison.breaking_change(part, part))
+    }
+
     /// Returns a place in which neither the schema nor the encoding of a service would reveal a change.
     pub(crate) fn unprotected(service: &ServiceTable) -> Option<String> {
         let schema = (service.encoding == Encoding::Compact).then(|| Self::of_table(service))?;
@@ -70,6 +84,78 @@ impl Schema {
     fn places(&self) -> impl Iterator<Item = (&str, &str)> {
         self.text.lines().filter_map(|line| line.split_once(": "))
     }
+}
+
+/// Compares the places of two schemas.
+struct Comparison<'a> {
+    old: BTreeMap<&'a str, &'a str>,
+    new: BTreeMap<&'a str, &'a str>,
+    optional_fields: Vec<String>,
+    is_compact: bool,
+    /// The pairs of places so far, because types can be recursive.
+    compared: BTreeSet<(&'a str, &'a str)>,
+}
+
+impl<'a> Comparison<'a> {
+    /// Compares two places that hold the same data, and everything inside them.
+    fn breaking_change(&mut self, old: &str, new: &str) -> Option<String> {
+        let (old, was) = described(&self.old, old)?;
+        let (new, is) = described(&self.new, new)?;
+        if !self.compared.insert((old, new)) {
+            return None;
+        }
+        let (old_kind, old_parts) = parts_of(was);
+        let (new_kind, new_parts) = parts_of(is);
+        // The compact encoding has no names, so it finds fields and variants by their positions.
+        let keeps_parts = match new_kind {
+            "enum" if self.is_compact => new_parts.starts_with(&old_parts),
+            "enum" | "struct" if !self.is_compact => {
+                old_parts.iter().all(|old| new_parts.contains(old))
+            }
+            _ => was == is,
+        };
+        if old_kind != new_kind || !keeps_parts {
+            return Some(format!("`{new}` was `{was}`, and is now `{is}`"));
+        }
+        for part in new_parts {
+            let inner = format!("{new}.{part}");
+            if old_parts.contains(&part) {
+                if let Some(change) = self.breaking_change(&format!("{old}.{part}"), &inner) {
+                    return Some(change);
+                }
+            } else if new_kind == "struct"
+                && !inner.starts_with("answer")
+                && !self.optional_fields.contains(&inner)
+            {
+                return Some(format!("the new field `{inner}` has no `#[serde(default)]`"));
+            }
+        }
+        None
+    }
+}
+
+/// Returns the first place with the type of this one, and its description.
+fn described<'a>(places: &BTreeMap<&'a str, &'a str>, place: &str) -> Option<(&'a str, &'a str)> {
+    let (_, text) = places.get_key_value(place)?;
+    let (place, text) = places.get_key_value(text.strip_prefix("same as ").unwrap_or(place))?;
+    Some((place, text))
+}
+
+/// Splits a description such as `enum Open, Paid` into its kind and the names of the places inside.
+fn parts_of(description: &str) -> (&str, Vec<String>) {
+    let (kind, rest) = description.split_once(' ').unwrap_or((description, ""));
+    let names = match kind {
+        "struct" | "enum" => rest,
+        "option" => "Some",
+        "newtype" => "0",
+        "list" => "item",
+        "map" => "key, value",
+        _ => {
+            let length = rest.strip_prefix("of ").and_then(|length| length.parse().ok());
+            return (kind, (0..length.unwrap_or(0u32)).map(|index| index.to_string()).collect());
+        }
+    };
+    (kind, names.split_terminator(", ").map(str::to_owned).collect())
 }
 
 /// Version 1 with unknown types, which fit all types.

@@ -40,6 +40,11 @@ impl Migration {
     }
 
     const fn new<Old: Service, New: MigrateFrom<Old>>() -> Self {
+        // Otherwise a later removal of the migration would let the old data pass as compatible.
+        assert!(
+            Old::VERSION < New::COMPATIBLE_SINCE,
+            "`VERSION` and `COMPATIBLE_SINCE` must exceed the version from which a service migrates"
+        );
         Self {
             old: ServiceTable::of::<Old>(),
             value: |old| Erased::new::<New>(New::migrate_value(old.into_typed::<Old>())),
@@ -54,27 +59,26 @@ impl Migration {
 
 /// An earlier version of a service, with the migrations from there to the present version.
 pub struct Earlier {
-    /// The oldest one first. There is at least one.
+    table: &'static ServiceTable,
+    /// The oldest one first. There is none if the present version is compatible with the earlier one.
     steps: Vec<&'static Migration>,
 }
 
 impl Earlier {
     /// Returns the earlier version with this number, if the service can read its data.
-    pub fn find(mut service: &ServiceTable, version: u32) -> Option<Self> {
-        let mut steps = Vec::new();
-        loop {
-            let step = Migration::last(service)?;
-            steps.insert(0, step);
-            if step.old.version == version {
-                return Some(Self { steps });
-            }
-            service = step.old;
+    pub fn find(service: &'static ServiceTable, version: u32) -> Option<Self> {
+        let mut earlier = Self { table: service, steps: Vec::new() };
+        while version < earlier.table.compatible_since {
+            let step = Migration::last(earlier.table)?;
+            earlier.steps.insert(0, step);
+            earlier.table = step.old;
         }
+        (version <= earlier.table.version && version != service.version).then_some(earlier)
     }
 
-    /// Returns the table of the earlier version.
+    /// Returns the table that reads the data: that of the earlier version, or of a later, compatible one.
     pub fn table(&self) -> &'static ServiceTable {
-        self.steps[0].old
+        self.table
     }
 
     /// Decodes and migrates an operation, and returns it with the remaining bytes.

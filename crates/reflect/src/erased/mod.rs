@@ -194,6 +194,11 @@ impl Service for ErasedService {
         ServiceTable::current().encoding
     }
 
+    fn fills_defaults() -> bool {
+        let service = ServiceTable::current();
+        service.compatible_since < service.version
+    }
+
     fn validate(op: &ErasedOp) -> Result<(), String> {
         (op.service().validate)(op)
     }

@@ -1,20 +1,12 @@
 //! Erases the types in the samples of a service, so that the searches are compiled only once.
 
-use super::{ErasedOp, ErasedQuery, ErasedService};
-use chinwag_proto::{Completed, Model, Property, Request, Samples, Service};
+use super::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService};
+use chinwag_proto::{Completed, Model, ModelStep, Property, Request, Samples, Service};
 use std::sync::Arc;
 
 /// Converts the samples of a service into samples of [`ErasedService`].
 pub fn erase_samples<S: Service>(samples: Samples<S>) -> Samples<ErasedService> {
-    let Samples {
-        operations,
-        needs_client,
-        queries,
-        properties,
-        models,
-        updates,
-        random_histories,
-    } = samples;
+    let Samples { operations, needs_client, queries, properties, models, settings } = samples;
     let mut erased = Samples::new();
     if let Some(list) = operations {
         erased = erased.operations_of(move |value: &ErasedService, client| {
@@ -27,18 +19,25 @@ pub fn erase_samples<S: Service>(samples: Samples<S>) -> Samples<ErasedService> 
         queries: queries.into_iter().map(ErasedQuery::new::<S>).collect(),
         properties: properties.into_iter().map(erase_property).collect(),
         models: models.into_iter().map(erase_model).collect(),
-        updates,
-        random_histories,
+        settings,
     }
 }
 
 fn erase_model<S: Service>(model: Model<S>) -> Model<ErasedService> {
     let Model { name, replicas, clients, queries, properties } = model;
-    let erase = |request| match request {
+    let erase_request = |request| match request {
         Request::<S>::Update(op) => Request::Update(ErasedOp::new::<S>(op)),
         Request::Independent(op) => Request::Independent(ErasedOp::new::<S>(op)),
         Request::Query(query) => Request::Query(ErasedQuery::new::<S>(query)),
         Request::Tell { to, body } => Request::Tell { to, body },
+    };
+    let erase = |step| match step {
+        ModelStep::Fixed(request) => ModelStep::Fixed(erase_request(request)),
+        ModelStep::Computed(compute) => {
+            ModelStep::Computed(Arc::new(move |value: &ErasedService| {
+                compute(value.get::<S>()).map(ErasedOp::new::<S>)
+            }))
+        }
     };
     let clients = clients.into_iter().map(|own| own.into_iter().map(erase).collect()).collect();
     let queries = queries.into_iter().map(ErasedQuery::new::<S>).collect();
@@ -58,14 +57,22 @@ fn erase_property<S: Service>(
         }
         Property::Finally(holds) => Property::Finally(Arc::new(
             move |value: &ErasedService, all: &[Completed<ErasedOp>]| {
-                holds(value.get::<S>(), &all.iter().map(typed::<S>).collect::<Vec<_>>())
+                holds(value.get::<S>(), &typed::<S>(all))
+            },
+        )),
+        Property::Reference(answer) => Property::Reference(Arc::new(
+            move |all: &[Completed<ErasedOp>], query: &ErasedQuery| {
+                ErasedAnswer::new::<S>(answer(&typed::<S>(all), query.get::<S>()))
             },
         )),
     };
     (name, erased)
 }
 
-fn typed<S: Service>(Completed { id, op, outcome }: &Completed<ErasedOp>) -> Completed<S::Op> {
-    let outcome = outcome.clone().map(|op| op.get::<S>().clone());
-    Completed { id: *id, op: op.get::<S>().clone(), outcome }
+fn typed<S: Service>(all: &[Completed<ErasedOp>]) -> Vec<Completed<S::Op>> {
+    let typed = |Completed { id, op, outcome, time_ms, seen }: Completed<ErasedOp>| {
+        let outcome = outcome.map(ErasedOp::into_typed::<S>);
+        Completed { id, op: op.into_typed::<S>(), outcome, time_ms, seen }
+    };
+    all.iter().cloned().map(typed).collect()
 }

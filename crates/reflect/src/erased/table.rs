@@ -29,10 +29,14 @@ pub struct ServiceTable {
     pub type_id: TypeId,
     /// The version of the service.
     pub version: u32,
+    /// [`Service::COMPATIBLE_SINCE`].
+    pub compatible_since: u32,
     /// [`Service::REPLACES_LATEST`].
     pub replaces_latest: bool,
     /// Returns the structure of the service's types as text.
     pub describe: fn() -> String,
+    /// Returns the places of the fields that the service's types can do without.
+    pub optional_fields: fn() -> Vec<String>,
     /// Returns the JSON Schemas of the service's types.
     pub json_schemas: fn() -> tracer::JsonSchemas,
     /// The format of the service's data.
@@ -130,9 +134,12 @@ impl ServiceTable {
     }
 
     const fn new<S: Service>() -> Self {
+        assert!(S::COMPATIBLE_SINCE <= S::VERSION, "`COMPATIBLE_SINCE` must not exceed `VERSION`");
         Self {
             type_id: TypeId::of::<S>(),
             version: S::VERSION,
+            compatible_since: S::COMPATIBLE_SINCE,
+            optional_fields: tracer::optional_fields::<S>,
             replaces_latest: S::REPLACES_LATEST,
             describe: tracer::describe_service::<S>,
             json_schemas: tracer::json_schemas::<S>,

@@ -1,7 +1,7 @@
 //! Values that expire. The crate `chinwag-proto` decides when a tick happens, and how much time it
 //! contains.
 
-use super::{Data, Register};
+use super::{Data, DataTable, Field, Register};
 use chinwag_proto::{
     AppliedUpdate, Datum, Key, RequestId, TICK_INTERVAL_MS, Table, Tables, Timestamp,
 };
@@ -31,7 +31,7 @@ const TICK_INTERVAL_MS_MAX: u64 = 60_000;
 /// with the same update, a [`Tick`], and a concurrent write survives that.
 ///
 /// The map must be a field of the service, and not an entry of another collection, because it has its own
-/// clock. Keys must be 9 bytes shorter than [`KEY_BYTES_MAX`](chinwag_proto::KEY_BYTES_MAX).
+/// clock. Keys must be 32 bytes shorter than [`KEY_BYTES_MAX`](chinwag_proto::KEY_BYTES_MAX).
 ///
 /// ```
 /// # mod chinwag {
@@ -89,9 +89,7 @@ const TICK_INTERVAL_MS_MAX: u64 = 60_000;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "T: Datum, K: Key + Datum + Default")]
 pub struct Expiring<T: Datum, K: Key + Datum + Default = String> {
-    /// Invariant: no register is empty.
-    #[serde(with = "super::rows")]
-    entries: Table<K, Register<Timed<T>>>,
+    entries: DataTable<K, Register<Timed<T>>>,
     deadlines: Deadlines<K>,
 }
 
@@ -137,6 +135,11 @@ impl<T: Datum, K: Key + Datum + Default> Expiring<T, K> {
         rows.filter_map(|(key, row)| Some((key.into_owned(), row.latest()?.value.clone())))
     }
 
+    /// Returns whether the map has no entries.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     /// Returns the content for [`Service::tick`](chinwag_proto::Service::tick), or `None` if no entry can
     /// expire.
     pub fn tick(&self, elapsed_ms: u64) -> Option<Tick<K>> {
@@ -160,55 +163,41 @@ impl<T: Datum, K: Key + Datum + Default> Expiring<T, K> {
         self.deadlines.advance(tick);
     }
 
-    /// Passes on a further timestamp of an update to one entry. In contrast, [`Data::merge_duplicate`] visits
-    /// all entries.
-    pub fn merge_duplicate_at<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
-        self.change(key, |register| register.merge_duplicate(update.id, update.ts));
-    }
-
-    /// Keeps the entries on disk, in tables whose names begin with `name`. Call it from
-    /// [`Service::tables`](chinwag_proto::Service::tables).
-    pub fn add_to(&mut self, tables: &mut Tables<'_>, name: &str) {
-        tables.add(name, &mut self.entries);
-        self.deadlines.add_to(tables, name);
+    /// Converts all values and keeps their timestamps and deadlines, for a
+    /// [migration](chinwag_proto::MigrateFrom). `migrate_op` must pass each [`Tick`] on unchanged.
+    pub fn map_values<U: Datum>(
+        self,
+        convert: impl Fn(T) -> U + Send + Sync + 'static,
+    ) -> Expiring<U, K> {
+        let entries = self.entries.map_values(move |register| {
+            register.map(|Timed { value, lifetime }| Timed { value: convert(value), lifetime })
+        });
+        Expiring { entries, deadlines: self.deadlines }
     }
 
     fn change(&mut self, key: &K, change: impl FnOnce(&mut Register<Timed<T>>)) {
-        let register = self.entries.or_default(key.clone());
-        let before = Lifetimes::of(register);
-        change(register);
-        self.deadlines.replace(key, &before, &Lifetimes::of(register));
-        if register.is_empty() {
-            self.entries.remove(key);
-        }
-    }
-
-    fn keys_where(&self, holds: impl Fn(&Register<Timed<T>>) -> bool) -> Vec<K> {
-        self.entries.iter().filter(|(_, row)| holds(row)).map(|(key, _)| key.into_owned()).collect()
+        self.entries.change(key.clone(), |register| {
+            let before = Lifetimes::of(register);
+            change(register);
+            self.deadlines.replace(key, &before, &Lifetimes::of(register));
+        });
     }
 }
 
 impl<T: Datum, K: Key + Datum + Default> Default for Expiring<T, K> {
     fn default() -> Self {
-        Self { entries: Table::new(), deadlines: Deadlines::default() }
+        Self { entries: DataTable::default(), deadlines: Deadlines::default() }
     }
 }
 
-impl<T: Datum, K: Key + Datum + Default> Data for Expiring<T, K> {
-    fn forget(&mut self, seen: &Timestamp) {
-        for key in self.keys_where(|_| true) {
-            self.change(&key, |register| register.forget(seen));
-        }
+impl<T: Datum, K: Key + Datum + Default> Field for Expiring<T, K> {
+    fn add_timestamp(&mut self, id: RequestId, ts: &Timestamp) {
+        self.entries.add_timestamp(id, ts);
     }
 
-    fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
-    fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
-        for key in self.keys_where(|register| register.has_change_of(id)) {
-            self.change(&key, |register| register.merge_duplicate(id, ts));
-        }
+    fn add_to(&mut self, tables: &mut Tables<'_>, name: &str) {
+        self.entries.add_to(tables, name);
+        self.deadlines.add_to(tables, name);
     }
 }
 

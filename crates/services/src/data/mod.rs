@@ -50,70 +50,22 @@
 //!
 //! # Data larger than memory
 //!
-//! A [`Map`] is always in memory. For more data, keep these types in the rows of a
-//! [`Table`](chinwag_proto::Table), and remove a row when it is empty:
-//!
-//! ```
-//! # mod chinwag {
-//! #     pub use chinwag_proto::*;
-//! #     pub use chinwag_services::{self as services, *};
-//! # }
-//! use chinwag::{AppliedUpdate, Service, Table, Tables, data::{Data, Register}};
-//! use serde::{Deserialize, Serialize};
-//!
-//! #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-//! struct Titles(Table<String, Register<String>>);
-//!
-//! impl Service for Titles {
-//!     /// A page with its new title, or with `None` to remove it.
-//!     type Op = (String, Option<String>);
-//!     type Query = String;
-//!     type Answer = Option<String>;
-//!
-//!     fn validate((page, _): &Self::Op) -> Result<(), String> {
-//!         if page.len() > 1_000 { Err("the name of a page exceeds 1,000 bytes".into()) } else { Ok(()) }
-//!     }
-//!
-//!     fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>) {
-//!         let (page, title) = update.op;
-//!         let row = self.0.or_default(page.clone());
-//!         match title {
-//!             Some(title) => row.set(update, title.clone()),
-//!             None => row.clear(update),
-//!         }
-//!         if row.is_empty() {
-//!             self.0.remove(page);
-//!         }
-//!     }
-//!
-//!     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
-//!         if let Some(row) = self.0.get_mut(&update.op.0) {
-//!             row.merge_duplicate(update.id, update.ts);
-//!         }
-//!     }
-//!
-//!     fn answer(&self, page: &String) -> Option<String> {
-//!         self.0.get(page)?.latest().cloned()
-//!     }
-//!
-//!     fn tables(&mut self, tables: &mut Tables<'_>) {
-//!         tables.add("titles", &mut self.0);
-//!     }
-//! }
-//! ```
+//! A [`Map`] is always in memory. For more data, keep these types in the rows of a [`DataTable`].
 
 mod expiring;
 mod list;
 pub(super) mod rows;
 mod sum;
+mod table;
 
 pub(super) use expiring::{Deadlines, Lifetimes, Timed};
 pub use expiring::{Expiring, Tick};
 pub use list::{List, NoPlace, Place};
 pub use sum::Sum;
+pub use table::DataTable;
 
 use super::Stamps;
-use chinwag_proto::{AppliedUpdate, Datum, RequestId, Timestamp};
+use chinwag_proto::{AppliedUpdate, Datum, Key, RequestId, Table, Tables, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -140,6 +92,36 @@ pub trait Data: Datum + Default {
     /// Passes on a further timestamp of an update; see
     /// [`Service::merge_duplicate`](chinwag_proto::Service::merge_duplicate).
     fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp);
+
+    /// Adds the identifiers of all updates of which a change is left.
+    fn list_updates(&self, ids: &mut BTreeSet<RequestId>);
+}
+
+/// A field of a service's value that [`data_fields!`](crate::data_fields) can name: any [`Data`], a
+/// [`DataTable`], an [`Expiring`] map, or a plain [`Table`].
+pub trait Field {
+    /// Passes on a further timestamp of an update to the changes that it has made.
+    fn add_timestamp(&mut self, id: RequestId, ts: &Timestamp);
+
+    /// Keeps the rows on disk, in tables whose names begin with `name`.
+    fn add_to(&mut self, tables: &mut Tables<'_>, name: &str);
+}
+
+impl<T: Data> Field for T {
+    fn add_timestamp(&mut self, id: RequestId, ts: &Timestamp) {
+        self.merge_duplicate(id, ts);
+    }
+
+    fn add_to(&mut self, _: &mut Tables<'_>, _: &str) {}
+}
+
+/// The rows of a plain table have no timestamps.
+impl<K: Key + Datum, V: Datum> Field for Table<K, V> {
+    fn add_timestamp(&mut self, _: RequestId, _: &Timestamp) {}
+
+    fn add_to(&mut self, tables: &mut Tables<'_>, name: &str) {
+        tables.add(name, self);
+    }
 }
 
 /// One change, which later changes may replace.
@@ -345,6 +327,10 @@ impl<T: Datum> Data for Register<T> {
     fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
         self.0.merge_duplicate(id, ts);
     }
+
+    fn list_updates(&self, ids: &mut BTreeSet<RequestId>) {
+        ids.extend(self.0.0.iter().map(|change| change.id));
+    }
 }
 
 /// A map in which additions win over concurrent removals.
@@ -456,6 +442,13 @@ impl<K: Datum + Ord, V: Data> Data for Map<K, V> {
             entry.value.merge_duplicate(id, ts);
         }
     }
+
+    fn list_updates(&self, ids: &mut BTreeSet<RequestId>) {
+        for entry in self.0.values() {
+            ids.extend(entry.used.0.iter().map(|change| change.id));
+            entry.value.list_updates(ids);
+        }
+    }
 }
 
 /// The empty value, which turns a [`Map`] into a set.
@@ -467,6 +460,8 @@ impl Data for () {
     }
 
     fn merge_duplicate(&mut self, _: RequestId, _: &Timestamp) {}
+
+    fn list_updates(&self, _: &mut BTreeSet<RequestId>) {}
 }
 
 /// A set in which additions win over concurrent removals. It has all methods of [`Map`].
@@ -517,21 +512,28 @@ macro_rules! impl_data {
             fn merge_duplicate(&mut self, id: $crate::proto::RequestId, ts: &$crate::proto::Timestamp) {
                 $($crate::data::Data::merge_duplicate(&mut self.$field, id, ts);)+
             }
+
+            fn list_updates(&self, ids: &mut ::std::collections::BTreeSet<$crate::proto::RequestId>) {
+                $($crate::data::Data::list_updates(&self.$field, ids);)+
+            }
         }
     };
 }
 
-/// Writes the methods of [`Service`](chinwag_proto::Service) that the types of this module need. List the
-/// fields of the value that have such a type, inside `impl Service`: `chinwag::data_fields!(items, owner);`.
+/// Writes the methods `merge_duplicate` and `tables` of a [`Service`](chinwag_proto::Service). List the
+/// fields of the value that are a [`Field`], inside `impl Service`: `chinwag::data_fields!(items, owner);`.
 ///
-/// After a repeated update, the replica visits all entries of these fields. For a large [`Map`], implement
-/// [`Service::merge_duplicate`](chinwag_proto::Service::merge_duplicate) with [`Map::merge_duplicate_at`]
-/// instead.
+/// A table is stored under the name of its field. After a repeated update, the replica visits all entries of
+/// each [`Map`], but only the changed rows of a [`DataTable`].
 #[macro_export]
 macro_rules! data_fields {
     ($($field:tt),+ $(,)?) => {
         fn merge_duplicate(&mut self, update: $crate::proto::AppliedUpdate<'_, Self::Op>) {
-            $($crate::data::Data::merge_duplicate(&mut self.$field, update.id, update.ts);)+
+            $($crate::data::Field::add_timestamp(&mut self.$field, update.id, update.ts);)+
+        }
+
+        fn tables(&mut self, tables: &mut $crate::proto::Tables<'_>) {
+            $($crate::data::Field::add_to(&mut self.$field, tables, stringify!($field));)+
         }
     };
 }

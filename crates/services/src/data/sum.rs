@@ -3,7 +3,7 @@
 use super::{Changes, Data};
 use chinwag_proto::{AppliedUpdate, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A number to which updates add.
 ///
@@ -55,6 +55,10 @@ impl Data for Sum {
         if let Some(changes) = self.additions.get_mut(&id) {
             changes.merge_duplicate(id, ts);
         }
+    }
+
+    fn list_updates(&self, ids: &mut BTreeSet<RequestId>) {
+        ids.extend(self.additions.keys());
     }
 }
 

@@ -1,0 +1,135 @@
+//! A table whose rows merge concurrent changes. [`Table`] keeps the rows on disk.
+
+use super::{Data, Field};
+use chinwag_proto::{AppliedUpdate, Datum, Key, RequestId, Table, Tables, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, fmt, ops::Deref};
+
+/// A [`Table`] whose rows are [`Data`], such as a [`Register`](super::Register). It has all methods of a
+/// table that read.
+///
+/// The table drops empty rows, and passes the further timestamps of a repeated update on to the rows that the
+/// update has changed. For that, it stores a small index row for each change that is left. Keys must be 32
+/// bytes shorter than [`KEY_BYTES_MAX`](chinwag_proto::KEY_BYTES_MAX), and their
+/// [`Key::decode`] must accept zeros.
+///
+/// ```
+/// # mod chinwag {
+/// #     pub use chinwag_proto::*;
+/// #     pub use chinwag_services::{self as services, *};
+/// # }
+/// use chinwag::{AppliedUpdate, Service, data::{DataTable, Register}};
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// struct Book {
+///     titles: DataTable<u32, Register<String>>,
+/// }
+///
+/// impl Service for Book {
+///     /// A page with its new title, or with `None` to remove it.
+///     type Op = (u32, Option<String>);
+///     type Query = u32;
+///     type Answer = Option<String>;
+///
+///     fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>) {
+///         match update.op.clone() {
+///             (page, Some(title)) => self.titles.change(page, |row| row.set(update, title)),
+///             (page, None) => self.titles.remove(update, page),
+///         }
+///     }
+///
+///     fn answer(&self, page: &u32) -> Option<String> {
+///         self.titles.get(page)?.latest().cloned()
+///     }
+///
+///     chinwag::data_fields!(titles);
+/// }
+/// ```
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "K: Key + Datum, V: Datum")]
+pub struct DataTable<K: Key + Clone, V: Clone> {
+    /// Invariant: no row is empty.
+    #[serde(with = "super::rows")]
+    rows: Table<K, V>,
+    /// Invariant: it has exactly the updates that each row [lists](Data::list_updates). They cannot be dropped
+    /// when they are settled, because an absent member can bring a further timestamp at any time.
+    #[serde(with = "super::rows")]
+    updates: Table<(RequestId, K), ()>,
+}
+
+impl<K: Key + Datum, V: Data> DataTable<K, V> {
+    /// Changes a row, which is empty if the table has none with this key. Returns the result of `change`.
+    pub fn change<T>(&mut self, key: K, change: impl FnOnce(&mut V) -> T) -> T {
+        let row = self.rows.or_default(key.clone());
+        let before = updates_in(row);
+        let result = change(row);
+        let mut after = updates_in(row);
+        if row.is_empty() {
+            after.clear();
+            self.rows.remove(&key);
+        }
+        for id in before.difference(&after) {
+            self.updates.remove(&(*id, key.clone()));
+        }
+        for id in after.difference(&before) {
+            self.updates.insert((*id, key.clone()), ());
+        }
+        result
+    }
+
+    /// Removes a row, as far as the client had seen it. The changes of concurrent updates remain.
+    pub fn remove<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: K) {
+        self.change(key, |row| row.clear(update));
+    }
+
+    /// Converts all rows for a migration, as [`Table::map_values`] does. `convert` must keep the changes of a
+    /// row with their timestamps, as [`Register::map`](super::Register::map) does.
+    pub fn map_values<W: Data>(
+        self,
+        convert: impl Fn(V) -> W + Send + Sync + 'static,
+    ) -> DataTable<K, W> {
+        DataTable { rows: self.rows.map_values(convert), updates: self.updates }
+    }
+}
+
+fn updates_in(row: &impl Data) -> BTreeSet<RequestId> {
+    let mut ids = BTreeSet::new();
+    row.list_updates(&mut ids);
+    ids
+}
+
+impl<K: Key + Datum, V: Data> Field for DataTable<K, V> {
+    fn add_timestamp(&mut self, id: RequestId, ts: &Timestamp) {
+        for (key, _) in self.updates.with_prefix(&id) {
+            if let Some(row) = self.rows.get_mut(&key.1) {
+                row.merge_duplicate(id, ts);
+            }
+        }
+    }
+
+    fn add_to(&mut self, tables: &mut Tables<'_>, name: &str) {
+        tables.add(name, &mut self.rows);
+        tables.add(&format!("{name}.updates"), &mut self.updates);
+    }
+}
+
+impl<K: Key + Clone, V: Clone> Deref for DataTable<K, V> {
+    type Target = Table<K, V>;
+
+    fn deref(&self) -> &Table<K, V> {
+        &self.rows
+    }
+}
+
+impl<K: Key + Clone, V: Clone> Default for DataTable<K, V> {
+    fn default() -> Self {
+        Self { rows: Table::new(), updates: Table::new() }
+    }
+}
+
+impl<K: Key + Datum, V: Datum> fmt::Debug for DataTable<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.rows.fmt(f)
+    }
+}
