@@ -7,6 +7,7 @@ mod cluster;
 mod conversions;
 mod corpus;
 mod data_types;
+mod decisions;
 mod disk;
 mod durability;
 mod embedded;

@@ -3,7 +3,7 @@
 use crate::{
     CliError, config_with, lock,
     output::{self, program_name},
-    services::{self, ErasedSyntax},
+    services::{self, ErasedSyntax, IfOffered, ServiceArgs},
     stop_flag,
     syntax::{
         JSON_USAGE, render_json,
@@ -83,6 +83,12 @@ pub struct CallArgs {
 pub struct UpdateArgs {
     #[command(flatten)]
     call: CallArgs,
+    #[command(flatten)]
+    store: IfOffered<StoreUpdateArgs>,
+}
+
+#[derive(Args, Default)]
+struct StoreUpdateArgs {
     /// Let the written value of the store expire after this time, such as 30s or 2h.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
@@ -94,14 +100,34 @@ pub struct UpdateArgs {
     context: Option<Context>,
 }
 
+impl ServiceArgs for StoreUpdateArgs {}
+
 /// Options of `chinwag query` and `watch`.
 #[derive(Args)]
 pub struct QueryArgs {
     #[command(flatten)]
     call: CallArgs,
+    #[command(flatten)]
+    fence: IfOffered<FenceArgs>,
+    #[command(flatten)]
+    store: IfOffered<StoreQueryArgs>,
+}
+
+#[derive(Args, Default)]
+struct FenceArgs {
     /// Read every ordered update that was acknowledged before. This needs a majority of the replicas.
     #[arg(long, conflicts_with = "nearest")]
     fresh: bool,
+}
+
+impl ServiceArgs for FenceArgs {
+    fn is_offered() -> bool {
+        services::all().iter().any(|service| service.table.fence().is_some())
+    }
+}
+
+#[derive(Args, Default)]
+struct StoreQueryArgs {
     /// Query only keys that begin with this.
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
@@ -116,6 +142,8 @@ pub struct QueryArgs {
     raw: bool,
 }
 
+impl ServiceArgs for StoreQueryArgs {}
+
 /// Options of `chinwag watch`.
 #[derive(Args)]
 pub struct WatchArgs {
@@ -128,7 +156,7 @@ pub struct WatchArgs {
 
 /// Sends an update, and prints its timestamp.
 pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
-    let args = &options.call;
+    let UpdateArgs { call: args, store: IfOffered(options) } = options;
     let config = config_with(&args.config, args.keys.as_ref())?;
     let service = services::select_for(&config, &args.config)?;
     let words = with_input(&args.words, io::stdin())?;
@@ -205,7 +233,7 @@ fn requests_help(heading: &str, own: &str, other: &str, part: &str) -> String {
 
 /// Returns the structure of the operations or the queries of a service, and its samples.
 fn json_forms(service: &ServiceTable, part: &str) -> Vec<String> {
-    let mut lines = Schema::of_table(service).lines_of(part);
+    let mut lines = Schema::request_lines(service, part);
     let samples = service.samples();
     let examples: Vec<_> = if part == "query" {
         samples.queries.iter().map(render_json).collect()
@@ -219,7 +247,7 @@ fn json_forms(service: &ServiceTable, part: &str) -> Vec<String> {
 
 /// Prints the answer to a query, and with `since` also its changes.
 fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
-    let args = &options.call;
+    let QueryArgs { call: args, fence: IfOffered(fence), store: IfOffered(options) } = options;
     let config = config_with(&args.config, args.keys.as_ref())?;
     let service = services::select_for(&config, &args.config)?;
     let mut words = with_input(&args.words, io::stdin())?;
@@ -234,7 +262,7 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
         only_for_store(service.table, "--raw")?;
     }
     let (mut client, session) = session(service.table, args, &config)?;
-    if options.fresh {
+    if fence.fresh {
         // The selected replica may be a reader, so any replica can take the fence.
         client.set_route(Route::Fastest);
         client.synchronize().map_err(|error| to_cli_error(&error))?;

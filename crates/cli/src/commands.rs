@@ -1,10 +1,12 @@
 //! The list of all commands. To add one, write a module with its options and its function, and list it here.
 
 use crate::{
-    CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
-    lock, members, output, recover, repair, salvage, serve, services, set, status, store, top,
+    CliError, backup, call, cluster, directory,
+    error::{EXIT_CODES, LOCK_EXIT_CODES},
+    gateway, generate, health, keys, lock, members, output, recover, repair, salvage, serve,
+    services, set, status, store, top,
 };
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{FromArgMatches, Subcommand};
 use std::process::{ExitCode, Termination};
 
 /// Declares the enum of the commands, and runs the selected one. An entry has the help text, the name, the
@@ -44,13 +46,11 @@ commands! {
     #[command(after_help = call::queries_help())]
     Watch(call::WatchArgs) => call::watch;
     /// Run a command while holding a lock in the store.
-    #[command(after_help = lock::ABOUT, hide = !services::has_store())]
+    #[command(after_help = lock::ABOUT)]
     Lock(lock::LockArgs) => lock::lock;
     /// Print the keys of the store as JSON lines.
-    #[command(hide = !services::has_store())]
     Export(store::ExportArgs) => store::export;
     /// Write the keys of an export to the store.
-    #[command(hide = !services::has_store())]
     Import(store::ImportArgs) => store::import;
     /// Show the state of each replica.
     Status(status::StatusArgs) => status::status;
@@ -58,7 +58,7 @@ commands! {
     Top(top::TopArgs) => top::run;
     /// Find the problems of a cluster, and print their remedies.
     Doctor(health::DoctorArgs) => health::doctor;
-    /// Measure the speed of a cluster, the limits of this machine, or the cost of gossip.
+    /// Measure the speed of a cluster, or the limits of this machine.
     #[command(subcommand)]
     Bench(crate::bench::BenchCommand) => crate::bench::run, if "bench";
     /// Find the mistakes of the service with its samples.
@@ -120,19 +120,37 @@ const HEADINGS: [(&str, &str); 5] = [
     ("backup", "Stored data"),
 ];
 
-/// A replicated data service that stays available when replicas cannot reach each other.
-#[derive(Parser)]
-#[command(name = "chinwag", version, after_help = EXIT_CODES)]
-struct Cli {
-    #[command(subcommand)]
-    command: Command,
-}
+const ABOUT: &str =
+    "A replicated data service that stays available when replicas cannot reach each other";
+
+/// The commands that only a program with the store has. `gossip` is a command of `bench`.
+const STORE_COMMANDS: [&str; 5] = ["lock", "lease-guardian", "export", "import", "gossip"];
 
 /// Returns the definition of the command line, with the name of this program in the help.
 pub fn command_line() -> clap::Command {
-    let command = Cli::command();
+    let all = Command::augment_subcommands(clap::Command::new("chinwag")).about(ABOUT);
+    let lock_codes = if services::has_store() { LOCK_EXIT_CODES } else { "" };
+    let command = with_own_commands("chinwag", &all)
+        .version(env!("CARGO_PKG_VERSION"))
+        .after_help([EXIT_CODES, lock_codes].concat());
+    #[cfg(feature = "bench")]
+    let command = command.mut_subcommands(|own| match own.get_name() {
+        "bench" => with_own_commands("bench", &own),
+        _ => own,
+    });
     let help = help_template(&command);
     output::with_program_name(command.help_template(help))
+}
+
+/// Returns a group of commands without those of other programs. A hidden command would still have a help
+/// page and completions.
+fn with_own_commands(name: &'static str, group: &clap::Command) -> clap::Command {
+    let is_own = |name| services::has_store() || !STORE_COMMANDS.contains(&name);
+    clap::Command::new(name)
+        .about(group.get_about().cloned().unwrap_or_default())
+        .subcommands(group.get_subcommands().filter(|own| is_own(own.get_name())).cloned())
+        .subcommand_required(true)
+        .arg_required_else_help(true)
 }
 
 /// Returns the layout of the help with the commands in groups, which clap cannot make.
@@ -154,5 +172,5 @@ fn help_template(program: &clap::Command) -> String {
 /// Runs the command that the arguments of the process select.
 pub fn run() -> Result<ExitCode, CliError> {
     let matches = command_line().get_matches();
-    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command.run()
+    Command::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).run()
 }

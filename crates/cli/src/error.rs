@@ -10,7 +10,10 @@ pub const EXIT_CODES: &str = "Exit codes:
   3  no reply to an update, a release or a change of the cluster: it may or may not take effect
   4  the replica stopped: error of the disk or the system, or a bug in the program
   5  the replica stopped: it has lost data, or was removed as lost
-  6  no effect: some updates that the session has seen are not available
+  6  no effect: some updates that the session has seen are not available";
+
+/// The further exit codes of a program with the store.
+pub const LOCK_EXIT_CODES: &str = "
   7  `lock` has lost its lease
   75 `lock` has not got the lock in time";
 
@@ -18,7 +21,7 @@ pub const EXIT_CODES: &str = "Exit codes:
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct CliError {
-    /// One of [`EXIT_CODES`].
+    /// One of [`EXIT_CODES`] and [`LOCK_EXIT_CODES`].
     pub code: u8,
     message: String,
 }

@@ -42,6 +42,10 @@ fn with_name(mut command: Command) -> Command {
     if let Some(text) = command.get_after_help().map(ours) {
         command = command.after_help(text);
     }
+    command = command.mut_args(|arg| match arg.get_help().map(ours) {
+        Some(text) => arg.help(text),
+        None => arg,
+    });
     let names: Vec<_> = command.get_subcommands().map(|c| c.get_name().to_owned()).collect();
     names.into_iter().fold(command, |command, name| command.mut_subcommand(name, with_name))
 }

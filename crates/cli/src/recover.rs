@@ -15,7 +15,7 @@ use std::time::Duration;
 pub const ABOUT: &str =
     "One member gets the updates of all that answer, and begins a new timeline. The others
 that answer join it, under new names. Use this only if the silent ones are gone for
-good. If they still run, there are two clusters, and both grant locks.
+good. If they still run, there are two clusters, and both decide ordered updates.
 The command needs the operator's key ring. If it is interrupted, repeat it.";
 
 /// Options of `chinwag recover`.

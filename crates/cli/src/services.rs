@@ -10,6 +10,7 @@ use crate::{
 use chinwag_node::config::Config;
 use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable};
 use chinwag_services::{BankAccount, BulletinBoard, Counter, OrSet, Store};
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use std::{path::Path, sync::OnceLock};
 
 static SERVICES: OnceLock<Vec<ErasedSyntax>> = OnceLock::new();
@@ -45,7 +46,8 @@ impl ErasedSyntax {
     }
 
     pub fn parse_update(&self, words: &[&str]) -> Result<ErasedOp, String> {
-        self.table.scope(|| (self.parse_update)(words))
+        let parsed = self.table.scope(|| (self.parse_update)(words));
+        parsed.map_err(|error| self.table.without_decisions(error))
     }
 
     pub fn parse_query(&self, words: &[&str]) -> Result<ErasedQuery, String> {
@@ -67,6 +69,37 @@ impl ErasedSyntax {
             is_empty: |answer| S::is_empty(answer.get::<S>()),
             render: |answer| S::render(answer.get::<S>()),
         }
+    }
+}
+
+/// Options that only programs with certain services have.
+pub trait ServiceArgs: Args + Default {
+    /// Returns whether this program has the options. By default, they belong to the store.
+    fn is_offered() -> bool {
+        has_store()
+    }
+}
+
+/// The values of such options. Any other program refuses them as unknown, and has their defaults here.
+pub struct IfOffered<T>(pub T);
+
+impl<T: ServiceArgs> Args for IfOffered<T> {
+    fn augment_args(command: Command) -> Command {
+        if T::is_offered() { T::augment_args(command) } else { command }
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl<T: ServiceArgs> FromArgMatches for IfOffered<T> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self(if T::is_offered() { T::from_arg_matches(matches)? } else { T::default() }))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|new| *self = new)
     }
 }
 

@@ -13,6 +13,7 @@ mod dependency;
 mod directory;
 mod end_to_end;
 mod failures;
+mod help;
 mod live;
 mod members;
 mod observability;

@@ -42,7 +42,7 @@ pub fn parse_data<P: Part>(
     service: &'static ServiceTable,
     text: &[u8],
 ) -> Result<Erased<P>, String> {
-    service.scope(|| parse(text))
+    service.scope(|| parse(text)).map_err(|error| service.without_decisions(error))
 }
 
 /// Estimates the memory for the structure of a parsed text. An object of six bytes takes over 600.

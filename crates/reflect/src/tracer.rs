@@ -7,8 +7,10 @@
 //!
 //! The output is part of the disk format, so a new sample needs a new format version.
 
+mod decisions;
 mod json_schema;
 
+pub use decisions::Decisions;
 pub use json_schema::body_schemas;
 pub use json_schema::{JsonSchemas, json_schemas};
 
@@ -70,21 +72,33 @@ pub fn describe_service<S: Service>() -> String {
 /// Describes a type with one line for each place.
 fn describe<T: DeserializeOwned>(name: &str, encoding: Encoding) -> String {
     let run = |tracer: &mut Tracer| drop(T::deserialize(tracer));
-    let mut walk = Walk { run, encoding, text: String::new(), described: BTreeMap::new() };
-    walk.visit(name, &[], Vec::new());
-    walk.text
+    Walk::describe(name, run, encoding, Vec::new())
 }
 
 /// A search through all places of a type.
 struct Walk {
     run: fn(&mut Tracer),
     encoding: Encoding,
+    /// The paths of the variants that the text leaves out.
+    hidden: Vec<Vec<usize>>,
     text: String,
     /// The places of all structs and enums so far, and of the other types around the present place.
     described: BTreeMap<(&'static str, String), String>,
 }
 
 impl Walk {
+    fn describe(
+        name: &str,
+        run: fn(&mut Tracer),
+        encoding: Encoding,
+        hidden: Vec<Vec<usize>>,
+    ) -> String {
+        let mut walk =
+            Self { run, encoding, hidden, text: String::new(), described: BTreeMap::new() };
+        walk.visit(name, &[], Vec::new());
+        walk.text
+    }
+
     fn visit(&mut self, place: &str, path: &[usize], choices: Vec<Choice>) {
         let Some((shape, visitor, choices)) = self.reach(path, choices) else {
             self.text += &format!("{place}: {OPAQUE}\n");
@@ -95,13 +109,23 @@ impl Walk {
             self.text += &format!("{place}: same as {first}\n");
             return;
         }
-        self.text += &format!("{place}: {shape}\n");
+        let paths = (0..).map(|index| [path, &[index]].concat());
+        let (parts, paths): (Vec<_>, Vec<_>) = shape
+            .parts()
+            .into_iter()
+            .zip(paths)
+            .filter(|(_, path)| !self.hidden.contains(path))
+            .unzip();
+        self.text += &match shape {
+            Shape::Enum(_) => format!("{place}: enum {}\n", parts.join(", ")),
+            _ => format!("{place}: {shape}\n"),
+        };
         // The visitors of all variants of an enum have one name, so it does not identify a variant.
         if !matches!(shape, Shape::TupleVariant(_) | Shape::StructVariant(_)) {
             self.described.insert(key.clone(), place.into());
         }
-        for (index, part) in shape.parts().iter().enumerate() {
-            self.visit(&format!("{place}.{part}"), &[path, &[index]].concat(), choices.clone());
+        for (part, path) in parts.iter().zip(&paths) {
+            self.visit(&format!("{place}.{part}"), path, choices.clone());
         }
         if !matches!(shape, Shape::Struct(_) | Shape::Enum(_)) {
             self.described.remove(&key);
@@ -136,11 +160,16 @@ fn trace(
         if tracer.found.is_some() {
             return Some(tracer);
         }
-        choices = tracer.choices;
-        while choices.pop_if(|last| last.index + 1 >= last.count).is_some() {}
-        choices.last_mut()?.index += 1;
+        choices = next_choices(tracer.choices)?;
     }
     None
+}
+
+/// Returns the next combination of samples, if there is one.
+fn next_choices(mut choices: Vec<Choice>) -> Option<Vec<Choice>> {
+    while choices.pop_if(|last| last.index + 1 >= last.count).is_some() {}
+    choices.last_mut()?.index += 1;
+    Some(choices)
 }
 
 type Names = &'static [&'static str];
@@ -209,6 +238,8 @@ struct Tracer {
     path: Vec<usize>,
     /// Whether the present value is beside the path.
     is_sample: bool,
+    /// Whether samples also have `true` and `Some`. The schema does without them.
+    is_varied: bool,
     /// The enums of the present sample that are not complete yet.
     open_enums: Vec<&'static str>,
     choices: Vec<Choice>,
@@ -315,7 +346,6 @@ impl<'de> Deserializer<'de> for &mut Tracer {
     type Error = Stop;
 
     scalars! {
-        deserialize_bool "bool" visit_bool [false];
         deserialize_i8 "i8" visit_i8 [1, 0];
         deserialize_i16 "i16" visit_i16 [1, 0];
         deserialize_i32 "i32" visit_i32 [1, 0];
@@ -330,6 +360,10 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         deserialize_f64 "f64" visit_f64 [1.0];
         deserialize_char "char" visit_char ['a'];
         deserialize_bytes "bytes" visit_borrowed_bytes LENGTHS.map(|length| &[1; 64][..length]);
+    }
+
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        visitor.visit_bool(self.scalar("bool", 1 + usize::from(self.is_varied))? == 1)
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
@@ -368,6 +402,7 @@ impl<'de> Deserializer<'de> for &mut Tracer {
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
         match self.step(Shape::Option, type_name::<V>())? {
             Some(_) => visitor.visit_some(self),
+            None if self.is_varied && self.choose(2) == 1 => visitor.visit_some(self),
             None => visitor.visit_none(),
         }
     }

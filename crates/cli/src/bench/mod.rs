@@ -105,7 +105,7 @@ pub struct ClusterLoad {
     #[command(flatten)]
     load: LoadArgs,
     /// The request of each client, as for `chinwag update` or `query`. `%` stands for the number of the
-    /// client. The default has 32 bytes.
+    /// client.
     #[arg(allow_hyphen_values = true)]
     words: Vec<String>,
 }

@@ -2,7 +2,13 @@
 
 pub mod links;
 
-use crate::{CliError, live, output::program_name, read_config, reload_flag, stop_flag, terminal};
+use crate::{
+    CliError, live,
+    output::program_name,
+    read_config, reload_flag,
+    services::{IfOffered, ServiceArgs},
+    stop_flag, terminal,
+};
 use chinwag_node::{
     config::{Config, Origin, REPLICAS_MAX, ReplicaConfig},
     transport::Clock,
@@ -57,10 +63,8 @@ pub struct ClusterArgs {
     /// Number of readers, which answer only queries.
     #[arg(long)]
     read_only: Option<u16>,
-    /// The service, if this program has several. The default is that of an existing cluster, or the
-    /// first one.
-    #[arg(long)]
-    service: Option<String>,
+    #[command(flatten)]
+    choice: IfOffered<ChoiceArgs>,
     /// Directory for configurations and data. An existing cluster in it continues.
     #[arg(long, default_value = "chinwag-cluster", global = true)]
     dir: PathBuf,
@@ -78,6 +82,19 @@ pub struct ClusterArgs {
     /// Print a JSON object when all processes have started, or when the links have changed.
     #[arg(long, global = true)]
     json: bool,
+}
+
+#[derive(Args, Default)]
+struct ChoiceArgs {
+    /// The service. The default is that of an existing cluster, or else `kv`.
+    #[arg(long)]
+    service: Option<String>,
+}
+
+impl ServiceArgs for ChoiceArgs {
+    fn is_offered() -> bool {
+        crate::services::all().len() > 1
+    }
 }
 
 /// Runs the cluster until the process is asked to stop, or changes the links of a running one.
@@ -151,7 +168,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
 /// Changes the links of a running cluster, and prints all of them.
 fn change_links(args: &ClusterArgs, change: &Change) -> Result<(), CliError> {
     let has_numbers = [args.replicas, args.read_only, args.api].iter().any(Option::is_some);
-    if has_numbers || args.service.is_some() || args.watch || !args.api_origin.is_empty() {
+    if has_numbers || args.choice.0.service.is_some() || args.watch || !args.api_origin.is_empty() {
         return Err(CliError::usage(
             "`cut`, `delay` and `heal` take only --dir and --json. The other options start a cluster",
         ));
@@ -329,7 +346,9 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
     };
     if main.exists() {
         let found = read_config(&main)?;
-        if let Some(wanted) = args.service.as_ref().filter(|wanted| **wanted != found.service) {
+        if let Some(wanted) =
+            args.choice.0.service.as_ref().filter(|wanted| **wanted != found.service)
+        {
             let there = format!("{}: serves {}", main.display(), found.service);
             return Err(CliError::usage(format!(
                 "{there}, not {wanted}. Name another --dir or that --service"
@@ -354,7 +373,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
     }
     let io = |error: io::Error| CliError::usage(format!("{}: {error}", args.dir.display()));
     let names = crate::services::names();
-    let service = args.service.as_deref().unwrap_or(names[0]);
+    let service = args.choice.0.service.as_deref().unwrap_or(names[0]);
     if !names.contains(&service) {
         return Err(CliError::usage(format!("--service: use one of {}", names.join(", "))));
     }

@@ -28,9 +28,14 @@ impl Schema {
         Self::of_table(ServiceTable::of::<S>())
     }
 
-    /// Returns the lines that describe one type of the service: `value`, `operation`, `query` or `answer`.
-    pub fn lines_of(&self, part: &str) -> Vec<String> {
-        self.to_string().lines().filter(|line| line.starts_with(part)).map(str::to_owned).collect()
+    /// Returns the lines that describe the requests that a client can send: `part` is `operation` or `query`.
+    #[doc(hidden)]
+    pub fn request_lines(service: &ServiceTable, part: &str) -> Vec<String> {
+        let text = match part {
+            "operation" => (service.decisions)().describe_others(),
+            _ => Self::of_table(service).to_string(),
+        };
+        text.lines().filter(|line| line.starts_with(part)).map(str::to_owned).collect()
     }
 
     /// Returns the schema of an erased service. The result is cached, because every session needs it.

@@ -35,6 +35,8 @@ pub struct ServiceTable {
     pub describe: fn() -> String,
     /// Returns the JSON Schemas of the service's types.
     pub json_schemas: fn() -> tracer::JsonSchemas,
+    /// Returns the operations that no client can send.
+    pub decisions: fn() -> tracer::Decisions,
     /// The format of the service's data.
     pub encoding: Encoding,
     /// By [`Part::INDEX`](super::Part::INDEX).
@@ -104,6 +106,15 @@ impl ServiceTable {
         (self.samples)()
     }
 
+    /// Removes the operations that no client can send from the error for a request.
+    pub fn without_decisions(&self, error: String) -> String {
+        if error.contains("unknown variant") {
+            (self.decisions)().remove_from(error)
+        } else {
+            error
+        }
+    }
+
     /// Decodes the data at the beginning of `bytes`, and returns them with the remaining bytes. See
     /// [`encoding::take`].
     pub fn take<'a, P: Part>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, Erased<P>> {
@@ -136,6 +147,7 @@ impl ServiceTable {
             replaces_latest: S::REPLACES_LATEST,
             describe: tracer::describe_service::<S>,
             json_schemas: tracer::json_schemas::<S>,
+            decisions: tracer::Decisions::of::<S>,
             encoding: S::ENCODING,
             readers: [
                 Reader::of_value::<S>(),

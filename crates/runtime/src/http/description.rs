@@ -33,7 +33,7 @@ struct Answer {}
 pub fn of(service: &ServiceTable) -> String {
     let mut api: Value = DESCRIPTION.parse().expect("the description is JSON");
     for (path, part) in [("/v1/update", "operation"), ("/v1/query", "query")] {
-        let lines = Schema::of_table(service).lines_of(part).join("\n");
+        let lines = Schema::request_lines(service, part).join("\n");
         api["paths"][path]["post"]["description"] =
             format!("The service {} has:\n```\n{lines}\n```", service.name()).into();
     }
