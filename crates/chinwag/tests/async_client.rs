@@ -53,6 +53,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
         group: None,
         value_bytes_max: None,
         described_by: None,
+        network: None,
         members_file: None,
         congestion_control: None,
         key_file: None,

@@ -1,16 +1,20 @@
 //! The cluster in memory, as an application uses it: partitions, crashes, outcomes and the times of updates.
 
-use crate::mistakes::{Inventory, Op};
-use chinwag::{
-    ClientError, ReplicaId, Route,
-    services::{Condition, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
-    testing::{Cluster, ClusterClient},
+use crate::{
+    conversions::todo::{self, Todo, v1},
+    mistakes::{Inventory, Op},
 };
-use std::time::Duration;
+use chinwag::{
+    AsyncLease, Client, ClientError, Lease, LeaseError, ReplicaId, Route, Service,
+    services::{Condition, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+    subscription::Since,
+    testing::Cluster,
+};
+use std::{thread, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn set(client: &mut ClusterClient<Store>, value: &str) {
+fn set(client: &mut Client<Store>, value: &str) {
     client
         .update(StoreOp::SetField {
             key: "flags".into(),
@@ -20,7 +24,7 @@ fn set(client: &mut ClusterClient<Store>, value: &str) {
         .unwrap();
 }
 
-fn flag(client: &mut ClusterClient<Store>) -> Option<String> {
+fn flag(client: &mut Client<Store>) -> Option<String> {
     let StoreAnswer::Values(values) = client.query(StoreQuery::Get("flags".into())).unwrap() else {
         return None;
     };
@@ -187,4 +191,147 @@ fn ordered_update_returns_its_outcome() {
     );
     assert!(outcome(Op::Reserve("eve".into())).unwrap_err().contains("no seat is free"));
     assert!(outcome(Op::Reserved(0, "eve".into())).unwrap_err().contains("no client can send"));
+}
+
+#[test]
+fn posted_updates_outlast_an_outage_in_the_same_way_in_each_run() {
+    let run = || {
+        let cluster = Cluster::<Todo>::new(1);
+        let mut client = cluster.client();
+        client.post(todo::Op::Add("milk".into())).unwrap();
+        cluster.advance(SECOND);
+        assert_eq!(texts(&cluster.value(0)), ["milk"]);
+        cluster.crash(0);
+        client.post(todo::Op::Add("tea".into())).unwrap();
+        assert!(matches!(client.flush(), Err(ClientError::OutcomeUnknown { .. })));
+        cluster.restart(0);
+        drop(client);
+        (cluster.value(0), cluster.now())
+    };
+
+    let [first, second] = [run(), run()];
+
+    assert_eq!(texts(&first.0), ["milk", "tea"]);
+    assert_eq!(first, second);
+}
+
+#[test]
+fn export_of_one_cluster_is_imported_into_another() {
+    let [mut from, mut to] = [1, 2].map(|replicas| Cluster::<Store>::new(replicas).client());
+    set(&mut from, "on");
+    let mut lines = Vec::new();
+
+    from.export("", &mut lines).unwrap();
+    to.import(&lines[..], 1).unwrap();
+
+    assert_eq!(flag(&mut to), Some("on".into()));
+}
+
+#[test]
+fn lease_lasts_in_virtual_time_until_the_majority_is_lost() {
+    let cluster = Cluster::<Store>::new(3);
+    let mut client = cluster.client();
+    let mut acquire =
+        || Lease::acquire(&cluster.config(), &mut client, "printer", SECOND * 5, Some(SECOND * 20));
+    let lease = acquire().unwrap();
+
+    assert!(matches!(acquire(), Err(LeaseError::Taken(_))));
+    assert!(lease.is_held());
+    cluster.crash(0);
+    cluster.crash(1);
+    cluster.advance(SECOND * 5);
+
+    assert!(matches!(lease.release(&mut client), Err(LeaseError::Lost(_))));
+}
+
+#[test]
+fn threads_take_turns_with_a_lease() {
+    let cluster = Cluster::<Store>::new(3);
+    let work = |mut client: Client<Store>| {
+        let lease =
+            Lease::acquire(&cluster.config(), &mut client, "lock", SECOND * 5, None).unwrap();
+        let before = flag(&mut client).unwrap_or_default();
+        set(&mut client, &(before + "x"));
+        lease.release(&mut client).unwrap();
+    };
+
+    thread::scope(|scope| {
+        for client in [(); 3].map(|()| cluster.client()) {
+            scope.spawn(move || work(client));
+        }
+    });
+
+    cluster.assert_converged();
+    assert_eq!(flag(&mut cluster.client()), Some("xxx".into()));
+}
+
+#[test]
+fn subscriber_gets_the_update_of_another_thread() {
+    let cluster = Cluster::<Todo>::new(2);
+    let [mut reader, mut writer] = [0, 1].map(|replica| cluster.client_at(replica));
+    reader.subscribe(&(), Since::Now).unwrap();
+
+    let writer = thread::spawn(move || writer.update(todo::Op::Add("milk".into())).unwrap().id);
+    let first = reader.notifications().find_map(|news| news.unwrap().answer?.pop());
+
+    assert_eq!(first, Some((writer.join().unwrap(), "milk".into(), false)));
+}
+
+#[test]
+fn async_clients_follow_the_paused_clock_of_tokio() {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_time().start_paused(true).build().unwrap().block_on(async {
+        let cluster = Cluster::<Store>::new(3);
+        let (config, client) = (cluster.config(), cluster.async_client().await);
+        let lease = AsyncLease::acquire(&config, &client, "lock", SECOND * 3, None).await.unwrap();
+        let began = cluster.now();
+
+        client.post(StoreOp::Put { key: "door".into(), value: "open".into() }).await.unwrap();
+        tokio::time::sleep(SECOND * 10).await;
+
+        assert_eq!((cluster.now() - began).as_secs_f32().round(), 10.0);
+        lease.release(&client).await.unwrap();
+        let read = || client.query(StoreQuery::Get("door".into()));
+        assert_eq!(read().await.unwrap().texts(), ["open"]);
+        (0..3).for_each(|replica| cluster.crash(replica));
+        assert!(matches!(read().await, Err(ClientError::TimedOut)));
+    });
+}
+
+fn texts(todo: &Todo) -> Vec<String> {
+    let mut texts: Vec<_> = todo.answer(&()).into_iter().map(|(_, text, _)| text).collect();
+    texts.sort();
+    texts
+}
+
+#[test]
+fn replicas_are_upgraded_while_both_versions_write() {
+    let old = Cluster::<v1::Todo>::new(3);
+    let mut early = old.client_at(2);
+    let item = early.update(v1::Op::Add("milk".into())).unwrap().id;
+    old.assert_converged();
+
+    let new = old.upgrade::<Todo>(0);
+    new.assert_converged();
+    new.client_at(0).update(todo::Op::Rename { item, text: "oat milk".into() }).unwrap();
+    early.update(v1::Op::Add("tea".into())).unwrap();
+    old.assert_converged();
+    let during = [0, 1].map(|replica| texts(&new.value(replica)));
+    assert_eq!(during, [["oat milk", "tea"], ["milk", "tea"]]);
+    assert_eq!(old.value(1), old.value(2));
+    for replica in 1..3 {
+        old.upgrade::<Todo>(replica).assert_converged();
+    }
+    new.restart(2);
+    early.update(v1::Op::Check(item)).unwrap();
+    new.assert_converged();
+
+    assert_eq!(texts(&new.value(1)), ["oat milk", "tea"]);
+    assert_eq!(early.query(()).unwrap()[0], (item, "oat milk".into(), true));
+}
+
+#[test]
+#[should_panic(expected = "rm0 cannot start")]
+fn earlier_version_refuses_migrated_data() {
+    Cluster::<Todo>::new(1).upgrade::<v1::Todo>(0);
 }

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, rc::Rc};
 
 #[expect(dead_code, reason = "the test uses the service, and not its program")]
 #[path = "../examples/todo.rs"]
-mod todo;
+pub mod todo;
 
 /// Runs a history in which clients of both versions take part. Each replica applies old updates in the old
 /// version up to some point, migrates, and applies the rest. `as_old` tells which operations are old.

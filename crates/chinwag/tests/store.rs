@@ -1,14 +1,15 @@
 //! Expiry, versions, conditions and batches of the store, on a cluster in virtual time.
 
 use chinwag::{
-    AppliedUpdate, ClientError, Keys, Order, ReplicaId, RequestId, Route, Service, Timestamp,
+    AppliedUpdate, Client, ClientError, Keys, Order, ReplicaId, RequestId, Route, Service,
+    Timestamp,
     data::{Expiring, Tick},
     services::{
         BATCH_LEN_MAX, Blob, Condition, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
         StoreValue, TTL_MS_MAX, Version,
     },
     subscription::{Position, Since, SubscribeError},
-    testing::{Check, Cluster, ClusterClient, Samples},
+    testing::{Check, Cluster, Samples},
 };
 use chinwag_proto::validate;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
@@ -48,7 +49,7 @@ fn keys(store: &Store) -> Vec<String> {
     keys
 }
 
-fn item(client: &mut ClusterClient<Store>, key: &str) -> Item {
+fn item(client: &mut Client<Store>, key: &str) -> Item {
     let StoreAnswer::Items(mut items) = client.query(StoreQuery::Read(vec![key.into()])).unwrap()
     else {
         panic!()
@@ -458,7 +459,7 @@ fn subscriber_gets_only_its_part_of_each_update() {
 
 /// A subscriber with its copy of the prefix `p/`.
 struct Watcher {
-    client: ClusterClient<Store>,
+    client: Client<Store>,
     copy: BTreeMap<String, Item>,
     position: Option<Position>,
 }

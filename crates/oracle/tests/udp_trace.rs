@@ -64,6 +64,7 @@ fn config() -> Config {
         readers: Vec::new(),
         value_bytes_max: None,
         described_by: None,
+        network: None,
         members_file: None,
         congestion_control: None,
         key_file: None,

@@ -221,6 +221,7 @@ impl ClusterConfig {
             key_file: None,
             value_bytes_max: None,
             described_by: None,
+            network: None,
             members_file: None,
             congestion_control: None,
             replica: Some(replica),

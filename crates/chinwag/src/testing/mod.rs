@@ -9,6 +9,10 @@
 
 #[cfg(feature = "testing")]
 mod cluster;
+#[cfg(feature = "testing")]
+mod network;
+#[cfg(feature = "testing")]
+mod world;
 
 pub use chinwag_proto::{Completed, Model, Request, Samples, model};
 #[cfg(feature = "checker")]
@@ -16,4 +20,4 @@ pub use chinwag_proto::{Membership, actor};
 #[cfg(feature = "testing")]
 pub use chinwag_search::{Check, Coverage, Searched};
 #[cfg(feature = "testing")]
-pub use cluster::{Cluster, ClusterClient};
+pub use cluster::Cluster;

@@ -11,7 +11,7 @@ use chinwag_node::{
 };
 use chinwag_proto::{Membership, ReplicaId, ReplicaManager};
 use chinwag_runtime::{
-    client::{self, QuicConnection},
+    client::{self, AnyTransport, ClientClock, QuicConnection},
     files::{self, DirectoryStorage},
     net::{ClientOptions, ClientTransport, ReplicaOptions, ReplicaTransport, SystemClock},
     server,
@@ -153,7 +153,7 @@ impl Cluster {
             sending: RequestPolicy::default(),
         };
         let transport = ClientTransport::open(ClientOptions::default())?;
-        Ok(QuicConnection::new(setup, transport, SystemClock::default()))
+        Ok(QuicConnection::new(setup, AnyTransport::Quic(transport), ClientClock::default()))
     }
 
     /// Waits until all replicas have applied the same updates and their logs are empty.

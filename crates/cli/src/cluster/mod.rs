@@ -394,6 +394,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         group: None,
         value_bytes_max: None,
         described_by: None,
+        network: None,
         members_file: None,
         congestion_control: None,
         key_file: Some(KEYS.into()),

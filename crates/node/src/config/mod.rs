@@ -20,7 +20,7 @@ pub use toml_reader::{from_secret_toml, from_toml, secret_file_name};
 use crate::{
     config::interval::interval_problem,
     storage::{DurabilityConfig, Identity},
-    transport::CongestionControl,
+    transport::{CongestionControl, VirtualNetwork},
     wire::{ClusterId, Codec, ENTRIES_MAX, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE},
 };
 use chinwag_proto::{ADDRESS_BYTES_MAX, Group, Membership, ReplicaId, Setting, Settings};
@@ -31,6 +31,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     num::NonZeroU64,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -73,6 +74,10 @@ pub struct Config {
     #[serde(skip)]
     #[doc(hidden)]
     pub members_file: Option<PathBuf>,
+    /// The network of a `testing::Cluster`, for its clients. No file has this setting.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub network: Option<Arc<dyn VirtualNetwork>>,
     /// How this process finds the rate at which it sends: `"cubic"`, the default, or `"bbr"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]

@@ -12,6 +12,10 @@ use std::{
     collections::BTreeSet,
     fmt, io,
     net::{IpAddr, SocketAddr},
+    panic::RefUnwindSafe,
+    sync::Arc,
+    task::Waker,
+    thread::ThreadId,
     time::Duration,
 };
 
@@ -186,6 +190,38 @@ pub trait Clock {
         self.now().as_millis().try_into().unwrap_or(u64::MAX)
     }
 }
+
+/// A network in memory with its own clock, which clients use in the place of sockets and of real time.
+///
+/// A *helper* is a thread that a client starts, for `post` or for a lease. Helpers run one at a time while
+/// another thread waits, and time stands still meanwhile. So they make no test less deterministic.
+pub trait VirtualNetwork: Clock + fmt::Debug + Send + Sync + RefUnwindSafe {
+    /// Opens the transport of a session. With a `waker`, it never waits, and reports each message there.
+    fn open(self: Arc<Self>, waker: Option<Waker>) -> Box<dyn Transport + Send>;
+
+    /// Returns a number that no earlier call has returned, in the place of a random one.
+    fn unique_number(&self) -> u64;
+
+    /// Waits until `is_over` holds, at most for this virtual time. Any thread can call `is_over`.
+    fn wait(&self, time: Duration, is_over: Box<dyn Fn() -> bool + Send>);
+
+    /// Makes a new thread a helper.
+    fn add_helper(&self, thread: ThreadId);
+
+    /// Runs the whole work of a helper, which calls this method first.
+    fn run_helper(&self, work: &mut dyn FnMut());
+
+    /// Waits until the work of a helper has ended.
+    fn join_helper(&self, thread: ThreadId);
+}
+
+impl PartialEq for dyn VirtualNetwork {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::addr_eq(self, other)
+    }
+}
+
+impl Eq for dyn VirtualNetwork {}
 
 /// A connection counts as broken if it waits this long for any answer, and at least six round trips.
 ///

@@ -1,6 +1,6 @@
 //! [`AsyncLease`]: a lock in the store, for tokio. `chinwag_node::lease` makes the decisions.
 
-use super::{AsyncClient, LeaseError, lease::begin};
+use super::{AsyncClient, ClientClock, LeaseError, lease::begin};
 use chinwag_node::{
     config::Config,
     lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Request},
@@ -8,15 +8,11 @@ use chinwag_node::{
     wire::Since,
 };
 use chinwag_services::{Store, StoreOp, StoreQuery};
-use std::{
-    fmt, io,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{fmt, io, sync::Arc, time::Duration};
 use tokio::{
     sync::oneshot::{self, Receiver, Sender},
     task::JoinHandle,
-    time::{sleep, timeout, timeout_at},
+    time::{sleep, timeout},
 };
 
 /// A lock on a key of the [`Store`] for an [`AsyncClient`], with the guarantees of a
@@ -26,6 +22,7 @@ use tokio::{
 /// lock. If the runtime ends first, the lease ends after its time to live.
 pub struct AsyncLease {
     holding: Arc<Holding>,
+    clock: ClientClock,
     /// The session of the task.
     own: AsyncClient<Store>,
     /// Dropping the sender lets the task free the lock.
@@ -48,8 +45,9 @@ impl AsyncLease {
         own.merge_token(&client.token())?;
         // Otherwise a wrong configuration would look like a lock that is never free.
         own.catch_up_nearest().await?;
-        let mut acquisition = begin(key, ttl, wait)?;
-        let turn = wait_for_turn(&own, &mut acquisition, key).await;
+        let clock = ClientClock::of(config);
+        let mut acquisition = begin(&clock, key, ttl, wait)?;
+        let turn = wait_for_turn(&clock, &own, &mut acquisition, key).await;
         if let (Err(_), Some(request)) = (&turn, acquisition.leave()) {
             // After an error, the place expires.
             let _ = send(&own, request).await;
@@ -58,8 +56,8 @@ impl AsyncLease {
         client.merge_token(&own.token())?;
 
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(hold(Arc::clone(&holding), own.clone(), stopped));
-        Ok(Self { holding, own, stop, task })
+        let task = tokio::spawn(hold(clock.clone(), Arc::clone(&holding), own.clone(), stopped));
+        Ok(Self { holding, clock, own, stop, task })
     }
 
     /// Returns the fencing number, which is greater than that of every earlier holder. A resource refuses
@@ -70,12 +68,12 @@ impl AsyncLease {
 
     /// Returns whether the lease is certain to last at this moment. Once it is false, it stays false.
     pub fn is_held(&self) -> bool {
-        self.holding.is_held(Instant::now())
+        self.holding.is_held(self.clock.instant())
     }
 
     /// Returns how long the lease is certain to last without a further renewal, or `None` if it is lost.
     pub fn remaining(&self) -> Option<Duration> {
-        self.holding.remaining(Instant::now())
+        self.holding.remaining(self.clock.instant())
     }
 
     /// Sends a guarded write, as [`Lease::update`](crate::client::Lease::update) does.
@@ -84,16 +82,16 @@ impl AsyncLease {
         client: &AsyncClient<Store>,
         op: StoreOp,
     ) -> Result<Acknowledged<StoreOp>, LeaseError> {
-        let result = client.update(self.holding.guarded(Instant::now(), op)?).await;
-        result.map_err(|error| self.holding.on_guarded_error(Instant::now(), error).into())
+        let result = client.update(self.holding.guarded(self.clock.instant(), op)?).await;
+        result.map_err(|error| self.holding.on_guarded_error(self.clock.instant(), error).into())
     }
 
     /// Frees the lock. The next holder sees everything that `client` has seen.
     ///
     /// Errors: the lease was lost before, or the release is not confirmed.
     pub async fn release(self, client: &AsyncClient<Store>) -> Result<(), LeaseError> {
-        let Self { holding, own, stop, task } = self;
-        let was_held = holding.is_held(Instant::now());
+        let Self { holding, clock, own, stop, task } = self;
+        let was_held = holding.is_held(clock.instant());
         // Posted updates belong to the holder's work too.
         let flushed = client.flush().await;
         own.merge_token(&client.token())?;
@@ -111,39 +109,42 @@ impl fmt::Debug for AsyncLease {
 
 /// Renews the lease while it lasts, and frees the lock when the channel closes.
 async fn hold(
+    clock: ClientClock,
     holding: Arc<Holding>,
     client: AsyncClient<Store>,
     mut stopped: Receiver<()>,
 ) -> Result<(), ClientError> {
-    while timeout(holding.pause(Instant::now()).unwrap_or(Duration::MAX), &mut stopped)
+    while timeout(holding.pause(clock.instant()).unwrap_or(Duration::MAX), &mut stopped)
         .await
         .is_err()
     {
-        let sent = Instant::now();
+        let sent = clock.instant();
         if let Some(renewal) = holding.renewal(sent) {
             let result = send(&client, renewal).await.map(drop);
-            holding.on_renewal(Instant::now(), sent, result);
+            holding.on_renewal(clock.instant(), sent, result);
         }
     }
     send(&client, holding.release()).await.map(drop)
 }
 
 async fn wait_for_turn(
+    clock: &ClientClock,
     client: &AsyncClient<Store>,
     acquisition: &mut Acquisition,
     key: &str,
 ) -> Result<Arc<Holding>, Failure> {
     loop {
-        let result = send(client, acquisition.attempt(Instant::now())?).await;
-        let mut next = acquisition.on_reply(Instant::now(), result)?;
+        let result = send(client, acquisition.attempt(clock.instant())?).await;
+        let mut next = acquisition.on_reply(clock.instant(), result)?;
         let is_subscribed =
             client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok();
         while is_subscribed
             && let Next::Watch(until) = next
-            && let Ok(Ok(Some(news))) = timeout_at(until.into(), client.next_notification()).await
+            && let left = until.saturating_duration_since(clock.instant())
+            && let Ok(Ok(Some(news))) = timeout(left, client.next_notification()).await
         {
             if let Some(answer) = news.answer {
-                next = acquisition.on_queue(Instant::now(), &answer);
+                next = acquisition.on_queue(clock.instant(), &answer);
             }
         }
         if let Next::Hold(holding) = next {

@@ -3,9 +3,9 @@
 //! The thread has a session of its own. Each update carries the timestamp of its client, and the
 //! client's next request waits for the thread and merges its timestamp. So both act as one session.
 
-use super::{Connection, QuicConnection, random_client_id};
+use super::{AnyTransport, ClientClock, Connection, QuicConnection};
 use crate::{
-    net::{ClientOptions, ClientTransport, Process, STOP_POLL, SystemClock},
+    net::{ClientOptions, Process, STOP_POLL},
     settings,
 };
 use chinwag_node::{
@@ -19,7 +19,7 @@ use std::{
     collections::VecDeque,
     io::{self, Write},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
-    thread,
+    thread::JoinHandle,
     time::Duration,
 };
 use tracing::{Level, enabled, error};
@@ -35,6 +35,7 @@ pub(super) struct BackgroundSender {
     /// How long the client waits for each acknowledgement.
     timeout: Duration,
     process: Process,
+    thread: JoinHandle<()>,
 }
 
 /// Waits for the results of the updates that were posted before its creation, but not for later ones.
@@ -46,6 +47,8 @@ pub(super) struct Barrier {
 }
 
 struct Shared {
+    /// Not to be read under the lock of `state`, because a virtual network takes that lock under its own.
+    clock: ClientClock,
     state: Mutex<State>,
     changed: Condvar,
     #[cfg(feature = "tokio")]
@@ -84,19 +87,21 @@ impl BackgroundSender {
         let is_ipv6 = setup.replicas.iter().flatten().any(|address| address.is_ipv6());
         let (mut lookups, found) = settings::lookups(config);
         lookups.is_ipv6 = is_ipv6;
-        let mut transport =
-            ClientTransport::open(ClientOptions { is_ipv6, ..settings::client_options(config)? })?;
-        setup.client = transport.begin_session(random_client_id()?);
+        let clock = ClientClock::of(config);
+        let options = ClientOptions { is_ipv6, ..settings::client_options(config)? };
+        let mut transport = AnyTransport::open(&clock, options, None)?;
+        setup.client = transport.begin_session(clock.new_id()?);
         let serial = Serial { incarnation: setup.incarnation.into(), number: 0 };
         let next = RequestId { client: setup.client, serial };
         let timeout = setup.give_up_after;
-        let mut connection = Connection::new(setup, transport, SystemClock::default());
+        let mut connection = Connection::new(setup, transport, clock.clone());
         connection.session.begin_at_nearest();
         connection.continue_lookups(lookups, found);
         if let Some(replica) = session.preferred() {
             connection.prefer(replica);
         }
         let shared = Arc::new(Shared {
+            clock,
             state: Mutex::new(State {
                 queue: VecDeque::new(),
                 finished: 0,
@@ -112,10 +117,8 @@ impl BackgroundSender {
             progressed: tokio::sync::Notify::new(),
         });
         let of_thread = Arc::clone(&shared);
-        thread::Builder::new()
-            .name("chinwag-post".into())
-            .spawn(move || of_thread.run(connection))?;
-        Ok(Self { shared, next, timeout, process: Process::current() })
+        let thread = shared.clock.spawn("chinwag-post", move || of_thread.run(connection))?;
+        Ok(Self { shared, next, timeout, process: Process::current(), thread })
     }
 
     pub fn set_route(&self, route: Route) {
@@ -131,6 +134,7 @@ impl BackgroundSender {
     /// Queues an update that depends on everything that the session has seen. Returns the operation if the
     /// queue is full, or if the session has a token that is not verified.
     pub fn post(&mut self, session: &mut Session, op: ErasedOp) -> Result<RequestId, ErasedOp> {
+        let time_ms = self.shared.clock.time_ms();
         let mut state = self.shared.lock();
         if state.queue.len() >= POSTED_MAX {
             return Err(op);
@@ -139,12 +143,7 @@ impl BackgroundSender {
         self.timeout = session.timeout();
         let id = self.next;
         self.next.serial.number += 1;
-        state.queue.push_back(Posted {
-            id,
-            op,
-            time_ms: SystemClock::default().time_ms(),
-            context,
-        });
+        state.queue.push_back(Posted { id, op, time_ms, context });
         drop(state);
         self.shared.changed.notify_all();
         Ok(id)
@@ -180,19 +179,20 @@ impl Drop for BackgroundSender {
                 "posted update {id} may or may not take effect, and {later} later ones were not sent"
             ));
         }
+        drop(state);
+        self.shared.clock.let_finish(&self.thread);
     }
 }
 
 impl Barrier {
     /// Waits until the barrier opens, or until one update takes too long.
     pub fn wait(&self) {
-        let mut state = self.shared.lock();
-        while state.finished < self.target {
-            let finished = state.finished;
-            let is_unchanged = |state: &mut State| state.finished == finished;
-            let waited = self.shared.changed.wait_timeout_while(state, self.timeout, is_unchanged);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
-            if state.finished == finished {
+        let mut finished = self.shared.lock().finished;
+        while finished < self.target {
+            let before = finished;
+            finished =
+                self.shared.wait(self.timeout, move |state| state.finished != before).finished;
+            if finished == before {
                 return;
             }
         }
@@ -237,7 +237,22 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn run(&self, mut connection: QuicConnection) {
+    /// Waits until the state has a property, at most for `time`.
+    fn wait(
+        self: &Arc<Self>,
+        time: Duration,
+        is_over: impl Fn(&State) -> bool + Send + 'static,
+    ) -> MutexGuard<'_, State> {
+        if self.clock.network.is_some() {
+            let shared = Arc::clone(self);
+            self.clock.park(time, move || is_over(&shared.lock()));
+            return self.lock();
+        }
+        let waited = self.changed.wait_timeout_while(self.lock(), time, |state| !is_over(state));
+        waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    fn run(self: &Arc<Self>, mut connection: QuicConnection) {
         while let Some(posted) = self.next() {
             let id = posted.id;
             let Some(result) = self.send(&mut connection, posted) else { return };
@@ -258,9 +273,8 @@ impl Shared {
     }
 
     /// Waits for an update. Returns `None` when the client has ended.
-    fn next(&self) -> Option<Posted> {
-        let is_idle = |state: &mut State| state.queue.is_empty() && !state.is_closed;
-        let state = self.changed.wait_while(self.lock(), is_idle).ok()?;
+    fn next(self: &Arc<Self>) -> Option<Posted> {
+        let state = self.wait(Duration::MAX, |state| !state.queue.is_empty() || state.is_closed);
         if state.is_closed { None } else { state.queue.front().cloned() }
     }
 

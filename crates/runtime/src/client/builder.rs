@@ -1,11 +1,8 @@
 //! Connects a client to the cluster that a configuration describes.
 
-use super::{Client, Connection, QuicConnection};
+use super::{AnyTransport, Client, ClientClock, Connection, QuicConnection};
 use crate::{
-    net::{
-        ClientOptions, ClientTransport, Found, InProcess, KeyFile, LOOKUP_POLL, Lookups,
-        SystemClock,
-    },
+    net::{ClientOptions, Found, InProcess, KeyFile, LOOKUP_POLL, Lookups},
     settings::{self, MembersFile},
 };
 use chinwag_node::{
@@ -73,7 +70,7 @@ pub struct ClientBuilder<C> {
 
 /// The lookups of a new client, and their results so far.
 pub(super) struct Addresses {
-    clock: SystemClock,
+    clock: ClientClock,
     lookups: Lookups,
     found: Vec<Found>,
 }
@@ -165,11 +162,11 @@ impl<C> ClientBuilder<C> {
     /// Begins to look up the names of the replicas.
     pub(super) fn look_up(&self) -> Addresses {
         let (lookups, found) = settings::lookups(&self.config);
-        Addresses { clock: SystemClock::default(), lookups, found }
+        Addresses { clock: ClientClock::of(&self.config), lookups, found }
     }
 
     /// Creates the session. Also returns its identifier as the transport knows it: see
-    /// [`ClientTransport::begin_session`]. With a `waker`, the session never waits for its transport.
+    /// `ClientTransport::begin_session`. With a `waker`, the session never waits for its transport.
     pub(super) fn open(
         self,
         addresses: Addresses,
@@ -192,11 +189,10 @@ impl<C> ClientBuilder<C> {
         let is_ipv6 = addresses.known().any(SocketAddr::is_ipv6)
             || in_process.is_some() && listen.is_some_and(|own| own.starts_with('['));
         let options = ClientOptions { is_ipv6, is_async: waker.is_some(), in_process, ..options };
-        let mut transport = ClientTransport::open(options).map_err(ConnectError::System)?;
-        if let Some(waker) = waker {
-            transport.set_waker(waker);
-        }
-        let seed = client_id.map_or_else(random_client_id, Ok).map_err(ConnectError::System)?;
+        let Addresses { clock, mut lookups, found } = addresses;
+        let mut transport =
+            AnyTransport::open(&clock, options, waker).map_err(ConnectError::System)?;
+        let seed = client_id.map_or_else(|| clock.new_id(), Ok).map_err(ConnectError::System)?;
         let setup = ClientSetup {
             client: transport.begin_session(seed),
             incarnation: 0,
@@ -216,7 +212,6 @@ impl<C> ClientBuilder<C> {
         if let Some(token) = token {
             session.merge_token(&token).map_err(ConnectError::Token)?;
         }
-        let Addresses { clock, mut lookups, found } = addresses;
         lookups.is_ipv6 = is_ipv6;
         let mut connection = Connection::of(session, transport, clock);
         connection.continue_lookups(lookups, found);

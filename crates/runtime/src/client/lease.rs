@@ -1,7 +1,7 @@
 //! [`Lease`]: a lock in the store that its holder renews. The store decides who holds it, and the ticks of
 //! the leader end it.
 
-use super::{Client, ConnectError, random_client_id};
+use super::{Client, ClientClock, ConnectError};
 use chinwag_node::{
     config::Config,
     lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Request},
@@ -13,10 +13,10 @@ use std::{
     fmt, io,
     sync::{
         Arc,
-        mpsc::{self, Receiver, RecvTimeoutError, Sender},
+        atomic::{AtomicBool, Ordering},
     },
-    thread::{self, JoinHandle},
-    time::{Duration, Instant},
+    thread::JoinHandle,
+    time::Duration,
 };
 
 /// A lock on a key of the [`Store`], which ends by itself if its holder crashes.
@@ -41,8 +41,9 @@ use std::{
 /// ```
 pub struct Lease {
     holding: Arc<Holding>,
-    /// Dropping the sender stops the thread, which returns its client.
-    renewer: Option<(Sender<()>, JoinHandle<Client<Store>>)>,
+    clock: ClientClock,
+    /// The flag stops the thread, which returns its client.
+    renewer: Option<(Arc<AtomicBool>, JoinHandle<Client<Store>>)>,
 }
 
 /// The reason why a [`Lease`] was not acquired, or did not last until its release.
@@ -118,20 +119,21 @@ impl Lease {
         own.merge_token(&client.token())?;
         // Otherwise a wrong configuration would look like a lock that is never free.
         own.catch_up_nearest()?;
-        let mut acquisition = begin(key, ttl, wait)?;
-        let holding = wait_for_turn(&mut own, &mut acquisition, key).inspect_err(|_| {
+        let clock = own.connection.clock.clone();
+        let mut acquisition = begin(&clock, key, ttl, wait)?;
+        let holding = wait_for_turn(&clock, &mut own, &mut acquisition, key).inspect_err(|_| {
             // After an error, the place expires.
             let _ = acquisition.leave().map(|request| send(&mut own, request));
         })?;
         client.merge_token(&own.token())?;
 
-        let (stop, stopped) = mpsc::channel();
-        let shared = Arc::clone(&holding);
-        let thread = thread::Builder::new().name("lease".into()).spawn(move || {
+        let stop = Arc::default();
+        let (shared, stopped) = (Arc::clone(&holding), Arc::clone(&stop));
+        let thread = clock.spawn("lease", move || {
             renew(&shared, &mut own, &stopped);
             own
         })?;
-        Ok(Self { holding, renewer: Some((stop, thread)) })
+        Ok(Self { holding, clock, renewer: Some((stop, thread)) })
     }
 
     /// Returns the fencing number, which is greater than that of every earlier holder. A resource refuses
@@ -142,12 +144,12 @@ impl Lease {
 
     /// Returns whether the lease is certain to last at this moment. Once it is false, it stays false.
     pub fn is_held(&self) -> bool {
-        self.holding.is_held(Instant::now())
+        self.holding.is_held(self.clock.instant())
     }
 
     /// Returns how long the lease is certain to last without a further renewal, or `None` if it is lost.
     pub fn remaining(&self) -> Option<Duration> {
-        self.holding.remaining(Instant::now())
+        self.holding.remaining(self.clock.instant())
     }
 
     /// Returns the condition that [`Lease::update`] adds, for other clients that write in the holder's name.
@@ -164,8 +166,8 @@ impl Lease {
         client: &mut Client<Store>,
         op: StoreOp,
     ) -> Result<Acknowledged<StoreOp>, LeaseError> {
-        let result = client.update(self.holding.guarded(Instant::now(), op)?);
-        result.map_err(|error| self.holding.on_guarded_error(Instant::now(), error).into())
+        let result = client.update(self.holding.guarded(self.clock.instant(), op)?);
+        result.map_err(|error| self.holding.on_guarded_error(self.clock.instant(), error).into())
     }
 
     /// Frees the lock. The next holder sees everything that `client` has seen.
@@ -184,7 +186,9 @@ impl Lease {
 
     fn stop(&mut self) -> Option<Client<Store>> {
         let (stop, thread) = self.renewer.take()?;
-        drop(stop);
+        stop.store(true, Ordering::Relaxed);
+        thread.thread().unpark();
+        self.clock.let_finish(&thread);
         Some(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     }
 }
@@ -206,46 +210,58 @@ impl fmt::Debug for Lease {
 }
 
 /// Begins the attempts to take a lock, under a name that no other holder has.
-pub(super) fn begin(key: &str, ttl: Duration, wait: Option<Duration>) -> io::Result<Acquisition> {
-    let holder = format!("process {} ({:016x})", std::process::id(), random_client_id()?.0);
-    Ok(Acquisition::new(Instant::now(), key, holder, ttl, wait))
+pub(super) fn begin(
+    clock: &ClientClock,
+    key: &str,
+    ttl: Duration,
+    wait: Option<Duration>,
+) -> io::Result<Acquisition> {
+    // Every run of a test has the same values.
+    let process = if clock.network.is_some() { 0 } else { std::process::id() };
+    let holder = format!("process {process} ({:016x})", clock.new_id()?.0);
+    Ok(Acquisition::new(clock.instant(), key, holder, ttl, wait))
 }
 
-/// Renews the lease until it is lost, or until the channel closes.
-fn renew(holding: &Holding, client: &mut Client<Store>, stopped: &Receiver<()>) {
-    while let Some(pause) = holding.pause(Instant::now())
-        && stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout)
-        && let sent = Instant::now()
-        && let Some(renewal) = holding.renewal(sent)
-    {
+/// Renews the lease until it is lost, or until the flag is set.
+fn renew(holding: &Holding, client: &mut Client<Store>, stopped: &Arc<AtomicBool>) {
+    let clock = client.connection.clock.clone();
+    while let Some(pause) = holding.pause(clock.instant()) {
+        let flag = Arc::clone(stopped);
+        clock.park(pause, move || flag.load(Ordering::Relaxed));
+        if stopped.load(Ordering::Relaxed) {
+            return;
+        }
+        let sent = clock.instant();
+        let Some(renewal) = holding.renewal(sent) else { return };
         let result = send(client, renewal).map(drop);
-        holding.on_renewal(Instant::now(), sent, result);
+        holding.on_renewal(clock.instant(), sent, result);
     }
 }
 
 fn wait_for_turn(
+    clock: &ClientClock,
     client: &mut Client<Store>,
     acquisition: &mut Acquisition,
     key: &str,
 ) -> Result<Arc<Holding>, Failure> {
     loop {
-        let result = send(client, acquisition.attempt(Instant::now())?);
-        let mut next = acquisition.on_reply(Instant::now(), result)?;
+        let result = send(client, acquisition.attempt(clock.instant())?);
+        let mut next = acquisition.on_reply(clock.instant(), result)?;
         let is_subscribed =
             client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok();
         while is_subscribed
             && let Next::Watch(until) = next
-            && let Some(left) = until.checked_duration_since(Instant::now())
+            && let Some(left) = until.checked_duration_since(clock.instant())
             && let Ok(news) = client.next_notification(left)
         {
             if let Some(answer) = news.and_then(|news| news.answer) {
-                next = acquisition.on_queue(Instant::now(), &answer);
+                next = acquisition.on_queue(clock.instant(), &answer);
             }
         }
         if let Next::Hold(holding) = next {
             return Ok(holding);
         }
-        thread::sleep(RETRY_PAUSE);
+        clock.park(RETRY_PAUSE, || false);
     }
 }
 

@@ -15,6 +15,7 @@ mod async_lease;
 mod background;
 mod builder;
 mod connection;
+mod environment;
 pub(crate) mod export;
 pub mod import;
 mod lease;
@@ -30,12 +31,12 @@ pub use async_lease::AsyncLease;
 pub use background::POSTED_MAX;
 pub use builder::{ClientBuilder, ConnectError, random_client_id};
 pub use connection::Connection;
+pub use environment::{AnyTransport, ClientClock};
 pub use export::ExportError;
 pub use import::{ImportError, ImportProblem};
 pub use lease::{Lease, LeaseError};
 pub use session_file::{SessionFile, SessionFileError};
 
-use crate::net::{ClientTransport, SystemClock};
 use chinwag_node::{
     config::Config,
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
@@ -47,7 +48,7 @@ use chinwag_services::{Context, Store, StoreAnswer, StoreQuery};
 use std::{fmt, marker::PhantomData, time::Duration};
 
 /// The connection of a [`Client`].
-pub type QuicConnection = Connection<ClientTransport, SystemClock>;
+pub type QuicConnection = Connection<AnyTransport, ClientClock>;
 
 /// A blocking client of a cluster: one session.
 ///

@@ -1,0 +1,228 @@
+//! The replicas of a `Cluster`, their messages and their time. `network.rs` decides when time passes.
+
+use chinwag_node::{
+    config::Config,
+    host::{Host, HostConfig, Input, replica_manager},
+    protocol::{Replica, ServiceTable},
+    storage::{
+        Checkpoint, MemoryStorage, Storage, StorageError, migration::recover_from,
+        write_first_state,
+    },
+    transport::Address,
+    wire::Schema,
+};
+use chinwag_proto::{ClusterSecret, Group, Membership, ReplicaId};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    task::Waker,
+    time::Duration,
+};
+
+/// The port of the first replica, and that of all clients.
+const FIRST_PORT: u16 = 7400;
+const CLIENT_PORT: u16 = 7399;
+
+pub(super) struct World {
+    pub now: Duration,
+    pub nodes: Vec<Node>,
+    /// The time that a message between two replicas takes.
+    pub delay: Duration,
+    /// The messages with their senders and receivers, by their arrival and then by their number.
+    in_transit: BTreeMap<(Duration, u64), (Address, Address, Vec<u8>)>,
+    /// The last result of [`World::unique_number`].
+    count: u64,
+    pub inboxes: BTreeMap<Address, Inbox>,
+}
+
+pub(super) struct Node {
+    pub config: Config,
+    /// The version of the service that the replica runs, and that its data have.
+    pub service: &'static ServiceTable,
+    /// `None` while the replica is down.
+    host: Option<Host>,
+    /// The data of a replica that is down.
+    storage: MemoryStorage,
+    wake_at: Duration,
+    /// Replicas reach each other only on the same side.
+    pub side: u64,
+}
+
+/// The messages that have arrived at a client.
+pub(super) struct Inbox {
+    pub messages: VecDeque<(Address, Vec<u8>)>,
+    pub waker: Option<Waker>,
+}
+
+impl World {
+    /// Starts the replicas of a new cluster.
+    pub fn new(service: &'static ServiceTable, replicas: u16) -> Self {
+        let addresses: Vec<_> = (0..replicas).map(|id| address_of(id).to_string()).collect();
+        let group = Group::founding(Membership::of(replicas), &addresses);
+        let node = |id| {
+            let text = format!(
+                "cluster = \"test\"\nservice = {:?}\nreplicas = {addresses:?}\n\
+                 [replica]\nid = {id}\ndata_dir = \"unused\"\n",
+                service.name()
+            );
+            let config = Config::parse("Cluster::new".as_ref(), &text)
+                .unwrap_or_else(|reason| panic!("{reason}"));
+            let mut storage = MemoryStorage::default();
+            write_first_state(service, &mut storage, &group, ClusterSecret::new([1; 24]))
+                .unwrap_or_else(|reason| panic!("rm{id} cannot start: {reason}"));
+            Node { config, service, host: None, storage, wake_at: Duration::ZERO, side: 0 }
+        };
+        assert!(replicas > 0, "a cluster needs one replica at least");
+        let mut world = Self {
+            now: Duration::ZERO,
+            nodes: (0..replicas).map(node).collect(),
+            delay: Duration::from_millis(1),
+            in_transit: BTreeMap::new(),
+            count: 0,
+            inboxes: BTreeMap::new(),
+        };
+        (0..replicas).for_each(|id| world.start(id));
+        world
+    }
+
+    pub fn unique_number(&mut self) -> u64 {
+        self.count += 1;
+        self.count
+    }
+
+    /// Returns the address of a new client.
+    pub fn add_client(&mut self, waker: Option<Waker>) -> Address {
+        let socket = SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT));
+        let address = Address { channel: self.unique_number(), ..socket.into() };
+        self.inboxes.insert(address, Inbox { messages: VecDeque::new(), waker });
+        address
+    }
+
+    pub fn node(&mut self, replica: u16) -> &mut Node {
+        let count = self.nodes.len();
+        let node = self.nodes.get_mut(usize::from(replica));
+        node.unwrap_or_else(|| panic!("the cluster has {count} replicas, and no rm{replica}"))
+    }
+
+    pub fn crash(&mut self, replica: u16) {
+        let node = self.node(replica);
+        if let Some(host) = node.host.take() {
+            node.storage = host.into_storage();
+        }
+    }
+
+    /// Converts the data of a replica that is down to this version of the service.
+    pub fn migrate(
+        &mut self,
+        replica: u16,
+        service: &'static ServiceTable,
+    ) -> Result<(), StorageError> {
+        let node = self.node(replica);
+        let own = node.config.replica.as_ref().expect("it is the configuration of a replica");
+        let manager = replica_manager(&node.config, own);
+        let stored = Schema::of_table(node.service);
+        let mut migrated = recover_from(service, &stored, &manager, &node.storage.load()?)?;
+        service.scope(|| node.storage.checkpoint(Checkpoint::of(&mut migrated)?))?;
+        node.service = service;
+        Ok(())
+    }
+
+    pub fn start(&mut self, replica: u16) {
+        let (now, process) = (self.now, self.unique_number() as u16);
+        let replicas = self.nodes.len();
+        let node = self.node(replica);
+        let config = HostConfig::of(&node.config, node.service, process);
+        let host = Host::open(config, std::mem::take(&mut node.storage), (), now);
+        let mut host = host.unwrap_or_else(|reason| panic!("rm{replica} cannot start: {reason}"));
+        for peer in (0..).take(replicas) {
+            host.set_peer(ReplicaId(peer), address_of(peer));
+        }
+        node.host = Some(host);
+        node.wake_at = now;
+    }
+
+    pub fn running(&self) -> impl Iterator<Item = (ReplicaId, &Replica)> {
+        let all = (0..).map(ReplicaId).zip(&self.nodes);
+        all.filter_map(|(id, node)| Some((id, &node.host.as_ref()?.state().replica)))
+    }
+
+    /// Returns the time of the next message or timer.
+    pub fn next_event(&self) -> Option<Duration> {
+        let arrival = self.in_transit.keys().next().map(|(at, _)| *at);
+        arrival.into_iter().chain(self.next_timer().map(|(at, _)| at)).min()
+    }
+
+    /// Handles the next message or timer. If there is none until `end`, that is then the time.
+    pub fn step(&mut self, end: Duration) {
+        let timer = self.next_timer().filter(|(at, _)| *at <= end);
+        let arrives_first = |at: Duration| at <= timer.map_or(end, |(at, _)| at);
+        if let Some(next) = self.in_transit.first_entry().filter(|next| arrives_first(next.key().0))
+        {
+            let ((at, _), (from, to, bytes)) = next.remove_entry();
+            self.now = self.now.max(at);
+            match replica_at(to) {
+                Some(replica) if self.is_open(from, to) => {
+                    self.handle(replica, Input::Message { from, bytes: &bytes });
+                }
+                Some(_) => {}
+                None => {
+                    if let Some(inbox) = self.inboxes.get_mut(&to) {
+                        inbox.messages.push_back((from, bytes));
+                        inbox.waker.iter().for_each(Waker::wake_by_ref);
+                    }
+                }
+            }
+        } else if let Some((at, replica)) = timer {
+            self.now = self.now.max(at);
+            self.handle(replica, Input::Tick);
+        } else {
+            self.now = self.now.max(end);
+        }
+    }
+
+    pub fn send(&mut self, from: Address, to: Address, bytes: Vec<u8>) {
+        let is_between_replicas = replica_at(from).and(replica_at(to)).is_some();
+        let delay = if is_between_replicas { self.delay } else { Duration::from_millis(1) };
+        self.count += 1;
+        if self.is_open(from, to) {
+            self.in_transit.insert((self.now + delay, self.count), (from, to, bytes));
+        }
+    }
+
+    fn next_timer(&self) -> Option<(Duration, u16)> {
+        let running = (0..).zip(&self.nodes).filter(|(_, node)| node.host.is_some());
+        running.map(|(id, node)| (node.wake_at, id)).min()
+    }
+
+    fn handle(&mut self, replica: u16, input: Input<'_>) {
+        let now = self.now;
+        let node = self.node(replica);
+        let Some(host) = &mut node.host else { return };
+        let output = match host.handle(now, input) {
+            Ok(output) => output,
+            Err(reason) => {
+                // Clients can still wait while the panic drops them, and a second panic would abort.
+                node.host = None;
+                panic!("rm{replica} has stopped: {reason}")
+            }
+        };
+        // Time must pass, even if a replica always has work.
+        node.wake_at = output.wake_at.max(now + Duration::from_micros(1));
+        for (to, bytes) in output.messages {
+            self.send(address_of(replica).into(), to, bytes);
+        }
+    }
+
+    fn is_open(&self, from: Address, to: Address) -> bool {
+        let side = |address| Some(self.nodes.get(usize::from(replica_at(address)?))?.side);
+        side(from).zip(side(to)).is_none_or(|(one, other)| one == other)
+    }
+}
+
+fn address_of(replica: u16) -> SocketAddr {
+    ([127, 0, 0, 1], FIRST_PORT + replica).into()
+}
+
+fn replica_at(address: Address) -> Option<u16> {
+    address.socket.port().checked_sub(FIRST_PORT)
+}
