@@ -77,15 +77,30 @@ impl Earlier {
         self.steps[0].old
     }
 
-    /// Decodes and migrates an operation, and returns it with the remaining bytes.
-    pub fn take_op<'a>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, ErasedOp> {
-        let (mut op, rest) = self.table().take(bytes, origin)?;
+    /// Migrates an operation of the earlier version.
+    pub fn op(&self, mut op: ErasedOp) -> Result<ErasedOp, DataError> {
         for step in &self.steps {
             op = catch("migrate_op", || (step.op)(op))?;
             // The journal and the peers get the new operation.
             op.encode_checked()?;
         }
-        Ok((op, rest))
+        Ok(op)
+    }
+
+    /// Migrates a query of the earlier version. Returns `None` if the present version has no such query.
+    pub fn query(&self, query: ErasedQuery) -> Result<Option<ErasedQuery>, DataError> {
+        catch("migrate_query", || self.steps.iter().try_fold(query, |old, step| (step.query)(old)))
+    }
+
+    /// Migrates an answer to the earlier version. Returns `None` if that version has no such answer.
+    pub fn answer(&self, answer: ErasedAnswer) -> Option<ErasedAnswer> {
+        self.steps.iter().rev().try_fold(answer, |new, step| (step.answer)(new))
+    }
+
+    /// Decodes and migrates an operation, and returns it with the remaining bytes.
+    pub fn take_op<'a>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, ErasedOp> {
+        let (op, rest) = self.table().take(bytes, origin)?;
+        Ok((self.op(op)?, rest))
     }
 
     /// Decodes and migrates a query. The query is `None` if the present version has no such query.
@@ -95,20 +110,12 @@ impl Earlier {
         origin: Origin,
     ) -> Taken<'a, Option<ErasedQuery>> {
         let (query, rest) = self.table().take(bytes, origin)?;
-        let mut query = Some(query);
-        for step in &self.steps {
-            query = catch("migrate_query", || query.and_then(step.query))?;
-        }
-        Ok((query, rest))
+        Ok((self.query(query)?, rest))
     }
 
     /// Encodes an answer for clients of the earlier version. Returns `None` if it has no such answer.
     pub fn encode_answer(&self, answer: &ErasedAnswer) -> Option<Vec<u8>> {
-        let mut answer = answer.clone();
-        for step in self.steps.iter().rev() {
-            answer = (step.answer)(answer)?;
-        }
-        answer.encode().ok()
+        self.answer(answer.clone())?.encode().ok()
     }
 
     /// Returns the migrations of the value and of an operation, for each version after the earlier one.
