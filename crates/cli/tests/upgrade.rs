@@ -1,6 +1,7 @@
 //! The to-do list of `examples/`: its replicas are upgraded one after the other while clients write.
 
 use crate::common::processes::{Process, wait_until};
+use chinwag_node::config::Config;
 use std::{
     collections::BTreeSet,
     fs::File,
@@ -42,6 +43,15 @@ fn shown(name: &str, directory: &Path, at: usize) -> BTreeSet<String> {
     let items: Vec<(serde_json::Value, String, bool)> =
         serde_json::from_slice(&done.stdout).unwrap_or_default();
     items.into_iter().map(|(_, text, _)| text).collect()
+}
+
+/// Sends a request as an HTTP client of version 1, and returns the JSON of a successful response.
+fn post(directory: &Path, at: usize, path: &str, body: &str) -> Option<serde_json::Value> {
+    let config = Config::read(&directory.join(format!("rm{at}.toml"))).unwrap();
+    let url = format!("http://{}/v1/{path}", config.replica?.api_address()?);
+    let mut response = ureq::post(url).header("Chinwag-Service-Version", "1").send(body).ok()?;
+    assert_eq!(response.headers()["Chinwag-Service-Version"], "1");
+    serde_json::from_slice(&response.body_mut().read_to_vec().ok()?).ok()
 }
 
 fn is_well(directory: &Path) -> bool {
@@ -92,6 +102,9 @@ fn rolling_upgrade_works_while_clients_write() {
             wait_until("clients of version 1 go on", || {
                 acknowledged.lock().unwrap().len() > before + 10
             });
+            let op = format!("{{\"Add\":\"http-{id}\"}}");
+            wait_until("HTTP clients go on", || post(&path, id, "update", &op).is_some());
+            acknowledged.lock().unwrap().insert(format!("http-{id}"));
         }
         stop.store(true, Ordering::Relaxed);
     });
@@ -103,6 +116,8 @@ fn rolling_upgrade_works_while_clients_write() {
                 shown(version, &path, id).is_superset(&acknowledged)
             });
         }
+        let answer = post(&path, id, "query", "null").unwrap()["answer"].to_string();
+        assert!(acknowledged.iter().all(|text| answer.contains(text)), "{answer}");
     }
     let log = std::fs::read_to_string(path.join("log")).unwrap();
     assert_eq!(log.matches("migrated its data from todo 1 to 2").count(), REPLICAS, "{log}");

@@ -31,7 +31,9 @@ pub fn parse_idempotency_key(
     // A header has no line breaks, so no key can stand for the key of another owner.
     let name = format!("{owner}\n{client}");
     match digest(op, source) {
-        Ok(operation) => Ok(IdempotencyKey { name, number, operation, time_ms: None }),
+        Ok(operation) => {
+            Ok(IdempotencyKey { name, number, operation, time_ms: None, version: None })
+        }
         Err(error) => Err(format!("the operation cannot be written as JSON: {error}")),
     }
 }

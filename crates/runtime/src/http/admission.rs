@@ -10,6 +10,7 @@ use crate::{
         origins,
         problem::Problem,
         readiness, seen, strict,
+        versions::{self, SERVICE_VERSION},
     },
     telemetry::ApiMetrics,
 };
@@ -20,7 +21,7 @@ use axum::{
     http::{HeaderValue, Request, header::X_CONTENT_TYPE_OPTIONS},
     response::{IntoResponse, Response},
 };
-use chinwag_node::pool::ANSWER_TIMEOUT;
+use chinwag_node::{pool::ANSWER_TIMEOUT, protocol::ServiceTable};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use std::{net::SocketAddr, sync::Arc, time::Instant};
@@ -34,6 +35,8 @@ const BODY_COPIES: usize = 3;
 
 /// The way of all requests to the routes.
 pub struct Admission {
+    /// The version of the service, for responses that are not written in the version of their request.
+    version: HeaderValue,
     routes: TowerToHyperService<Router>,
     credentials: Arc<Credentials>,
     memory: Arc<Budget>,
@@ -43,6 +46,7 @@ pub struct Admission {
 
 impl Admission {
     pub fn new(
+        service: &ServiceTable,
         routes: Router,
         credentials: Arc<Credentials>,
         memory: Arc<Budget>,
@@ -50,6 +54,7 @@ impl Admission {
         metrics: ApiMetrics,
     ) -> Self {
         Self {
+            version: versions::header(service),
             routes: TowerToHyperService::new(routes),
             credentials,
             memory,
@@ -73,6 +78,7 @@ impl Admission {
         };
         let headers = response.headers_mut();
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.entry(SERVICE_VERSION).or_insert_with(|| self.version.clone());
         if !origins.is_empty() {
             origins::share(origin, headers);
         }

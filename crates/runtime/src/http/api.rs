@@ -101,6 +101,7 @@ impl Api {
         let of_gateway = subscriptions.is_none().then(|| Arc::clone(&sessions));
         let routes = routes(sessions, subscriptions).merge(readiness);
         let admission = Admission::new(
+            service,
             routes,
             Arc::clone(&credentials),
             Arc::clone(&memory),

@@ -7,7 +7,7 @@ use chinwag_services::{Changes, Item, Store, StoreAnswer};
 use serde::{Deserialize, Serialize};
 
 /// The response to an update.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Recorded<Op> {
     pub id: RequestId,
     #[serde(skip_serializing_if = "Option::is_none")]

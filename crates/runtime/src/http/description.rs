@@ -7,6 +7,7 @@ use crate::{
         bodies::{Answered, Empty, Imported, Notification, PrefixEvent, Recorded, Replicas},
         problem::Problem,
         strict::DESCRIPTION,
+        versions,
     },
 };
 use chinwag_node::wire::Schema;
@@ -37,6 +38,7 @@ pub fn of(service: &ServiceTable) -> String {
         api["paths"][path]["post"]["description"] =
             format!("The service {} has:\n```\n{lines}\n```", service.name()).into();
     }
+    api["components"]["parameters"]["version"]["example"] = versions::name(service).into();
     let JsonSchemas { operation, query, answer, components } = (service.json_schemas)();
     let mut schemas = components;
     schemas.extend(body_schemas::<Answered<Answer>>());

@@ -29,6 +29,7 @@ mod socket;
 mod store;
 mod strict;
 mod transfer;
+mod versions;
 mod watch;
 
 pub use access::Tokens;

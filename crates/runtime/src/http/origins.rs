@@ -54,7 +54,9 @@ pub fn share(origin: Option<HeaderValue>, headers: &mut HeaderMap) {
     headers.append(VARY, HeaderValue::from_static("Origin"));
     if let Some(origin) = origin {
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        let exposed = HeaderValue::from_static("Chinwag-Session, Chinwag-Context, ETag");
+        let exposed = HeaderValue::from_static(
+            "Chinwag-Session, Chinwag-Service-Version, Chinwag-Context, ETag",
+        );
         headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
     }
 }

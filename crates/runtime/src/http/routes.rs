@@ -8,6 +8,7 @@ use crate::http::{
     seen::{self, Seen},
     sessions::{Api, Session, Sessions},
     store, strict, transfer,
+    versions::{self, ClientVersion},
     watch::{Local, watch},
 };
 use axum::{
@@ -23,14 +24,13 @@ use chinwag_node::{
     host::Subscriptions,
     pool::{ApiRequest, Preparation, reveals_data},
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, validate},
-    session::{ClientError, Output},
+    session::{ClientError, IdempotencyKey, Output},
     wire::SessionError,
 };
 use chinwag_proto::{Order, Refusal, ReplicaId, Service};
 use chinwag_reflect::json;
 use chinwag_services::Store;
 use futures_util::StreamExt;
-use serde_json::Value;
 use std::{
     sync::{Arc, LazyLock},
     time::Duration,
@@ -72,6 +72,8 @@ pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> 
         .route("/v1/export", get(transfer::export))
         .route("/v1/import", post(transfer::import))
         .route("/v1/watch", get(watch).layer(Extension(subscriptions.map(Local::new))))
+        // The paths below have no data of the service.
+        .route_layer(from_fn_with_state(service, versions::check))
         .route("/v1/session", get(renew_token))
         .route("/v1/replicas", get(replicas))
         .route(
@@ -90,36 +92,55 @@ fn document(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
     ([(CONTENT_TYPE, kind)], text)
 }
 
-async fn update(State(api): Api, rights: Rights, request: Request) -> Result {
+async fn update(
+    State(api): Api,
+    rights: Rights,
+    Extension(version): Extension<ClientVersion>,
+    request: Request,
+) -> Result {
     let (head, body) = request.into_parts();
     let text = content(body, api.body_bytes_max()).await?;
-    let op = json::parse_data(api.service(), &text).map_err(Problem::invalid)?;
-    change(&api, &rights, &head.headers, op, Some(&text)).await
+    let op = json::parse_data(version.table(), &text).map_err(Problem::invalid)?;
+    change(&api, &rights, &head.headers, op, Some((&text, &version))).await
 }
 
-async fn query(State(api): Api, rights: Rights, request: Request) -> Result {
+async fn query(
+    State(api): Api,
+    rights: Rights,
+    Extension(version): Extension<ClientVersion>,
+    request: Request,
+) -> Result {
     let (head, body) = request.into_parts();
-    let query = json::parse_data(api.service(), &content(body, api.body_bytes_max()).await?)
+    let query = json::parse_data(version.table(), &content(body, api.body_bytes_max()).await?)
         .map_err(Problem::invalid)?;
-    let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
+    let (answer, seen) = ask(&api, &rights, &head.headers, version.query(query)?).await?;
+    let answer = version.answer(answer)?;
     let context = api.service().is::<Store>().then(|| seen.context().to_string());
-    Ok(seen.respond(written(json::write_data(api.service(), &Answered { answer, context }))?))
+    Ok(seen.respond(written(json::write_data(version.table(), &Answered { answer, context }))?))
 }
 
-/// Sends an update to the cluster. `source` is the JSON of the operation, if the client sent JSON.
+/// Sends an update to the cluster. If the client sent JSON, `source` is this JSON and its version.
 ///
 /// After a success, the response has the [`RequestId`](chinwag_proto::RequestId) as an extension.
 pub async fn change(
     api: &Arc<Sessions>,
     rights: &Rights,
     headers: &HeaderMap,
-    op: ErasedOp,
-    source: Option<&[u8]>,
+    original: ErasedOp,
+    source: Option<(&[u8], &ClientVersion)>,
 ) -> Result {
+    let (text, version) = source.unzip();
+    let op = match version {
+        Some(version) => version.op(original.clone())?,
+        None => original.clone(),
+    };
     // This comes first, because the other methods of the service may panic on an invalid operation.
     validate(&op).map_err(ClientError::Invalid)?;
     rights.check_update(&op)?;
-    let key = idempotency::key(headers, rights.owner(), &op, source)?;
+    // The key covers the operation as the client sent it, so that an upgraded server knows a repetition.
+    let key = idempotency::key(headers, rights.owner(), &original, text)?
+        .map(|key| IdempotencyKey { version: version.map(ClientVersion::number), ..key });
+    drop(original);
     let is_ordered = ErasedService::order(&op) != Order::Causal;
     let sent = is_ordered.then(|| op.clone());
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
@@ -146,13 +167,13 @@ pub async fn change(
     };
     api.note_served(&session);
     let position = is_ordered.then(|| done.ts.ordered().to_string());
-    let decision = done.outcome.filter(|decided| Some(decided) != sent.as_ref());
-    let outcome = decision.map(|op| {
-        json::write_data(api.service(), &op).and_then(|text| serde_json::from_slice::<Value>(&text))
-    });
+    let is_readable = version.is_none_or(ClientVersion::reads_operations);
+    let outcome = done.outcome.filter(|decided| is_readable && Some(decided) != sent.as_ref());
+    let recorded = Recorded { id: done.id, position, outcome };
     // The update has taken effect, so an outcome without a form in JSON must not cause an error.
-    let recorded = Recorded { id: done.id, position, outcome: outcome.and_then(|json| json.ok()) };
-    let response = seen.after(&session).respond(written(json::write(&recorded))?);
+    let body = json::write_data(api.service(), &recorded)
+        .or_else(|_| json::write(&Recorded { outcome: None, ..recorded }));
+    let response = seen.after(&session).respond(written(body)?);
     Ok((Extension(done.id), response).into_response())
 }
 

@@ -4,7 +4,9 @@
 //! A route accepts only the input that `openapi.json` lists for it, and a path that is missing there accepts
 //! none. So a new route is strict without code of its own.
 
-use crate::http::{problem::Problem, routes::BODY_TIMEOUT, seen::SESSION};
+use crate::http::{
+    problem::Problem, routes::BODY_TIMEOUT, seen::SESSION, versions::SERVICE_VERSION,
+};
 use axum::{
     body::{HttpBody, to_bytes},
     extract::Request,
@@ -142,8 +144,8 @@ impl Accepted {
                 continue;
             }
             let value = value.to_str().map_err(|_| format!("header `{name}`: use only ASCII"))?;
-            // Clients send their tokens with every request, and a response without data suits any session.
-            if name == SESSION {
+            // Clients send these with every request. A response without data suits any session and version.
+            if name == SESSION || name == SERVICE_VERSION {
                 continue;
             }
             let Some(allowed) = self.headers.get(name.as_str()) else {

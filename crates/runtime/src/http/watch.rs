@@ -11,6 +11,7 @@ use crate::{
         seen::Seen,
         sessions::{Api, Sessions},
         store::{of_store, to_store},
+        versions::{self, ClientVersion},
     },
     telemetry::OpenWatch,
 };
@@ -58,13 +59,16 @@ const LAST_EVENT_ID: &str = "last-event-id";
 type Parameters = Vec<(String, String)>;
 
 /// Returns the query that the parameters other than `since` name.
-fn watched(service: &'static ServiceTable, parameters: Parameters) -> Result<ErasedQuery, Problem> {
+fn watched(version: &ClientVersion, mut parameters: Parameters) -> Result<ErasedQuery, Problem> {
+    let service = version.table();
+    parameters.retain(|(name, _)| name != versions::PARAMETER);
     let (names, mut values): (Vec<_>, Vec<_>) = parameters.into_iter().unzip();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     let query = match names[..] {
         ["query"] => {
             let query =
                 json::parse_data(service, values[0].as_bytes()).map_err(Problem::invalid)?;
+            let query = version.query(query)?;
             ErasedService::validate_subscription(&query).map_err(Problem::invalid)?;
             return Ok(query);
         }
@@ -83,6 +87,7 @@ fn watched(service: &'static ServiceTable, parameters: Parameters) -> Result<Era
 pub async fn watch(
     State(api): Api,
     rights: Rights,
+    Extension(version): Extension<ClientVersion>,
     Extension(local): Extension<Option<Arc<Local>>>,
     parameters: Result<Query<Parameters>, QueryRejection>,
     headers: HeaderMap,
@@ -103,7 +108,7 @@ pub async fn watch(
             Since::Session(session.token())
         }
     };
-    let query = watched(api.service(), parameters)?;
+    let query = watched(&version, parameters)?;
     rights.check_read(&ErasedService::keys_of_query(&query))?;
     // A gateway cannot check the start itself.
     if local.is_none() {
@@ -127,7 +132,7 @@ pub async fn watch(
         ErasedService::keys_of_query(&query).iter().map(|keys| keys.prefix().into()).collect();
     let revoked = api.credentials().revoked(rights.clone(), prefixes);
     let _open = api.metrics().open_watch();
-    let watcher = Watcher { source, query, since, rights, api, is_isolated: false, _open };
+    let watcher = Watcher { source, version, query, since, rights, api, is_isolated: false, _open };
     let events = unfold(Some(Box::new(watcher)), |watcher| async {
         let mut watcher = watcher?;
         Some(match watcher.next().await {
@@ -242,16 +247,15 @@ fn refused(error: SubscribeError) -> Problem {
 enum End {
     /// The client can continue at its position, here or at another server.
     Interrupted(String),
-    /// The service has panicked on the query, so the client must not try again.
-    Failed,
+    /// The service has panicked on the query or has another version, so the client must not try again.
+    Failed(Problem),
 }
 
 impl End {
     fn text(&self) -> String {
         match self {
             Self::Interrupted(reason) => format!(": {}\n\n", reason.replace(['\r', '\n'], " ")),
-            Self::Failed => {
-                let problem = Problem::from(ClientError::Refused(Refusal::ServiceFailed));
+            Self::Failed(problem) => {
                 format!("event: failed\ndata: {}\n\n", serde_json::json!(problem))
             }
         }
@@ -267,8 +271,11 @@ impl From<String> for End {
 /// A client with a lost session gets its error as the status of its next attempt.
 impl From<ClientError> for End {
     fn from(error: ClientError) -> Self {
-        if matches!(error, ClientError::Refused(Refusal::ServiceFailed)) {
-            Self::Failed
+        if matches!(
+            error,
+            ClientError::Refused(Refusal::ServiceFailed | Refusal::OtherVersion { .. })
+        ) {
+            Self::Failed(error.into())
         } else {
             Self::Interrupted(error.to_string())
         }
@@ -278,6 +285,7 @@ impl From<ClientError> for End {
 /// The subscription of one connection.
 struct Watcher {
     source: Source,
+    version: ClientVersion,
     query: ErasedQuery,
     /// The position of the last event that was sent.
     since: Since,
@@ -334,13 +342,14 @@ impl Watcher {
             Source::Cluster(client) => client.next_notification().await?.map(Arc::new),
         };
         let next = self.readable(next.ok_or_else(|| "the replica has stopped".to_owned())?);
+        let next = self.version.notification(next).map_err(End::Failed)?;
         if matches!(next.kind, NotificationKind::Isolated | NotificationKind::Connected) {
             self.is_isolated = next.kind == NotificationKind::Isolated;
         }
         let after = Since::Position(next.position.clone());
         let event = match &self.source {
-            Source::Replica(_, local) => local.event(self.api.service(), next, &self.query),
-            Source::Cluster(_) => event(self.api.service(), &next, &self.query),
+            Source::Replica(_, local) => local.event(self.version.table(), next, &self.query),
+            Source::Cluster(_) => event(self.version.table(), &next, &self.query),
         };
         Ok((event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?, after))
     }

@@ -254,8 +254,8 @@ impl Requests {
         }
         let own_id = self.next_id();
         let time_ms = key.time_ms.unwrap_or(self.token_time_ms);
-        let of_key =
-            key.identifier(self.seen(), self.token_period, time_ms, cx.setup.codec.service.version);
+        let version = key.version.unwrap_or(cx.setup.codec.service.version);
+        let of_key = key.identifier(self.seen(), self.token_period, time_ms, version);
         self.dispatcher.restart(RequestId { client, ..of_key }, self.seen().clone());
         // The size of the update depends on its identifier.
         if let Err(error) = self.check_op(cx.setup.codec, &op) {

@@ -23,7 +23,8 @@ let editing = null; // the item in the form, and the context of its read
 async function ask(path, body) {
   const sent = [...seen];
   const token = sessionStorage.getItem('token');
-  const headers = { 'Chinwag-Session': sent.join(','), ...(token ? { Authorization: `Bearer ${token}` } : {}) };
+  const headers = { 'Chinwag-Session': sent.join(','), 'Chinwag-Service-Version': 'kv' };
+  if (token) headers.Authorization = `Bearer ${token}`;
   const request = body ? { method: 'POST', body: JSON.stringify(body) } : {};
   const response = await fetch(`v1/${path}`, { ...request, headers });
   const { status } = response;
@@ -33,7 +34,8 @@ async function ask(path, body) {
   $('access').hidden = !token && status !== 401;
   const content = await response.json().catch(() => null);
   if (response.ok && content) return content;
-  throw Object.assign(new Error(content?.message ?? `The server or a proxy answers with status ${status}.`), { status });
+  const message = content?.message ?? `The server or a proxy answers with status ${status}.`;
+  throw Object.assign(new Error(message), { status, code: content?.code });
 }
 
 async function read(key) {
@@ -125,12 +127,12 @@ async function look() {
     $('replicas').replaceChildren(...replicas.map(({ replica, answers, has_session: has }) =>
       el('span', { class: has ? 'tag stable' : 'tag waits', 'data-replica': replica },
         `rm${replica} ${has ? 'in sync' : answers ? 'is behind' : 'does not answer'}`)));
-  } catch ({ status, message }) {
+  } catch ({ status, code, message }) {
     if (own !== looks) return;
     const hasToken = sessionStorage.getItem('token') !== null;
     const hint = status === 401 && !hasToken ? 'Enter a token to see the keys.'
       : status === 403 && hasToken ? `This token does not cover all keys${start}. Enter one of its prefixes, or another token.`
-        : null;
+        : code === 'version_required' ? 'This page is for the store, and this cluster runs another service.' : null;
     isRefused = status === 401 || status === 403;
     if (isRefused) showRows([]);
     say('about', hint ?? message);

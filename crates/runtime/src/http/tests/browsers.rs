@@ -20,7 +20,7 @@ fn only_listed_origin_uses_an_api_without_tokens() {
     assert_eq!((listed.status, listed.header("access-control-allow-origin")), (200, APP));
     assert_eq!(
         listed.header("access-control-expose-headers"),
-        "Chinwag-Session, Chinwag-Context, ETag"
+        "Chinwag-Session, Chinwag-Service-Version, Chinwag-Context, ETag"
     );
     assert_eq!((other.status, other.header("access-control-allow-origin")), (403, ""));
     assert_eq!([listed.header("vary"), other.header("vary")], ["Origin"; 2]);

@@ -15,4 +15,5 @@ mod store;
 mod transfer;
 mod types;
 mod values;
+mod versions;
 mod watch;

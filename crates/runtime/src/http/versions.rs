@@ -1,0 +1,170 @@
+//! The version of the service in which a client writes requests and reads responses. `chinwag-reflect` has
+//! the migrations.
+
+use crate::http::{problem::Problem, routes::Result};
+use axum::{
+    extract::{Request, State},
+    http::{HeaderName, HeaderValue, StatusCode},
+    middleware::Next,
+    response::Response,
+};
+use chinwag_node::{
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
+    wire::{Notification, NotificationKind},
+};
+use chinwag_proto::ServicePanic;
+use chinwag_reflect::erased::Earlier;
+use chinwag_services::Store;
+use std::sync::Arc;
+
+/// The header with the version of a request or a response.
+pub const SERVICE_VERSION: HeaderName = HeaderName::from_static("chinwag-service-version");
+
+/// The parameter that takes the place of the header in a watch, because `EventSource` cannot send headers.
+pub const PARAMETER: &str = "service_version";
+
+/// The version of the store. Its JSON is part of `/v1`, and its own number counts only binary formats. This
+/// is no number, so that all other services refuse a client whose user has named no version.
+const STORE: &str = "kv";
+
+/// Returns the version of a service as requests and responses name it.
+pub fn name(service: &ServiceTable) -> String {
+    if service.is::<Store>() { STORE.into() } else { service.version.to_string() }
+}
+
+/// Returns [`name`] as the value of a header.
+pub fn header(service: &ServiceTable) -> HeaderValue {
+    name(service).try_into().expect("a version is plain text")
+}
+
+/// Passes a request to its route with its [`ClientVersion`], if the service can read this version.
+pub async fn check(
+    State(service): State<&'static ServiceTable>,
+    mut request: Request,
+    next: Next,
+) -> Result {
+    let version = ClientVersion::of(service, &request)?;
+    let written = header(version.table());
+    request.extensions_mut().insert(version);
+    let mut response: Response = next.run(request).await;
+    response.headers_mut().insert(SERVICE_VERSION, written);
+    Ok(response)
+}
+
+/// The version of a client, with the migrations between it and the version of the server.
+#[derive(Clone)]
+pub struct ClientVersion {
+    service: &'static ServiceTable,
+    number: u32,
+    /// `None` if the client has the version of the server.
+    earlier: Option<Arc<Earlier>>,
+}
+
+impl ClientVersion {
+    fn of(service: &'static ServiceTable, request: &Request) -> Result<Self> {
+        let headers = request.headers().get_all(SERVICE_VERSION).iter();
+        let pairs = request.uri().query().unwrap_or_default().split('&');
+        let mut all = headers
+            .map(|value| value.to_str().unwrap_or_default())
+            .chain(pairs.filter_map(|pair| pair.strip_prefix(PARAMETER)?.strip_prefix('=')));
+        let named = match all.next() {
+            Some(named) if all.all(|other| other == named) => named,
+            Some(_) => return Err(Problem::invalid("name only one version of the service")),
+            None => implied(service).ok_or_else(|| version_required(service, "no version"))?,
+        };
+        if named == name(service) {
+            return Ok(Self { service, number: service.version, earlier: None });
+        }
+        let (Ok(number), false) = (named.parse(), service.is::<Store>()) else {
+            return Err(version_required(service, &format!("the version {named:?}")));
+        };
+        let version =
+            Self { service, number, earlier: Earlier::find(service, number).map(Arc::new) };
+        match version.earlier {
+            Some(_) => Ok(version),
+            None if number > service.version => {
+                Err(version.refusal("is older", "Upgrade the replicas and the gateways first"))
+            }
+            None => Err(version.refusal("has no migration from there", "Upgrade the client")),
+        }
+    }
+
+    pub fn number(&self) -> u32 {
+        self.number
+    }
+
+    /// Returns the types that read the requests of the client, and write its responses.
+    pub fn table(&self) -> &'static ServiceTable {
+        self.earlier.as_deref().map_or(self.service, Earlier::table)
+    }
+
+    /// Whether the client can read the operations of the server. They have no migration to earlier versions.
+    pub fn reads_operations(&self) -> bool {
+        self.table().version == self.service.version
+    }
+
+    /// Migrates an operation of the client.
+    pub fn op(&self, op: ErasedOp) -> Result<ErasedOp> {
+        let Some(earlier) = &self.earlier else { return Ok(op) };
+        earlier.op(op).map_err(|error| {
+            self.refusal(&format!("cannot migrate this operation: {error}"), "Upgrade the client")
+        })
+    }
+
+    /// Migrates a query of the client.
+    pub fn query(&self, query: ErasedQuery) -> Result<ErasedQuery> {
+        let Some(earlier) = &self.earlier else { return Ok(query) };
+        let remedy = "Upgrade the client, or write `migrate_query`";
+        let query = earlier.query(query).ok().flatten();
+        query.ok_or_else(|| self.refusal("cannot migrate this query", remedy))
+    }
+
+    /// Migrates an answer for the client.
+    pub fn answer(&self, answer: ErasedAnswer) -> Result<ErasedAnswer> {
+        let Some(earlier) = &self.earlier else { return Ok(answer) };
+        let remedy = "Upgrade the client, or write `migrate_answer`";
+        let answer = ServicePanic::catch("migrate_answer", &self.number, || earlier.answer(answer));
+        answer.ok().flatten().ok_or_else(|| self.refusal("cannot migrate the answer", remedy))
+    }
+
+    /// Migrates a notification for the client. Its kind tells the client if updates are left out.
+    pub fn notification(&self, notification: Arc<Notification>) -> Result<Arc<Notification>> {
+        if self.reads_operations() {
+            return Ok(notification);
+        }
+        let Notification { kind, updates, answer, position } = &*notification;
+        Ok(Arc::new(Notification {
+            kind: if updates.is_empty() { *kind } else { NotificationKind::TooOld },
+            updates: Vec::new(),
+            answer: answer.clone().map(|answer| self.answer(answer)).transpose()?,
+            position: position.clone(),
+        }))
+    }
+
+    fn refusal(&self, cause: &str, remedy: &str) -> Problem {
+        let reason = format!(
+            "this request has version {} of the service {}, and the server has version {}, which {cause}. \
+             {remedy}",
+            self.number,
+            self.service.name(),
+            self.service.version
+        );
+        Problem::new(StatusCode::BAD_REQUEST, "other_version", reason)
+    }
+}
+
+/// Returns the version of a request that names none, if requests have only ever had one meaning.
+fn implied(service: &ServiceTable) -> Option<&'static str> {
+    if service.is::<Store>() { Some(STORE) } else { (service.version == 1).then_some("1") }
+}
+
+fn version_required(service: &ServiceTable, found: &str) -> Problem {
+    let own = name(service);
+    let reason = format!(
+        "this request names {found}, and the server has version {own} of the service {}. Name the version for \
+         which the client was written, such as `Chinwag-Service-Version: {own}`. A watch and the client for \
+         Python also take `{PARAMETER}`, and the client for JavaScript `serviceVersion`",
+        service.name()
+    );
+    Problem::new(StatusCode::BAD_REQUEST, "version_required", reason)
+}
