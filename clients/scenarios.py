@@ -332,6 +332,21 @@ async def errors_of_servers_and_proxies_have_their_meaning(site, key):
 
 
 @http_scenario
+async def requests_and_watches_name_the_version_of_the_service(site, key):
+    """The store refuses the versions of other services."""
+    client = await site.client(0, service_version=2)
+
+    with fails("Error"):
+        await client.add(key, 1)
+    with fails("Error"):
+        await client.get(key)
+    with fails("Error"):
+        await (await client.watch(key=key)).next()
+
+    assert await site.values(0, key) == []
+
+
+@http_scenario
 async def expired_token_ends_an_update_in_doubt(site, key):
     """With a new token, the request would be a second update, and the first can be in effect."""
     client = await site.client(0)

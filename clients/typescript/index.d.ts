@@ -154,11 +154,14 @@ export class Client {
      * @param {string} [options.token] The secret of this client, if the server wants one.
      * @param {string} [options.session] Continues another session: the property `session` of that one.
      * @param {number} [options.timeoutMs] The time after which a request fails. The default is 30,000.
+     * @param {number} [options.serviceVersion] The `Service::VERSION` for which this program was written.
+     * Every service but the store needs it.
      */
     constructor(urls: string | string[], options?: {
         token?: string | undefined;
         session?: string | undefined;
         timeoutMs?: number | undefined;
+        serviceVersion?: number | undefined;
     });
     /** Stands for everything that this session has seen. */
     get session(): string;

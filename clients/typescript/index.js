@@ -221,12 +221,18 @@ export class Client {
    * @param {string} [options.token] The secret of this client, if the server wants one.
    * @param {string} [options.session] Continues another session: the property `session` of that one.
    * @param {number} [options.timeoutMs] The time after which a request fails. The default is 30,000.
+   * @param {number} [options.serviceVersion] The `Service::VERSION` for which this program was written.
+   * Every service but the store needs it.
    */
   constructor(urls, options = {}) {
-    const { token, session = "", timeoutMs = 30_000 } = only(options, "token", "session", "timeoutMs");
+    only(options, "token", "session", "timeoutMs", "serviceVersion");
+    // The version never comes from a server, because an upgraded one would give requests a new meaning.
+    const { token, session = "", timeoutMs = 30_000, serviceVersion = "kv" } = options;
+    const authorization = token && { Authorization: `Bearer ${token}` };
+    const headers = { "Chinwag-Service-Version": String(serviceVersion), ...authorization };
     const bases = [urls].flat().map(baseUrl);
     expect(bases.length > 0, "urls", "at least one URL", urls);
-    this.#session = new Session(bases, token, timeoutMs, session.split(",").filter(Boolean));
+    this.#session = new Session(bases, headers, timeoutMs, session.split(",").filter(Boolean));
   }
 
   /** Stands for everything that this session has seen. */
@@ -741,7 +747,8 @@ export class Client {
 /** The tokens of a session, the choice of its server, and the repetition of its requests. */
 class Session {
   #urls;
-  #token;
+  /** The headers of every request. */
+  #headers;
   /** Idempotency keys that no update uses now. A number acknowledges the lower ones of its name. */
   #series = /** @type {{ name: string, number: number }[]} */ ([]);
   #merges = /** @type {Map<string, Promise<unknown>>} */ (new Map());
@@ -750,12 +757,12 @@ class Session {
   #returnedAt = -Infinity;
 
   /**
-   * @param {string[]} urls @param {string | undefined} token @param {number} timeoutMs
+   * @param {string[]} urls @param {Record<string, string>} headers @param {number} timeoutMs
    * @param {Iterable<string>} seen
    */
-  constructor(urls, token, timeoutMs, seen) {
+  constructor(urls, headers, timeoutMs, seen) {
     this.#urls = urls;
-    this.#token = token;
+    this.#headers = headers;
     this.timeoutMs = timeoutMs;
     /** Concurrent requests get different tokens. Each response replaces the tokens of its request. */
     this.seen = new Set(seen);
@@ -765,7 +772,8 @@ class Session {
 
   /** Returns a session that continues from here on its own. */
   fork() {
-    return Object.assign(new Session(this.#urls, this.#token, this.timeoutMs, this.seen), { url: this.url });
+    const copy = new Session(this.#urls, this.#headers, this.timeoutMs, this.seen);
+    return Object.assign(copy, { url: this.url });
   }
 
   /** @param {string} body @param {ReadOptions & Patience} options */
@@ -893,10 +901,9 @@ class Session {
   async open(attempt, path, sent, { isUpdate = false, isIdempotent = false, headers, ...request } = {}) {
     const wasInDoubt = attempt.mayTakeEffect;
     attempt.mayTakeEffect ||= isUpdate;
-    const authorization = this.#token && { Authorization: `Bearer ${this.#token}` };
     const response = await fetch(attempt.url + path, {
       method: request.body ? "POST" : "GET",
-      headers: { "Chinwag-Session": sent.join(","), ...authorization, ...headers },
+      headers: { "Chinwag-Session": sent.join(","), ...this.#headers, ...headers },
       signal: attempt.signal,
       // With a cache, a browser lets the second request for an address wait for the end of the first.
       cache: "no-store",
@@ -1568,6 +1575,7 @@ const OPTIONS = {
   fresh: FLAG,
   ifAbsent: FLAG,
   ifVersion: ["a version. For a new key, use ifAbsent", WORD[1]],
+  serviceVersion: COUNT,
   session: ["the property session of a client", (value) => value === "" || WORD[1](value)],
   signal: ["an AbortSignal", (value) => value instanceof AbortSignal],
   since: WORD,

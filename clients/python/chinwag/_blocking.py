@@ -87,8 +87,11 @@ class Client(_Writes):
         session: str = "",
         timeout: float = 30.0,
         ca: str | os.PathLike[str] | None = None,
+        service_version: int | None = None,
     ) -> None:
-        self._inner = AsyncClient(urls, token=token, session=session, timeout=timeout, ca=ca)
+        self._inner = AsyncClient(
+            urls, token=token, session=session, timeout=timeout, ca=ca, service_version=service_version
+        )
         self._inner._session.is_blocking = True
 
     update = _blocking(AsyncClient.update)

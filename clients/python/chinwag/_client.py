@@ -37,14 +37,16 @@ class AsyncClient(AsyncWrites):
         session: str = "",
         timeout: float = 30.0,
         ca: str | os.PathLike[str] | None = None,
+        service_version: int | None = None,
     ) -> None:
         """Uses the first of these servers that can serve the session.
 
         `token` is the secret of the client, if the server wants one. `session` continues another session:
         it is that one's attribute `session`. After `timeout`, a request fails. `ca` names a file with the
-        certificates that the client trusts in place of those of the system.
+        certificates that the client trusts in place of those of the system. Every service but the store
+        needs `service_version`: the `Service::VERSION` for which this program was written.
         """
-        self._session = Session(urls, token, session, timeout, ca)
+        self._session = Session(urls, token, session, timeout, ca, service_version)
 
     @property
     def session(self) -> str:

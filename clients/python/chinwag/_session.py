@@ -63,7 +63,13 @@ class _NotSent(Error):
 
 class Session:
     def __init__(
-        self, urls: str | Iterable[str], token: str | None, session: str, timeout: float, ca: Any
+        self,
+        urls: str | Iterable[str],
+        token: str | None,
+        session: str,
+        timeout: float,
+        ca: Any,
+        service_version: int | None,
     ) -> None:
         self.urls = [_base(url) for url in list_of("urls", [urls] if isinstance(urls, str) else urls, str)]
         if not self.urls:
@@ -75,6 +81,9 @@ class Session:
         self.seen = frozenset(filter(None, checked("session", session, str).split(",")))
         self.is_blocking = False
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
+        # The version never comes from a server, because an upgraded one would give requests a new meaning.
+        version = "kv" if service_version is None else checked("service_version", service_version, int)
+        self._headers["Chinwag-Service-Version"] = str(version)
         self._tls = True if ca is None else _trusting(os.fspath(ca))
         #: The index of the server at which requests begin.
         self._current = 0
