@@ -161,9 +161,9 @@ fn implied(service: &ServiceTable) -> Option<&'static str> {
 fn version_required(service: &ServiceTable, found: &str) -> Problem {
     let own = name(service);
     let reason = format!(
-        "this request names {found}, and the server has version {own} of the service {}. Name the version for \
-         which the client was written, such as `Chinwag-Service-Version: {own}`. A watch and the client for \
-         Python also take `{PARAMETER}`, and the client for JavaScript `serviceVersion`",
+        "this request names {found}, and the server has version {own} of the service {}. Name the version \
+         for which the client was written, such as `Chinwag-Service-Version: {own}`. A watch and the client \
+         for Python also take `{PARAMETER}`, and the client for JavaScript `serviceVersion`",
         service.name()
     );
     Problem::new(StatusCode::BAD_REQUEST, "version_required", reason)
