@@ -21,7 +21,7 @@ pub(super) fn take<T: DeserializeOwned>(
 ) -> Result<(T, &[u8]), DataError> {
     let stack_bytes_max = match origin {
         Origin::Client => REQUEST_STACK_BYTES_MAX,
-        Origin::Replica | Origin::Answer => usize::MAX,
+        Origin::Replica | Origin::LaterVersion => usize::MAX,
     };
     let source = Source { rest, stack_start: stack_position(), stack_bytes_max };
     let mut deserializer = Deserializer::from_flavor(source);

@@ -39,16 +39,15 @@ pub enum Origin {
     Client,
     /// The bytes come from a replica or from its storage.
     Replica,
-    /// The bytes are an answer for a client. They can have further fields, because the replica can run a
-    /// later, compatible version of the service.
-    Answer,
+    /// The bytes are an answer of a later, compatible version of the service, and can have further fields.
+    LaterVersion,
 }
 
 impl Origin {
     fn depth_max(self) -> usize {
         match self {
             Self::Client => REQUEST_DEPTH_MAX,
-            Self::Replica | Self::Answer => DEPTH_MAX,
+            Self::Replica | Self::LaterVersion => DEPTH_MAX,
         }
     }
 }
@@ -192,7 +191,7 @@ pub fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Result<(T, &[
     let mut again = Vec::with_capacity(read.len());
     append::<S, T>(&value, &mut again)?;
     if again != read {
-        if origin == Origin::Answer {
+        if origin == Origin::LaterVersion {
             difference::check_extension(&again, read)?;
         } else if !is_compact::<S>() && S::fills_defaults() {
             difference::check_extension(read, &again)?;

@@ -62,7 +62,7 @@ pub struct SearchSettings {
     pub durations: Vec<Duration>,
     /// The names of the variants that no run needs to have.
     pub excluded: Vec<String>,
-    /// Whether the user has selected a part of the samples, so that any variant can be missing.
+    /// Whether any variant may be missing, because the user tests a part of the service.
     pub is_partial: bool,
 }
 
@@ -274,8 +274,9 @@ impl<S: Service> Samples<S> {
         self
     }
 
-    /// Names the time limits of the service, such as the life of a tombstone. Random histories then also have
-    /// pauses of these lengths, and of a millisecond more or less.
+    /// Names the time limits of the service, such as the life of a tombstone. The search then also has
+    /// pauses of these lengths, and of a millisecond more or less. It finds a limit that shows after two
+    /// updates by itself.
     pub fn durations(mut self, durations: impl IntoIterator<Item = Duration>) -> Self {
         self.settings.durations.extend(durations);
         self
@@ -285,6 +286,12 @@ impl<S: Service> Samples<S> {
     /// variant that no run has had fails the check.
     pub fn excluding<'a>(mut self, variants: impl IntoIterator<Item = &'a str>) -> Self {
         self.settings.excluded.extend(variants.into_iter().map(str::to_owned));
+        self
+    }
+
+    /// Excludes all variants that no run has, for a test of one part of a service. The result still lists them.
+    pub fn excluding_others(mut self) -> Self {
+        self.settings.is_partial = true;
         self
     }
 

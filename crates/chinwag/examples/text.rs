@@ -74,7 +74,12 @@ impl Service for Text {
             );
             edits
         };
-        Samples::new().operations_of(edits).queries([Query::Text])
+        // Equal documents can have different encodings, so only their texts are compared.
+        Samples::new()
+            .operations_of(edits)
+            .queries([Query::Text])
+            .excluding(["Document"])
+            .updates(3)
     }
 }
 

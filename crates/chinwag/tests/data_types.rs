@@ -379,7 +379,13 @@ fn updates_with_many_changes_obey_the_law() {
         batches.iter().map(|steps| Batch { view: view.clone(), steps: steps.clone() }).collect()
     };
 
-    Samples::new().operations(operations).queries([()]).updates(3).random_histories(5).check();
+    Samples::new()
+        .operations(operations)
+        .queries([()])
+        .excluding_others()
+        .updates(3)
+        .random_histories(5)
+        .check();
 }
 
 #[test]

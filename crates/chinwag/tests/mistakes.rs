@@ -278,9 +278,7 @@ impl Service for Inventory {
 
     /// Each test adds a few of the operations.
     fn samples() -> Samples<Self> {
-        let mut samples = Samples::new().queries([()]);
-        samples.settings.is_partial = true;
-        samples
+        Samples::new().queries([()]).excluding_others()
     }
 }
 
@@ -434,7 +432,7 @@ fn counterexample_names_a_pause_that_matters() {
 
     let reason = samples(|_| vec![Op::Touch]).find_mistake().unwrap_err().to_string();
 
-    assert!(reason.contains("b is made 1000 days after a."), "{reason}");
+    assert!(reason.contains("b is made 1000 days 1 s after a."), "{reason}");
 }
 
 #[test]

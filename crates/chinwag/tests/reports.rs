@@ -163,24 +163,38 @@ impl Service for Silences {
 }
 
 #[test]
-fn random_pauses_find_a_tombstone_that_goes_early() {
-    let report = report(Silences::samples(), Mistake::Commutativity);
+fn scripts_find_a_tombstone_that_goes_early() {
+    for tombstone_ms in [DAY_MS, 10 * DAY_MS - 1] {
+        WRONG_TOMBSTONE_MS.set(tombstone_ms);
 
-    assert!(report.contains(" is made ") && report.contains("any delay"), "{report}");
+        let report = report(Silences::samples().random_histories(0), Mistake::Commutativity);
+
+        assert!(report.contains(" is made ") && report.contains("any delay"), "{report}");
+    }
+}
+
+/// Scripts of one update reveal no time limits.
+#[test]
+fn random_pauses_find_a_tombstone_that_goes_early() {
+    let result = Silences::samples().updates(1).find_mistake();
+
+    assert!(matches!(result, Err(Failure::Mistake(_))), "{result:?}");
 }
 
 #[test]
-fn named_duration_finds_a_missing_millisecond() {
-    WRONG_TOMBSTONE_MS.set(10 * DAY_MS - 1);
-    let samples = Silences::samples().durations([Duration::from_millis(10 * DAY_MS)]);
+fn named_duration_gets_its_scripts() {
+    let samples =
+        Scores::samples().durations([Duration::from_secs(90)]).updates(2).random_histories(0);
 
-    report(samples.random_histories(20_000), Mistake::Commutativity);
+    let coverage = samples.check().to_string();
+
+    assert!(coverage.contains("scripts with pauses of 1 min 30 s 1 ms"), "{coverage}");
 }
 
 #[test]
 fn seed_selects_the_random_histories() {
     let found =
-        |seed| Silences::samples().updates(1).seed(seed).find_mistake().unwrap_err().to_string();
+        |seed| Scores::samples().updates(1).seed(seed).find_mistake().unwrap_err().to_string();
 
     let reports = [1, 1, 2].map(found);
 

@@ -415,6 +415,7 @@ fn batches_and_prefix_deletions_commute() {
 
     samples
         .queries([scan, StoreQuery::Read(vec!["a/2".into()])])
+        .excluding_others()
         .updates(3)
         .random_histories(20)
         .check();

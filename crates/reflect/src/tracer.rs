@@ -104,7 +104,7 @@ impl Walk {
         Self {
             run,
             encoding,
- hidden: Vec::new(),
+            hidden: Vec::new(),
             text: String::new(),
             described: BTreeMap::new(),
             optional_fields: None,

@@ -152,13 +152,13 @@ fn differ_by_rounding(texts: [String; 2]) -> bool {
     })
 }
 
-/// Returns a text such as `3 days 4 h`, with the two largest units.
-fn pause(mut ms: u64) -> String {
+/// Returns a text such as `3 days 4 h 20 ms`.
+pub fn pause(mut ms: u64) -> String {
     let parts = UNITS.map(|(name, unit_ms)| {
         let count = ms / unit_ms;
         ms %= unit_ms;
         let name = if count == 1 && name == "days" { "day" } else { name };
         (count > 0).then(|| format!("{count} {name}"))
     });
-    parts.into_iter().flatten().take(2).collect::<Vec<_>>().join(" ")
+    parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }

@@ -13,6 +13,7 @@
 //! | `properties` | the properties of the samples |
 //! | `replay`, `watchdog` | the calls of the service, and those that hang |
 //! | `surroundings` | tests with a later clock and a larger cluster |
+//! | `time_limits` | the pauses at which the service behaves differently |
 //! | `variants` | the variants that no run has had |
 //! | `counterexample`, `causes` | the kind of a mistake, its description and its remedy |
 
@@ -25,6 +26,7 @@ mod replay;
 mod scripts;
 mod shrink;
 mod surroundings;
+mod time_limits;
 mod values;
 mod variants;
 mod watchdog;
@@ -199,9 +201,8 @@ impl<S: Service> Check<S> for Model<S> {
 /// Returns samples for which only the models are searched.
 pub fn only_models<S: Service>(mut samples: Samples<S>) -> Samples<S> {
     samples.operations = None;
-    samples.settings.is_partial = true;
     samples.properties.retain(|(_, property)| !matches!(property, Property::Sometimes(_)));
-    samples
+    samples.excluding_others()
 }
 
 /// Runs all searches for the service that erased data stand for: the generated scripts, random histories, the
@@ -235,6 +236,8 @@ struct Search<'a> {
     reached: BTreeSet<String>,
     decisions: Decisions,
     variants: Variants,
+    /// The time limits of the service that the search has found, or that the samples name.
+    time_limits_ms: BTreeSet<u64>,
     has_seen_effect: bool,
 }
 
@@ -266,6 +269,18 @@ impl Search<'_> {
             }
             let findings =
                 self.search_all("all scripts", scripts(), REPLICAS, self.settings.updates)?;
+            self.time_limits_ms =
+                time_limits::find(&subject, findings.early.iter().map(|(path, _)| path));
+            for duration in &self.settings.durations {
+                let limit_ms =
+                    duration.as_millis().clamp(1, time_limits::PAUSE_MS_MAX.into()) as u64;
+                self.time_limits_ms.extend([limit_ms - 1, limit_ms, limit_ms + 1]);
+            }
+            let size = self.settings.updates.unwrap_or(UPDATES_MIN).min(UPDATES_MIN);
+            for pause_ms in self.time_limits_ms.clone() {
+                let name = format!("scripts with pauses of {}", causes::pause(pause_ms));
+                self.search_all(&name, scripts().with_pause(pause_ms), REPLICAS, Some(size))?;
+            }
             early.push((subject.clone(), findings.early));
             self.search_some("random histories", scripts())?;
         }
@@ -456,10 +471,11 @@ impl Search<'_> {
     /// Searches some orders of longer histories, which depend only on the seed.
     fn search_some(&mut self, name: &str, mut scripts: Scripts) -> Result<(), Failure> {
         let began = Instant::now();
-        let SearchSettings { random_histories, seed, durations, .. } = &self.settings;
+        let SearchSettings { random_histories, seed, .. } = &self.settings;
         let histories = random_histories.unwrap_or(RANDOM_HISTORIES);
         let kinds = self.decisions.sent_kinds.iter().cloned().collect();
-        let mut generator = Generator::new(*seed, durations, kinds);
+        let mut generator =
+            Generator::new(*seed, self.time_limits_ms.iter().copied().collect(), kinds);
         let mut longest = 0;
         for _ in 0..histories {
             self.check_limits(name, 0)?;
@@ -514,7 +530,7 @@ impl Search<'_> {
         self.notes.extend(findings.notes.iter().map(|note| (*note).to_owned()));
         for (cause, (_, example)) in &findings.dependencies {
             self.notes.insert(format!(
-                "Even without concurrency, the answers depend on {cause}. {example}"
+                "Even without concurrency, the answers depend on {cause}. Make sure that you intend this. {example}"
             ));
         }
         self.reached.extend(findings.reached.iter().cloned());

@@ -6,7 +6,7 @@ use super::{
     replay::{Event, Subject, changed, first_difference, is_same},
     surroundings::without_large_numbers,
 };
-use chinwag_proto::{Completed, Property, Service, reason_to_decline};
+use chinwag_proto::{ClientId, Completed, Property, RequestId, Service, reason_to_decline};
 use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedService};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -80,7 +80,13 @@ pub fn needless_dependency(
     if format!("{ops:?} {:?}", subject.queries).contains('#') {
         return None;
     }
-    let example = differences(changed(events, |record| record.id.client.0 = !record.id.client.0))?;
+    let flipped = |id: RequestId| RequestId { client: ClientId(!id.client.0), ..id };
+    let mut example = differences(changed(events, |record| record.id = flipped(record.id)))?;
+    for (number, update) in (1..).zip(&updates) {
+        for id in [update.id, flipped(update.id)] {
+            example = example.replace(&format!("{id:?}"), &format!("update {number}"));
+        }
+    }
     Some(("the identifiers of clients", format!("{example} with other identifiers.")))
 }
 

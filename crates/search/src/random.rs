@@ -12,10 +12,10 @@ use rand::{
     rngs::Xoshiro256PlusPlus,
     seq::{IndexedRandom, SliceRandom},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 /// The usual lengths of a history in records, and that of one history in [`LONG_ONE_IN`].
-const LENGTHS: [usize; 4] = [5, 8, 8, 12];
+const LENGTHS: [usize; 5] = [4, 4, 6, 8, 12];
 const LONG_RECORDS: usize = 24;
 const LONG_ONE_IN: u32 = 50;
 
@@ -31,7 +31,7 @@ const PAUSE_BITS: u32 = 36;
 /// The source of all histories of one search.
 pub struct Generator {
     random: Xoshiro256PlusPlus,
-    /// The time limits that the samples name, in milliseconds.
+    /// The time limits of the service, in milliseconds.
     durations_ms: Vec<u64>,
     /// The kinds of operations that the scripts have had.
     kinds: Vec<String>,
@@ -61,9 +61,7 @@ struct Author {
 }
 
 impl Generator {
-    pub fn new(seed: u64, durations: &[Duration], kinds: Vec<String>) -> Self {
-        let in_ms = |duration: &Duration| duration.as_millis().min(1 << 40) as u64;
-        let durations_ms = durations.iter().map(in_ms).collect();
+    pub fn new(seed: u64, durations_ms: Vec<u64>, kinds: Vec<String>) -> Self {
         Self { random: Xoshiro256PlusPlus::seed_from_u64(seed), durations_ms, kinds }
     }
 

@@ -47,6 +47,8 @@ const USED_OF_KIND_MAX: usize = 2_000;
 pub struct Scripts {
     pub values: Values,
     source: Source,
+    /// The pauses between the generated records of a replica, in turn.
+    pauses_ms: [u64; 4],
     pub decisions: Decisions,
     /// The operations and decisions in the judged histories, by their kinds and hashes.
     pub used: BTreeMap<String, BTreeMap<u64, ErasedOp>>,
@@ -135,7 +137,21 @@ impl Scripts {
 
     fn new(values: Values, source: Source) -> Self {
         let decisions = Decisions::default();
-        Self { values, source, decisions, used: BTreeMap::new(), accepted_causal: BTreeSet::new() }
+        Self {
+            values,
+            source,
+            pauses_ms: PAUSES_MS,
+            decisions,
+            used: BTreeMap::new(),
+            accepted_causal: BTreeSet::new(),
+        }
+    }
+
+    /// Returns these scripts with one pause throughout. They only repeat a search, so they skip its slow tests.
+    pub fn with_pause(mut self, pause_ms: u64) -> Self {
+        self.pauses_ms = [pause_ms; _];
+        self.values.thorough_nodes_max = 0;
+        self
     }
 
     /// Returns the number of updates in a model.
@@ -259,8 +275,10 @@ impl Scripts {
             } else {
                 earlier * replicas + u64::from(origin.0)
             };
+            let time_ms =
+                FIRST_TIME_MS + self.pauses_ms.iter().cycle().take(earlier as usize).sum::<u64>();
             for id in sessions.iter().copied().chain([RequestId::in_model(new, 0)]) {
-                let client = Client { id, author: id.client.0, time_ms: time_ms(earlier) };
+                let client = Client { id, author: id.client.0, time_ms };
                 for operation in self.operations(&node, client.author)?.iter() {
                     let sent = Sent { client, prev: &view.ts, operation };
                     match (operation.order == Order::Causal, is_ordered) {
@@ -662,8 +680,4 @@ fn dependencies_of(update: &Planned, history: &History, views: &[View]) -> Vec<T
     }
     let answers = views.iter().map(|view| &view.ts);
     answers.filter(|answer| all.iter().any(|ts| answer.covers(ts))).cloned().collect()
-}
-
-fn time_ms(earlier_records: u64) -> u64 {
-    FIRST_TIME_MS + PAUSES_MS.iter().cycle().take(earlier_records as usize).sum::<u64>()
 }

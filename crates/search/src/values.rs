@@ -49,6 +49,12 @@ const THOROUGH_RECORDS_MAX: u32 = 3;
 /// Maximum number of sets that get these tests in one exhaustive search.
 const THOROUGH_NODES_MAX: u64 = 10_000;
 
+/// One step of a random history in this number gets these tests, which cost more than all others together.
+const THOROUGH_ONE_IN: u64 = 6;
+
+/// Random histories are searched for needless dependencies up to this length.
+const DEPENDENCY_RECORDS_MAX: usize = 5;
+
 /// The number of the first values, which are computed again after the clock has moved.
 const EARLY_VALUES: usize = 300;
 
@@ -58,6 +64,7 @@ pub struct Values {
     properties: Vec<Named>,
     /// The queries of the earlier version.
     pub old_queries: Vec<ErasedQuery>,
+    pub thorough_nodes_max: u64,
     mode: Mode,
     nodes: HashMap<u64, Rc<Node>>,
     /// The sets for which all orders have led to the same value. One order is enough to compute it again.
@@ -74,7 +81,7 @@ pub struct Values {
 pub enum Mode {
     /// All orders, and the slow tests for small sets.
     Exhaustive,
-    /// A few orders of each history, and the slow tests for its whole set.
+    /// A few orders of each history, and the slow tests for some of its steps.
     Random,
     /// All orders of each history, and the slow tests for its whole set.
     Shrinking,
@@ -143,6 +150,7 @@ impl Values {
             subject,
             properties,
             old_queries: Vec::new(),
+            thorough_nodes_max: THOROUGH_NODES_MAX,
             mode: Mode::Exhaustive,
             nodes: HashMap::new(),
             confluent: HashSet::new(),
@@ -178,7 +186,10 @@ impl Values {
                 self.require(named, first)?;
             }
         }
-        if self.mode == Mode::Random && self.subject.migration.is_none() {
+        if self.mode == Mode::Random
+            && self.subject.migration.is_none()
+            && history.len() <= DEPENDENCY_RECORDS_MAX
+        {
             let found =
                 properties::needless_dependency(&self.subject, &first.path.events(), &node.answers);
             if let Some((cause, example)) = found {
@@ -239,10 +250,10 @@ impl Values {
     fn in_all_orders(&mut self, history: &History, set: Set, key: u64) -> Result<Node, Failure> {
         let is_small = set.count_ones() <= THOROUGH_RECORDS_MAX;
         let is_exhaustive = self.mode == Mode::Exhaustive;
-        let is_thorough = if is_exhaustive {
-            is_small && self.findings.thorough_nodes < THOROUGH_NODES_MAX
-        } else {
-            set == history.all()
+        let is_thorough = match self.mode {
+            Mode::Exhaustive => is_small && self.findings.thorough_nodes < self.thorough_nodes_max,
+            Mode::Random => set != 0 && set == history.all() && key.is_multiple_of(THOROUGH_ONE_IN),
+            Mode::Shrinking => set == history.all(),
         };
         self.findings.nodes += 1;
         self.findings.thorough_nodes += u64::from(is_thorough);

@@ -152,7 +152,10 @@ fn data_types_keep_the_law_when_they_are_nested() {
 
 /// Checks a service with the shortest scripts, because the tests are not optimised.
 fn check_briefly<S: Service>(samples: Samples<S>) {
-    assert_eq!(samples.updates(3).random_histories(5).check().notes, Vec::<String>::new());
+    assert_eq!(
+        samples.excluding_others().updates(3).random_histories(5).check().notes,
+        Vec::<String>::new()
+    );
 }
 
 #[test]

@@ -823,7 +823,8 @@ impl Host {
                 self.on_snapshot_progress(progress);
             }
             (_, Packet::OtherVersion { id, types: client }) => {
-                self.clients.set_address(id.client, from, self.service().version);
+                // The answer to another query of this client must not be written in the replica's version.
+                self.clients.set_address(id.client, from, client.version);
                 let reason = Refusal::OtherVersion {
                     client,
                     replica: Schema::of_table(self.service()).types(),

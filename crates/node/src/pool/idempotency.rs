@@ -49,14 +49,30 @@ fn digest(op: &impl Serialize, source: Option<&[u8]>) -> serde_json::Result<[u8;
     Ok(Sha256::new().chain_update(unordered).chain_update(source).finalize().into())
 }
 
-/// Returns a digest that ignores the order of all fields and elements.
+/// Returns whether a field has the usual default of its type.
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(is_set) => !is_set,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        // Wide integers are written as text.
+        Value::String(text) => text.is_empty() || text == "0",
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+    }
+}
+
+/// Returns a digest that ignores the order of all fields and elements. It also ignores empty fields, because
+/// a compatible version of the service can add them between two repetitions.
 fn unordered_digest(value: &Value) -> [u8; 32] {
     let field = |(name, value): (&String, &Value)| {
         Sha256::new().chain_update(unordered_digest(value)).chain_update(name).finalize().into()
     };
     let (kind, mut parts): (_, Vec<[u8; 32]>) = match value {
         Value::Array(items) => ("[", items.iter().map(unordered_digest).collect()),
-        Value::Object(fields) => ("{", fields.iter().map(field).collect()),
+        Value::Object(fields) => {
+            ("{", fields.iter().filter(|(_, value)| !is_empty(value)).map(field).collect())
+        }
         plain => return Sha256::digest(plain.to_string()).into(),
     };
     parts.sort_unstable();
@@ -74,6 +90,11 @@ mod tests {
         let first = of(json!({ "a": [1, 2], "id": 7 }), r#"{"a":[1,2]}"#);
 
         assert_eq!(of(json!({ "a": [2, 1], "id": 7 }), r#"{ "a": [1, 2] }"#), first, "a set");
+        assert_eq!(
+            of(json!({ "a": [1, 2], "id": 7, "b": 0 }), r#"{"a":[1,2]}"#),
+            first,
+            "a new field"
+        );
         assert_ne!(of(json!({ "a": [2, 1], "id": 7 }), r#"{"a":[2,1]}"#), first, "a list");
         assert_ne!(
             of(json!({ "a": [1, 2], "id": 8 }), r#"{"a":[1,2]}"#),

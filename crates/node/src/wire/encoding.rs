@@ -197,7 +197,9 @@ impl Codec {
         ts: &Timestamp,
         answer: &ErasedAnswer,
     ) -> Result<Vec<u8>, EncodeError> {
-        let version = self.written();
+        let earlier = Earlier::find(self.service, self.written());
+        // The client must know if the answer has a compatible version, because it then skips new fields.
+        let version = earlier.as_ref().map_or(self.written(), |earlier| earlier.table().version);
         let mut out = Writer::default();
         let kind = payload::TO_CLIENT;
         self.header(&mut out, sender, kind, version, &self.extensions(kind));
@@ -206,8 +208,7 @@ impl Codec {
         if version == self.service.version {
             out.data(answer);
         } else {
-            let written = Earlier::find(self.service, version)
-                .and_then(|earlier| earlier.encode_answer(answer));
+            let written = earlier.and_then(|earlier| earlier.encode_answer(answer));
             let missing = || EncodeError::Service(DataError::new("the answer has no migration"));
             out.raw(&written.ok_or_else(missing)?);
         }

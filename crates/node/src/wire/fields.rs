@@ -18,6 +18,7 @@ use chinwag_proto::{
 };
 use chinwag_reflect::erased::{Earlier, Erased, Part};
 use serde::{Serialize, de::DeserializeOwned};
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// Maximum count or number. No cluster reaches it, and the limit excludes overflow in all calculations with
@@ -260,13 +261,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads an answer, which the replica must have written for this version.
+    /// Reads an answer. A replica writes it in a later version only if that is compatible with the client's.
     pub fn answer(&mut self) -> Result<ErasedAnswer, DecodeError> {
         let service = self.service;
-        if self.types().version != service.version {
-            return Err(DecodeError::ServiceVersion);
+        match self.types().version.cmp(&service.version) {
+            Ordering::Less => Err(DecodeError::ServiceVersion),
+            Ordering::Equal => self.own_data(),
+            Ordering::Greater => self.data(|bytes, _| service.take(bytes, Origin::LaterVersion)),
         }
-        self.data(|bytes, _| service.take(bytes, Origin::Answer))
     }
 
     pub fn take<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {

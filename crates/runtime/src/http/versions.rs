@@ -155,7 +155,7 @@ impl ClientVersion {
 
 /// Returns the version of a request that names none, if requests have only ever had one meaning.
 fn implied(service: &ServiceTable) -> Option<&'static str> {
-    if service.is::<Store>() { Some(STORE) } else { (service.version == 1).then_some("1") }
+    if service.is::<Store>() { Some(STORE) } else { (service.compatible_since == 1).then_some("1") }
 }
 
 fn version_required(service: &ServiceTable, found: &str) -> Problem {

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 const VERSION: &str = "Chinwag-Service-Version";
 
-/// A sum of money. Version 1 counts euros, and version 2 cents.
+/// A sum of money. Version 1 counts euros, and version 2 cents. Version 3 is compatible with version 1, and
+/// version 4 reads no other one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Till<const VERSION: u32>(u32);
 
@@ -19,6 +20,7 @@ const LARGE: u32 = 1000;
 impl<const VERSION: u32> Service for Till<VERSION> {
     const NAME: &'static str = "till";
     const VERSION: u32 = VERSION;
+    const COMPATIBLE_SINCE: u32 = if VERSION == 3 { 1 } else { VERSION };
     type Op = u32;
     /// An amount to add to the answer.
     type Query = u32;
@@ -45,11 +47,11 @@ impl<const VERSION: u32> Service for Till<VERSION> {
     }
 
     fn migrations() -> Migrations<Self> {
-        if VERSION == 2 { migrations_from::<Till<1>, _>() } else { Migrations::none() }
+        Migrations::new(migrations_from::<Till<1>, Till<2>>().last.filter(|_| VERSION == 2))
     }
 }
 
-impl<const VERSION: u32> MigrateFrom<Till<1>> for Till<VERSION> {
+impl MigrateFrom<Till<1>> for Till<2> {
     fn migrate_value(euros: Till<1>) -> Self {
         Self(100 * euros.0)
     }
@@ -123,6 +125,19 @@ fn request_without_a_version_gets_no_new_meaning() {
         assert_eq!(result(refused), json!([400, "2", "version_required"]));
         assert!(refused.text().contains("`Chinwag-Service-Version: 2`"), "{}", refused.text());
     }
+}
+
+#[test]
+fn earlier_version_needs_a_migration_or_compatibility() {
+    let ask = |cluster: Cluster| {
+        [&[(VERSION, "1")][..], &[]]
+            .map(|headers| result(&cluster.ask(0, "POST query", headers, "7")))
+    };
+
+    let [compatible, other] = [till::<3>(), till::<4>()].map(ask);
+
+    assert_eq!(compatible, [json!([200, "3", 7]), json!([200, "3", 7])]);
+    assert_eq!(other, [json!([400, "4", "other_version"]), json!([400, "4", "version_required"])]);
 }
 
 #[test]
