@@ -289,7 +289,8 @@ impl<S: Service> Samples<S> {
         self
     }
 
-    /// Excludes all variants that no run has, for a test of one part of a service. The result still lists them.
+    /// Excludes all variants that no run has, for a test of one part of a service. The result still lists
+    /// them.
     pub fn excluding_others(mut self) -> Self {
         self.settings.is_partial = true;
         self

@@ -438,7 +438,8 @@ pub trait Service: Datum + Default {
         vec![Keys::ALL]
     }
 
-    /// Returns how data from before [`Service::COMPATIBLE_SINCE`] are read. Without it, a replica refuses them.
+    /// Returns how data from before [`Service::COMPATIBLE_SINCE`] are read. Without it, a replica refuses
+    /// them.
     fn migrations() -> Migrations<Self> {
         Migrations::none()
     }

@@ -1,5 +1,5 @@
-//! Mistakes from public bug reports of CRDT libraries, each written anew as a service. The check must find the
-//! mistake with plain samples, and must pass the corrected twin. `docs/checking.md` lists the times.
+//! Mistakes from public bug reports of CRDT libraries, each written anew as a service. The check must find
+//! the mistake with plain samples, and must pass the corrected twin. `docs/checking.md` lists the times.
 
 use chinwag::{
     AppliedUpdate, Order, RequestId, Service,
@@ -35,8 +35,8 @@ fn report<S: Service>(samples: Samples<S>, expected: Mistake) -> String {
     found.to_string()
 }
 
-/// <https://github.com/basho/riak_dt/issues/98>: a counter has an entry for each author. A reset skips an entry
-/// that has grown since its client saw it.
+/// <https://github.com/basho/riak_dt/issues/98>: a counter has an entry for each author. A reset skips an
+/// entry that has grown since its client saw it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Scores {
     counts: BTreeMap<u64, u64>,
@@ -201,8 +201,8 @@ fn seed_selects_the_random_histories() {
     assert!(reports[0] == reports[1] && reports[1] != reports[2], "{reports:#?}");
 }
 
-/// <https://github.com/cortexproject/cortex/issues/4461>: nobody can remove a member whose last heartbeat had a
-/// time in the future. All replicas agree on that.
+/// <https://github.com/cortexproject/cortex/issues/4461>: nobody can remove a member whose last heartbeat had
+/// a time in the future. All replicas agree on that.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Member {
     time_ms: u64,
@@ -396,8 +396,8 @@ fn counterexample_names_equal_times() {
     );
 }
 
-/// <https://github.com/Chat-Wane/LSEQ/issues/6>: two authors choose the same digits for their letters, and the
-/// search for a position between these never ends.
+/// <https://github.com/Chat-Wane/LSEQ/issues/6>: two authors choose the same digits for their letters, and
+/// the search for a position between these never ends.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Sequence(BTreeSet<Position>);
 

@@ -112,8 +112,8 @@ impl Mistake {
             Self::Repetition => (
                 "an update that two replicas have recorded has different effects",
                 "A repeated update has several timestamps, and the value must store all of them. Name each \
-                 field with a type of `chinwag::data` in `chinwag::data_fields!`, and keep rows of such types \
-                 in a `DataTable` instead of a `Table`. If you store `update.ts`, implement \
+                 field with a type of `chinwag::data` in `chinwag::data_fields!`, and keep rows of such \
+                 types in a `DataTable` instead of a `Table`. If you store `update.ts`, implement \
                  `Service::merge_duplicate`.",
             ),
             Self::Determinism => (
@@ -145,7 +145,8 @@ impl Mistake {
             Self::Migration => (
                 "the migration does not commute with the updates",
                 "Replicas are upgraded at different times. An old update must have the same effect before \
-                 `migrate_value` and after `migrate_op`. Compare the units and defaults of both, and pass ticks on.",
+                 `migrate_value` and after `migrate_op`. Compare the units and defaults of both, and pass \
+                 ticks on.",
             ),
             Self::TimestampLength => (
                 "the value depends on the number of entries in timestamps",

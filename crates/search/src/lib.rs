@@ -72,7 +72,8 @@ const KEPT_HISTORIES_MAX: usize = 2_000_000;
 /// The number of random histories, unless the samples have another one.
 const RANDOM_HISTORIES: u64 = 1_000;
 
-/// The size of the scripts of a first pass, which finds a plain mistake of a migration before the long searches.
+/// The size of the scripts of a first pass, which finds a plain mistake of a migration before the long
+/// searches.
 const FIRST_PASS_UPDATES: usize = 2;
 
 /// Everything that a check has tried without finding a mistake.
@@ -458,7 +459,7 @@ impl Search<'_> {
             shorter = longer;
         }
         if planned.is_some() && !has_end {
-            let problem = "no run comes to its end, because a function of `then_update` never has an operation";
+            let problem = "no run comes to its end, because a `then_update` never has an operation";
             return Err(Failure::Description(format!("{name}: {problem}")));
         }
         if histories == 0 {
@@ -530,7 +531,8 @@ impl Search<'_> {
         self.notes.extend(findings.notes.iter().map(|note| (*note).to_owned()));
         for (cause, (_, example)) in &findings.dependencies {
             self.notes.insert(format!(
-                "Even without concurrency, the answers depend on {cause}. Make sure that you intend this. {example}"
+                "Even without concurrency, the answers depend on {cause}. Make sure that you intend this. \
+                 {example}"
             ));
         }
         self.reached.extend(findings.reached.iter().cloned());

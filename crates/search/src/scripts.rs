@@ -147,7 +147,8 @@ impl Scripts {
         }
     }
 
-    /// Returns these scripts with one pause throughout. They only repeat a search, so they skip its slow tests.
+    /// Returns these scripts with one pause throughout. They only repeat a search, so they skip its slow
+    /// tests.
     pub fn with_pause(mut self, pause_ms: u64) -> Self {
         self.pauses_ms = [pause_ms; _];
         self.values.thorough_nodes_max = 0;
@@ -260,7 +261,8 @@ impl Scripts {
         records: &mut Vec<Record>,
     ) -> Result<(), Failure> {
         let node = self.values.node(history, view.set)?;
-        // Sessions multiply the scripts. Unless operations name their author, only random histories have them.
+        // Sessions multiply the scripts. Unless operations name their author, only random histories have
+        // them.
         let sessions = history.sessions_in(if self.needs_client() { view.set } else { 0 });
         let continued =
             |last: &Arc<Record>| RequestId::in_model(last.author, last.id.serial.number + 1);

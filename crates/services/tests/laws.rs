@@ -292,6 +292,9 @@ fn counterexample_shows_operations_and_answers() {
     () answers [("milk", false)]
   Another one applies a, c, b.
     () answers [("milk", true)]
+  Their values first differ after {a, b, c}:
+    TodoList({fe0#0: ("milk", false)})
+    TodoList({fe0#0: ("milk", true)})
 
 Remedy: "#;
     assert!(found.to_string().starts_with(expected), "{found}");

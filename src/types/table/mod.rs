@@ -263,7 +263,8 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
     ///
     /// # Panics
     ///
-    /// If another part of the key has your own [`Key::decode`], and that does not read zeros as its least key.
+    /// If another part of the key has your own [`Key::decode`], and that does not read zeros as its least
+    /// key.
     pub fn with_prefix<'a, 'p, Q: Key + ?Sized>(
         &'a self,
         first: &'p Q,

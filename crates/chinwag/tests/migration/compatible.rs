@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// Defines a service that stores each note, with these further fields of a note and further variants.
 macro_rules! service {
-    ($module:ident $version:literal since $since:literal $encoding:ident { $($field:tt)* } { $($variant:tt)* }) => {
+    ($module:ident $version:literal since $since:literal $encoding:ident
+     { $($field:tt)* } { $($variant:tt)* }) => {
         mod $module {
             use super::*;
 

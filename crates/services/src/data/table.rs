@@ -52,8 +52,8 @@ pub struct DataTable<K: Key + Clone, V: Clone> {
     /// Invariant: no row is empty.
     #[serde(with = "super::rows")]
     rows: Table<K, V>,
-    /// Invariant: it has exactly the updates that each row [lists](Data::list_updates). They cannot be dropped
-    /// when they are settled, because an absent member can bring a further timestamp at any time.
+    /// Invariant: it has exactly the updates that each row [lists](Data::list_updates). They cannot be
+    /// dropped when they are settled, because an absent member can bring a further timestamp at any time.
     #[serde(with = "super::rows")]
     updates: Table<(RequestId, K), ()>,
 }
