@@ -1,14 +1,16 @@
 //! Sends the same requests to chinwag, Valkey or etcd, and prints their number and durations as JSON.
-//! `crates/bench/size.py` starts this program and the servers, and measures the servers' costs.
+//! `crates/bench/run.py` starts this program and the servers, and measures the servers' costs.
 //!
-//! Usage: `size_load SYSTEM ADDRESS WORK [NAME=NUMBER]...`. The system is `chinwag`, with a configuration
-//! file as its address, or `http` for chinwag's HTTP API, `valkey` or `etcd`. The numbers are fields of
-//! `Load`.
+//! Usage: `load SYSTEM ADDRESS WORK [NAME=NUMBER]...`. The system is `chinwag`, with a configuration file as
+//! its address, or `http` for chinwag's HTTP API, `valkey` or `etcd`. The numbers are fields of `Load`. All
+//! clients are tasks of one thread.
 //!
 //! | Work | Requests |
 //! |---|---|
 //! | `fill`, `delete` | request `n` writes or deletes key `n % keys` |
 //! | `put`, `get`, `add` | write, read or increment a random key |
+//! | `forced` | write a new key in the total order |
+//! | `ycsb` | read or write a key, of which a few are popular, as the workloads A and B of YCSB do |
 //! | `insert`, `set-field`, `push` | add a random element to one set, map or list |
 //! | `delete-all`, `list` | delete all keys by their prefix, or list the first of them |
 //! | `lease` | write a key with a time to live of a day |
@@ -18,16 +20,18 @@
 //! | `churn` | write and delete, and print each update before it is sent and after its acknowledgement |
 //! | `read` | print the digest of each key in the input |
 
+mod peers;
+
 use chinwag::{
     AsyncClient, Config, ReplicaId, Route,
     services::{Blob, ElementPage, Page, Store, StoreOp, StoreQuery},
 };
+use peers::Peer;
 use std::{
     collections::BTreeMap,
     error::Error,
     hash::{DefaultHasher, Hash, Hasher},
-    io::{self, BufRead, BufReader, Read, Write},
-    net::TcpStream,
+    io,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
@@ -38,6 +42,9 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The exponent of the Zipf distribution in YCSB.
+const ZIPF_EXPONENT: f64 = 0.99;
 
 static HAS_INPUT_ENDED: AtomicBool = AtomicBool::new(false);
 
@@ -56,9 +63,17 @@ struct Load {
     clients: u64,
     /// The number of puts in a pipeline of Valkey or a transaction of etcd.
     batch: u64,
+    /// The percentage of reads in `ycsb`.
+    reads: u64,
+    /// The replica of chinwag that gets all requests.
+    replica: u16,
     /// The keys for `read`.
     input: Vec<String>,
-    begun: Instant,
+}
+
+enum Client {
+    Chinwag(AsyncClient<Store>),
+    Peer(Peer),
 }
 
 fn main() -> Result<()> {
@@ -69,29 +84,16 @@ fn main() -> Result<()> {
             HAS_INPUT_ENDED.store(true, Ordering::Relaxed);
         });
     }
-    let mut times = Vec::new();
-    if load.system == "chinwag" {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async {
-            let mut sessions: JoinSet<_> = (0..load.clients).map(|id| load.session(id)).collect();
-            while let Some(session) = sessions.join_next().await {
-                times.extend(session??);
-            }
-            Result::Ok(())
-        })?;
-    } else {
-        let start = |id| thread::spawn(move || load.connection(id));
-        for connection in (0..load.clients).map(start).collect::<Vec<_>>() {
-            times.extend(connection.join().map_err(|_| "a client panicked")??);
-        }
-    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (mut times, duration) = runtime.block_on(load.run())?;
     times.sort_unstable();
     let ms = |permille: usize| {
         let time = times.get(times.len().saturating_sub(1) * permille / 1000);
         time.map(|time| time.as_secs_f64() * 1e3)
     };
     let figures = serde_json::json!({
-        "requests": times.len(), "p50_ms": ms(500), "p999_ms": ms(999), "slowest_ms": ms(1000),
+        "requests": times.len(), "per_second": times.len() as f64 / duration.as_secs_f64(),
+        "p50_ms": ms(500), "p999_ms": ms(999), "slowest_ms": ms(1000),
     });
     println!("{figures}");
     Ok(())
@@ -101,7 +103,7 @@ impl Load {
     fn from_arguments() -> Result<Self> {
         let words: Vec<_> = std::env::args().skip(1).collect();
         let [system, address, work, options @ ..] = &words[..] else {
-            return Err("usage: size_load SYSTEM ADDRESS WORK [NAME=NUMBER]...".into());
+            return Err("usage: load SYSTEM ADDRESS WORK [NAME=NUMBER]...".into());
         };
         let mut numbers = BTreeMap::new();
         for option in options {
@@ -124,30 +126,91 @@ impl Load {
             bytes: number("bytes", 100),
             clients: number("clients", 1),
             batch: number("batch", 1),
+            reads: number("reads", 50),
+            replica: number("replica", 0).try_into()?,
             input,
-            begun: Instant::now(),
         })
     }
 
-    /// Runs one client of chinwag, and returns the durations of its requests.
-    async fn session(&self, id: u64) -> Result<Vec<Duration>> {
+    /// Returns the duration of each request, and that of all. Connecting does not count.
+    async fn run(&'static self) -> Result<(Vec<Duration>, Duration)> {
+        let mut clients = Vec::new();
+        for _ in 0..self.clients {
+            clients.push(self.connect(clients.first()).await?);
+        }
+        let begun = Instant::now();
+        let run = |(id, client)| self.run_client(id, client, begun);
+        let mut tasks: JoinSet<_> = (0..).zip(clients).map(run).collect();
+        let mut times = Vec::new();
+        while let Some(of_client) = tasks.join_next().await {
+            times.extend(of_client??);
+        }
+        Ok((times, begun.elapsed()))
+    }
+
+    async fn connect(&self, first: Option<&Client>) -> Result<Client> {
+        if self.system != "chinwag" {
+            let first = if let Some(Client::Peer(first)) = first { Some(first) } else { None };
+            return Ok(Client::Peer(Peer::connect(&self.system, &self.address, first).await?));
+        }
         let client = AsyncClient::<Store>::connect(&Config::read(&self.address)?).await?;
         client.set_timeout(TIMEOUT);
-        client.set_route(Route::Only(ReplicaId(0)));
+        client.set_route(Route::Only(ReplicaId(self.replica)));
         client.catch_up().await?;
+        Ok(Client::Chinwag(client))
+    }
+
+    async fn run_client(
+        &self,
+        id: u64,
+        mut client: Client,
+        begun: Instant,
+    ) -> Result<Vec<Duration>> {
+        let is_running = |_: &u64| {
+            begun.elapsed() < Duration::from_millis(self.ms)
+                && !HAS_INPUT_ENDED.load(Ordering::Relaxed)
+        };
+        let numbers = self.first + id..self.first + self.count;
+        let mut numbers = numbers.step_by(self.clients as usize).take_while(is_running);
         let mut times = Vec::new();
-        for n in self.requests(id) {
-            let begun = Instant::now();
-            self.send(&client, n).await?;
-            self.note(&mut times, begun);
+        while let Some(n) = numbers.next() {
+            let sent = Instant::now();
+            let key = |n| key_of(self.key_index(n));
+            match (&mut client, self.work_of(n)) {
+                (Client::Chinwag(client), _) => self.send(client, n).await?,
+                (Client::Peer(peer), "get" | "probe") => {
+                    peer.get(&key(n), self.work == "ycsb").await?
+                }
+                (Client::Peer(peer), "fill" | "put" | "forced") => {
+                    let batch =
+                        [n].into_iter().chain(numbers.by_ref().take(self.batch as usize - 1));
+                    peer.put(batch.map(|n| (key(n), value_of(n, self.bytes))).collect()).await?;
+                }
+                (Client::Peer(_), work) => {
+                    return Err(format!("only chinwag has the work {work}").into());
+                }
+            }
+            self.note(&mut times, sent);
         }
         Ok(times)
+    }
+
+    fn work_of(&self, n: u64) -> &str {
+        match self.work.as_str() {
+            "ycsb" if mix(!n) % 100 < self.reads => "get",
+            "ycsb" => "put",
+            work => work,
+        }
     }
 
     async fn send(&self, client: &AsyncClient<Store>, n: u64) -> Result<()> {
         let index = self.key_index(n);
         let key = key_of(index);
-        match self.work.as_str() {
+        match self.work_of(n) {
+            "forced" => {
+                let value = Some(value_of(n, self.bytes));
+                client.update(StoreOp::CompareAndSet { key, expected: None, value }).await?;
+            }
             "fill" | "put" => {
                 client.update(StoreOp::Put { key, value: value_of(n, self.bytes) }).await?;
             }
@@ -222,72 +285,19 @@ impl Load {
         Ok(())
     }
 
-    /// Runs one client over TCP, and returns the durations of its batches.
-    fn connection(&self, id: u64) -> Result<Vec<Duration>> {
-        let stream = TcpStream::connect(&self.address)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        let mut stream = BufReader::new(stream);
-        let mut requests = self.requests(id);
-        let mut times = Vec::new();
-        loop {
-            let batch: Vec<_> = requests.by_ref().take(self.batch as usize).collect();
-            if batch.is_empty() {
-                return Ok(times);
-            }
-            let text = self.encode(&batch)?;
-            let begun = Instant::now();
-            stream.get_mut().write_all(text.as_bytes())?;
-            if self.system == "valkey" {
-                for _ in batch {
-                    skip_valkey_reply(&mut stream)?;
-                }
-            } else {
-                skip_http_response(&mut stream)?;
-            }
-            self.note(&mut times, begun);
-        }
-    }
-
-    fn encode(&self, batch: &[u64]) -> Result<String> {
-        let key = |n: u64| key_of(self.key_index(n));
-        let value = |n: u64| value_of(n, self.bytes);
-        let etcd_put =
-            |n| format!(r#"{{"key":"{}","value":"{}"}}"#, base64(key(n)), base64(value(n)));
-        let n = batch[0];
-        Ok(match (self.system.as_str(), self.work.as_str()) {
-            ("valkey", "fill" | "put") => {
-                batch.iter().map(|n| valkey_command(&["SET", &key(*n), &value(*n)])).collect()
-            }
-            ("valkey", "get" | "probe") => valkey_command(&["GET", &key(n)]),
-            ("etcd", "fill") if batch.len() > 1 => {
-                let put = |n: &u64| format!(r#"{{"requestPut":{}}}"#, etcd_put(*n));
-                let puts: Vec<_> = batch.iter().map(put).collect();
-                http_request("POST /v3/kv/txn", &format!(r#"{{"success":[{}]}}"#, puts.join(",")))
-            }
-            ("etcd", "fill" | "put") => http_request("POST /v3/kv/put", &etcd_put(n)),
-            ("etcd", "get" | "probe") => {
-                http_request("POST /v3/kv/range", &format!(r#"{{"key":"{}"}}"#, base64(key(n))))
-            }
-            ("http", "put") => http_request(&format!("PUT /v1/kv/{}", key(n)), &value(n)),
-            ("http", "get") => http_request(&format!("GET /v1/kv/{}", key(n)), ""),
-            (system, work) => return Err(format!("there is no work {work} for {system}").into()),
-        })
-    }
-
-    /// Returns the numbers of one client's requests.
-    fn requests(&self, id: u64) -> impl Iterator<Item = u64> {
-        let is_running = |_: &u64| {
-            self.begun.elapsed() < Duration::from_millis(self.ms)
-                && !HAS_INPUT_ENDED.load(Ordering::Relaxed)
-        };
-        let numbers = self.first + id..self.first + self.count;
-        numbers.step_by(self.clients as usize).take_while(is_running)
-    }
-
     fn key_index(&self, n: u64) -> u64 {
-        let is_sequential = self.work == "fill" || self.work == "delete";
-        (if is_sequential { n } else { mix(n) }) % self.keys
+        match self.work.as_str() {
+            "fill" | "delete" | "forced" => n % self.keys,
+            // The inverse of the distribution function of a continuous power law.
+            "ycsb" => {
+                let uniform = mix(n) as f64 / u64::MAX as f64;
+                let power = 1.0 - ZIPF_EXPONENT;
+                let rank =
+                    (((self.keys as f64).powf(power) - 1.0) * uniform + 1.0).powf(power.recip());
+                (rank as u64 - 1) % self.keys
+            }
+            _ => mix(n) % self.keys,
+        }
     }
 
     fn note(&self, times: &mut Vec<Duration>, begun: Instant) {
@@ -331,66 +341,4 @@ fn digest(texts: &[&str]) -> String {
     let mut hasher = DefaultHasher::new();
     texts.hash(&mut hasher);
     format!("{:016x}", hasher.finish())
-}
-
-fn valkey_command(words: &[&str]) -> String {
-    let parts: Vec<_> = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-    format!("*{}\r\n{}", words.len(), parts.concat())
-}
-
-fn http_request(line: &str, body: &str) -> String {
-    format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len())
-}
-
-fn base64(text: String) -> String {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let group = |bytes: &[u8]| {
-        let bits =
-            (0..3).fold(0, |bits, at| (bits << 8) | usize::from(*bytes.get(at).unwrap_or(&0)));
-        let digit = |at: usize| DIGITS[(bits >> (18 - 6 * at)) & 63];
-        [0, 1, 2, 3].map(|at| if at > bytes.len() { b'=' } else { digit(at) })
-    };
-    let digits = text.as_bytes().chunks(3).flat_map(group).collect();
-    String::from_utf8(digits).expect("the digits are ASCII")
-}
-
-fn skip_valkey_reply(stream: &mut impl BufRead) -> Result<()> {
-    let line = read_line(stream)?;
-    if line.starts_with('-') {
-        return Err(format!("Valkey replied {line}").into());
-    }
-    if let Some(Ok(bytes)) = line.strip_prefix('$').map(str::parse::<u64>) {
-        skip(stream, bytes + 2)?;
-    }
-    Ok(())
-}
-
-fn skip_http_response(stream: &mut impl BufRead) -> Result<()> {
-    let head = read_head(stream)?;
-    if !head.first().is_some_and(|status| status.contains(" 200")) {
-        return Err(format!("the server responded {head:?}").into());
-    }
-    if let Some(bytes) = head.iter().find_map(|line| line.strip_prefix("content-length: ")) {
-        return skip(stream, bytes.parse()?);
-    }
-    while let bytes @ 1.. = u64::from_str_radix(&read_line(stream)?, 16)? {
-        skip(stream, bytes + 2)?;
-    }
-    // The trailer after the last chunk has the form of a head.
-    read_head(stream)?;
-    Ok(())
-}
-
-fn read_head(stream: &mut impl BufRead) -> Result<Vec<String>> {
-    let lines = std::iter::repeat_with(|| read_line(stream));
-    lines.take_while(|line| !line.as_ref().is_ok_and(String::is_empty)).collect()
-}
-
-fn read_line(stream: &mut impl BufRead) -> Result<String> {
-    Ok(stream.lines().next().ok_or("the server closed the connection")??.to_lowercase())
-}
-
-fn skip(stream: &mut impl Read, bytes: u64) -> Result<()> {
-    io::copy(&mut stream.take(bytes), &mut io::sink())?;
-    Ok(())
 }

@@ -78,6 +78,12 @@ impl UdpSocket {
         self.address
     }
 
+    /// Returns a second descriptor of the socket.
+    #[cfg(feature = "tokio")]
+    pub fn duplicate(&self) -> io::Result<net::UdpSocket> {
+        self.socket.try_clone()
+    }
+
     /// Returns an address in the form in which this socket reports it.
     pub fn native(&self, remote: SocketAddr) -> SocketAddr {
         as_seen_from(self.address.is_ipv6(), remote)

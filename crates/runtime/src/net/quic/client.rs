@@ -156,7 +156,14 @@ impl Transport for ClientTransport {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if mem::take(&mut self.has_queued) { self.driver.flush() } else { Ok(()) }
+        if !mem::take(&mut self.has_queued) {
+            return Ok(());
+        }
+        #[cfg(feature = "tokio")]
+        if self.options.is_async {
+            return self.driver.flush_soon();
+        }
+        self.driver.flush()
     }
 
     fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {

@@ -4,6 +4,10 @@
 //! time of a request on a near replica. If several threads wait, one of them reads for all. If none does, a
 //! background thread takes over, so that a wait for the disk or an idle program does not stop the
 //! connections. The crate `quinn` would always change threads, and would need tokio for blocking clients.
+//! In a runtime of tokio, a task has the role of the waiting thread: see `driver/task.rs`.
+
+#[cfg(feature = "tokio")]
+mod task;
 
 use super::{endpoint::Endpoint, inbox::Inbox, lock};
 use crate::net::socket::UdpSocket;
@@ -29,6 +33,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Driver {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
+    #[cfg(feature = "tokio")]
+    tasks: Mutex<Vec<task::Task>>,
 }
 
 struct Shared {
@@ -68,7 +74,12 @@ impl Driver {
         let of_thread = Arc::clone(&shared);
         let thread = thread::Builder::new().name("chinwag-quic".into());
         let thread = thread.spawn(move || of_thread.run_in_background())?;
-        Ok(Self { shared, thread: Some(thread) })
+        Ok(Self {
+            shared,
+            thread: Some(thread),
+            #[cfg(feature = "tokio")]
+            tasks: Mutex::default(),
+        })
     }
 
     pub fn socket(&self) -> &UdpSocket {

@@ -376,18 +376,22 @@ impl Endpoint {
 
     // ---- receiving ----
 
-    /// Handles the datagrams that have arrived, and delivers their messages.
-    pub fn read_socket(&mut self, now: Instant) -> io::Result<()> {
+    /// Handles the datagrams that have arrived, and delivers their messages. Returns whether more may be
+    /// waiting.
+    pub fn read_socket(&mut self, now: Instant) -> io::Result<bool> {
         self.follow_keys(now);
         let socket = Arc::clone(&self.socket);
         let mut buffer = self.read_buffer.take().unwrap_or_default();
+        let mut has_more = true;
         for _ in 0..READS_IN_A_ROW_MAX {
-            if !socket.receive(&mut buffer, |meta, bytes| self.on_datagram(now, meta, bytes))? {
+            has_more =
+                socket.receive(&mut buffer, |meta, bytes| self.on_datagram(now, meta, bytes))?;
+            if !has_more {
                 break;
             }
         }
         self.read_buffer = Some(buffer);
-        Ok(())
+        Ok(has_more)
     }
 
     fn on_datagram(&mut self, now: Instant, meta: &RecvMeta, bytes: &[u8]) {

@@ -1,11 +1,8 @@
-"""The parts of the benchmark. Each yields the size, the name and the figures of its steps for `report.py`."""
+"""Costs as the data grow. Each part yields the size, the name and the figures of its steps for `size_rows.py`."""
 
 import contextlib
-import json
 import shutil
 import socket
-import statistics
-import subprocess
 import time
 import tomllib
 
@@ -158,23 +155,6 @@ def collections(bench, _, options):
             yield size, f"{work} {step}", server.load(work, first=end - sample, count=sample, clients=64)
         server.wait_until_idle()
         yield size, f"page {step}", server.load("page", ms=options.sample_ms)
-
-
-def rates(bench, _, options):
-    """`chinwag bench` with few keys, beside the build that --baseline names"""
-    if not options.baseline:
-        print("rates: skipped, because --baseline is missing", flush=True)
-        return
-    programs = {"present": bench.chinwag, "baseline": options.baseline}
-    servers = {name: Chinwag.started(bench, name=name, program=program) for name, program in programs.items()}
-    for work in ["update", "query"]:
-        found = {name: [] for name in programs}
-        # The builds alternate, because the speed of a shared machine varies.
-        for name in 3 * list(programs):
-            words = [programs[name], "bench", work, "--config", servers[name].address, "--clients", "16",
-                     "--seconds", str(options.sample_ms / 1000), "--json"]
-            found[name].append(json.loads(subprocess.check_output(words))["per_second"])
-        yield 16, work, {name: statistics.median(values) for name, values in found.items()}
 
 
 def large_count(size_mib):

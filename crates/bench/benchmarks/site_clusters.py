@@ -1,6 +1,5 @@
-"""Clusters of chinwag and of etcd on an emulated network, with clients that have the same methods."""
+"""Clusters of chinwag and of etcd on an emulated network, and their clients."""
 
-import base64
 import contextlib
 import http.client
 import json
@@ -9,6 +8,7 @@ import pathlib
 import subprocess
 
 from .network import address, until
+from .servers import Failure, etcd_membership
 
 UDP_PORT, API_PORT, METRICS_PORT, ETCD_PORT, ETCD_PEER_PORT = 25000, 25300, 25600, 26000, 26001
 
@@ -47,9 +47,6 @@ class ChinwagClient(Http):
 
     def get(self, key):
         return self.call("GET", f"/v1/kv/{key}")
-
-    def put_in_order(self, key, value):
-        return self.call("POST", "/v1/update", {"compare_and_set": {"key": key, "value": value}})
 
 
 class Chinwag:
@@ -91,13 +88,10 @@ class Chinwag:
         with contextlib.suppress(OSError):
             return Http(self.net, self.places[i], METRICS_PORT + i).call("GET", "/readyz")
 
-    def client(self, i, like=None):
-        """Returns a client beside replica i. It has a session, which can begin as a copy of another one."""
+    def client(self, i):
+        """Returns a client beside replica i, with a session."""
         client = ChinwagClient(self.net, self.places[i], API_PORT + i)
-        if like:
-            client.headers = dict(like.headers)
-        else:
-            client.put(f"first{i}", "1")
+        client.put(f"first{i}", "1")
         return client
 
     def client_without_session(self, i):
@@ -112,30 +106,15 @@ class Chinwag:
             "--rate", rate, "--clients", 64, "--seconds", seconds, "put", f"r{i}-%", os.urandom(size // 2).hex(),
             stdout=subprocess.DEVNULL)
 
+    def requests(self, i, work, **numbers):
+        return start_load(self.net, self.places[i], "chinwag", "cluster.toml", work, replica=i, **numbers)
+
     def held(self, i):
         """Returns the number of updates that replica i has."""
         page = Http(self.net, self.places[i], METRICS_PORT + i)
         page.call("GET", "/metrics")
         lines = [line for line in page.body.splitlines() if line.startswith("chinwag_updates_held")]
         return int(sum(float(line.split()[-1]) for line in lines))
-
-
-def in_base64(text):
-    return base64.b64encode(text.encode()).decode()
-
-
-class EtcdClient(Http):
-    def put(self, key, value):
-        return self.call("POST", "/v3/kv/put", {"key": in_base64(key), "value": in_base64(value)})
-
-    def get(self, key):
-        return self.call("POST", "/v3/kv/range", {"key": in_base64(key)})
-
-    put_in_order = put
-
-    def status(self):
-        self.call("POST", "/v3/maintenance/status", {})
-        return json.loads(self.body)
 
 
 class Etcd:
@@ -145,20 +124,36 @@ class Etcd:
         self.net = net
         peers = [f"http://{address(i)}:{ETCD_PEER_PORT}" for i in range(3)]
         own, heartbeat = f"http://127.0.0.1:{ETCD_PORT}", int(max(100, net.links[0][2].rtt_ms))
-        for i, peer in enumerate(peers):
-            net.start(i, "etcd", "--name", i, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-                      "--listen-client-urls", own, "--advertise-client-urls", own, "--pre-vote",
-                      "--heartbeat-interval", heartbeat, "--election-timeout", 10 * heartbeat, "--initial-cluster",
-                      ",".join(f"{n}={url}" for n, url in enumerate(peers)), stderr=subprocess.DEVNULL)
+        for i in range(3):
+            net.start(i, "etcd", "--listen-client-urls", own, "--advertise-client-urls", own, "--pre-vote",
+                      "--heartbeat-interval", heartbeat, "--election-timeout", 10 * heartbeat,
+                      *etcd_membership(peers, i), stderr=subprocess.DEVNULL)
         assert until(90, self._first_leads, 0.5), "etcd does not start"
 
     def _first_leads(self):
         with contextlib.suppress(OSError, KeyError, ValueError):
-            statuses = [self.client(i).status() for i in range(3)]
+            statuses = [self._maintain(i, "status") for i in range(3)]
             ids = [status["header"]["member_id"] for status in statuses]
-            leader = self.client(ids.index(statuses[0]["leader"]))
-            leader.call("POST", "/v3/maintenance/transfer-leadership", {"targetID": ids[0]})
+            self._maintain(ids.index(statuses[0]["leader"]), "transfer-leadership", targetID=ids[0])
             return all(status["leader"] == ids[0] for status in statuses)
 
-    def client(self, i, like=None):
-        return EtcdClient(self.net, i, ETCD_PORT)
+    def _maintain(self, i, action, **body):
+        connection = Http(self.net, i, ETCD_PORT)
+        connection.call("POST", f"/v3/maintenance/{action}", body)
+        return json.loads(connection.body)
+
+    def requests(self, i, work, **numbers):
+        return start_load(self.net, i, "etcd", f"127.0.0.1:{ETCD_PORT}", work, **numbers)
+
+
+def start_load(net, site, *words, **numbers):
+    """Starts the load generator inside a site."""
+    options = [f"{name}={number}" for name, number in numbers.items()]
+    return net.start(site, os.environ["CHINWAG_LOAD"], *words, *options, stdout=subprocess.PIPE)
+
+
+def figures_of(load):
+    output = load.communicate()[0]
+    if load.returncode:
+        raise Failure(f"the load exited with {load.returncode}")
+    return json.loads(output)

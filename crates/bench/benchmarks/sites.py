@@ -1,35 +1,12 @@
-"""The measurements. Each compares chinwag with a peer or a limit on the same links."""
+"""Three distant sites. Each part compares chinwag with a peer or a limit on the same links."""
 
-import contextlib
-import dataclasses
-import http.client
 import math
-import os
 import statistics
-import threading
 import time
 
 from .network import SATELLITE, THREE_SITES, Network, now, until
-from .systems import Chinwag, Etcd
-
-
-@dataclasses.dataclass
-class Row:
-    """A figure of chinwag beside that of a peer or a limit, and the aim for their ratio."""
-
-    measure: str
-    unit: str
-    ours: float
-    peer: str
-    theirs: float
-    at_least: float = None
-    at_most: float = None
-
-    def ratio(self):
-        return self.ours / self.theirs
-
-    def is_met(self):
-        return (self.at_least or 0) <= self.ratio() <= (self.at_most or math.inf)
+from .site_clusters import Chinwag, Etcd, figures_of
+from .table import Row
 
 
 def median_ms(action, count=11):
@@ -42,47 +19,25 @@ def median_ms(action, count=11):
     return statistics.median(times)
 
 
-def ordered_rate(cluster, sites, size, seconds):
-    """Returns the ordered updates per second of clients at these sites. Each sends one after another."""
-    first = cluster.client(0)
-    first.put_in_order("first", "1")
-    clients = [cluster.client(site, like=first) for site in sites]
-    time.sleep(2)
-    end, successes = now() + seconds, []
-
-    def repeat(client):
-        with contextlib.suppress(OSError, http.client.HTTPException):
-            while now() < end:
-                if client.put_in_order(os.urandom(5).hex(), "x" * size) and now() < end:
-                    successes.append(1)
-
-    for client in clients:
-        threading.Thread(target=repeat, args=[client], daemon=True).start()
-    time.sleep(seconds)
-    return len(successes) / seconds
-
-
-def request_times():
-    """The time of one request at each site."""
+def request_times(_):
+    """the time of one request at each site, beside etcd"""
+    kinds = {"write": "put", "read": "get", "ordered write": "forced"}
     times = {}
     for system in Chinwag, Etcd:
         with Network() as net:
             cluster = system(net)
-            cluster.client(0).put_in_order("first", "1")
+            figures_of(cluster.requests(0, "forced", count=1))
             for site in range(3):
-                client = cluster.client(site)
-                times[system, site] = {
-                    "write": median_ms(lambda: client.put("k", "v")),
-                    "read": median_ms(lambda: client.get("k")),
-                    "ordered write": median_ms(lambda: client.put_in_order(os.urandom(5).hex(), "v")),
-                }
-    for kind in times[Etcd, 0]:
+                for kind, work in kinds.items():
+                    load = cluster.requests(site, work, first=100 * (site + 1), count=11)
+                    times[system, site, kind] = figures_of(load)["p50_ms"]
+    for kind in kinds:
         for site in range(3):
-            yield Row(f"{kind} at site {site}", "ms", times[Chinwag, site][kind], "etcd", times[Etcd, site][kind])
+            yield Row(f"{kind} at site {site}", times[Chinwag, site, kind], "ms", "etcd", times[Etcd, site, kind])
 
 
-def without_token():
-    """A request without a session must ask all sites, while the others write."""
+def without_token(_):
+    """a request without a session must ask all sites, while the others write"""
     with Network() as net:
         cluster = Chinwag(net)
         for site in 0, 1:
@@ -90,7 +45,7 @@ def without_token():
         client = cluster.client_without_session(2)
         time.sleep(1)
         for kind, action in ("write", lambda: client.put("k", "v")), ("read", lambda: client.get("k")):
-            yield Row(f"{kind} without a token", "ms", median_ms(action, 21), "longest round trip", 150, at_most=1.3)
+            yield Row(f"{kind} without a token", median_ms(action, 21), "ms", "longest round trip", 150, at_most=1.3)
 
 
 def catch_up(rtts, loss, control):
@@ -104,7 +59,7 @@ def catch_up(rtts, loss, control):
         assert client.put("large", "x" * 2**20), client.body
         took = now() - start + (until(60, lambda: cluster.held(2) >= goal, 0.02) or math.inf)
         time.sleep(3)
-        yield Row(f"1 MiB, {links}", "s", took, "TCP", net.tcp(0, 2, 60, 2**20, control)[1], at_most=1.5)
+        yield Row(f"1 MiB, {links}", took, "s", "TCP", net.tcp(0, 2, 60, 2**20, control)[1], at_most=1.5)
 
         net.set_site(2, loss=1)
         net.set(0, 1, loss=0, rtt_ms=1, mbit=1000)
@@ -115,22 +70,24 @@ def catch_up(rtts, loss, control):
         net.set_site(2, loss=loss)
         took = until(90, lambda: cluster.held(2) >= goal, 0.1) or math.inf
         sent = net.total() - sent
-        yield Row(f"backlog, {links}", "s", took, "TCP", net.tcp(0, 2, 90, size, control)[1], at_most=1.5)
-        yield Row(f"sent for the backlog, {links}", "MB", sent / 1e6, "its size", size / 1e6, at_most=2)
+        yield Row(f"backlog, {links}", took, "s", "TCP", net.tcp(0, 2, 90, size, control)[1], at_most=1.5)
+        yield Row(f"sent for the backlog, {links}", sent / 1e6, "MB", "its size", size / 1e6, at_most=2)
 
 
-def large_data():
+def large_data(_):
+    """a large value and a backlog, beside TCP"""
     for rtts in THREE_SITES, SATELLITE:
         yield from catch_up(rtts, 0, "cubic")
 
 
-def large_data_with_loss():
+def large_data_with_loss(_):
+    """the same on links that lose packets"""
     for loss in 0.01, 0.05:
         yield from catch_up(THREE_SITES, loss, "bbr")
 
 
-def sustained():
-    """Site 0 writes more than the link can carry."""
+def sustained(_):
+    """site 0 writes more than the link can carry"""
     with Network() as net:
         cluster = Chinwag(net)
         received, seconds = net.tcp(0, 2, 12)
@@ -138,11 +95,11 @@ def sustained():
         cluster.load(0, 1300, 14, size=1000)
         time.sleep(12)
         rate = (cluster.held(2) - first) * 1000 / (now() - start)
-        yield Row("replication of 1 kB values", "Mbit/s", rate * 8e-6, "TCP", received / seconds * 8e-6, at_least=0.7)
+        yield Row("replication of 1 kB values", rate * 8e-6, "Mbit/s", "TCP", received / seconds * 8e-6, at_least=0.7)
 
 
-def overhead():
-    """The bytes on the wire for an update of 100 B and one peer."""
+def overhead(_):
+    """the bytes on the wire for an update of 100 B and one peer"""
 
     def bytes_per_update(rtts, **settings):
         with Network(rtts, **settings) as net:
@@ -155,33 +112,37 @@ def overhead():
     near = bytes_per_update(1)
     for name, rtts, settings in [("1 Mbit/s", THREE_SITES, dict(mbit=1)), ("600 ms", SATELLITE, {}),
                                  ("5% loss", THREE_SITES, dict(loss=0.05))]:
-        yield Row(f"sent per update, {name}", "B", bytes_per_update(rtts, **settings), "1 ms", near, at_most=1.5)
+        yield Row(f"sent per update, {name}", bytes_per_update(rtts, **settings), "B", "1 ms", near, at_most=1.5)
 
 
-def fairness():
-    """A TCP download shares its link with updates that need a fifth of it."""
+def fairness(_):
+    """a TCP download shares its link with updates that need a fifth of it"""
     with Network() as net:
         cluster = Chinwag(net)
         alone = net.tcp(0, 2, 12)[0] / 12 * 8e-6
         cluster.load(0, 250, 16, size=1000)
         time.sleep(2)
-        yield Row("TCP beside updates", "Mbit/s", net.tcp(0, 2, 12)[0] / 12 * 8e-6, "TCP alone", alone, at_least=0.6)
+        yield Row("TCP beside updates", net.tcp(0, 2, 12)[0] / 12 * 8e-6, "Mbit/s", "TCP alone", alone, at_least=0.6)
 
 
-def ordered():
-    """Forced updates, which have one order like the writes of etcd."""
-    for name, rtts, sites, size, seconds, aim in [("100 B, 64 clients", THREE_SITES, [0] * 64, 100, 10, 1),
-                                                  ("1 kB, 64 clients", THREE_SITES, [0] * 64, 1000, 10, 0.8),
-                                                  ("600 ms, 3 clients", 600, [0, 1, 2], 100, 20, 0.6)]:
+def ordered(options):
+    """forced updates, which have one order like the writes of etcd"""
+    for name, rtts, sites, load, target in [("100 B, 64 clients", THREE_SITES, [0], dict(clients=64), 0.9),
+                                            ("1 kB, 64 clients", THREE_SITES, [0], dict(clients=64, bytes=1000), 0.9),
+                                            ("600 ms, 3 clients", 600, [0, 1, 2], {}, 0.9)]:
         rates = []
         for system in Chinwag, Etcd:
             with Network(rtts) as net:
-                rates.append(ordered_rate(system(net), sites, size, seconds))
-        yield Row(f"ordered writes, {name}", "per s", rates[0], "etcd", rates[1], at_least=aim)
+                cluster = system(net)
+                figures_of(cluster.requests(0, "forced", count=1))
+                loads = [cluster.requests(site, "forced", first=site + 1 << 32, ms=10 * options.sample_ms, **load)
+                         for site in sites]
+                rates.append(sum(figures_of(load)["per_second"] for load in loads))
+        yield Row(f"forced updates, three sites, {name}", rates[0], "per s", "etcd", rates[1], at_least=target)
 
 
-def many_replicas():
-    """One of 16 replicas accepts 100 updates per second, so a message of gossip holds G = 10."""
+def many_replicas(_):
+    """one of 16 replicas accepts 100 updates per second, so a message of gossip holds G = 10"""
     with Network(sites=1) as net:
         cluster = Chinwag(net, [0] * 16)
         cluster.load(0, 100, 40)
@@ -190,11 +151,11 @@ def many_replicas():
         packets = net.local_packets(0)
         time.sleep(32)  # Includes one round of heartbeats.
         each = (net.local_packets(0) - packets) / (cluster.held(0) - first)
-        yield Row("per update, 16 replicas", "datagrams", each, "2 + (R - 1)/G", 2 + 15 / 10, at_most=3)
+        yield Row("per update, 16 replicas", each, "datagrams", "2 + (R - 1)/G", 2 + 15 / 10, at_most=3)
 
 
-def many_readers():
-    """Three members and 100 readers: idle, and then with 100 updates per second, so that G = 10."""
+def many_readers(_):
+    """three members and 100 readers: idle, and then with 100 updates per second, so that G = 10"""
     with Network(sites=1) as net:
         cluster = Chinwag(net, [0] * 3)
         cluster.add_readers([0] * 100)
@@ -202,18 +163,17 @@ def many_readers():
         packets = net.local_packets(0)
         time.sleep(20)  # Includes two rounds of probes.
         each = (net.local_packets(0) - packets) / 20 / 103
-        yield Row("idle, 100 readers", "datagrams per s and replica", each, "limit", 8, at_most=1)
+        yield Row("idle, 100 readers", each, "datagrams per s and replica", "limit", 8, at_most=1)
         cluster.load(0, 100, 30)
         time.sleep(4)
         first = cluster.held(0)
         packets = net.local_packets(0)
         time.sleep(20)
         each = (net.local_packets(0) - packets) / (cluster.held(0) - first)
-        yield Row("per update, 100 readers", "datagrams", each, "2 + (R - 1)/G", 2 + 102 / 10, at_most=4)
+        yield Row("per update, 100 readers", each, "datagrams", "2 + (R - 1)/G", 2 + 102 / 10, at_most=4)
         last = cluster.held(0)
         assert until(10, lambda: all(cluster.held(i) >= last for i in range(3, 103))), "a reader lags"
 
 
 ALL = [request_times, without_token, large_data, large_data_with_loss, sustained, overhead, fairness, ordered,
        many_replicas, many_readers]
-NEED_ETCD = [request_times, ordered]

@@ -1,4 +1,4 @@
-"""Kills a replica during checkpoints, and looks for lost updates. `measurements.py` has the other parts."""
+"""Kills a replica during checkpoints, and looks for lost updates. `size_rows.py` judges the figures."""
 
 import contextlib
 import os
@@ -20,11 +20,11 @@ IMAGE_BYTES = 4 << 30
 
 
 def kills(bench, _, options):
-    """SIGKILL or, with --power, power failures during checkpoints; no acknowledged update may be lost"""
+    """SIGKILL or, with power=1, power failures during checkpoints; no acknowledged update may be lost"""
     if options.power and (os.getuid() != 0 or not os.path.exists("/dev/loop-control")):
-        print("kills: skipped, because --power needs root and loop devices", flush=True)
+        print("kills: skipped, because power=1 needs root and loop devices", flush=True)
         return
-    rounds = options.kills or (30 if options.power else 200)
+    rounds = options.kills
     step = "power failures" if options.power else "kills"
     with Disk(bench) if options.power else contextlib.nullcontext() as disk:
         [replica] = Chinwag.configure(bench, 1)

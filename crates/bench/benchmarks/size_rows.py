@@ -1,48 +1,12 @@
-"""Compares the figures with the targets, and draws the plot. `measurements.py` and `kills.py` produce them.
+"""Turns the figures of `size.py` and `kills.py` into rows with targets.
 
 The results are nested by system, part, size and step. Only figures of the same size are compared.
 """
 
-import dataclasses
+from .table import Row
 
-PEERS = {"valkey": "Valkey", "etcd": "etcd"}
 MEMORY_RATIOS = {10**6: 1, 10**7: 0.2}
 START_S_MAX = 2
-
-
-@dataclasses.dataclass
-class Row:
-    """A row with a peer has a target for the ratio, and any other row for chinwag's figure."""
-
-    measure: str
-    ours: float | None
-    unit: str
-    peer: str = ""
-    theirs: float | None = None
-    at_most: float | None = None
-    at_least: float | None = None
-
-    def judged(self):
-        if not self.peer:
-            return self.ours
-        return self.ours / self.theirs if self.theirs else None
-
-    def verdict(self):
-        if self.at_most is None and self.at_least is None:
-            return ""
-        if self.judged() is None:
-            return "not compared"
-        is_met = self.judged() <= self.at_most if self.at_least is None else self.judged() >= self.at_least
-        return "met" if is_met else "**missed**"
-
-    def __str__(self):
-        is_compared = self.peer and self.theirs
-        unit = "×" if self.peer else self.unit
-        target = f"≤ {self.at_most} {unit}" if self.at_most else f"≥ {self.at_least} {unit}" if self.at_least else ""
-        cells = [self.measure, f"{number(self.ours)} {self.unit}",
-                 f"{PEERS.get(self.peer, self.peer)}: {number(self.theirs)}" if is_compared else "",
-                 f"{self.judged():.2f}" if is_compared else "", target, self.verdict()]
-        return f"| {' | '.join(cell.strip() for cell in cells)} |"
 
 
 class Figures:
@@ -59,40 +23,9 @@ class Figures:
         return Row(measure, self.get(step, name), unit, peer, self.get(peer_step or step, name, peer), **target)
 
 
-def print_table(results):
-    """Returns whether all parts have ended without a failure or a missed target."""
-    print("\n| measure | chinwag | peer | ratio | target | result |\n|---|--:|---|--:|---|---|")
-    lines = []
-    for part, rows in ROWS.items():
-        for size in sizes_of(results, "chinwag", part):
-            lines += [str(row) for row in rows(Figures(results, part, size), results) if row.ours is not None]
-    for system, parts in results.items():
-        for part, failure in parts.get("failures", {}).items():
-            lines.append(f"| {part} with {system}: {failure} | | | | | **missed** |")
-    print("\n".join(lines))
-    return not any("**missed**" in line for line in lines)
-
-
-def draw(results, path):
-    import matplotlib
-    from matplotlib.figure import Figure
-
-    matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 9})
-    figure = Figure(figsize=(9, 3.2), layout="constrained")
-    measures = [("Memory without file cache, MiB", "fill", "anonymous_mib"),
-                ("99.9th percentile of a put, ms", "put", "p999_ms"), ("Start after a kill, s", "start", "median_s")]
-    panels = figure.subplots(1, len(measures), sharex=True)
-    for panel, (title, step, name) in zip(panels, measures):
-        for system, colour, marker in [("chinwag", "#0072b2", "o"), ("valkey", "#009e73", "s"), ("etcd", "#e69f00", "^")]:
-            points = [(int(size), Figures(results, "keys", size).get(step, name, system))
-                      for size in sizes_of(results, system, "keys")]
-            if points := [point for point in points if point[1]]:
-                panel.loglog(*zip(*points), color=colour, marker=marker, label=PEERS.get(system, system))
-        panel.set_title(title)
-        panel.spines[["top", "right"]].set_visible(False)
-    panels[0].legend(frameon=False)
-    figure.supxlabel("keys with values of 100 bytes", fontsize=9)
-    figure.savefig(path, metadata={"Date": None} if path.endswith(".svg") else None)
+def rows_of(results, part):
+    for size in sizes_of(results, "chinwag", part):
+        yield from (row for row in ROWS[part](Figures(results, part, size), results) if row.ours is not None)
 
 
 def keys_rows(figures, _):
@@ -155,6 +88,7 @@ def backlog_rows(figures, _):
     for step in ["absence", "return"]:
         yield figures.row(f"peak memory in the {step}, {name}", step, "peak_anonymous_mib", "MiB", at_most=256)
     yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX)
+    yield figures.row(f"slowest query in the return, {name}", "return", "stall_ms", "ms", at_most=100)
 
 
 def watches_rows(figures, _):
@@ -173,12 +107,6 @@ def collections_rows(figures, _):
                   "a tenth of them", figures.get(f"{work} small", "cpu_us"), 3)
 
 
-def rates_rows(figures, _):
-    for work in ["update", "query"]:
-        yield Row(f"`bench {work}`, {figures.size} clients", figures.get(work, "present"), "per s",
-                  "baseline", figures.get(work, "baseline"), at_least=0.95)
-
-
 def kills_rows(figures, _):
     for step in ["kills", "power failures"]:
         yield figures.row(f"{step} without a lost update", step, "done", "", at_least=figures.size)
@@ -188,7 +116,7 @@ def kills_rows(figures, _):
 
 ROWS = {"keys": keys_rows, "large": large_rows, "limit": limit_rows, "churn": churn_rows, "backlog": backlog_rows,
         "watches": watches_rows, "counter": counter_rows, "collections": collections_rows,
-        "rates": rates_rows, "kills": kills_rows, "power": kills_rows}
+        "kills": kills_rows}
 
 
 def etcd_stall_ms(figures):
@@ -197,9 +125,3 @@ def etcd_stall_ms(figures):
 
 def sizes_of(results, system, part):
     return sorted(results.get(system, {}).get(part, {}), key=int)
-
-
-def number(value):
-    if value is None:
-        return "-"
-    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"

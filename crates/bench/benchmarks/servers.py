@@ -1,4 +1,4 @@
-"""Starts chinwag, Valkey and etcd, and reads their costs from /proc. `measurements.py` chooses their load."""
+"""Starts chinwag, Valkey and etcd, and reads their costs from /proc. The parts choose their load."""
 
 import contextlib
 import json
@@ -134,7 +134,7 @@ class Server:
         return output.splitlines()
 
     def load(self, work, target=None, **numbers):
-        """Runs `size_load`, and returns its figures with the server's CPU time for each request."""
+        """Runs the load generator, and returns its figures with the server's CPU time for each request."""
         before = self.cpu_s()
         figures = json.loads(self.finish_load(self.spawn_load(work, numbers, target))[-1])
         # On a busy machine, a short sample can end before its first request.
@@ -174,34 +174,44 @@ class Chinwag(Server):
     # Many sessions share each sync of the journal.
     FILL = {"clients": 512}
 
-    def __init__(self, bench, name, program=None):
+    def __init__(self, bench, name):
         self.bench = bench
         self.api = free_port()
         self.health = free_port()
         self.data = bench.directory / name
         self.address = bench.directory / f"{name}.toml"
-        self.words = [program or bench.chinwag, "serve", "--config", self.address, "--api", self.api,
+        self.words = [bench.chinwag, "serve", "--config", self.address, "--api", self.api,
                       "--http", self.health]
 
     @classmethod
-    def configure(cls, bench, count, name="rm", program=None):
+    def configure(cls, bench, count, name="rm", service="kv"):
         """Returns the replicas of a new cluster, without starting them."""
         addresses = json.dumps([f"127.0.0.1:{free_port()}" for _ in range(count)])
-        replicas = [cls(bench, f"{name}{number}", program) for number in range(count)]
+        replicas = [cls(bench, f"{name}{number}") for number in range(count)]
         for number, replica in enumerate(replicas):
-            replica.address.write_text(f'cluster = "size"\nservice = "kv"\nreplicas = {addresses}\n'
+            replica.address.write_text(f'cluster = "bench"\nservice = "{service}"\nreplicas = {addresses}\n'
                                        f'[replica]\nid = {number}\ndata_dir = "{replica.data.name}"\n')
         return replicas
 
     @classmethod
-    def started(cls, bench, **options):
-        return start_all(create(cls.configure(bench, 1, **options)))[0]
+    def started(cls, bench, count=1, name="rm"):
+        """Starts a new cluster, and returns its first replica."""
+        return start_all(create(cls.configure(bench, count, name)))[0]
+
+    def command(self, name, *words):
+        """Runs a command of the program for this cluster, and returns its output."""
+        words = [self.bench.chinwag, name, "--config", self.address, *words]
+        return subprocess.run(map(str, words), stdout=subprocess.PIPE, text=True, check=True).stdout
+
+    def metric(self, name):
+        """Returns the sum of all series of a metric."""
+        return sum(map(float, re.findall(rf"^chinwag_{name}(?:{{.*}})? (\S+)", fetch(self.health, "/metrics"), re.M)))
 
     def is_ready(self):
         return fetch(self.health, "/readyz")
 
     def has_empty_log(self):
-        return float(re.search(r"^chinwag_log_records\S* (\S+)", fetch(self.health, "/metrics"), re.M)[1]) == 0
+        return self.metric("log_records") == 0
 
     def back_up(self):
         return self.bench.run(self.bench.chinwag, "backup", self.bench.backup, "--config", self.address)
@@ -210,13 +220,7 @@ class Chinwag(Server):
         return self.bench.run(self.bench.chinwag, "restore", self.bench.backup, "--config", self.address)
 
 
-class Peer(Server):
-    @classmethod
-    def started(cls, bench):
-        return start_all([cls(bench)])[0]
-
-
-class Valkey(Peer):
+class Valkey(Server):
     system = "valkey"
     FILL = {"clients": 4, "batch": 1000}
 
@@ -229,27 +233,44 @@ class Valkey(Peer):
         self.words = ["valkey-server", "--bind", "127.0.0.1", "--port", self.port, "--dir", self.data, "--save", "",
                       "--appendonly", "yes", "--appendfsync", "always"]
 
+    @classmethod
+    def started(cls, bench):
+        return start_all([cls(bench)])[0]
+
     def is_ready(self):
         with socket.create_connection(("127.0.0.1", self.port)) as connection:
             connection.sendall(b"GET probe\r\n")
             return connection.recv(99).startswith(b"$")
 
 
-class Etcd(Peer):
+class Etcd(Server):
     system = "etcd"
     FILL = {"clients": 8, "batch": 128}
 
-    def __init__(self, bench):
+    def __init__(self, bench, peers, number):
         self.bench = bench
         self.port = free_port()
-        self.data = bench.directory / "etcd"
+        self.data = bench.directory / f"etcd{number}"
         self.address = f"127.0.0.1:{self.port}"
         url = f"http://{self.address}"
-        # With the default count of 100,000, the Raft log would keep all values in memory. With the default
-        # timeout, a start would wait 1 to 2 s for an election.
         self.words = ["etcd", "--data-dir", self.data, "--listen-client-urls", url, "--advertise-client-urls", url,
-                      "--listen-peer-urls", f"http://127.0.0.1:{free_port()}", "--quota-backend-bytes", 8 << 30,
-                      "--snapshot-count", 1000, "--heartbeat-interval", 10, "--election-timeout", 100]
+                      "--quota-backend-bytes", 8 << 30, *etcd_membership(peers, number)]
+        if len(peers) == 1:
+            # With the default count of 100,000, the Raft log would keep all values in memory. With the default
+            # timeout, a start would wait 1 to 2 s for an election.
+            self.words += ["--snapshot-count", 1000, "--heartbeat-interval", 10, "--election-timeout", 100]
+
+    @classmethod
+    def started(cls, bench, count=1):
+        """Starts a new cluster, and returns its leader, which serves clients fastest."""
+        peers = [f"http://127.0.0.1:{free_port()}" for _ in range(count)]
+        nodes = start_all([cls(bench, peers, number) for number in range(count)])
+        nodes[0].wait_until(lambda: any(map(cls.is_leader, nodes)))
+        return next(filter(cls.is_leader, nodes))
+
+    def is_leader(self):
+        status = json.loads(fetch(self.port, "/v3/maintenance/status", b"{}"))
+        return status.get("leader") == status["header"]["member_id"]
 
     def is_ready(self):
         return fetch(self.port, "/v3/kv/range", b'{"key":"AA==","serializable":true}')
@@ -260,6 +281,12 @@ class Etcd(Peer):
     def restore(self):
         program = shutil.which("etcdutl") or "etcdctl"
         return self.bench.run(program, "snapshot", "restore", self.bench.backup, "--data-dir", self.data)
+
+
+def etcd_membership(peers, number):
+    """Returns the options for one node of a cluster whose nodes have these URLs."""
+    return ["--name", number, "--listen-peer-urls", peers[number], "--initial-advertise-peer-urls", peers[number],
+            "--initial-cluster", ",".join(f"{n}={url}" for n, url in enumerate(peers))]
 
 
 def kill(process):

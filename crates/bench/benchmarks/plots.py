@@ -1,0 +1,88 @@
+"""Draws the results of the parts that have run. Needs matplotlib."""
+
+import math
+
+import matplotlib
+from matplotlib.figure import Figure
+
+from .size_rows import sizes_of
+from .table import PEERS
+
+# Colour-blind people can tell these apart (Okabe and Ito).
+COLOURS = {"chinwag": "#0072b2", "valkey": "#009e73", "etcd": "#e69f00"}
+KINDS = {"write": "Write", "read": "Read", "ordered write": "Write in a total order"}
+SITES = ["0 ms", "40 ms", "150 ms"]
+
+
+def draw(rows, samples, directory):
+    """Writes an SVG file for each plot that has its results."""
+    matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 9,
+                                "axes.spines.top": False, "axes.spines.right": False})
+    rates = [row for row in rows if row.unit == "per s" and row.peer in PEERS]
+    times = {row.measure: row for row in rows if " at site " in row.measure}
+    sizes = samples if sizes_of(samples, "chinwag", "keys") else None
+    directory.mkdir(parents=True, exist_ok=True)
+    for name, plot, results in [("ratios", ratios, rates), ("three-sites", three_sites, times), ("size", size, sizes),
+                                ("soak", soak, samples.get("soak"))]:
+        if results:
+            figure = Figure(figsize=(9, 3.2), layout="constrained")
+            plot(figure, results)
+            figure.savefig(directory / f"{name}.svg", metadata={"Date": None})
+
+
+def ratios(figure, rows):
+    figure.set_figheight(1 + 0.22 * len(rows))
+    panel = figure.subplots()
+    for peer, name in PEERS.items():
+        own = {place: row.judged() for place, row in enumerate(rows) if row.peer == peer}
+        bars = panel.barh(list(own), [ratio - 1 for ratio in own.values()], left=1, color=COLOURS[peer], label=f"to {name}")
+        panel.bar_label(bars, [f"{ratio:.2f}" for ratio in own.values()], padding=2)
+    panel.set_yticks(range(len(rows)), [row.measure for row in rows])
+    panel.set_xscale("log")
+    panel.set_xticks([0.25, 0.5, 1, 2, 4, 8], ["0.25", "0.5", "1", "2", "4", "8"])
+    panel.minorticks_off()
+    panel.axvline(1, color="black", linewidth=0.8)
+    panel.set_ylim(len(rows), -1)
+    panel.set_xlabel("the rate of chinwag, as a multiple of that of its peer")
+    panel.legend(frameon=False)
+
+
+def three_sites(figure, rows):
+    panels = figure.subplots(1, len(KINDS), sharey=True)
+    for panel, (kind, title) in zip(panels, KINDS.items()):
+        found = [rows[f"{kind} at site {site}"] for site in range(3)]
+        for name, shift, colour, times in [("chinwag", -0.2, COLOURS["chinwag"], [row.ours for row in found]),
+                                           ("etcd", 0.2, COLOURS["etcd"], [row.theirs for row in found])]:
+            bars = panel.bar([site + shift for site in range(3)], times, 0.38, color=colour, label=name)
+            panel.bar_label(bars, [f"{ms:.1f}" if ms < 10 else f"{ms:.0f}" for ms in times], padding=2)
+        panel.set_title(title)
+        panel.set_xticks(range(3), SITES)
+    panels[0].set_ylabel("median time of a request, ms")
+    panels[0].margins(y=0.1)
+    panels[0].legend(frameon=False, loc="upper left")
+    figure.supxlabel("round trip from the site of the client to the site of the leader", fontsize=9)
+
+
+def size(figure, results):
+    measures = [("Memory without file cache, MiB", "fill", "anonymous_mib"),
+                ("99.9th percentile of a put, ms", "put", "p999_ms"), ("Start after a kill, s", "start", "median_s")]
+    panels = figure.subplots(1, len(measures), sharex=True)
+    for panel, (title, step, name) in zip(panels, measures):
+        for (system, colour), marker in zip(COLOURS.items(), "os^"):
+            points = [(int(size), results[system]["keys"][size].get(step, {}).get(name))
+                      for size in sizes_of(results, system, "keys")]
+            if points := [point for point in points if point[1]]:
+                panel.loglog(*zip(*points), color=colour, marker=marker, label=PEERS.get(system, system))
+        panel.set_title(title)
+    panels[0].legend(frameon=False)
+    figure.supxlabel("keys with values of 100 bytes", fontsize=9)
+
+
+def soak(figure, samples):
+    millions = [sessions / 1e6 for sessions, _ in samples]
+    for index, (panel, title) in enumerate(zip(figure.subplots(1, 2), ["Memory, MiB", "Data directory, MiB"])):
+        for member, colour in enumerate(COLOURS.values()):
+            panel.plot(millions, [usage[member][index] or math.nan for _, usage in samples], color=colour, label=f"rm{member}")
+        panel.set_title(title)
+    panel.legend(frameon=False)
+    figure.supxlabel("sessions, millions; rm2 is absent for most of them", fontsize=9)
