@@ -2,7 +2,6 @@
 
 mod common;
 
-mod faults;
 mod inductive;
 mod protocol;
 mod scenarios;

@@ -89,8 +89,8 @@ def replaced(directory, path, old, new):
 DAMAGES = [
     (lambda d: os.remove(os.path.join(d, "glossary.html")), "the chapter is not there"),
     (lambda d: os.remove(os.path.join(d, "pictures/live.png")), "no such file"),
-    (lambda d: replaced(d, "backup.html", 'href="lost.html#timelines', 'href="lost.html#absent'), "no such heading"),
-    (lambda d: replaced(d, "faults.html", "</main>", '<img src="https://example.org/a.png"></main>'), "from elsewhere"),
+    (lambda d: replaced(d, "members.html", 'href="lost.html#lost-member', 'href="lost.html#absent'), "no such heading"),
+    (lambda d: replaced(d, "limits.html", "</main>", '<img src="https://example.org/a.png"></main>'), "from elsewhere"),
 ]
 
 

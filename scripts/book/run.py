@@ -168,8 +168,7 @@ def check_inline(texts, complain):
         for word in plain[:2]:  # Such as `chinwag keys list`.
             if help_of((*known, word)).returncode == 0:
                 known += (word,)
-        # `simulate` has no subcommands; docs/faults.md uses this form for kinds of faults.
-        if len(known) == 1 and plain[:1] == words[1:2] and words[0] != "simulate":
+        if len(known) == 1 and plain[:1] == words[1:2]:
             complain(f"{place}: `{' '.join(words)}`: {words[0]} has no {words[1]}")
         text = help_of(known).stdout
         for option in re.findall(r"--[a-z][a-z-]*", " ".join(words[1:]).split(" -- ")[0]):

@@ -1,4 +1,4 @@
-//! Results for other programs. docs/models.md has the schema.
+//! Results for other programs. Each object begins with the fields `format`, `command` and `exit`.
 
 use crate::{
     CliError, Exit,

@@ -1,5 +1,4 @@
 //! A shared text: the CRDT library `yrs` merges the edits, and chinwag stores and spreads them.
-//! `docs/shared-text.md` explains it.
 
 use chinwag::{AppliedUpdate, Service, Timestamp, testing::Samples};
 use serde::{Deserialize, Serialize};

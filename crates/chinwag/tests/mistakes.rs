@@ -1,5 +1,4 @@
-//! The check of a service finds ordinary mistakes, and passes the correct service. `docs/checking.md` has the
-//! table of these mistakes.
+//! The check of a service finds ordinary mistakes, and passes the correct service.
 //!
 //! One inventory has all mistakes behind a switch, because each further service takes seconds to compile.
 

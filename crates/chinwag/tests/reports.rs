@@ -1,5 +1,5 @@
 //! Mistakes from public bug reports of CRDT libraries, each written anew as a service. The check must find
-//! the mistake with plain samples, and must pass the corrected twin. `docs/checking.md` lists the times.
+//! the mistake with plain samples, and must pass the corrected twin.
 
 use chinwag::{
     AppliedUpdate, Order, RequestId, Service,

@@ -253,7 +253,6 @@ fn fields(object: &Value) -> Vec<&str> {
     object.as_object().unwrap().keys().map(String::as_str).collect()
 }
 
-/// `docs/client.md` lists the fields.
 #[test]
 fn every_command_prints_its_result_as_json() {
     let mut one = One::serving::<Store>();

@@ -1,7 +1,7 @@
 //! Real processes that are killed, paused, disconnected and short of resources while clients write and read.
 //!
 //! After each scenario, no acknowledged update is lost, all replicas give equal answers, and their logs are
-//! empty. The history of the clients passes the history checker. `docs/faults.md` lists the faults.
+//! empty. The history of the clients passes the history checker.
 #![cfg(target_os = "linux")]
 
 pub mod cluster;

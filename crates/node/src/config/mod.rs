@@ -1,4 +1,5 @@
-//! The configuration file for replicas and clients. `docs/configuration.md` describes every key.
+//! The configuration file for replicas and clients.
+//! `docs/configuration.md` is generated from the comments of the keys.
 //!
 //! A replica that has peers of both IPv4 and IPv6 must listen at `[::]`: a socket at one address reaches
 //! only that address's kind. Of a name with several addresses, the first is used.
@@ -45,9 +46,9 @@ pub const NAME_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The cluster's name.
+    /// The cluster's name: 1 to [`NAME_MAX`] letters, digits, `-`, `_` or `.`.
     pub cluster: String,
-    /// The service's name.
+    /// The service's name: `kv`, `counter`, `set`, `board`, `bank`, or that of your own.
     pub service: String,
     /// The addresses at which to look for members: `host:port`. The first one creates the cluster.
     pub replicas: Vec<String>,
@@ -96,8 +97,10 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// The place of this replica's address in `replicas`, or else [`ReplicaId::READER`]. A server replaces it
-    /// by the number in the member's data directory.
+    /// The place of this replica's address in `replicas`, from 0. It is required without `join` or `follow`.
+    ///
+    /// If it is absent, it is [`ReplicaId::READER`]. A server replaces it by the number in the member's data
+    /// directory.
     #[serde(default = "no_id", skip_serializing_if = "is_no_id")]
     pub id: u16,
     /// Makes this process a reader: the address of the member that it polls first.

@@ -49,7 +49,7 @@ pub struct DurabilityConfig {
     /// The maximum time until an update is synced, if the level is [`DurabilityLevel::Interval`]:
     /// milliseconds, 1 to [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
     pub interval_ms: u64,
-    /// How many replicas must hold an update before it is acknowledged, in a new cluster.
+    /// How many replicas must hold an update before it is acknowledged, in a new cluster. Default: 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ack_replicas: Option<u16>,
 }

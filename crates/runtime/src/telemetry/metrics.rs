@@ -1,4 +1,4 @@
-//! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/monitoring.md.
+//! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/metrics.md.
 
 use crate::{
     net::{ReplicaTransport, SystemDrops},

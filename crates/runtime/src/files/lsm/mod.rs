@@ -1,7 +1,7 @@
 //! The deployed [`Engine`]: the log-structured merge tree of fjall. No other module names that library.
 //!
 //! This module uses the tree without fjall's journal and threads, and makes up for the gaps that
-//! `docs/internals/storage.md` describes.
+//! `docs/architecture.md` describes.
 
 mod compactor;
 mod files;
