@@ -135,7 +135,7 @@ def settings(config):
     yield paragraph("Replicas and clients read the same TOML format. [Deployment](operations.md#create-a-cluster) has an "
                     "example. Unknown keys are errors. All processes need the same `cluster`, `service` and "
                     "`value_bytes_max`. For the [shared settings](members.md#shared-settings), the file gives only "
-                    "the first value.")
+                    "the first value. [Durability](operations.md#durability) explains the levels.")
     for section, structure in SECTIONS.items():
         defaults = config
         for name in filter(None, section.split(".")):
