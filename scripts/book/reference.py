@@ -2,7 +2,7 @@
 
     python3 scripts/book/reference.py [--check]
 
-With --check, it writes nothing, and fails if a page differs.
+With --check, it writes nothing, and fails if a page differs. Needs Python 3.11.
 """
 
 import difflib
@@ -30,6 +30,10 @@ SECTIONS = {"": "Config", "replica": "ReplicaConfig", "replica.durability": "Dur
 
 # The settings that `chinwag cluster` chooses itself. It writes the defaults of all others.
 CHOSEN = {"cluster", "service", "replicas", "key_file", "id", "data_dir", "http_listen", "api"}
+
+# A replica omits a metric with labels until it has a sample. These ones get their first sample late.
+LATE_METRICS = ["api_requests", "api_request_seconds", "dropped", "peer_in_flight_bytes", "peer_loss_ratio",
+                "peer_round_trip_seconds", "peer_silent_seconds", "peer_uncompared_seconds", "peer_value_differs"]
 
 # The files in models/src/properties, and their headings.
 TOPICS = {"sessions": "Sessions", "causality": "Causal order", "convergence": "Convergence",
@@ -84,7 +88,7 @@ def observe_replica():
 
 
 def complete_metrics(config):
-    """Returns the metrics as soon as each has a sample, because only samples show the labels."""
+    """Returns the metrics as soon as all are there."""
     def get(address, path):
         address = address if ":" in address else f"127.0.0.1:{address}"
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -98,13 +102,12 @@ def complete_metrics(config):
                 host, port = config["replicas"][0].split(":")
                 sender.sendto(b"?", (host, int(port)))
             text = get(config["replica"]["http_listen"], "/metrics")
-            names = re.findall(r"^# HELP (\S+)", text, re.M)
-            if all(sample_of(name, text) for name in names):
+            if all(sample_of(f"chinwag_{name}", text) for name in LATE_METRICS):
                 return text
         except OSError:
             pass
         time.sleep(0.2)
-    sys.exit(f"the replica has not shown a sample of each metric within {PATIENCE} s")
+    sys.exit(f"the replica has not shown all of {LATE_METRICS} within {PATIENCE} s")
 
 
 def sample_of(name, text):
