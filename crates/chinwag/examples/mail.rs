@@ -20,7 +20,8 @@ const PAGE_LETTERS: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Mail {
-    users: Table<String, ()>,
+    /// Whether each user still exists. A name is never given again, or its letters could reach a stranger.
+    users: Table<String, bool>,
     /// A letter can arrive before its user is added, so the table also has letters to unknown names.
     letters: DataTable<(String, Place), Register<String>>,
     notices: Expiring<String>,
@@ -76,7 +77,7 @@ impl Service for Mail {
             Op::Away { user, notice, ttl_ms } => {
                 self.notices.set(update, user, notice, Some(ttl_ms))
             }
-            Op::AddUser(user) => _ = self.users.insert(user, ()),
+            Op::AddUser(user) => _ = self.users.insert(user, true),
             Op::DeleteUser(user) => {
                 let keys: Vec<_> =
                     self.letters.with_prefix(&user).map(|(key, _)| key.into_owned()).collect();
@@ -84,7 +85,7 @@ impl Service for Mail {
                     self.letters.remove(update, key);
                 }
                 self.notices.remove(update, &user);
-                self.users.remove(&user);
+                self.users.insert(user, false);
             }
             Op::Tick(tick) => self.notices.apply_tick(update, &tick),
             Op::NameTaken | Op::Fence => {}
@@ -101,7 +102,7 @@ impl Service for Mail {
     }
 
     fn answer(&self, user: &String) -> Option<Mailbox> {
-        self.users.get(user)?;
+        self.users.get(user).filter(|exists| **exists)?;
         let rows = self.letters.with_prefix(user).rev().take(PAGE_LETTERS);
         let letters = rows.filter_map(|(key, row)| Some((key.1.clone(), row.latest()?.clone())));
         Some(Mailbox { letters: letters.collect(), notice: self.notices.get(user) })

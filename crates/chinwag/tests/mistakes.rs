@@ -60,6 +60,9 @@ enum Bug {
     MigrationDropsTicks,
     TenOrders,
     WinnerByClient,
+    ElapsedTime,
+    ForgottenOldVariant,
+    ModelOfOldVersion,
 }
 
 thread_local! {
@@ -159,6 +162,9 @@ impl Service for Inventory {
             Op::SetPrice(price) => self.price.set(update, *price),
             Op::Weigh(weight) if has(Bug::FloatSum) => self.weight += weight,
             Op::Weigh(weight) => self.weight = self.weight.max(*weight),
+            Op::Touch if has(Bug::ElapsedTime) => {
+                self.touched += update.time_ms.strict_sub(self.touched)
+            }
             Op::Touch => {
                 self.orders +=
                     u32::from(has(Bug::TimeLimit) && self.touched < update.time_ms + 86_400_000);
@@ -299,7 +305,8 @@ impl Service for Dozens {
     }
 
     fn samples() -> Samples<Self> {
-        Samples::new().operations(|_| vec![1]).queries([()])
+        let large = model("large").client([Request::Update(1_000)]);
+        Samples::new().operations(|_| vec![1]).queries([()]).model(large)
     }
 }
 
@@ -309,7 +316,11 @@ impl MigrateFrom<Dozens> for Inventory {
     }
 
     fn migrate_op(dozens: i64) -> Op {
-        Op::Restock(if has(Bug::MigrationFactor) { dozens } else { dozens * 12 })
+        Op::Restock(if has(Bug::MigrationFactor) || has(Bug::ModelOfOldVersion) && dozens > 1 {
+            dozens
+        } else {
+            dozens * 12
+        })
     }
 
     fn migrate_query((): ()) -> Option<()> {
@@ -368,7 +379,7 @@ fn mistake_in(samples: Samples<Inventory>) -> Mistake {
 
 #[test]
 fn each_mistake_is_found_and_named() {
-    let cases: [(Bug, Operations, Mistake); 30] = [
+    let cases: [(Bug, Operations, Mistake); 31] = [
         (Bug::Assignment, prices, Mistake::Commutativity),
         (Bug::FloatSum, weights, Mistake::Commutativity),
         (Bug::ClockInSeconds, numbers, Mistake::Determinism),
@@ -397,6 +408,7 @@ fn each_mistake_is_found_and_named() {
         (Bug::FenceWithEffect, prices, Mistake::DeclinedEffect),
         (Bug::TimeLimit, numbers, Mistake::Commutativity),
         (Bug::WrongKeys, prices, Mistake::Subscription),
+        (Bug::ModelOfOldVersion, prices, Mistake::Migration),
         (Bug::WrongOldAnswer, prices, Mistake::Migration),
         (Bug::LostCache, |_| vec![Op::Restock(1)], Mistake::Storage),
     ];
@@ -436,10 +448,11 @@ fn counterexample_names_a_pause_that_matters() {
 
 #[test]
 fn remedy_fits_the_cause() {
-    let cases: [(_, Operations, _); 5] = [
+    let cases: [(_, Operations, _); 6] = [
         (Bug::Assignment, prices, "overwrites the other one"),
         (Bug::FloatSum, weights, "Add integers"),
         (Bug::LastWriterWithoutTieBreak, prices, "Equal times"),
+        (Bug::ElapsedTime, numbers, "an earlier time"),
         (Bug::Overflow, numbers, "wrapping arithmetic"),
         (Bug::ExpectAfterRemoval, items, "a missing entry"),
     ];
@@ -477,7 +490,7 @@ fn variant_without_a_run_fails_unless_it_is_excluded() {
     let excluded = samples.excluding(["Tag"]).check();
 
     assert!(
-        matches!(&forgotten, Err(Failure::Untried(names)) if names == &["Tag"]),
+        matches!(&forgotten, Err(Failure::Untried { variants: names, .. }) if names == &["Tag"]),
         "{forgotten:?}"
     );
     assert_eq!(excluded.untried[0], "the variants Tag");
@@ -517,6 +530,16 @@ fn dependency_on_identifiers_is_noted() {
     let coverage = samples(prices).updates(1).random_histories(50).check();
 
     assert!(coverage.notes.concat().contains("the identifiers of clients"), "{coverage}");
+}
+
+#[test]
+fn random_histories_have_wrong_clocks() {
+    let has_rising_times = |_: &Inventory, all: &[Completed<Op>]| {
+        all.iter().all(|a| all.iter().all(|b| !b.has_seen(a) || a.time_ms <= b.time_ms))
+    };
+    let samples = samples(prices).updates(1).random_histories(50);
+
+    assert_eq!(mistake_in(samples.finally("times rise", has_rising_times)), Mistake::Finally);
 }
 
 #[test]
@@ -723,6 +746,7 @@ struct Room<const VERSION: u32 = 1>(Expiring<u8>);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum RoomOp {
     Report(u8),
+    Leave,
     Tick(Tick),
 }
 
@@ -737,7 +761,7 @@ impl MigrateFrom<Room> for Room<2> {
             RoomOp::Tick(tick) if has(Bug::MigrationDropsTicks) => {
                 RoomOp::Tick(Tick { expired: Vec::new(), ..tick })
             }
-            tick @ RoomOp::Tick(_) => tick,
+            other => other,
         }
     }
 }
@@ -751,6 +775,7 @@ impl<const VERSION: u32> Service for Room<VERSION> {
     fn apply(&mut self, update: AppliedUpdate<'_, RoomOp>) {
         match update.op {
             RoomOp::Report(person) => self.0.set(update, String::new(), *person, Some(30_000)),
+            RoomOp::Leave => self.0.remove(update, &String::new()),
             RoomOp::Tick(_) if has(Bug::TickRemovesConcurrent) => *self = Self::default(),
             RoomOp::Tick(tick) => self.0.apply_tick(update, tick),
         }
@@ -780,7 +805,12 @@ impl<const VERSION: u32> Service for Room<VERSION> {
     }
 
     fn samples() -> Samples<Self> {
-        Samples::new().operations(|_| vec![RoomOp::Report(1), RoomOp::Report(2)]).queries([()])
+        let reports = |_: &Self| vec![RoomOp::Report(1), RoomOp::Report(2)];
+        let is_forgotten = VERSION == 1 && has(Bug::ForgottenOldVariant);
+        let leaving = move |room: &Self| {
+            [reports(room), vec![RoomOp::Leave; usize::from(!is_forgotten)]].concat()
+        };
+        Samples::new().operations(leaving).queries([()])
     }
 }
 
@@ -796,6 +826,15 @@ fn migration_meets_ticks_in_scripts_and_in_random_histories() {
 
         assert!(reason.contains(Mistake::Migration.title()), "{reason}");
     }
+}
+
+#[test]
+fn migration_needs_all_variants_of_the_earlier_version() {
+    BUG.set(Bug::ForgottenOldVariant);
+
+    let reason = Room::<2>::samples().updates(2).random_histories(0).find_mistake().unwrap_err();
+
+    assert!(reason.to_string().contains("the variants Leave of version 1"), "{reason}");
 }
 
 #[test]

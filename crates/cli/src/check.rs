@@ -217,7 +217,7 @@ impl Printer {
                 });
                 Ok((1, details))
             }
-            Err(ref failure @ Failure::Untried(ref variants)) => {
+            Err(ref failure @ Failure::Untried { ref variants, .. }) => {
                 let text = search::wrapped(&failure.to_string());
                 self.line(&format!("{} {text}", self.coloured(YELLOW, "INCOMPLETE:")));
                 Ok((2, json!({ "untried_variants": variants })))

@@ -69,7 +69,7 @@ commands! {
     /// Remove a member from a cluster.
     #[command(after_help = members::ABOUT)]
     Remove(members::RemoveArgs) => members::remove;
-    /// Continue with the members that answer, after a majority is lost for good.
+    /// Continue with the members that answer, after a majority is lost permanently.
     #[command(after_help = recover::ABOUT)]
     Recover(recover::RecoverArgs) => recover::recover;
     /// Show or change the settings that all members share.

@@ -66,6 +66,39 @@ pub fn optional_fields<S: Service>() -> Vec<String> {
     walk_service::<S>(Some(Vec::new())).optional_fields.unwrap_or_default()
 }
 
+/// Returns the description of each place in the text of a schema.
+pub fn places_in(schema: &str) -> BTreeMap<String, String> {
+    let places = schema.lines().filter_map(|line| line.split_once(": "));
+    places.map(|(place, description)| (place.into(), description.into())).collect()
+}
+
+/// Returns the first place with the type of this one, and its description.
+pub fn described<'a>(
+    places: &'a BTreeMap<String, String>,
+    place: &str,
+) -> Option<(&'a str, &'a str)> {
+    let (_, text) = places.get_key_value(place)?;
+    let (place, text) = places.get_key_value(text.strip_prefix("same as ").unwrap_or(place))?;
+    Some((place.as_str(), text.as_str()))
+}
+
+/// Splits a description such as `enum Open, Paid` into its kind and the names of the places inside.
+pub fn parts_of(description: &str) -> (&str, Vec<String>) {
+    let (kind, rest) = description.split_once(' ').unwrap_or((description, ""));
+    let names = match kind {
+        "struct" | "enum" => rest,
+        "option" => "Some",
+        "newtype" => "0",
+        "list" => "item",
+        "map" => "key, value",
+        _ => {
+            let length = rest.strip_prefix("of ").and_then(|length| length.parse().ok());
+            return (kind, (0..length.unwrap_or(0u32)).map(|index| index.to_string()).collect());
+        }
+    };
+    (kind, names.split_terminator(", ").map(str::to_owned).collect())
+}
+
 fn walk_service<S: Service>(optional_fields: Option<Vec<String>>) -> Walk {
     let parts: [(_, fn(&mut Tracer)); 4] = [
         ("value", run::<S>),

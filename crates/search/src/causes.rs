@@ -4,7 +4,7 @@
 use super::{
     counterexample::{Mistake, Names, Run},
     history::Record,
-    replay::{Event, Subject, is_same},
+    replay::{Event, Subject, changed, is_same},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -109,7 +109,17 @@ pub fn of_order(subject: &Subject, runs: &[Run; 2], place: usize) -> Remedy {
 }
 
 /// Returns the remedy for a panic with this message.
-pub fn of_panic(message: &str, events: &[Event]) -> Remedy {
+pub fn of_panic(subject: &Subject, message: &str, events: &[Event]) -> Remedy {
+    let mut latest_ms = 0;
+    let in_order = changed(events, |record| {
+        if record.time_ms > 0 {
+            latest_ms = record.time_ms.max(latest_ms);
+            record.time_ms = latest_ms;
+        }
+    });
+    if subject.answers_after(events).is_none() && subject.answers_after(&in_order).is_some() {
+        return Some(EARLIER_TIME);
+    }
     if message.contains("overflow") {
         return Some(OVERFLOW);
     }
@@ -125,8 +135,10 @@ const TIE: &str = "Equal times need a winner that is the same at every replica. 
     `(update.time_ms, update.id)`, or keep the value in a `chinwag::data::Register`.";
 const WRONG_CLOCK: &str = "Clocks can be wrong, so a time does not tell which update came first. Let an \
     update win over all that it has seen, as a `chinwag::data::Register` does.";
-const LATE_UPDATE: &str = "An update can arrive after any delay. Keep the data that a late update needs, \
-    such as a tombstone, at least as long as that update could have an effect.";
+const LATE_UPDATE: &str = "An update can arrive after any delay, and must then have the same effect as if it \
+    had come in time. Keep the data that it needs for that, or ignore it in both cases.";
+const EARLIER_TIME: &str = "An update can have an earlier time than those that were applied before it, \
+    because it is late or its client has a wrong clock. Handle that case.";
 const ROUNDING: &str = "A sum of `f64` depends on the order of its terms. Add integers instead.";
 const OVERWRITING: &str = "The update that arrives last overwrites the other one. Keep an assigned value in \
     a `chinwag::data::Register`, and elements that come and go in a `Set` or a `Map`.";

@@ -232,7 +232,7 @@ impl Counterexample {
         let mut found = match trouble {
             ReplayError::Panic(ServicePanic { method, input, message }) => {
                 seen.push(format!("`{method}` panics for {input}: {message}"));
-                let remedy = causes::of_panic(&message, events);
+                let remedy = causes::of_panic(subject, &message, events);
                 Self { remedy, ..Self::new(Mistake::Panic, events, seen) }
             }
             ReplayError::Unstorable(error) => {

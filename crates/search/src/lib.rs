@@ -45,9 +45,9 @@ use self::{
 use chinwag_proto::{
     Model, Order, Property, Samples, SearchSettings, Service, encoding::check_request, validate,
 };
-use chinwag_reflect::erased::{ErasedService, Migration, ServiceTable, erase_samples};
+use chinwag_reflect::erased::{ErasedOp, ErasedService, Migration, ServiceTable, erase_samples};
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     fmt,
     io::{self, Write},
     process,
@@ -113,11 +113,16 @@ pub enum Failure {
     Mistake(Counterexample),
     /// No run has had these variants of operations and queries.
     #[error(
-        "no run has had the variants {}. Add operations and queries that lead to them, or exclude them \
-         with `.excluding({:?})` in the samples",
-        .0.join(", "), .0
+        "no run has had the variants {}{of_version}. Add operations and queries that lead to them, or \
+         exclude them with `.excluding({variants:?})` in the samples{of_version}",
+        variants.join(", ")
     )]
-    Untried(Vec<String>),
+    Untried {
+        /// The names of the variants.
+        variants: Vec<String>,
+        /// Names the version, if it is an earlier one.
+        of_version: String,
+    },
     /// The search has met a limit, which the text names.
     #[error("{0}")]
     CutOff(String),
@@ -236,7 +241,8 @@ struct Search<'a> {
     notes: BTreeSet<String>,
     reached: BTreeSet<String>,
     decisions: Decisions,
-    variants: Variants,
+    /// The operations in the runs, by the version of the service that has made them.
+    used: BTreeMap<u32, Vec<ErasedOp>>,
     /// The time limits of the service that the search has found, or that the samples name.
     time_limits_ms: BTreeSet<u64>,
     has_seen_effect: bool,
@@ -277,7 +283,7 @@ impl Search<'_> {
                     duration.as_millis().clamp(1, time_limits::PAUSE_MS_MAX.into()) as u64;
                 self.time_limits_ms.extend([limit_ms - 1, limit_ms, limit_ms + 1]);
             }
-            let size = self.settings.updates.unwrap_or(UPDATES_MIN).min(UPDATES_MIN);
+            let size = self.settings.updates.unwrap_or(UPDATES_MIN);
             for pause_ms in self.time_limits_ms.clone() {
                 let name = format!("scripts with pauses of {}", causes::pause(pause_ms));
                 self.search_all(&name, scripts().with_pause(pause_ms), REPLICAS, Some(size))?;
@@ -355,28 +361,35 @@ impl Search<'_> {
 
     /// Describes the limits of all searches. Fails if they have left out a variant that the samples do not
     /// exclude.
-    fn untried(&mut self, samples: &Samples<ErasedService>) -> Result<Vec<String>, Failure> {
-        let queries =
-            samples.models.iter().flat_map(Model::all_queries).chain(samples.queries.clone());
-        queries.for_each(|query| self.variants.add(&query));
-        ErasedService::fence().iter().for_each(|fence| self.variants.add(fence));
-        let SearchSettings { excluded, is_partial, seed, .. } = &self.settings;
-        let missing = self.variants.missing();
-        let forgotten: Vec<_> =
-            missing.iter().filter(|name| !excluded.contains(name)).cloned().collect();
-        if !forgotten.is_empty() && !is_partial {
-            return Err(Failure::Untried(forgotten));
-        }
+    fn untried(&self, samples: &Samples<ErasedService>) -> Result<Vec<String>, Failure> {
         let mut untried = Vec::new();
-        if !missing.is_empty() {
-            untried.push(format!("the variants {}", missing.join(", ")));
+        let mut service = Some(ServiceTable::current());
+        // The migrations need all variants of the earlier versions.
+        while let Some(table) = service.filter(|table| self.used.contains_key(&table.version)) {
+            let is_own = table == ServiceTable::current();
+            let samples = if is_own { samples.clone() } else { table.samples() };
+            let queries = samples.models.iter().flat_map(Model::all_queries).chain(samples.queries);
+            let mut variants = Variants::new(table);
+            variants.add(self.used[&table.version].iter(), queries);
+            let of_version =
+                if is_own { String::new() } else { format!(" of version {}", table.version) };
+            let missing = variants.missing();
+            let is_forgotten = |name: &&String| !samples.settings.excluded.contains(name);
+            let forgotten: Vec<_> = missing.iter().filter(is_forgotten).cloned().collect();
+            if !forgotten.is_empty() && !samples.settings.is_partial && !self.settings.is_partial {
+                return Err(Failure::Untried { variants: forgotten, of_version });
+            }
+            if !missing.is_empty() {
+                untried.push(format!("the variants {}{of_version}", missing.join(", ")));
+            }
+            if !variants.words.is_empty() {
+                untried.push(
+                    "whether the runs had all variants: JSON cannot express some samples".into(),
+                );
+            }
+            service = Migration::last(table).map(|migration| migration.old);
         }
-        if self.variants.is_incomplete {
-            untried.push(
-                "whether the runs had all variants, because JSON cannot express some samples"
-                    .into(),
-            );
-        }
+        let seed = self.settings.seed;
         untried.push(match (&samples.operations, self.searches.first()) {
             (Some(_), Some(Searched { updates, .. })) => {
                 format!(
@@ -515,12 +528,16 @@ impl Search<'_> {
         began: Instant,
     ) -> Findings {
         let Decisions { sent_kinds, sendable, declined, has_accepted } = scripts.decisions;
+        let migration = scripts.values.subject.migration;
+        let version = migration.map_or(ServiceTable::current(), |migration| migration.old).version;
+        let used = scripts.used.values().flat_map(BTreeMap::values);
+        let used = used.filter_map(|used| {
+            if migration.is_some() { used.old.clone() } else { Some(used.op.clone()) }
+        });
+        self.used.entry(version).or_default().extend(used);
         // Old operations have other names, and a migration can turn them into decisions.
-        if scripts.values.subject.migration.is_none() {
+        if migration.is_none() {
             self.decisions.sent_kinds.extend(sent_kinds);
-            for op in scripts.used.values().flat_map(|of_kind| of_kind.values()) {
-                self.variants.add(op);
-            }
             for (kind, path) in sendable {
                 self.decisions.sendable.entry(kind).or_insert(path);
             }

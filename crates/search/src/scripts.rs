@@ -51,7 +51,7 @@ pub struct Scripts {
     pauses_ms: [u64; 4],
     pub decisions: Decisions,
     /// The operations and decisions in the judged histories, by their kinds and hashes.
-    pub used: BTreeMap<String, BTreeMap<u64, ErasedOp>>,
+    pub used: BTreeMap<String, BTreeMap<u64, Arc<Operation>>>,
     /// The kinds of causal operations that `decide` has accepted unchanged.
     accepted_causal: BTreeSet<String>,
 }
@@ -172,7 +172,7 @@ impl Scripts {
             if let Some(of_kind) = self.used.get_mut(&operation.kind)
                 && of_kind.len() < USED_OF_KIND_MAX
             {
-                of_kind.entry(operation.hash).or_insert_with(|| operation.op.clone());
+                of_kind.entry(operation.hash).or_insert_with(|| Arc::clone(operation));
             }
         }
         self.values.judge(history, is_complete)

@@ -4,7 +4,7 @@
 //! records. So a shorter history is always one that clients can cause.
 
 use super::{
-    Counterexample, Failure, Options,
+    Counterexample, Failure, Mistake, Options,
     history::{History, Record, Set, merged},
     scripts::{Client, FIRST_TIME_MS, Scripts, repetitions},
     values::Mode,
@@ -26,7 +26,7 @@ pub fn shrink(
     let mut try_with = |history: &mut History, kept, has_short_ids| {
         let mut shorter = History::new(super::REPLICAS);
         match rebuild(scripts, history, kept, has_short_ids, &mut shorter) {
-            Err(Failure::Mistake(again)) if again.mistake == found.mistake => {
+            Err(Failure::Mistake(again)) if is_as_good(again.mistake, found.mistake) => {
                 found = again;
                 *history = shorter;
                 true
@@ -45,6 +45,12 @@ pub fn shrink(
     let all = history.all();
     try_with(&mut history, all, true);
     found
+}
+
+/// Returns whether a shorter history shows the same cause. A repetition can merely allow another order.
+fn is_as_good(shorter: Mistake, longer: Mistake) -> bool {
+    let is_of_order = matches!(shorter, Mistake::Commutativity | Mistake::ForcedCommutativity);
+    shorter == longer || longer == Mistake::Repetition && is_of_order
 }
 
 /// Adds a similar record to `shorter` for each kept record of `original`, until a mistake shows.

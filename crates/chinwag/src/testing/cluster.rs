@@ -8,7 +8,7 @@ use chinwag_node::{
     session::Route,
     transport::Clock,
 };
-use chinwag_proto::{ReplicaId, Service};
+use chinwag_proto::{ReplicaId, Service, encoding::Origin};
 use chinwag_reflect::{DigestComparison, erased::Earlier};
 use chinwag_runtime::client::Client;
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
@@ -234,7 +234,13 @@ fn value_in(service: &'static ServiceTable, replica: &Replica) -> ErasedService 
     let Some(earlier) = Earlier::find(service, found) else {
         panic!("the replica has version {found}: use the cluster that `upgrade` has returned")
     };
-    earlier.migrations().fold(replica.value().clone(), |value, (migrate, _)| migrate(value))
+    // A compatible version has its own Rust types, and reads the bytes of the earlier one.
+    let stored = replica
+        .value()
+        .encode()
+        .and_then(|bytes| earlier.table().take(&bytes, Origin::Replica).map(|(value, _)| value));
+    let stored = stored.unwrap_or_else(|reason| panic!("version {found} cannot be read: {reason}"));
+    earlier.migrations().fold(stored, |value, (migrate, _)| migrate(value))
 }
 
 /// Compares two replicas that have applied the same updates.

@@ -1,7 +1,7 @@
 //! Versions that only add to their types, and so need no migration.
 
 use super::{codec_of, open, send, value};
-use chinwag::{AppliedUpdate, Encoding, ReplicaId, RequestId, Service, Table};
+use chinwag::{AppliedUpdate, Encoding, ReplicaId, RequestId, Service, Table, testing::Cluster};
 use chinwag_node::{
     protocol::{ErasedAnswer, ErasedOp, Message, Update},
     wire::Packet,
@@ -137,4 +137,48 @@ fn old_client_updates_and_reads_a_grown_version() {
     assert!(texts[0].contains("Add(Note { stars: 0, size: 7 })"), "{texts:#?}");
     assert!(texts[1].contains("Note { size: 7 }"), "{texts:#?}");
     assert!(texts[2].contains("OtherVersion"), "{texts:#?}");
+}
+
+#[test]
+fn test_cluster_compares_compatible_versions() {
+    let old = Cluster::<first::Notes>::new(2);
+    let new = old.upgrade::<grown::Notes>(0);
+
+    old.client_at(1).update(first::Op::Add(first::Note { size: 7 })).unwrap();
+
+    new.assert_converged();
+    assert_eq!(new.value(1).last, Some(grown::Op::Add(grown::Note { stars: 0, size: 7 })));
+}
+
+#[test]
+fn new_field_of_an_answer_needs_no_default() {
+    macro_rules! counter {
+        ($name:ident $version:literal $answer:ident { $($field:ident),* }) => {
+            #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+            struct $answer { $($field: u8),* }
+
+            #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+            struct $name;
+
+            impl Service for $name {
+                const NAME: &'static str = "list";
+                const VERSION: u32 = $version;
+                const COMPATIBLE_SINCE: u32 = 1;
+                type Op = ();
+                type Query = ();
+                type Answer = $answer;
+
+                fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
+
+                fn answer(&self, (): &()) -> $answer {
+                    $answer::default()
+                }
+            }
+        };
+    }
+    counter!(Old 1 Short { sum });
+    counter!(New 2 Long { sum, count });
+    let directory = written::<Old>(());
+
+    assert!(open::<New>(directory.path(), false).is_ok());
 }

@@ -489,7 +489,7 @@ impl ReplicaConfig {
         let Some(address) = &self.follow else {
             let most = config.replicas.len() - 1;
             return if usize::from(self.id) > most {
-                found("id", &format!("use 0 to {most}, its place in `replicas`, here or as --id"))
+                found("id", &format!("use 0 to {most}, its place in `replicas`; --id overrides it"))
             } else if is_no_path(&self.data_dir) {
                 found("data_dir", "missing; name a directory")
             } else {

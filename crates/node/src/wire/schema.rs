@@ -2,7 +2,10 @@
 //! `chinwag_reflect::tracer` finds the structure of the types.
 
 use chinwag_proto::{Encoding, Service, ServiceTypes};
-use chinwag_reflect::{erased::ServiceTable, tracer::OPAQUE};
+use chinwag_reflect::{
+    erased::ServiceTable,
+    tracer::{OPAQUE, described, parts_of, places_in},
+};
 use std::{
     any::TypeId,
     collections::{BTreeMap, BTreeSet},
@@ -70,8 +73,8 @@ impl Schema {
     pub(crate) fn breaking_change_to(&self, service: &ServiceTable) -> Option<String> {
         let program = Self::of_table(service);
         let mut comparison = Comparison {
-            old: self.places().collect(),
-            new: program.places().collect(),
+            old: &places_in(&self.text),
+            new: &places_in(&program.text),
             optional_fields: (service.optional_fields)(),
             is_compact: service.encoding == Encoding::Compact,
             compared: BTreeSet::new(),
@@ -93,8 +96,8 @@ impl Schema {
 
 /// Compares the places of two schemas.
 struct Comparison<'a> {
-    old: BTreeMap<&'a str, &'a str>,
-    new: BTreeMap<&'a str, &'a str>,
+    old: &'a BTreeMap<String, String>,
+    new: &'a BTreeMap<String, String>,
     optional_fields: Vec<String>,
     is_compact: bool,
     /// The pairs of places so far, because types can be recursive.
@@ -104,8 +107,8 @@ struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     /// Compares two places that hold the same data, and everything inside them.
     fn breaking_change(&mut self, old: &str, new: &str) -> Option<String> {
-        let (old, was) = described(&self.old, old)?;
-        let (new, is) = described(&self.new, new)?;
+        let (old, was) = described(self.old, old)?;
+        let (new, is) = described(self.new, new)?;
         if !self.compared.insert((old, new)) {
             return None;
         }
@@ -137,30 +140,6 @@ impl<'a> Comparison<'a> {
         }
         None
     }
-}
-
-/// Returns the first place with the type of this one, and its description.
-fn described<'a>(places: &BTreeMap<&'a str, &'a str>, place: &str) -> Option<(&'a str, &'a str)> {
-    let (_, text) = places.get_key_value(place)?;
-    let (place, text) = places.get_key_value(text.strip_prefix("same as ").unwrap_or(place))?;
-    Some((place, text))
-}
-
-/// Splits a description such as `enum Open, Paid` into its kind and the names of the places inside.
-fn parts_of(description: &str) -> (&str, Vec<String>) {
-    let (kind, rest) = description.split_once(' ').unwrap_or((description, ""));
-    let names = match kind {
-        "struct" | "enum" => rest,
-        "option" => "Some",
-        "newtype" => "0",
-        "list" => "item",
-        "map" => "key, value",
-        _ => {
-            let length = rest.strip_prefix("of ").and_then(|length| length.parse().ok());
-            return (kind, (0..length.unwrap_or(0u32)).map(|index| index.to_string()).collect());
-        }
-    };
-    (kind, names.split_terminator(", ").map(str::to_owned).collect())
 }
 
 /// Version 1 with unknown types, which fit all types.

@@ -40,9 +40,9 @@ use std::{
 /// reads the writes of every other clone. Calls that overlap do not wait for each other, and have no order.
 /// While 10,000 calls are in progress, further ones fail with [`ClientError::QueueFull`].
 ///
-/// Each future that is polled drives the requests of all clones. So a future that nobody polls delays no other
-/// one, and neither does the wait for a notification. The runtime must have its drivers for I/O and time, as
-/// with `#[tokio::main]`.
+/// Each future that is polled drives the requests of all clones. So a future that nobody polls delays no
+/// other one, and neither does the wait for a notification. The runtime must have its drivers for I/O and
+/// time, as with `#[tokio::main]`.
 ///
 /// # Dropped futures
 ///

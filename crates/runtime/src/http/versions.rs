@@ -72,7 +72,7 @@ impl ClientVersion {
             Some(_) => return Err(Problem::invalid("name only one version of the service")),
             None => implied(service).ok_or_else(|| version_required(service, "no version"))?,
         };
-        if named == name(service) {
+        if named.trim_start_matches('0') == name(service) {
             return Ok(Self { service, number: service.version, earlier: None });
         }
         let (Ok(number), false) = (named.parse(), service.is::<Store>()) else {
@@ -161,9 +161,10 @@ fn implied(service: &ServiceTable) -> Option<&'static str> {
 fn version_required(service: &ServiceTable, found: &str) -> Problem {
     let own = name(service);
     let reason = format!(
-        "this request names {found}, and the server has version {own} of the service {}. Name the version \
-         for which the client was written, such as `Chinwag-Service-Version: {own}`. A watch and the client \
-         for Python also take `{PARAMETER}`, and the client for JavaScript `serviceVersion`",
+        "this request names {found}, and the server has version {own} of the service {}. In the header \
+         `Chinwag-Service-Version`, name the version for which the client was written, which can be an \
+         earlier one. A watch and the client for Python also take `{PARAMETER}`, and the client for \
+         JavaScript `serviceVersion`",
         service.name()
     );
     Problem::new(StatusCode::BAD_REQUEST, "version_required", reason)

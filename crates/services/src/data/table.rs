@@ -133,3 +133,45 @@ impl<K: Key + Datum, V: Datum> fmt::Debug for DataTable<K, V> {
         self.rows.fmt(f)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::{Map, Sum};
+    use chinwag_proto::{AnyTable, Encoding};
+
+    /// The second update replaces the first one in the entry of the map, but not in its sum.
+    #[test]
+    fn duplicate_reaches_nested_changes_and_removal_leaves_nothing() {
+        let [nothing, first, second, duplicate] =
+            [[0, 0], [1, 0], [2, 0], [0, 1]].map(Timestamp::from_iter);
+        let id = |number| RequestId::in_model(0, number);
+        let update =
+            |number, prev, ts| AppliedUpdate { op: &(), id: id(number), prev, ts, time_ms: 0 };
+        let mut table = DataTable::<(u8, u8), Map<u8, Sum>>::default();
+        for (update, amount) in [(update(1, &nothing, &first), 1), (update(2, &first, &second), 10)]
+        {
+            table.change((7, 0), |row| row.entry(update, 0).add(update, amount));
+        }
+
+        table.add_timestamp(id(1), &duplicate);
+        table.remove(update(3, &duplicate, &duplicate), (7, 0));
+        let left: Vec<_> =
+            table.with_prefix(&7).map(|(_, row)| row.get(&0).map(Sum::get)).collect();
+        table.remove(update(4, &second, &second), (7, 0));
+
+        assert_eq!(left, [Some(10)]);
+        assert_eq!(table, DataTable::default());
+    }
+
+    #[test]
+    fn rows_and_index_are_on_disk() {
+        let mut names = Vec::new();
+        let visit = &mut |name: &str, _: &mut dyn AnyTable| names.push(name.to_owned());
+
+        DataTable::<u8, Sum>::default()
+            .add_to(&mut Tables { encoding: Encoding::Compact, scope: None, visit }, "sums");
+
+        assert_eq!(names, ["sums", "sums.updates"]);
+    }
+}

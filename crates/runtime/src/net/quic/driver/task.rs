@@ -12,8 +12,8 @@ use tokio::{
     task::{AbortHandle, yield_now},
 };
 
-/// The number of messages that do not wait for further ready tasks. With more, the replica would be idle while
-/// the tasks run, and the tasks while the replica works.
+/// The number of messages that do not wait for further ready tasks. With more, the replica would be idle
+/// while the tasks run, and the tasks while the replica works.
 const BATCH_MESSAGES: usize = 8;
 
 /// The task of one runtime. Dropping this value ends it.
@@ -25,7 +25,8 @@ pub(super) struct Task {
 }
 
 impl Driver {
-    /// Sends the queued messages after the ready tasks of this runtime have run, or at once outside a runtime.
+    /// Sends the queued messages after the ready tasks of this runtime have run, or at once outside a
+    /// runtime.
     pub fn flush_soon(&self) -> io::Result<()> {
         let Ok(runtime) = Handle::try_current() else { return self.flush() };
         let mut tasks = lock(&self.tasks);
@@ -55,7 +56,8 @@ impl Drop for Task {
 }
 
 impl Shared {
-    /// Runs until the socket fails or the runtime ends. `socket` is a duplicate, which only reports datagrams.
+    /// Runs until the socket fails or the runtime ends. `socket` is a duplicate, which only reports
+    /// datagrams.
     async fn attend(&self, socket: &UdpSocket, has_output: &Notify) -> io::Result<()> {
         loop {
             let mut output = pin!(has_output.notified());
