@@ -41,11 +41,14 @@ fn digest_of_fields(
 ) -> Result<u64, DataError> {
     let token = Token::read(input)?;
     let mut sum = if token == Token::Some { digest_of_fields(input, path, counts)? } else { 0 };
-    while matches!(token, Token::Array | Token::Map) {
+    if !matches!(token, Token::Array | Token::Map) {
+        return Ok(hash((without_sign_of_zero(token), sum)));
+    }
+    loop {
         let next = Token::read(&mut input.clone())?;
         if next == Token::End {
             Token::read(input)?;
-            break;
+            return Ok(hash((token, sum)));
         }
         let key = if token == Token::Map { digest_of_fields(input, !path, counts)? } else { 0 };
         let is_field = token == Token::Map && matches!(next, Token::Text(_));
@@ -55,7 +58,6 @@ fn digest_of_fields(
             sum = sum.wrapping_add(hash((key, value)));
         }
     }
-    Ok(hash((without_sign_of_zero(token), sum)))
 }
 
 /// An entry of a map, or an element of an array.

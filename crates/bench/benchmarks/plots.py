@@ -41,6 +41,7 @@ def ratios(figure, rows):
     panel.set_xscale("log")
     panel.set_xticks([0.25, 0.5, 1, 2, 4, 8], ["0.25", "0.5", "1", "2", "4", "8"])
     panel.minorticks_off()
+    panel.margins(x=0.12)
     panel.axvline(1, color="black", linewidth=0.8)
     panel.set_ylim(len(rows), -1)
     panel.set_xlabel("the rate of chinwag, as a multiple of that of its peer")

@@ -37,7 +37,7 @@ class Row:
         target = f"≤ {self.at_most} {unit}" if self.at_most else f"≥ {self.at_least} {unit}" if self.at_least else ""
         cells = [self.measure, f"{number(self.ours)} {self.unit}",
                  f"{PEERS.get(self.peer, self.peer)}: {number(self.theirs)}" if is_compared else "",
-                 f"{self.judged():.2f}" if is_compared else "", target, self.verdict()]
+                 number(self.judged()) if is_compared else "", target, self.verdict()]
         return f"| {' | '.join(cell.strip() for cell in cells)} |"
 
 

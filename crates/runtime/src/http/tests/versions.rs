@@ -123,7 +123,7 @@ fn request_without_a_version_gets_no_new_meaning() {
     assert_eq!(replies[..3].iter().map(result).collect::<Vec<_>>(), accepted);
     for refused in &replies[3..] {
         assert_eq!(result(refused), json!([400, "2", "version_required"]));
-        assert!(refused.text().contains("`Chinwag-Service-Version: 2`"), "{}", refused.text());
+        assert!(refused.text().contains("for which the client was written"), "{}", refused.text());
     }
 }
 
