@@ -60,11 +60,12 @@ def three_replicas(bench, options):
 
 def instructions(bench, options):
     """the instructions of one replica for a request of one client, without those of the kernel"""
-    [server] = create(Chinwag.configure(bench, 1))
     counts = bench.directory / "instructions"
-    server.words = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={counts}", *server.words]
 
     def count(work, requests):
+        # Each run has a new directory, because a start would replay the journal of the run before.
+        [server] = create(Chinwag.configure(bench, 1, f"{work}{requests}-"))
+        server.words[:0] = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={counts}"]
         start_all([server])
         server.load("fill", count=FEW_KEYS, clients=64)
         server.load(work, first=next(SAMPLES), count=requests, keys=FEW_KEYS)
@@ -73,7 +74,6 @@ def instructions(bench, options):
         return int(re.search(r"^summary: (\d+)", counts.read_text(), re.M)[1])
 
     # The difference to a run without requests leaves out the start and the end.
-    count("get", 0)
     for name, work in ("query", "get"), ("durable update", "put"):
         more = count(work, options.counted_requests) - count(work, 0)
         yield Row(f"instructions for a {name}", more / options.counted_requests, "")

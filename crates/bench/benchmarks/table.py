@@ -21,7 +21,7 @@ class Row:
     def judged(self):
         if not self.peer:
             return self.ours
-        return self.ours / self.theirs if self.theirs else None
+        return self.ours / self.theirs if self.theirs and self.ours is not None else None
 
     def verdict(self):
         if self.at_most is None and self.at_least is None:
