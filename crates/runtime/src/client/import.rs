@@ -223,6 +223,13 @@ impl<P: From<ImportProblem>> Import<P> {
             }
             Err(_) => match self.problem.take() {
                 Some(problem) => Step::Failed { line: self.number.max(self.first_line), problem },
+                None if self.is_skipping() => {
+                    let reason = format!("the input ends with line {}", self.number - 1);
+                    Step::Failed {
+                        line: self.first_line,
+                        problem: ImportProblem::BadLine(reason).into(),
+                    }
+                }
                 None => Step::Done { keys: self.keys },
             },
         }
@@ -467,6 +474,13 @@ mod tests {
         let last = [1, 4].map(|first_line| run(&lines, first_line).0.pop().unwrap().0);
 
         assert_eq!(last, [2, 2]);
+    }
+
+    #[test]
+    fn import_cannot_begin_beyond_its_input() {
+        let lines = [line(json!({ "text": "x" }))];
+
+        assert_eq!([2, 3].map(|first_line| run(&lines, first_line).1), [Ok(0), Err(3)]);
     }
 
     #[test]
