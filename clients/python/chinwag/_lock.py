@@ -52,16 +52,16 @@ class AsyncLock(AsyncWrites):
         self._loop = loop()
         #: When the last confirmed request was sent. The cluster starts the lease later than that.
         self._sent_at = -math.inf
-        self._is_used = self._is_entered = self._is_lost = False
+        self._is_used = self._is_acquired = self._is_entered = self._is_lost = False
         self._renewal: Future[None] | None = None
         self._release: Future[None] | None = None
 
     @property
     def lost(self) -> bool:
         """Whether this object does not hold the lock: after a loss or a release, or in a forked child."""
-        if self._renewal and (self._remaining() <= 0 or self._loop is not loop()):
+        if self._is_acquired and (self._remaining() <= 0 or self._loop is not loop()):
             self._is_lost = True
-        return self._is_lost or not self._renewal or self._release is not None
+        return self._is_lost or not self._is_acquired or self._release is not None
 
     def check(self) -> None:
         """Raises `LockLost` unless this object holds the lock."""
@@ -123,6 +123,8 @@ class AsyncLock(AsyncWrites):
                 with suppress(Error):
                     await self._session.wait(leaving)
             raise
+        # The first renewal can begin on the thread of the loop before `start` returns.
+        self._is_acquired = True
         self._renewer = self._session.fork()
         self._renewal = self._renewer.start(self._renew())
         return self
