@@ -82,12 +82,14 @@ impl<const VERSION: u32> Service for Stock<VERSION> {
     }
 
     fn migrations() -> Migrations<Self> {
-        if VERSION == 1 { Migrations::none() } else { erased::migrations_from::<Stock<1>, _>() }
+        Migrations::new(
+            erased::migrations_from::<Stock<1>, Stock<2>>().last.filter(|_| VERSION > 1),
+        )
     }
 }
 
 /// The operations lack the factor of the value.
-impl<const VERSION: u32> MigrateFrom<Stock<1>> for Stock<VERSION> {
+impl MigrateFrom<Stock<1>> for Stock<2> {
     fn migrate_value(old: Stock<1>) -> Self {
         Self { level: old.level * 100, ..Self::default() }
     }

@@ -47,7 +47,7 @@ fn shown(name: &str, directory: &Path, at: usize) -> BTreeSet<String> {
 
 /// Sends a request as an HTTP client of version 1, and returns the JSON of a successful response.
 fn post(directory: &Path, at: usize, path: &str, body: &str) -> Option<serde_json::Value> {
-    let config = Config::read(&directory.join(format!("rm{at}.toml"))).unwrap();
+    let config = Config::read(directory.join(format!("rm{at}.toml"))).unwrap();
     let url = format!("http://{}/v1/{path}", config.replica?.api_address()?);
     let mut response = ureq::post(url).header("Chinwag-Service-Version", "1").send(body).ok()?;
     assert_eq!(response.headers()["Chinwag-Service-Version"], "1");
