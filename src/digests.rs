@@ -50,6 +50,7 @@ impl<'a, S: Service> Digests<'a, S> {
             replica.history.earlier_digests.extract_if(
                 key(0)..=key(seq),
                 Some(key(u64::MAX)),
+                usize::MAX,
                 |_| true,
             );
         }

@@ -18,8 +18,7 @@ pub const WAITING_QUERIES_MAX: usize = 10_000;
 /// Without this limit, a long log would make each message expensive, even if most records do not fit into it.
 pub const GOSSIP_LOG_MAX: usize = 16_384;
 
-/// Maximum number of records in the answer to a pull. The peer then asks for the next ones. At most this
-/// many are in flight to one peer, so a lower number would slow down a long link.
+/// Maximum number of records in the answer to a pull. The peer then asks for the next ones.
 pub const GOSSIP_ANSWER_MAX: usize = GOSSIP_LOG_MAX;
 
 /// Maximum size of the operations in a gossip message, in bytes, apart from the last one.
@@ -33,8 +32,11 @@ const READER_BYTES_MAX: usize = 4 << 20;
 /// would read the backlog of an absent peer from disk.
 const BATCH_LAG_MAX: u64 = 1_024;
 
-/// Maximum number of records that one step discards, and the size of their operations in bytes.
-const DISCARD_RECORDS_MAX: u64 = 2_048;
+/// Maximum number of records that one step of a server discards, reads for a peer, or gets from a peer. Each
+/// can cost a read from disk, and a query waits for the step in progress.
+pub const STEP_RECORDS_MAX: usize = 256;
+
+/// Maximum size of the operations that one step discards, in bytes.
 const DISCARD_BYTES_MAX: usize = 8 << 20;
 
 /// The limits of a replica or client. Deployed ones use [`Limits::STANDARD`].
@@ -84,7 +86,7 @@ impl Limits {
         reader_records: READER_RECORDS_MAX,
         reader_bytes: READER_BYTES_MAX,
         batch_lag: BATCH_LAG_MAX,
-        discard_records: DISCARD_RECORDS_MAX,
+        discard_records: STEP_RECORDS_MAX as u64,
         discard_bytes: DISCARD_BYTES_MAX,
         ordered_batch: ORDERED_BATCH_MAX,
         ordered_batch_bytes: ORDERED_BATCH_BYTES_MAX,

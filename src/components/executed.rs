@@ -16,6 +16,10 @@ use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeMap, ops::RangeInclusive};
 
+/// Maximum number of identifiers that one step looks at to remove them. Trimming leaves those of a whole
+/// backlog. The others leave in later steps, or with their period.
+const STEP_IDS_MAX: usize = 16_384;
+
 /// The executed operation table, also called the deduplication table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
@@ -79,6 +83,7 @@ impl<S: Service> ExecutedOperations<S> {
             *serial = update.id.serial.max(*serial);
             *acknowledged = update.acknowledged.max(*acknowledged);
         }
+        let share = STEP_IDS_MAX / latest.len().max(1);
         for ((period, client), (serial, acknowledged)) in latest {
             // The search below reads the disk. The first update of a session needs none.
             if acknowledged == Serial::default() {
@@ -88,8 +93,9 @@ impl<S: Service> ExecutedOperations<S> {
             let id = |serial| RequestId { client, serial };
             let ids = id(Serial::default())..=id(serial.max(acknowledged));
             let end = id(Serial { incarnation: u128::MAX, number: u64::MAX });
-            let removed =
-                tables.executed.extract_if(ids, Some(end), |id| condition(*id, acknowledged));
+            let removed = tables
+                .executed
+                .extract_if(ids, Some(end), share, |id| condition(*id, acknowledged));
             for (id, _) in removed {
                 tables.decided.remove(&id);
             }

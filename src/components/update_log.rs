@@ -196,7 +196,8 @@ impl<S: Service> UpdateLog<S> {
         for (origin, last) in upto.entries() {
             let first = RecordKey { origin, seq: self.discarded.get(origin) + 1 };
             let keys = first..=RecordKey { origin, seq: last };
-            let applied = self.records.extract_if(keys, None, |key| !self.pending.contains(*key));
+            let is_applied = |key: &RecordKey| !self.pending.contains(*key);
+            let applied = self.records.extract_if(keys, None, usize::MAX, is_applied);
             removed.extend(applied.into_iter().map(|(_, record)| record));
         }
         for record in &removed {

@@ -6,7 +6,7 @@ use chinwag_proto::{
     Service, Timestamp, Update, rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{ops::RangeInclusive, sync::Arc};
 
 /// A copy of a request arrives after its record and its identifier were removed. It arrives at a replica that
 /// had never received it from the client.
@@ -265,4 +265,33 @@ fn restore_applies_records_that_collection_has_passed() {
 
     assert_eq!(restored.value().0, [20, 10, 11]);
     assert_eq!((restored.log_len(), restored.is_sound()), (0, true));
+}
+
+/// A query would wait for a step that removes the identifiers of a whole backlog.
+#[test]
+fn identifiers_of_trimmed_records_leave_in_steps() {
+    let mut replica = Replica::<Settling>::empty(1);
+    let mut add_then = |numbers: RangeInclusive<u64>,
+                        removal: fn(Timestamp) -> Change<Settling>| {
+        let replica_ts = ts([*numbers.end()]);
+        let record = |number| {
+            let serial = Serial { incarnation: 0, number };
+            let id = RequestId { client: ClientId(1), serial };
+            let update =
+                Update { id, period: 0, acknowledged: serial, prev: ts([0]), op: 0, time_ms: 0 };
+            Arc::new(LogRecord::new(rm(0), ts([number]), update))
+        };
+        let records = numbers.map(record).collect();
+        replica.commit(&STANDARD, &Change::Log { replica_ts: replica_ts.clone(), records });
+        replica.commit(&STANDARD, &removal(replica_ts));
+        replica.executed_count()
+    };
+
+    let counts = [
+        add_then(1..=17_000, |upto| Change::Trim { upto }),
+        add_then(17_001..=17_001, |upto| Change::Discard { upto }),
+        add_then(17_002..=17_002, |upto| Change::Discard { upto }),
+    ];
+
+    assert_eq!(counts, [17_000, 17_001 - 16_384, 1]);
 }

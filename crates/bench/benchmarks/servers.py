@@ -142,9 +142,9 @@ class Server:
         return figures | {"cpu_us": (self.cpu_s() - before) * 1e6 / requests if requests else None}
 
     @contextlib.contextmanager
-    def observed(self):
+    def observed(self, **numbers):
         """Yields figures that get the costs of the block. `stall_ms` is the slowest read of a separate client."""
-        probe = self.spawn_load("probe", {})
+        probe = self.spawn_load("probe", numbers)
         probe.stdout.readline()
         begun = time.monotonic()
         with peak_memory(self.process) as figures:

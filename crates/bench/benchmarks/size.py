@@ -108,13 +108,14 @@ def backlog(bench, _, options):
         first.load("fill", count=size, keys=1024, **Chinwag.FILL)
     yield size, "absence", larger_peaks(figures, peer)
     yield size, "start", first.restarts()
-    with first.observed() as figures:
+    with first.observed() as figures, second.observed(replica=1) as peer:
         absent.start()
-        with peak_memory(absent.process) as returning, peak_memory(second.process) as peer:
-            absent.wait_until_ready()
+        absent.wait_until_ready()
+        with absent.observed(replica=2) as returning:
             for replica in replicas:
                 replica.wait_until(replica.has_empty_log, pause_s=0.1, patience_s=600 + size // 2000)
-    yield size, "return", larger_peaks(figures, returning, peer)
+    stall_ms = max(of["stall_ms"] for of in [figures, peer, returning])
+    yield size, "return", larger_peaks(figures, returning, peer) | {"stall_ms": stall_ms}
 
 
 def watches(bench, _, options):

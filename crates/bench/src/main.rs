@@ -156,7 +156,10 @@ impl Load {
         let client = AsyncClient::<Store>::connect(&Config::read(&self.address)?).await?;
         client.set_timeout(TIMEOUT);
         client.set_route(Route::Only(ReplicaId(self.replica)));
-        client.catch_up().await?;
+        // A probe that had seen all updates would wait for them at a replica that is behind.
+        if self.work != "probe" {
+            client.catch_up().await?;
+        }
         Ok(Client::Chinwag(client))
     }
 

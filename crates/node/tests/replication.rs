@@ -12,7 +12,7 @@ use chinwag_node::{
     transport::Address,
     wire::{Pace, Packet, ReaderPoll},
 };
-use chinwag_proto::{Membership, ReaderProgress, ReplicaId, Sender};
+use chinwag_proto::{Membership, ReaderProgress, ReplicaId, STEP_RECORDS_MAX, Sender};
 use chinwag_services::Counter;
 use std::time::Duration;
 
@@ -120,6 +120,29 @@ fn pull_does_not_repeat_records_in_flight() {
     assert_eq!((pulls(&asked), records(&answer)), (1, 0));
 }
 
+/// Clients get their turn between two calls, and no step waits for the timer of gossip.
+#[test]
+fn backlog_is_sent_and_discarded_in_small_steps() {
+    let mut rm0 = host(0, 0);
+    let mut rm1 = host(1, 0);
+    for number in 1..=4 * STEP_RECORDS_MAX as u64 {
+        update(&mut rm0, LATER, number);
+    }
+    let now = LATER + GOSSIP_INTERVAL;
+
+    let parts = [(); 4].map(|()| tick(&mut rm0, now));
+    deliver(&mut rm1, now, 0, &parts.concat());
+    let report = tick(&mut rm1, now);
+    deliver(&mut rm0, now, 1, &report);
+    let logs = [(); 2].map(|()| {
+        let wake_at = rm0.handle(now, Input::Tick).unwrap().wake_at;
+        (rm0.state().replica.log_len(), wake_at)
+    });
+
+    assert_eq!(parts.each_ref().map(records), [STEP_RECORDS_MAX; 4]);
+    assert_eq!(logs, [(2 * STEP_RECORDS_MAX, now), (STEP_RECORDS_MAX, now)]);
+}
+
 #[test]
 fn silent_peer_gets_no_records_until_it_asks() {
     let mut rm0 = host(0, 0);
@@ -134,7 +157,8 @@ fn silent_peer_gets_no_records_until_it_asks() {
     let now = GOSSIP_INTERVAL * 200 + QUIET_GOSSIP_INTERVAL;
     let told = tick(&mut rm0, now);
     let asked = deliver(&mut rm1, now, 0, &told);
-    let answer = deliver(&mut rm0, now, 1, &asked);
+    let mut answer = deliver(&mut rm0, now, 1, &asked);
+    answer.extend((0..1_000 / STEP_RECORDS_MAX).flat_map(|_| tick(&mut rm0, now)));
     deliver(&mut rm1, now, 0, &answer);
 
     assert_eq!(records(&at_first), 1_000);

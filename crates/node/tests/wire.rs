@@ -538,19 +538,18 @@ fn longest_admitted_update_is_accepted() {
     let serial = Serial { incarnation: u128::MAX, number: COUNT_MAX };
     let id = RequestId { client: ClientId(u64::MAX), serial };
     let prev = Timestamp::from_iter([COUNT_MAX; 16]);
-    let of_length = |length| {
-        let op = record_of_lengths(&[length])[0].update.op.clone();
-        Update { id, acknowledged: serial, prev: prev.clone(), op, ..update() }
-    };
-    let mut updates = (100_000..codec.request_bytes_max()).rev().map(of_length);
-    let mut longest = updates.find(|update| codec.admit(update).is_ok()).unwrap();
-    longest.prev.set(ReplicaId::SEQUENCER, COUNT_MAX);
+    let prev = prev.with(ReplicaId::SEQUENCER, COUNT_MAX);
+    let of_length = |length| record_of_lengths(&[length])[0].update.op.clone();
+    let mut ops = (100_000..codec.request_bytes_max()).rev().map(of_length);
+    let op = ops.find(|op| codec.admit(op).is_ok()).unwrap();
+    let longest =
+        Update { id, period: u32::MAX, time_ms: COUNT_MAX, acknowledged: serial, prev, op };
 
     let bytes =
         codec.encode_message(Sender::FrontEnd(id.client), &Message::Update(longest)).unwrap();
 
-    let identity_bytes = 8;
-    assert!(bytes.len() + identity_bytes <= codec.request_bytes_max());
+    let extension_bytes = 64;
+    assert!(bytes.len() + extension_bytes <= codec.request_bytes_max());
     assert!(codec.decode(&bytes).is_ok());
 }
 

@@ -32,6 +32,10 @@ use std::{
 /// Maximum number of [gaps](Base::gaps) that a table remembers.
 const GAPS_MAX: usize = 1_024;
 
+/// The number of rows that [`Table::extract_if`] loads beyond its range. Starting a search on disk costs as
+/// much as reading them.
+const READ_AHEAD_ROWS: usize = 16;
+
 /// A search that passes so many removed rows in a row remembers their range.
 const REMOVED_ROWS_TO_NOTE: usize = 16;
 
@@ -313,65 +317,73 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         Table { recent, base }
     }
 
-    /// Removes and returns the rows in a range for which `takes` holds.
+    /// Looks at the first `rows_max` rows in a range, and removes and returns those for which `takes` holds.
     ///
     /// A caller that searches from the same start again and again names a `horizon` behind all these ranges.
-    /// No search then passes the rows that an earlier one has removed.
+    /// No search then passes the rows on disk that an earlier one has removed, and most need not read the
+    /// disk.
     #[doc(hidden)]
     pub fn extract_if(
         &mut self,
         keys: RangeInclusive<K>,
         horizon: Option<K>,
+        rows_max: usize,
         mut takes: impl FnMut(&K) -> bool,
     ) -> Vec<(K, V)> {
-        let (first, last) = keys.into_inner();
-        if first > last {
+        if keys.is_empty() {
             return Vec::new();
         }
-        let Some(base) = &mut self.base else {
-            let taken = self.recent.extract_if(first..=last, |key, _| takes(key));
-            return taken.filter_map(|(key, slot)| Some((key, slot.row?))).collect();
-        };
-        let start = base.gaps.get(&first).unwrap_or(&first);
-        let end = horizon.as_ref().map_or(Bound::Included(&last), Bound::Excluded);
-        let mut stored = Vec::new();
-        let mut first_kept = None;
-        for (key, row) in base.range((Bound::Included(start), end)).into_iter().flatten() {
-            if *key > last {
-                first_kept.get_or_insert(key.into_owned());
+        self.load_range(&keys, horizon, rows_max);
+        let mut taken = Vec::new();
+        let mut seen = 0;
+        let unneeded = self.recent.extract_if(keys, |key, slot| {
+            seen += usize::from(slot.row.is_some());
+            if slot.row.is_some() && seen <= rows_max && takes(key) {
+                taken.extend(slot.row.take().map(|row| (key.clone(), row)));
+            }
+            slot.row.is_none() && !slot.hides
+        });
+        unneeded.for_each(drop);
+        if let Some(base) = &mut self.base {
+            base.filled -= taken.len();
+        }
+        taken
+    }
+
+    /// Moves the first `rows_max` rows in a range from the base to the recent changes. With a `horizon`, it
+    /// also moves a few rows behind the range, and notes the gap.
+    fn load_range(&mut self, keys: &RangeInclusive<K>, horizon: Option<K>, rows_max: usize) {
+        let Some(base) = &mut self.base else { return };
+        let start = base.gaps.get(keys.start()).unwrap_or(keys.start());
+        if start > keys.end() {
+            return;
+        }
+        let end = horizon.as_ref().map_or(Bound::Included(keys.end()), Bound::Excluded);
+        let mut loaded = Vec::new();
+        let mut ahead = 0;
+        let mut first_left = None;
+        let rows = base.range((Bound::Included(start), end)).into_iter().flatten();
+        for (key, row) in rows {
+            ahead += usize::from(*key > *keys.end());
+            if loaded.len() == rows_max || ahead > READ_AHEAD_ROWS {
+                first_left = Some(key.into_owned());
                 break;
             }
-            if self.recent.contains_key(&*key) {
-                continue;
-            }
-            if takes(&key) {
-                stored.push((key.into_owned(), row.into_owned()));
-            } else {
-                first_kept.get_or_insert(key.into_owned());
+            if !self.recent.contains_key(&*key) {
+                loaded.push((key.into_owned(), Slot { row: Some(row.into_owned()), hides: true }));
             }
         }
-        base.visible -= stored.len();
+        base.visible -= loaded.len();
+        base.filled += loaded.len();
+        self.recent.extend(loaded);
         if let Some(horizon) = horizon
             && base.visible > 0
         {
-            base.gaps.insert(first.clone(), first_kept.unwrap_or(horizon));
+            base.gaps.insert(keys.start().clone(), first_left.unwrap_or(horizon));
             if base.gaps.len() > GAPS_MAX {
                 base.gaps.clear();
             }
         }
-        let mut recent = Vec::new();
-        let unneeded = self.recent.extract_if(first..=last, |key, slot| {
-            if slot.row.is_some() && takes(key) {
-                recent.extend(slot.row.take().map(|row| (key.clone(), row)));
-            }
-            slot.row.is_none() && !slot.hides
-        });
-        unneeded.count();
-        base.filled -= recent.len();
-        for (key, _) in &stored {
-            self.recent.insert(key.clone(), Slot { row: None, hides: true });
-        }
-        Merge::new(recent.into_iter(), stored.into_iter()).collect()
     }
 
     /// Returns a row, and its size if it was read from disk.

@@ -95,7 +95,8 @@ use admission::{Admission, Decision, Denial};
 use audit::Audits;
 use chinwag_proto::{
     ChangeRefusal, Destination, GossipWindow, Group, GroupAction, GroupCommand, KeyId, Phase,
-    Refusal, Relation, ReplicaId, ReplicaManager, RequestId, Sender, Timer, Timestamp,
+    Refusal, Relation, ReplicaId, ReplicaManager, RequestId, STEP_RECORDS_MAX, Sender, Timer,
+    Timestamp,
 };
 use clients::Clients;
 use context::Context;
@@ -118,6 +119,9 @@ use tracing::{info, warn};
 
 /// Maximum number of inputs that share one write to the journal.
 pub const BATCH_INPUTS_MAX: usize = 64;
+
+/// A batch of deferred messages ends at this size, in bytes, because queries wait for its end.
+const DEFERRED_BATCH_BYTES: usize = 32 << 10;
 
 /// How often the host looks for the end of work in the background.
 const BACKGROUND_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -638,11 +642,13 @@ impl Host {
 
     /// Handles one batch of the messages that have waited for a checkpoint.
     fn handle_deferred(&mut self) -> Result<(), HostError> {
+        let mut handled_bytes = 0;
         for _ in 0..BATCH_INPUTS_MAX {
-            if self.cx.journal.is_behind() || self.has_full_batch() {
+            if self.cx.journal.is_behind() || handled_bytes >= DEFERRED_BATCH_BYTES {
                 break;
             }
             let Some((from, bytes)) = self.deferred.pop() else { break };
+            handled_bytes += bytes.len();
             self.on_bytes(from, &bytes, false)?;
         }
         Ok(())
@@ -1020,12 +1026,13 @@ impl Host {
         self.step(NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))))
     }
 
-    /// Trims a long log by one step, and asks for a group record if there is a reason.
+    /// Shortens a long log by one step, and asks for a group record if there is a reason.
     fn keep_up(&mut self) -> Result<(), HostError> {
         let now = self.cx.now;
         let is_present = |peer| self.peers.answers(peer, now) && !self.peers.is_silent(peer, now);
         let inputs = RetentionInputs { log_room: self.admission.log_room(), is_present };
         let trim = self.retention.next_trim(now, &self.cx.machine, &inputs);
+        let discard = self.retention.next_discard(now, &self.cx.machine);
         let command = match &mut self.role {
             Role::Member(member) => member
                 .departure
@@ -1036,7 +1043,7 @@ impl Host {
                 .or_else(|| self.retention.next_renewal(now, &self.cx.machine, &inputs)),
             Role::Reader(_) => None,
         };
-        if trim.is_none() && command.is_none() {
+        if trim.is_none() && discard.is_none() && command.is_none() {
             return Ok(());
         }
         if !self.cx.journal.reserve_for_step(
@@ -1049,6 +1056,9 @@ impl Host {
         }
         if let Some(wanted) = trim {
             self.step(NodeInput::Trim(wanted))?;
+        }
+        if let Some(to) = discard {
+            self.step(NodeInput::Timer(Timer::Gossip { to }))?;
         }
         if let Some(command) = command {
             self.submit(command)?;
@@ -1604,7 +1614,10 @@ impl Host {
     fn release(&mut self, to: Destination, message: Message) {
         match (to, message) {
             (Destination::Replica(peer), Message::Gossip(gossip)) => {
-                self.peers.release_gossip(&mut self.cx, peer, gossip);
+                // Clients have their turn between two parts of a backlog.
+                if self.peers.release_gossip(&mut self.cx, peer, gossip) >= STEP_RECORDS_MAX {
+                    self.timers.bring_forward(Timer::Gossip { to: peer }, self.cx.now);
+                }
             }
             (Destination::Replica(peer), message)
                 if self.peers.address(self.cx.now, peer).is_some() =>

@@ -6,7 +6,9 @@
 
 use super::state_machine::StateMachine;
 use crate::wire::TransferId;
-use chinwag_proto::{GroupAction, GroupCommand, Period, ReplicaId, Setting, Timestamp};
+use chinwag_proto::{
+    GroupAction, GroupCommand, Period, ReplicaId, STEP_RECORDS_MAX, Setting, Timestamp,
+};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The size of the operations that a replica keeps for an absent member, in bytes.
@@ -21,9 +23,9 @@ const WORTH_A_CUT_ONE_IN: u64 = 4;
 /// After a step of trimming, a replica serves its clients for this multiple of the time that the step took.
 const TRIM_REST_FACTOR: u32 = 3;
 
-/// From this length of the log on, a replica discards records in at most half of its time. Otherwise the
-/// return of a member would keep the others from their clients until their logs are empty.
-const PACED_FROM_RECORDS: usize = 32_768;
+/// The same factor for discarding, if that needs several steps. Without a rest, the return of a member would
+/// keep the others from their clients until their logs are empty.
+const DISCARD_REST_FACTOR: u32 = 1;
 
 /// How long a member waits for a renewal before it asks again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -40,6 +42,8 @@ pub(super) struct LogRetention {
     period: (Period, Duration),
     /// The records to trim, until they have left the log.
     target: Option<Timestamp>,
+    /// Whether earlier steps have left records that all members have.
+    is_discarding: bool,
     /// When the last step of trimming or of paced discarding began, and the factor for the rest after it. A
     /// host reads no clock, so its next call tells the duration.
     work: Option<(Duration, u32)>,
@@ -73,6 +77,7 @@ impl LogRetention {
             is_on,
             period: (period, now),
             target: None,
+            is_discarding: false,
             work: None,
             rests_until: now,
             asked: None,
@@ -107,26 +112,37 @@ impl LogRetention {
 
     /// Returns whether the next step may discard records.
     pub fn may_discard(&mut self, now: Duration, machine: &StateMachine) -> bool {
-        if machine.replica().log_len() < PACED_FROM_RECORDS
-            || !machine.manager().has_records_to_discard(machine.state())
-        {
+        if !has_many_to_discard(machine) {
             return true;
         }
-        let is_rested = now >= self.rests_until;
+        let is_rested = self.is_rested(now);
         if is_rested {
-            self.work.get_or_insert((now, 1));
+            self.work = Some((now, DISCARD_REST_FACTOR));
         }
         is_rested
     }
 
-    /// Returns when to call [`LogRetention::next_trim`], while the replica trims its log.
-    pub fn deadline(&self) -> Option<Duration> {
-        self.target.is_some().then_some(self.rests_until)
+    /// Returns the peer whose timer for gossip should fire now, because that step continues to discard.
+    pub fn next_discard(&mut self, now: Duration, machine: &StateMachine) -> Option<ReplicaId> {
+        let manager = machine.manager();
+        let peer = manager.membership.members().find(|peer| *peer != manager.id);
+        self.is_discarding = has_many_to_discard(machine) && peer.is_some();
+        peer.filter(|_| self.is_discarding && self.is_rested(now))
     }
 
-    /// Stops trimming until the next call of [`LogRetention::next_trim`], because no step is possible now.
+    fn is_rested(&self, now: Duration) -> bool {
+        self.work.is_none() && now >= self.rests_until
+    }
+
+    /// Returns when to call [`LogRetention::next_trim`] and [`LogRetention::next_discard`].
+    pub fn deadline(&self) -> Option<Duration> {
+        (self.target.is_some() || self.is_discarding).then_some(self.rests_until)
+    }
+
+    /// Removes the deadline until the next call of these two methods, because no step is possible now.
     pub fn pause(&mut self) {
         self.target = None;
+        self.is_discarding = false;
     }
 
     /// Returns the records to trim in the next step.
@@ -140,7 +156,7 @@ impl LogRetention {
         let target = self.target.take().or_else(|| self.needless(now, machine, inputs))?;
         let target = machine.manager().trimmable(replica, &target);
         self.target = (!replica.discarded().covers(&target)).then_some(target);
-        if now < self.rests_until {
+        if !self.is_rested(now) {
             return None;
         }
         let due = self.target.clone()?;
@@ -230,6 +246,11 @@ impl LogRetention {
         }
         Some(needless)
     }
+}
+
+fn has_many_to_discard(machine: &StateMachine) -> bool {
+    machine.replica().log_len() > STEP_RECORDS_MAX
+        && machine.manager().has_records_to_discard(machine.state())
 }
 
 #[cfg(test)]

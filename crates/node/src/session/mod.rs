@@ -576,7 +576,7 @@ impl Session {
 
     /// Checks an update as [`Session::submit`] does. Returns whether it would catch up first.
     pub fn check_update(&self, op: &ErasedOp) -> Result<bool, ClientError> {
-        self.requests.check_op(self.setup.codec, op).map(|()| self.requests.needs_catch_up())
+        Requests::check_op(self.setup.codec, op).map(|()| self.requests.needs_catch_up())
     }
 
     /// Returns the reason of the last refusal by a replica.

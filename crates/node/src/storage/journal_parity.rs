@@ -30,10 +30,14 @@ impl Parity {
     /// Adds the next bytes of the file.
     pub fn extend(&mut self, bytes: &[u8]) {
         self.stripe.resize((self.length + bytes.len()).min(STRIPE_BYTES), 0);
-        for (at, byte) in (self.length..).zip(bytes) {
-            self.stripe[at % STRIPE_BYTES] ^= byte;
+        let to_end = STRIPE_BYTES - self.length % STRIPE_BYTES;
+        let (first, rest) = bytes.split_at(bytes.len().min(to_end));
+        for part in std::iter::once(first).chain(rest.chunks(STRIPE_BYTES)) {
+            for (sum, byte) in self.stripe[self.length % STRIPE_BYTES..].iter_mut().zip(part) {
+                *sum ^= byte;
+            }
+            self.length += part.len();
         }
-        self.length += bytes.len();
         self.crc = crc(self.crc, bytes);
     }
 

@@ -61,7 +61,7 @@ impl Codec {
         membership: Membership,
         service: &'static ServiceTable,
     ) -> Self {
-        let records_max = usize::MAX;
+        let records_max = chinwag_proto::STEP_RECORDS_MAX;
         let instance = InstanceId { directory: 0, process: 0 };
         let value_bytes_max = VALUE_BYTES_DEFAULT;
         Self {

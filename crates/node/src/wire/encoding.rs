@@ -28,7 +28,7 @@ use chinwag_proto::{
 use chinwag_reflect::erased::Earlier;
 
 /// The size of the records in one fragment of gossip at most, in bytes, unless a single record is longer. The
-/// receiver stores and applies a backlog in such steps.
+/// receiver applies a backlog in such steps.
 const FRAGMENT_BYTES_MAX: usize = 64 << 10;
 
 /// Flags before the sender: it is a client, and each compact timestamp has the number of ordered updates.

@@ -1,9 +1,7 @@
 //! The size limits of messages.
 
-use crate::{
-    protocol::Update,
-    wire::{Codec, EncodeError, outline::NoData},
-};
+use crate::wire::{Codec, EncodeError};
+use chinwag_reflect::erased::{Erased, Part};
 use std::ops::RangeInclusive;
 
 /// The default of the setting `value_bytes_max`.
@@ -23,9 +21,9 @@ const REQUEST_BYTES_EXTRA: usize = 4 << 10;
 /// An answer holds this number of the largest values, so that a key with concurrent values stays readable.
 const ANSWER_VALUES: usize = 4;
 
-/// The header, sender, identity, variants, fingerprint and number of ordered updates of a request, at their
-/// longest.
-const UPDATE_OVERHEAD: usize = 12 + 11 + 8 + 2 + 4 + 10;
+/// No request needs more bytes beside its operation or query, even with the longest timestamp and numbers. So
+/// a session knows the limit before it knows these.
+const REQUEST_OVERHEAD_MAX: usize = 384;
 
 /// Returns the maximum size of an encoded update or query for values of this size, both in bytes.
 pub(crate) fn request_bytes_max(value_bytes_max: usize) -> usize {
@@ -49,12 +47,10 @@ impl Codec {
         ANSWER_VALUES * self.request_bytes_max()
     }
 
-    /// Checks that replicas accept an update of this size.
-    pub fn admit(&self, update: &Update) -> Result<(), EncodeError> {
-        let outline = postcard::experimental::serialized_size(&update.with_op::<NoData>(()));
-        let outline = outline.expect("numbers can be encoded");
-        let op = update.op.size().map_err(EncodeError::Service)?;
-        check_length(outline + op + UPDATE_OVERHEAD, self.request_bytes_max())
+    /// Checks that replicas accept a request with an operation or a query of this size.
+    pub fn admit(&self, data: &Erased<impl Part>) -> Result<(), EncodeError> {
+        let bytes = data.size().map_err(EncodeError::Service)?;
+        check_length(bytes + REQUEST_OVERHEAD_MAX, self.request_bytes_max())
     }
 }
 

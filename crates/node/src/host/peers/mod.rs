@@ -595,15 +595,17 @@ impl Peers {
         self.active().filter(is_due).map(|peer| peer.id).collect()
     }
 
-    /// Sends the part of this gossip that the peer needs now.
-    pub fn release_gossip(&mut self, cx: &mut Context, to: ReplicaId, mut gossip: Gossip) {
+    /// Sends the part of this gossip that the peer needs now. Returns the number of its records.
+    pub fn release_gossip(&mut self, cx: &mut Context, to: ReplicaId, mut gossip: Gossip) -> usize {
         let now = cx.now;
         let flow = self.flow(to, cx.machine.replica().replica_ts());
         let peer = &mut self.all[to.index()];
         let Some(address) = peer.route(now) else {
-            return cx.observer.dropped(DropReason::NoAddress);
+            cx.observer.dropped(DropReason::NoAddress);
+            return 0;
         };
         peer.replication.select(now, &mut gossip, &peer.link);
+        let records = gossip.log.len();
         let fragments = cx.outbox.codec().fragments(gossip.clone());
         cx.observer.sent(Destination::Replica(to), &Message::Gossip(gossip), fragments.len());
         for fragment in fragments {
@@ -619,6 +621,7 @@ impl Peers {
             );
             peer.replication.end_fragment(now, if has_records { bytes as u64 } else { 0 });
         }
+        records
     }
 
     /// Returns whether to send a message of the vote to this peer, and if so, notes it.

@@ -15,7 +15,7 @@ use crate::{
     transport::Link,
     wire::{Flow, Origins, fields::record_bytes},
 };
-use chinwag_proto::{GossipWindow, ReplicaId, Timestamp};
+use chinwag_proto::{GossipWindow, ReplicaId, STEP_RECORDS_MAX, Timestamp};
 use std::{collections::VecDeque, time::Duration};
 
 /// How long a peer may leave gossip unanswered before it counts as silent, besides four intervals of gossip
@@ -35,9 +35,6 @@ const WINDOW_BYTES_MAX: u64 = 16 << 20;
 
 /// The window for a peer that has dropped the same records twice, for example because its disk is full.
 const PROBE_WINDOW_BYTES: u64 = 16 << 10;
-
-/// Maximum number of records that one step reads from a long log. More would delay the clients.
-const STEP_RECORDS_MAX: usize = 4_096;
 
 /// The size of a record with an empty operation, in bytes, as an estimate.
 const RECORD_BYTES_MIN: usize = 32;

@@ -18,16 +18,14 @@ use self::{
     dispatcher::Dispatcher,
 };
 use crate::{
-    protocol::{Message, Request, Update},
+    protocol::Request,
     session::{
         CausalContext, ClientError, ClientSetup, Completion, Context, IdempotencyKey, OperationId,
         Output, Replicas, TIMEOUT_ROUND_TRIPS, Trust,
     },
-    wire::{COUNT_MAX, Claim, Codec, Packet, SessionError, SessionToken, limits::check_length},
+    wire::{Claim, Codec, SessionError, SessionToken},
 };
-use chinwag_proto::{
-    ClientId, MEMBERS_MAX, Order, Period, ReplicaId, RequestId, Sender, Service, Timestamp,
-};
+use chinwag_proto::{ClientId, Order, Period, ReplicaId, RequestId, Service, Timestamp};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
@@ -182,35 +180,19 @@ impl Requests {
     // ---- submission ----
 
     /// Checks that the replicas can process an operation.
-    pub fn check_op(&self, codec: Codec, op: &ErasedOp) -> Result<(), ClientError> {
+    pub fn check_op(codec: Codec, op: &ErasedOp) -> Result<(), ClientError> {
         validate(op).map_err(ClientError::Invalid)?;
         // Without a fence, one absent replica would block all later updates.
         if ErasedService::order(op) == Order::Immediate && ordered_fence(codec.service).is_none() {
             return Err(ClientError::NoFence);
         }
         check_request(codec.service, op).map_err(ClientError::UnencodableRequest)?;
-        // The largest possible numbers give a size limit that never changes.
-        let prev = std::iter::repeat_n(COUNT_MAX, MEMBERS_MAX.into()).collect();
-        let id = self.dispatcher.id(COUNT_MAX);
-        let update = Update {
-            id,
-            period: Period::MAX,
-            time_ms: u64::MAX,
-            acknowledged: id.serial,
-            prev,
-            op: op.clone(),
-        };
-        codec.admit(&update).map_err(ClientError::TooLarge)
+        codec.admit(op).map_err(ClientError::TooLarge)
     }
 
-    fn check_query(&self, cx: &Context<'_>, query: &ErasedQuery) -> Result<(), ClientError> {
-        check_request(cx.setup.codec.service, query).map_err(ClientError::UnencodableRequest)?;
-        let id = self.dispatcher.id(COUNT_MAX);
-        let message = Message::Query { id, prev: self.seen().clone(), query: query.clone() };
-        let codec = cx.trust.request_codec(cx.setup.codec, self.seen());
-        let bytes = codec.encode(Sender::FrontEnd(id.client), &Packet::Message(message));
-        let length = bytes.map_err(ClientError::TooLarge)?.len();
-        check_length(length, codec.request_bytes_max()).map_err(ClientError::TooLarge)
+    fn check_query(codec: Codec, query: &ErasedQuery) -> Result<(), ClientError> {
+        check_request(codec.service, query).map_err(ClientError::UnencodableRequest)?;
+        codec.admit(query).map_err(ClientError::TooLarge)
     }
 
     /// Queues an update or a query.
@@ -221,8 +203,8 @@ impl Requests {
         request: Request,
     ) -> Result<(), ClientError> {
         match &request {
-            Request::Update(op) | Request::Independent(op) => self.check_op(cx.setup.codec, op)?,
-            Request::Query(query) => self.check_query(cx, query)?,
+            Request::Update(op) | Request::Independent(op) => Self::check_op(cx.setup.codec, op)?,
+            Request::Query(query) => Self::check_query(cx.setup.codec, query)?,
             Request::Tell { .. } => unreachable!("programs exchange tokens instead"),
         }
         self.enqueue(id, Task::Send(request), Kind::Plain, Some(cx.deadline()))
@@ -234,7 +216,7 @@ impl Requests {
         id: OperationId,
         op: ErasedOp,
     ) -> Result<(), ClientError> {
-        self.check_op(cx.setup.codec, &op)?;
+        Self::check_op(cx.setup.codec, &op)?;
         self.enqueue(id, Task::Send(Request::Update(op)), Kind::Persistent, None)
     }
 
@@ -252,16 +234,12 @@ impl Requests {
         if !self.open.is_empty() || !self.dispatcher.is_empty() {
             return Err(ClientError::EarlierUpdatePending);
         }
+        Self::check_op(cx.setup.codec, &op)?;
         let own_id = self.next_id();
         let time_ms = key.time_ms.unwrap_or(self.token_time_ms);
         let version = key.version.unwrap_or(cx.setup.codec.service.version);
         let of_key = key.identifier(self.seen(), self.token_period, time_ms, version);
         self.dispatcher.restart(RequestId { client, ..of_key }, self.seen().clone());
-        // The size of the update depends on its identifier.
-        if let Err(error) = self.check_op(cx.setup.codec, &op) {
-            self.dispatcher.restart(own_id, self.seen().clone());
-            return Err(error);
-        }
         self.own_id = Some(own_id);
         self.register(id, Kind::Plain, Some(cx.deadline()));
         self.dispatcher.submit_keyed(cx, id, op, self.token_period, time_ms);
@@ -441,7 +419,7 @@ impl Requests {
                 cx.trust.on_catch_up(&applied, self.seen());
                 self.dispatcher.observe(&applied);
                 if let Some(fence) = fence {
-                    self.check_op(cx.setup.codec, &fence)?;
+                    Self::check_op(cx.setup.codec, &fence)?;
                     self.register(id, Kind::Fence, Some(cx.deadline()));
                     return self.run(cx, id, Task::Send(Request::Update(fence)));
                 }

@@ -23,8 +23,12 @@ enum Step {
     Write(u8),
     Change(u8),
     Remove(u8),
-    /// Removes the rows up to the second key, except for the first one if the flag is set.
-    Extract(bool),
+    /// Removes the rows from `taken_from` on among the first `rows_max` ones up to `last`.
+    Extract {
+        last: u8,
+        rows_max: usize,
+        taken_from: u8,
+    },
     Clear,
     Freeze,
     Finish,
@@ -79,10 +83,13 @@ impl State {
                 assert_eq!(table.get_mut(&key).map(replace), expected.get_mut(&key).map(replace));
             }
             Step::Remove(key) => assert_eq!(table.remove(&key), expected.remove(&key)),
-            Step::Extract(keeps_first) => {
-                let takes = |key: &u8| *key > 0 || !keeps_first;
-                let taken: Vec<_> = expected.extract_if(0..=1, |key, _| takes(key)).collect();
-                assert_eq!(table.extract_if(0..=1, Some(3), takes), taken, "{path:?}");
+            Step::Extract { last, rows_max, taken_from } => {
+                let takes = |key: &u8| *key >= taken_from;
+                let first = expected.range(..=last).take(rows_max).map(|(key, row)| (*key, *row));
+                let taken: Vec<_> = first.filter(|(key, _)| takes(key)).collect();
+                expected.retain(|key, row| !taken.contains(&(*key, *row)));
+                let found = table.extract_if(0..=last, Some(u8::MAX), rows_max, takes);
+                assert_eq!(found, taken, "{path:?}");
             }
             Step::Clear => {
                 table.clear();
@@ -171,9 +178,10 @@ impl State {
 fn search(keys: &[u8]) -> usize {
     use Step::*;
     let of_keys = keys.iter().flat_map(|&key| [Write(key), Change(key), Remove(key)]);
-    let others =
-        [Extract(false), Extract(true), Clear, Freeze, Finish, FinishAndAssign, Fail, Crash];
-    let steps: Vec<_> = of_keys.chain(others).collect();
+    let extract = |rows_max, taken_from| Extract { last: 1, rows_max, taken_from };
+    let extractions = [extract(2, 0), extract(2, 1), extract(1, 0)];
+    let others = [Clear, Freeze, Finish, FinishAndAssign, Fail, Crash];
+    let steps: Vec<_> = of_keys.chain(extractions).chain(others).collect();
     let first = State::empty();
     let mut seen = BTreeSet::from([first.shape()]);
     let mut open = VecDeque::from([first]);
@@ -193,7 +201,7 @@ fn search(keys: &[u8]) -> usize {
 
 #[test]
 fn table_behaves_like_a_map_whenever_checkpoints_happen() {
-    assert_eq!(search(&KEYS[..2]), 8_659);
+    assert_eq!(search(&KEYS[..2]), 9_945);
 }
 
 /// The search above has too few keys for that.
@@ -203,10 +211,11 @@ fn searches_that_jump_over_removed_rows_miss_no_row() {
     let mut state = State::empty();
     for round in 0..400 {
         let first = random.random_range(0..100);
-        let steps: Vec<_> = match random.random_range(0..6) {
+        let steps: Vec<_> = match random.random_range(0..7) {
             _ if round % 40 == 0 => (0..140).map(Step::Write).chain([Step::Freeze]).collect(),
             0 | 1 => (first..first + 30).map(Step::Remove).collect(),
             2 | 3 => vec![Step::Write(first)],
+            4 => vec![Step::Extract { last: first / 2, rows_max: 9, taken_from: first % 4 }],
             _ => vec![[Step::Freeze, Step::Finish, Step::Fail][usize::from(first) % 3]],
         };
         for step in steps {
@@ -227,7 +236,7 @@ fn searches_that_jump_over_removed_rows_miss_no_row() {
 }
 
 #[test]
-#[ignore = "slow: two minutes without --release"]
+#[ignore = "slow: seven minutes without --release"]
 fn table_with_three_keys_behaves_like_a_map() {
-    assert_eq!(search(&KEYS), 317_373);
+    assert_eq!(search(&KEYS), 340_193);
 }

@@ -20,25 +20,49 @@ const INBOX_BYTES_MAX: usize = 64 << 20;
 /// An IP address can hold this multiple of the free memory, which is three quarters of all.
 const ADDRESS_FACTOR: usize = 3;
 
-/// A shorter message counts with this size, so that at most 16,384 messages wait.
+/// A shorter message counts with this size, so that about 16,384 messages wait at most.
 const MESSAGE_BYTES_MIN: usize = 4 << 10;
 
-/// The messages for one receiver, in the order of their arrival. As a [`Wake`], it ends the receiver's wait.
+/// This number of short messages of each kind need no share, because counting it costs time.
+const FREE_MESSAGES: usize = 64;
+
+/// The two kinds of senders, as indexes.
+const REPLICAS: usize = 0;
+const CLIENTS: usize = 1;
+
+/// The messages for one receiver. As a [`Wake`], it ends the receiver's wait.
+///
+/// Replicas and clients take turns by their bytes, so that a query does not wait behind a whole backlog of
+/// gossip. The messages of each kind keep the order of their arrival.
 #[derive(Default)]
 pub(super) struct Inbox(Mutex<State>);
 
+#[derive(Default)]
 struct State {
-    messages: VecDeque<(Address, Vec<u8>)>,
-    /// The size of the messages from replicas, and of those from clients.
-    shares: [Shares<IpAddr, u32>; 2],
+    /// The messages from replicas, and those from clients.
+    queues: [Queue; 2],
     is_interrupted: bool,
     waker: Option<Waker>,
 }
 
-impl Default for State {
+struct Queue {
+    messages: VecDeque<Queued>,
+    shares: Shares<IpAddr, u32>,
+    /// The size of the messages that the receiver has taken since the other queue was last empty.
+    taken_bytes: u64,
+}
+
+struct Queued {
+    from: Address,
+    bytes: Vec<u8>,
+    /// The amount that the message has taken from the share of its sender.
+    share: usize,
+}
+
+impl Default for Queue {
     fn default() -> Self {
-        let shares = [(); 2].map(|()| Shares::new(INBOX_BYTES_MAX, ADDRESS_FACTOR));
-        Self { messages: VecDeque::new(), shares, is_interrupted: false, waker: None }
+        let shares = Shares::new(INBOX_BYTES_MAX, ADDRESS_FACTOR);
+        Self { messages: VecDeque::new(), shares, taken_bytes: 0 }
     }
 }
 
@@ -60,11 +84,13 @@ impl Inbox {
     /// Adds a message. Returns false if the share of its sender is full.
     pub fn push(&self, from: Address, bytes: Vec<u8>) -> bool {
         let mut state = lock(&self.0);
-        let (kind, sender, size) = account(from, &bytes);
-        if !state.shares[kind].take(&sender, size) {
+        let queue = &mut state.queues[if from.channel == 0 { REPLICAS } else { CLIENTS }];
+        let is_free = bytes.len() <= MESSAGE_BYTES_MIN && queue.messages.len() < FREE_MESSAGES;
+        let share = if is_free { 0 } else { bytes.len().max(MESSAGE_BYTES_MIN) };
+        if !queue.shares.take(&sender(from), share) {
             return false;
         }
-        state.messages.push_back((from, bytes));
+        queue.messages.push_back(Queued { from, bytes, share });
         let waker = state.waker.clone();
         drop(state);
         if let Some(waker) = waker {
@@ -74,10 +100,15 @@ impl Inbox {
     }
 
     pub fn pop(&self) -> Option<(Address, Vec<u8>)> {
-        let mut state = lock(&self.0);
-        let (from, bytes) = state.messages.pop_front()?;
-        let (kind, sender, size) = account(from, &bytes);
-        state.shares[kind].release(&sender, size);
+        let queues = &mut lock(&self.0).queues;
+        if queues.iter().any(|queue| queue.messages.is_empty()) {
+            queues.iter_mut().for_each(|queue| queue.taken_bytes = 0);
+        }
+        let waiting = queues.iter_mut().filter(|queue| !queue.messages.is_empty());
+        let queue = waiting.min_by_key(|queue| queue.taken_bytes)?;
+        let Queued { from, bytes, share } = queue.messages.pop_front()?;
+        queue.taken_bytes += bytes.len() as u64;
+        queue.shares.release(&sender(from), share);
         Some((from, bytes))
     }
 
@@ -85,7 +116,7 @@ impl Inbox {
     pub fn set_waker(&self, waker: Option<Waker>) -> bool {
         let mut state = lock(&self.0);
         state.waker = waker;
-        state.messages.is_empty() && !state.is_interrupted
+        state.queues.iter().all(|queue| queue.messages.is_empty()) && !state.is_interrupted
     }
 
     /// Returns whether the wait was interrupted since the last call.
@@ -104,12 +135,8 @@ impl Wake for Inbox {
     }
 }
 
-/// Returns the shares in which a message counts, its sender there, and its size.
-fn account(from: Address, bytes: &[u8]) -> (usize, (IpAddr, u32), usize) {
+/// Returns the machine and the connection in whose share a message counts.
+fn sender(from: Address) -> (IpAddr, u32) {
     let (connection, _) = split_channel(from.channel);
-    (
-        usize::from(from.channel != 0),
-        (from.machine(), connection),
-        bytes.len().max(MESSAGE_BYTES_MIN),
-    )
+    (from.machine(), connection)
 }

@@ -31,6 +31,9 @@ const CONNECTION_BYTES_MAX: usize = 128 << 20;
 /// The bytes that a client's connection can use without a share of the common memory.
 const FREE_BYTES: usize = 16 << 10;
 
+/// Short messages of this total size in bytes do not wait for the next flush.
+const JOINED_BYTES: usize = 4 << 10;
+
 const HEADER_BYTES: usize = 8;
 const SHORT: usize = 0;
 const GOSSIP: usize = 1;
@@ -47,6 +50,8 @@ pub(super) struct Violation;
 pub(super) struct Streams {
     /// The streams for short messages and for gossip, with the bytes that QUIC has not taken yet.
     ordered: [(Option<StreamId>, VecDeque<Bytes>); 2],
+    /// The latest short messages, which QUIC gets in one piece because each piece costs time.
+    joined: Vec<u8>,
     /// The long messages that the other end has not acknowledged completely, oldest first.
     long: VecDeque<LongMessage>,
     incoming: BTreeMap<StreamId, Incoming>,
@@ -87,7 +92,14 @@ pub(super) struct Memory {
 impl Streams {
     pub fn new(limits: Limits, share: Option<(SharedMemory, (IpAddr, u32))>) -> Self {
         let (ordered, long, incoming) = Default::default();
-        Self { ordered, long, incoming, memory: Memory { used: 0, share }, limits }
+        Self {
+            ordered,
+            joined: Vec::new(),
+            long,
+            incoming,
+            memory: Memory { used: 0, share },
+            limits,
+        }
     }
 
     /// Opens the two ordered streams, before any other one.
@@ -119,20 +131,26 @@ impl Streams {
         if !self.memory.take(HEADER_BYTES + message.len()) {
             return Err(TransportDrop::QueueFull);
         }
-        let whole = Bytes::from([&session.to_le_bytes(), &length.to_le_bytes(), message].concat());
+        let parts = [&session.to_le_bytes(), &length.to_le_bytes(), message];
         if is_long {
+            let whole = Bytes::from(parts.concat());
             self.long.push_back(LongMessage { session, rest: whole.clone(), whole, stream: None });
+        } else if is_gossip(message) {
+            self.ordered[GOSSIP].1.push_back(parts.concat().into());
+            self.write_ordered(quic, GOSSIP);
         } else {
-            let lane = if is_gossip(message) { GOSSIP } else { SHORT };
-            self.ordered[lane].1.push_back(whole);
-            self.write_ordered(quic, lane);
+            self.joined.reserve(HEADER_BYTES + message.len());
+            parts.iter().for_each(|part| self.joined.extend_from_slice(part));
+            if self.joined.len() >= JOINED_BYTES {
+                self.write_short(quic);
+            }
         }
         Ok(())
     }
 
     /// Passes as many queued bytes to QUIC as flow control permits.
     pub fn write(&mut self, quic: &mut Connection) {
-        self.write_ordered(quic, SHORT);
+        self.write_short(quic);
         self.write_ordered(quic, GOSSIP);
         for long in self.long.iter_mut().filter(|long| !long.rest.is_empty()) {
             long.stream = long.stream.or_else(|| quic.streams().open(Dir::Uni));
@@ -143,6 +161,13 @@ impl Streams {
                 let _ = quic.send_stream(stream).finish();
             }
         }
+    }
+
+    fn write_short(&mut self, quic: &mut Connection) {
+        if !self.joined.is_empty() {
+            self.ordered[SHORT].1.push_back(std::mem::take(&mut self.joined).into());
+        }
+        self.write_ordered(quic, SHORT);
     }
 
     fn write_ordered(&mut self, quic: &mut Connection, lane: usize) {

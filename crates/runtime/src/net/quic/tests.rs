@@ -520,7 +520,22 @@ fn full_inbox_keeps_room_for_other_senders() {
 
     let taken = (0..20_000).filter(|_| is_taken(1)).count();
 
-    assert_eq!((taken, is_taken(2), is_taken(0)), (8_192, true, true));
+    assert_eq!((taken, is_taken(2), is_taken(0)), (64 + 8_192, true, true));
+}
+
+#[test]
+fn queries_overtake_a_backlog_of_gossip() {
+    let inbox = inbox::Inbox::default();
+    let socket: SocketAddr = ([10, 0, 0, 1], 9).into();
+    for (channel, bytes, count) in [(0, 250, 3), (1, 100, 4)] {
+        for _ in 0..count {
+            inbox.push(Address { channel, ..socket.into() }, vec![0; bytes]);
+        }
+    }
+
+    let sizes: Vec<_> = std::iter::from_fn(|| Some(inbox.pop()?.1.len())).collect();
+
+    assert_eq!(sizes, [250, 100, 100, 100, 250, 100, 250]);
 }
 
 /// Forwards datagrams between one client and the address in `target`, or drops them if there is none.
