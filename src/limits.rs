@@ -32,11 +32,16 @@ const READER_BYTES_MAX: usize = 4 << 20;
 /// would read the backlog of an absent peer from disk.
 const BATCH_LAG_MAX: u64 = 1_024;
 
-/// Maximum number of records that one step of a server discards, reads for a peer, or gets from a peer. Each
-/// can cost a read from disk, and a query waits for the step in progress.
-pub const STEP_RECORDS_MAX: usize = 256;
+/// A log with more records counts as a backlog. A server sends and discards it in steps of
+/// [`STEP_RECORDS_MAX`].
+pub const BACKLOG_RECORDS_MIN: usize = 4_096;
 
-/// Maximum size of the operations that one step discards, in bytes.
+/// Maximum number of records of a backlog that one step handles. Each can cost a read from disk, and a query
+/// waits for the step in progress.
+pub const STEP_RECORDS_MAX: usize = 128;
+
+/// Maximum number of records that one step discards, and the size of their operations in bytes.
+const DISCARD_RECORDS_MAX: u64 = 2_048;
 const DISCARD_BYTES_MAX: usize = 8 << 20;
 
 /// The limits of a replica or client. Deployed ones use [`Limits::STANDARD`].
@@ -86,7 +91,7 @@ impl Limits {
         reader_records: READER_RECORDS_MAX,
         reader_bytes: READER_BYTES_MAX,
         batch_lag: BATCH_LAG_MAX,
-        discard_records: STEP_RECORDS_MAX as u64,
+        discard_records: DISCARD_RECORDS_MAX,
         discard_bytes: DISCARD_BYTES_MAX,
         ordered_batch: ORDERED_BATCH_MAX,
         ordered_batch_bytes: ORDERED_BATCH_BYTES_MAX,

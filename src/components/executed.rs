@@ -16,9 +16,9 @@ use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeMap, ops::RangeInclusive};
 
-/// Maximum number of identifiers that one step looks at to remove them. Trimming leaves those of a whole
-/// backlog. The others leave in later steps, or with their period.
-const STEP_IDS_MAX: usize = 16_384;
+/// Maximum number of identifiers that one step removes, besides one for each record. Trimming leaves those of
+/// a whole backlog. The others leave in later steps, or with their period.
+const FURTHER_IDS_MAX: usize = 4_096;
 
 /// The executed operation table, also called the deduplication table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,6 +42,14 @@ struct PeriodTables<S: Service> {
     /// The decided operations of the ordered updates in `executed`, for replies to repeated requests.
     /// `None` for a void record.
     decided: Table<RequestId, Option<S::Op>>,
+}
+
+/// The updates of one client whose records leave the log in one step, with their highest numbers.
+#[derive(Default)]
+struct Removed {
+    count: usize,
+    serial: Serial,
+    acknowledged: Serial,
 }
 
 impl<S: Service> ExecutedOperations<S> {
@@ -76,15 +84,15 @@ impl<S: Service> ExecutedOperations<S> {
         condition: impl Fn(RequestId, Serial) -> bool,
     ) {
         // One search for each client is enough, because a later acknowledgement includes the earlier ones.
-        let mut latest = BTreeMap::<(Period, ClientId), (Serial, Serial)>::new();
+        let mut latest = BTreeMap::<(Period, ClientId), Removed>::new();
         for update in updates {
-            let (serial, acknowledged) =
-                latest.entry((update.period, update.id.client)).or_default();
-            *serial = update.id.serial.max(*serial);
-            *acknowledged = update.acknowledged.max(*acknowledged);
+            let removed = latest.entry((update.period, update.id.client)).or_default();
+            removed.count += 1;
+            removed.serial = removed.serial.max(update.id.serial);
+            removed.acknowledged = removed.acknowledged.max(update.acknowledged);
         }
-        let share = STEP_IDS_MAX / latest.len().max(1);
-        for ((period, client), (serial, acknowledged)) in latest {
+        let share = FURTHER_IDS_MAX / latest.len().max(1);
+        for ((period, client), Removed { count, serial, acknowledged }) in latest {
             // The search below reads the disk. The first update of a session needs none.
             if acknowledged == Serial::default() {
                 continue;
@@ -93,10 +101,8 @@ impl<S: Service> ExecutedOperations<S> {
             let id = |serial| RequestId { client, serial };
             let ids = id(Serial::default())..=id(serial.max(acknowledged));
             let end = id(Serial { incarnation: u128::MAX, number: u64::MAX });
-            let removed = tables
-                .executed
-                .extract_if(ids, Some(end), share, |id| condition(*id, acknowledged));
-            for (id, _) in removed {
+            let takes = |id: &RequestId| condition(*id, acknowledged);
+            for (id, _) in tables.executed.extract_if(ids, Some(end), count + share, takes) {
                 tables.decided.remove(&id);
             }
         }

@@ -1,6 +1,8 @@
 //! Limits the work of one step on a long log. Without a long log, every method here returns everything.
 
-use crate::{Limits, LogRecord, ReplicaId, STEP_RECORDS_MAX, Service, Timestamp, causal::Replica};
+use crate::{
+    BACKLOG_RECORDS_MIN, Limits, LogRecord, ReplicaId, Service, Timestamp, causal::Replica,
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The limits for reading the log in one step.
@@ -81,7 +83,7 @@ impl Pacing<'_> {
         records_max: usize,
     ) -> Vec<Arc<LogRecord<S>>> {
         let replica_ts = &replica.replica_ts;
-        let whole_max = self.window.map_or(records_max, |_| records_max.min(STEP_RECORDS_MAX));
+        let whole_max = self.window.map_or(records_max, |_| records_max.min(BACKLOG_RECORDS_MIN));
         let is_long = self.is_long(replica, whole_max);
         let window = if is_long { self.window } else { None };
         let is_wanted = |origin| window.is_none_or(|window| window.origins.contains(&origin));

@@ -288,10 +288,10 @@ fn identifiers_of_trimmed_records_leave_in_steps() {
     };
 
     let counts = [
-        add_then(1..=17_000, |upto| Change::Trim { upto }),
-        add_then(17_001..=17_001, |upto| Change::Discard { upto }),
-        add_then(17_002..=17_002, |upto| Change::Discard { upto }),
+        add_then(1..=5_000, |upto| Change::Trim { upto }),
+        add_then(5_001..=5_001, |upto| Change::Discard { upto }),
+        add_then(5_002..=5_002, |upto| Change::Discard { upto }),
     ];
 
-    assert_eq!(counts, [17_000, 17_001 - 16_384, 1]);
+    assert_eq!(counts, [5_000, 5_000 - 4_096, 1]);
 }

@@ -12,7 +12,9 @@ use chinwag_node::{
     transport::Address,
     wire::{Pace, Packet, ReaderPoll},
 };
-use chinwag_proto::{Membership, ReaderProgress, ReplicaId, STEP_RECORDS_MAX, Sender};
+use chinwag_proto::{
+    BACKLOG_RECORDS_MIN, Membership, ReaderProgress, ReplicaId, STEP_RECORDS_MAX, Sender,
+};
 use chinwag_services::Counter;
 use std::time::Duration;
 
@@ -125,7 +127,8 @@ fn pull_does_not_repeat_records_in_flight() {
 fn backlog_is_sent_and_discarded_in_small_steps() {
     let mut rm0 = host(0, 0);
     let mut rm1 = host(1, 0);
-    for number in 1..=4 * STEP_RECORDS_MAX as u64 {
+    let backlog = BACKLOG_RECORDS_MIN + 1;
+    for number in 1..=backlog as u64 {
         update(&mut rm0, LATER, number);
     }
     let now = LATER + GOSSIP_INTERVAL;
@@ -140,7 +143,7 @@ fn backlog_is_sent_and_discarded_in_small_steps() {
     });
 
     assert_eq!(parts.each_ref().map(records), [STEP_RECORDS_MAX; 4]);
-    assert_eq!(logs, [(2 * STEP_RECORDS_MAX, now), (STEP_RECORDS_MAX, now)]);
+    assert_eq!(logs, [2, 3].map(|steps| (backlog - steps * STEP_RECORDS_MAX, now)));
 }
 
 #[test]
@@ -157,8 +160,7 @@ fn silent_peer_gets_no_records_until_it_asks() {
     let now = GOSSIP_INTERVAL * 200 + QUIET_GOSSIP_INTERVAL;
     let told = tick(&mut rm0, now);
     let asked = deliver(&mut rm1, now, 0, &told);
-    let mut answer = deliver(&mut rm0, now, 1, &asked);
-    answer.extend((0..1_000 / STEP_RECORDS_MAX).flat_map(|_| tick(&mut rm0, now)));
+    let answer = deliver(&mut rm0, now, 1, &asked);
     deliver(&mut rm1, now, 0, &answer);
 
     assert_eq!(records(&at_first), 1_000);

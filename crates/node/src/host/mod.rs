@@ -1332,8 +1332,12 @@ impl Host {
         }
         self.cx.machine.set_deputies(self.audits.outvoted_by());
         self.cx.machine.set_window(self.window_for(&input));
-        let may_discard = self.retention.may_discard(now, &self.cx.machine);
-        self.cx.machine.allow_discarding(may_discard);
+        let records = match input {
+            // Trimming has its own rest, and must keep up with the clients.
+            NodeInput::Trim(_) => usize::MAX,
+            _ => self.retention.discard_limit(now, &self.cx.machine),
+        };
+        self.cx.machine.limit_discarding(records);
         if let Some(interrupted) = self.cx.machine.step(input, &mut fx, &mut self.cx.observer)? {
             return self.roll_back(interrupted);
         }
@@ -1614,8 +1618,8 @@ impl Host {
     fn release(&mut self, to: Destination, message: Message) {
         match (to, message) {
             (Destination::Replica(peer), Message::Gossip(gossip)) => {
-                // Clients have their turn between two parts of a backlog.
-                if self.peers.release_gossip(&mut self.cx, peer, gossip) >= STEP_RECORDS_MAX {
+                // This is a part of a backlog. The next one follows after the turn of the clients.
+                if self.peers.release_gossip(&mut self.cx, peer, gossip) == STEP_RECORDS_MAX {
                     self.timers.bring_forward(Timer::Gossip { to: peer }, self.cx.now);
                 }
             }

@@ -7,7 +7,8 @@
 use super::state_machine::StateMachine;
 use crate::wire::TransferId;
 use chinwag_proto::{
-    GroupAction, GroupCommand, Period, ReplicaId, STEP_RECORDS_MAX, Setting, Timestamp,
+    BACKLOG_RECORDS_MIN, GroupAction, GroupCommand, Period, ReplicaId, STEP_RECORDS_MAX, Setting,
+    Timestamp,
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -110,24 +111,33 @@ impl LogRetention {
         }
     }
 
-    /// Returns whether the next step may discard records.
-    pub fn may_discard(&mut self, now: Duration, machine: &StateMachine) -> bool {
-        if !has_many_to_discard(machine) {
-            return true;
+    /// Returns the number of records that the next step may discard.
+    pub fn discard_limit(&mut self, now: Duration, machine: &StateMachine) -> usize {
+        if !self.has_backlog(machine) {
+            return usize::MAX;
         }
-        let is_rested = self.is_rested(now);
-        if is_rested {
+        if machine.manager().has_records_to_discard(machine.state()) {
+            if !self.is_rested(now) {
+                return 0;
+            }
             self.work = Some((now, DISCARD_REST_FACTOR));
         }
-        is_rested
+        STEP_RECORDS_MAX
     }
 
     /// Returns the peer whose timer for gossip should fire now, because that step continues to discard.
     pub fn next_discard(&mut self, now: Duration, machine: &StateMachine) -> Option<ReplicaId> {
         let manager = machine.manager();
         let peer = manager.membership.members().find(|peer| *peer != manager.id);
-        self.is_discarding = has_many_to_discard(machine) && peer.is_some();
+        self.is_discarding = self.has_backlog(machine)
+            && manager.has_records_to_discard(machine.state())
+            && peer.is_some();
         peer.filter(|_| self.is_discarding && self.is_rested(now))
+    }
+
+    /// The last records of a backlog are on disk too, so the small steps continue to its end.
+    fn has_backlog(&self, machine: &StateMachine) -> bool {
+        self.is_discarding || machine.replica().log_len() > BACKLOG_RECORDS_MIN
     }
 
     fn is_rested(&self, now: Duration) -> bool {
@@ -246,11 +256,6 @@ impl LogRetention {
         }
         Some(needless)
     }
-}
-
-fn has_many_to_discard(machine: &StateMachine) -> bool {
-    machine.replica().log_len() > STEP_RECORDS_MAX
-        && machine.manager().has_records_to_discard(machine.state())
 }
 
 #[cfg(test)]

@@ -130,9 +130,9 @@ impl StateMachine {
         self.manager.deputies.retain(|deputy| self.manager.membership.is_member(*deputy));
     }
 
-    /// Lets the following steps discard records, or postpones that.
-    pub fn allow_discarding(&mut self, is_allowed: bool) {
-        self.manager.limits.discard_records = if is_allowed { self.discard_records } else { 0 };
+    /// Lets each following step discard at most this number of records, within the limit of the protocol.
+    pub fn limit_discarding(&mut self, records: usize) {
+        self.manager.limits.discard_records = self.discard_records.min(records as u64);
     }
 
     /// Limits the interval between the following ticks, in milliseconds.
