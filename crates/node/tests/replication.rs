@@ -127,7 +127,7 @@ fn pull_does_not_repeat_records_in_flight() {
 fn backlog_is_sent_and_discarded_in_small_steps() {
     let mut rm0 = host(0, 0);
     let mut rm1 = host(1, 0);
-    let backlog = BACKLOG_RECORDS_MIN + 1;
+    let backlog = BACKLOG_RECORDS_MIN + 2 * STEP_RECORDS_MAX;
     for number in 1..=backlog as u64 {
         update(&mut rm0, LATER, number);
     }
