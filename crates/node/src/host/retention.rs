@@ -43,7 +43,7 @@ pub(super) struct LogRetention {
     period: (Period, Duration),
     /// The records to trim, until they have left the log.
     target: Option<Timestamp>,
-    /// Whether earlier steps have left records that all members have.
+    /// Whether the replica is discarding a backlog, of which all members have further records.
     is_discarding: bool,
     /// When the last step of trimming or of paced discarding began, and the factor for the rest after it. A
     /// host reads no clock, so its next call tells the duration.
@@ -121,6 +121,7 @@ impl LogRetention {
                 return 0;
             }
             self.work = Some((now, DISCARD_REST_FACTOR));
+            self.is_discarding = true;
         }
         STEP_RECORDS_MAX
     }
