@@ -119,7 +119,7 @@ fn some_failed_calls_lose_nothing() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow: it restarts real processes after each of many faults"]
 fn no_failed_call_loses_anything() {
     fail_calls(1);
 }

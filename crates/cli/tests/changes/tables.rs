@@ -234,7 +234,7 @@ fn cluster_survives_damage_to_each_kind_of_file() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow: it restarts real processes after each of many faults"]
 fn cluster_survives_many_damages() {
     survive_damages(damages_to_try());
 }
@@ -320,7 +320,7 @@ fn members_that_are_all_damaged_heal_each_other() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow: it restarts real processes after each of many faults"]
 fn members_heal_many_damages() {
     heal_each_other(damages_to_try() / 30);
 }

@@ -644,7 +644,8 @@ impl Host {
     fn handle_deferred(&mut self) -> Result<(), HostError> {
         let mut handled_bytes = 0;
         for _ in 0..BATCH_INPUTS_MAX {
-            if self.cx.journal.is_behind() || handled_bytes >= DEFERRED_BATCH_BYTES {
+            let is_full = self.has_full_batch() || handled_bytes >= DEFERRED_BATCH_BYTES;
+            if self.cx.journal.is_behind() || is_full {
                 break;
             }
             let Some((from, bytes)) = self.deferred.pop() else { break };
