@@ -11,7 +11,7 @@ use chinwag_node::{
     wire::ClusterId,
 };
 use chinwag_proto::{ClientId, Membership, Rows, Serial};
-use chinwag_runtime::files::{self, DirectoryStorage};
+use chinwag_runtime::files::{self, DirectoryDisk, DirectoryStorage};
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 mod copies;
@@ -45,8 +45,10 @@ fn open(directory: &Path) -> Result<(DirectoryStorage, Saved), StorageError> {
 /// Creates a directory with these batches. Also returns the end of each frame in the journal.
 fn directory_with(batches: &[&[u8]]) -> (tempfile::TempDir, Vec<usize>) {
     let directory = tempfile::tempdir().unwrap();
-    let storage = files::open_storage(directory.path(), &identity(), true).unwrap();
-    let mut storage = storage.with_extent(4_096);
+    // The number of the directory is the seed of the checksums. With a random one, a frame could end in a
+    // zero, and would survive the loss of its last byte.
+    let disk = DirectoryDisk::open(directory.path(), true).unwrap();
+    let mut storage = FileStorage::on(disk, &identity(), Some(9)).unwrap().with_extent(4_096);
     storage.load().unwrap();
     let mut end = FIRST;
     let append = |batch: &&[u8]| {
