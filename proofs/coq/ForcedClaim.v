@@ -25,12 +25,15 @@ From Chinwag Require Import Vec Core Handlers Sequencer Ordering Ordered.
 
 (** [SEQ] is the origin of forced updates: a writable place that no replica has. The service says which
     operations are forced. [decide] turns such an operation into the one that all replicas apply, from a value
-    and the earlier decisions of the same proposal. A proposal has at most [batch_max] updates. *)
+    and the earlier decisions of the same proposal. *)
 Class Forcing (Op Val : Type) := {
   SEQ : nat;
   is_forced : Op -> bool;
-  decide : Val -> list Op -> Op -> Op;
-  batch_max : nat }.
+  decide : Val -> list Op -> Op -> Op }.
+
+(** The settings of one call of a handler. A new proposal has at most [batch_max] updates. With 0, a leader
+    makes no new proposal, but still completes one of an earlier view. *)
+Record settings := mksettings { cfg_of :> cfg; batch_max : nat }.
 
 Section ForcedClaim.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -65,10 +68,10 @@ Inductive input :=
 
 (** The reaction of a replica to an input. The claim is true for [protocol], the last definition of this file,
     and false for the broken handlers in ForcedControls.v. *)
-Class handlers := react : cfg -> orderer -> input -> owork.
+Class handlers := react : settings -> orderer -> input -> owork.
 Context {H : handlers}.
 Definition next_state (did : owork) := mkorderer (now (base did)) (seat_ did) (wanted_ did) (offered_ did).
-Definition output (C : cfg) (w : world) (i : nat) (x : input) := sent (base (react C (at_ w i) x)).
+Definition output (C : settings) (w : world) (i : nat) (x : input) := sent (base (react C (at_ w i) x)).
 
 (** A fragment has any records of a message. If it is marked complete, it makes the claims of the message. *)
 Definition part (whole g : gsp) : Prop := g_src g = g_src whole /\ incl (g_log g) (g_log whole) /\
@@ -84,10 +87,10 @@ Definition arrives (w : world) (x : input) : Prop := match x with
   | Pull _ _ | GossipTimer _ | VoteTimer | Restart => True
   end.
 
-(** Each call may have any configuration in which all replicas are members. *)
-Definition proper (C : cfg) : Prop := absent C = [SEQ].
+(** Each call may have any settings in which all replicas are members, so [batch_max] may vary freely. *)
+Definition proper (C : settings) : Prop := absent C = [SEQ].
 
-Definition after (C : cfg) (w : world) (i : nat) (x : input) : world := let did := react C (at_ w i) x in
+Definition after (C : settings) (w : world) (i : nat) (x : input) : world := let did := react C (at_ w i) x in
   mkworld (fun k => if k =? i then next_state did else at_ w k)
     (fun k => if k =? i then history w i ++ ran (base did) else history w k) (issued w) (asked w)
     (sent (base did) ++ told w) (map (fun n => (i, snd n)) (notes did) ++ votes w).
@@ -259,7 +262,8 @@ Record claim : Prop := {
   (** From every possible world, some run meets all assumptions of [convergence]. *)
   fair_runs : forall w, possible w -> exists run t0, run 0 = w /\ goes_on run /\ fair run /\ quiet run t0;
   (** The vote is never stuck: a forced update whose dependencies a writable replica has applied can still
-      get its reply. The steps that lead there may include restarts, and a fair run need not take them. *)
+      get its reply. The steps that lead there choose their settings and may include restarts. A fair run need
+      not take them. *)
   no_dead_end : forall w i q, possible w -> writable i -> In q (issued w) -> is_forced (q_op q) = true ->
     ~ acknowledged w (q_cid q) -> within (q_prev q) (vts (data w i)) ->
     exists w' t, leads_to w w' /\ In (OReply (q_cid q) t) (told w') }.
@@ -267,7 +271,7 @@ End ForcedClaim.
 
 (** The handlers that are proved, extracted and compared with the Rust code: [Ordered.handle]. *)
 Global Instance protocol {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val} : @handlers Op Val :=
-  fun C m x => handle SEQ decide batch_max C m match x with
+  fun C m x => handle SEQ decide (batch_max C) C m match x with
     | Update q => if is_forced (q_op q) then Orders q else Updates q
     | Query c prev => Queries c prev | Gossip g => Hears (epoch C) g | Pull j t => Pulls j t
     | Vote j x => Says j x | GossipTimer j => Ticks j | VoteTimer => Clock | Restart => Restarts

@@ -13,7 +13,7 @@ Definition run_op (o : nat) (v : value) : value :=
 Local Instance three : Params nat value :=
   { nR := 4; nX := 0; apply := fun _ o _ _ => run_op o; also := fun _ o _ _ => run_op o; v0 := (0, []) }.
 Local Instance lock : Forcing nat value := {
-  SEQ := 3; is_forced := Nat.leb 10; batch_max := 2;
+  SEQ := 3; is_forced := Nat.leb 10;
   decide := fun v earlier o => match snd v ++ earlier with [] => o | _ => 10 end }.
 
 Notation world := (@world nat value).
@@ -38,8 +38,8 @@ Inductive action :=
 | Sends (i : nat) (q : request) | Asks (i : nat) (c : cid) (prev : vec) | TimesOut (i : nat)
 | Says (i j : nat) | Gossips (i j : nat).
 
-(** The configuration of scripts lets two requests wait, so that they can share a proposal. *)
-Definition config : cfg := mkcfg (seq 0 nM) 0 true false 2 1 0 [SEQ] [] None.
+(** The settings of scripts let two requests wait, so that they can share a proposal. *)
+Definition config : settings := mksettings (mkcfg (seq 0 nM) 0 true false 2 1 0 [SEQ] [] None) 2.
 
 Section Scripts.
 Variable h : handlers.
@@ -106,6 +106,15 @@ Example mixed_run_exists : exists w : world, possible w /\
     [OAnswer (1, 3) (7, [11]) [1; 0; 0; 1]; OReply (1, 2) [1; 0; 0; 1]; OReply (2, 1) [0; 0; 0; 2];
      OReply (1, 1) [0; 0; 0; 1]].
 Proof. exists (play protocol story). split; [apply play_possible|]. vm_compute. auto. Qed.
+
+(** With the limit 0, the leader lets Bob's update wait. It proposes when it handles a duplicate with room. *)
+Example lingering_leader_resumes :
+  let leads := issue (play protocol (Sends 0 ann :: vote 0 1 ++ [Says 0 1])) bob in
+  let lingers := after (mksettings config 0) leads 0 (Update bob) in
+  let resumes := fold_left (act protocol) [Says 0 1; Says 1 0] (after config lingers 0 (Update bob)) in
+  votes lingers = votes leads /\ map fst (wanted (at_ lingers 0)) = [q_cid bob] /\
+  map r_cid (history resumes 0) = [q_cid ann; q_cid bob].
+Proof. vm_compute. auto. Qed.
 
 (** ** Consequences of the claim for the lock *)
 Definition causal_ops (h : list urec) : list nat := map r_op (filter (fun r => negb (r_org r =? 3)) h).
@@ -179,7 +188,8 @@ Qed.
 
 (** One order: each replica takes its own vote for a majority. *)
 Definition votes_alone : handlers := fun C m =>
-  protocol (mkcfg [] 0 false false 1 1 0 (remove Nat.eq_dec (me (core (causal m))) [0; 1; 2; 3]) [] None) m.
+  let others := remove Nat.eq_dec (me (core (causal m))) [0; 1; 2; 3] in
+  protocol (mksettings (mkcfg [] 0 false false 1 1 0 others [] None) (batch_max C)) m.
 Theorem minority_refuted : ~ claim_of votes_alone.
 Proof.
   intros C. destruct (safe_order _ (play_safe _ [Sends 0 ann; Sends 1 bob] C) 0 1) as (l & E);
@@ -199,7 +209,7 @@ Qed.
 
 (** Decisions: the leader uses [f] in place of [decide], and both Ann and Bob get the lock. *)
 Definition decides_with (f : value -> list nat -> nat -> nat) : handlers :=
-  protocol (F := {| SEQ := SEQ; is_forced := is_forced; batch_max := batch_max; decide := f |}).
+  protocol (F := {| SEQ := SEQ; is_forced := is_forced; decide := f |}).
 Lemma two_holders h l : holders (play h l) 0 = [11; 12] -> ~ claim_of h.
 Proof.
   intros E C. pose proof (is_replica 0 eq_refl) as R.

@@ -32,14 +32,14 @@ Proof.
   destruct (Nat.eqb_spec k SEQ) as [->|]; lia.
 Qed.
 
-Lemma continue_grows C next : grows next -> grows (continue_with SEQ decide batch_max C next).
+Lemma continue_grows C next : grows next -> grows (continue_with SEQ decide (batch_max C) C next).
 Proof.
   intros G. assert (Pr : forall n p, grows (propose C next n p)).
   { intros n p v w L. unfold propose, choose_if_accepted. simpl. destruct (majority _ _); auto. }
-  assert (Nx : grows (propose_next SEQ decide batch_max C next)).
+  assert (Nx : grows (propose_next SEQ decide (batch_max C) C next)).
   { intros v w L. unfold propose_next. destruct (role _) as [| |n [p|] l]; auto. destruct (negb _); auto.
     destruct (decide_all _ _ _ _ _); auto. now apply Pr. }
-  assert (Ld : grows (lead_if_joined SEQ decide batch_max C next)).
+  assert (Ld : grows (lead_if_joined SEQ decide (batch_max C) C next)).
   { intros v w L. unfold lead_if_joined. destruct (role _); auto. destruct (negb _); auto.
     destruct (unfinished _ _ _) as [[j p]|]; [|now apply Nx]. destruct (vleb _ _ _); [now apply Pr|].
     unfold pull_from. now destruct (_ =? _). }
@@ -50,7 +50,7 @@ Proof.
   rewrite <- A in L. destruct (offered_ _); auto. unfold rm_of. now rewrite (proj1 (still_proposal _ _)).
 Qed.
 
-Lemma ordering_grows C : grows (continue_ordering SEQ decide batch_max C).
+Lemma ordering_grows C : grows (continue_ordering SEQ decide (batch_max C) C).
 Proof.
   intros v w. unfold continue_ordering. generalize (2 + length (wanted_ w)). intros n. revert v w.
   induction n as [|n IH]; [auto|]. now apply continue_grows, record_grows.
@@ -338,7 +338,7 @@ Proof.
     does i (fun _ => False) s s (f (causal (at_ w i)))).
   { destruct Kind as [(g & ->)|(j & ->)].
     - exists (fun m => on_gossip full m g). split; [now apply idle_hears, Id|].
-      apply did_hear; auto; [easy|now apply (arrived_shown w)].
+      apply did_hear; auto. now apply (arrived_shown w).
     - exists (fun m => on_gossip_timer full m j). split; auto. unfold on_gossip_timer.
       destruct (has_reason _ _ _); auto using did_does, did_gossip. }
   destruct X as (f & E & s' & _ & [[I' _ R H _ _ N] _ _ _]). split.

@@ -15,9 +15,8 @@ Notation orderer := (@orderer Op Val).
 Notation owork := (@owork Op Val).
 Notation held := (held SEQ).
 Notation majority := (majority (voters full)).
-Notation record_chosen := (record_chosen SEQ decide batch_max full).
+Notation record_chosen := (record_chosen SEQ decide (batch_max full) full).
 Hypothesis place : SEQ < nR.
-Hypothesis room : 0 < batch_max.
 
 Lemma voter_iff k : In k (voters full) <-> writable k.
 Proof.
@@ -105,7 +104,7 @@ Proof.
 Qed.
 
 Lemma leads u l : candidate (next_state u) l ->
-  let u' := lead_if_joined SEQ decide batch_max full record_chosen u in
+  let u' := lead_if_joined SEQ decide (batch_max full) full record_chosen u in
   has_proposed u' \/ u' = u /\ majority (map fst l) = false.
 Proof.
   intros (R & J & Ro & W & Rp). change (rm_of u = a) in R. simpl in J, Ro, W. unfold lead_if_joined.
@@ -120,9 +119,8 @@ Proof.
     replace (in_turn _ request) with request.
     2:{ unfold in_turn. destruct (match accepted _ with Some _ => _ | None => _ end); auto. simpl.
         now destruct (_ || _). }
-    cbn [negb request map filter fst snd]. rewrite applied, unknown. cbn [negb andb].
-    replace (decide_all _ _ _ _ _) with [mkreq (q_cid q) (q_ack q) (q_prev q) (decide (val a) [] (q_op q))]
-      by (destruct batch_max as [|[|n]]; [lia|easy|easy]).
+    cbn [negb request map filter fst snd]. rewrite applied, unknown.
+    cbn [negb andb batch_max full decide_all].
     apply proposes; auto. split; [|rewrite decided_final by easy; simpl; lia].
     intros k Hk. simpl. rewrite get_vset by assumption. destruct (Nat.eqb_spec k SEQ) as [->|]; auto.
 Qed.
@@ -247,7 +245,7 @@ Proof.
   pose proof (put_keys j (accepted (own (at_ w j))) l k). simpl in *. tauto.
 Qed.
 
-Lemma view_wins w u : has_done w (start_view SEQ decide batch_max full u) -> rm_of u = a ->
+Lemma view_wins w u : has_done w (start_view SEQ decide (batch_max full) full u) -> rm_of u = a ->
   wanted_ u = request ->
   fst (joined (seat_ u)) = round -> reported (accepted (seat_ u)) ->
   (forall j, In j peers -> willing (at_ w j)) -> wins w.
@@ -272,7 +270,7 @@ Proof.
   revert D. fold m. unfold react, protocol. rewrite Fq. cbn [handle]. unfold on_forced.
   change (rm_of (begin m)) with (core (causal m)). rewrite R, unknown, leader_votes, Pl.
   unfold on_ordered_update.
-  cbn [negb begin wanted_]. rewrite W. cbn [pend_max full length Nat.leb andb orb want].
+  cbn [negb begin wanted_]. rewrite W. cbn [pend_max cfg_of full length Nat.leb andb orb want].
   set (u := with_base _ _).
   assert (Ru : rm_of u = a) by (rewrite <- R; apply still_pull). change (seat_ u) with (own m). rewrite Ro.
   destruct (_ || _); intros D; [now apply (view_wins w1 u)|].

@@ -41,8 +41,8 @@ Proof.
 Qed.
 
 (** ** The vote *)
-(** A configuration in which each replica gossips to all others. *)
-Definition full : cfg := mkcfg (seq 0 nM) 0 true false 1 1 0 [SEQ] [] None.
+(** Settings in which each replica gossips to all others, and a proposal has room for one update. *)
+Definition full : settings := mksettings (mkcfg (seq 0 nM) 0 true false 1 1 0 [SEQ] [] None) 1.
 Definition Voted (C : cfg) (w : world) : Sequencer.state -> Prop :=
   Ordered.Is SEQ (fun _ => C) (voters full) (mkcluster (at_ w) (history w) (votes w)).
 
@@ -76,12 +76,12 @@ Lemma voted_after C w z i x : Voted full w z -> replica i -> proper C -> arrives
       votes_for z' Q.
 Proof.
   intros V Hi HC Hx Hg. apply (voted_with full C) in V; [|easy|easy].
-  assert (X : exists y, react C (at_ w i) x = handle SEQ decide batch_max C (at_ w i) y /\
+  assert (X : exists y, react C (at_ w i) x = handle SEQ decide (batch_max C) C (at_ w i) y /\
     Ordered.arrives (mkcluster (at_ w) (history w) (votes w)) y).
   { eexists. split; [reflexivity|]. destruct x; simpl; auto; [now destruct (is_forced (q_op q))|].
     intros r Hr. destruct (Hg g r) as (k & _ & H); eauto. }
   destruct X as (y & E & Hy).
-  destruct (is_after SEQ place decide batch_max _ _ (fun _ => same_voters C HC) _ z i y V (proj2 Hi) Hy)
+  destruct (is_after SEQ place decide _ _ (fun _ => same_voters C HC) (batch_max C) _ z i y V (proj2 Hi) Hy)
     as (z' & V' & Z).
   pose proof (Z_steps _ _ _ _ _ _ Z) as S. exists z'. splits.
   - apply (voted_with C); [easy|easy|]. unfold Voted, after. rewrite E. exact V'.
@@ -347,7 +347,7 @@ Proof.
   assert (Vp : valid s p).
   { destruct Ch as (l & M & A), (majorities_meet SEQ _ place l l M M) as (k & (p' & Hp' & Vp)%A%Vo & _).
     now rewrite (I_one _ _ _ I b p p'). }
-  destruct Vp as (v & t & l & (_ & _ & h & Ev & N & Or & T & M) & Q & Ep & _).
+  destruct Vp as (v & t & l & limit & (_ & _ & h & Ev & N & Or & T & M) & Q & Ep & _).
   pose proof E as Er. rewrite Ep in Er. apply decided_after in Er as (q & [[Hq Fq] L]%Q & Er).
   exists q. rewrite Fq. splits; auto; [now rewrite Er|]. exists h, v, t, e.
   splits; [now apply explained|now rewrite Er|exact L| |].

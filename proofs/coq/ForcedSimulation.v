@@ -18,9 +18,9 @@ Hypothesis place : SEQ < nR.
 (** ** Proposals *)
 Definition forced_request (s : st) (q : req) : Prop := In q (reqs s) /\ is_forced (q_op q) = true.
 (** A proposal was decided on one value, and begins after the last position in that value. *)
-Definition valid (s : st) (p : list urec) : Prop := exists v t l, snapshot s v t /\
+Definition valid (s : st) (p : list urec) : Prop := exists v t l limit, snapshot s v t /\
   (forall q, In q l -> forced_request s q /\ vle (q_prev q) t) /\
-  p = decided SEQ t (get t SEQ) (decide_all decide v [] batch_max l) /\ p <> [].
+  p = decided SEQ t (get t SEQ) (decide_all decide v [] limit l) /\ p <> [].
 (** A replica accepts or proposes only records whose dependencies it has. *)
 Definition backed (s : st) (i : nat) (p : list urec) : Prop := valid s p /\ vle (depends p) (rts (rms s i)).
 
@@ -49,8 +49,8 @@ Lemma request_later q : forced_request s q -> forced_request s' q.
 Proof. intros [A B]. split; auto. now apply E. Qed.
 Lemma valid_later p : valid s p -> valid s' p.
 Proof.
-  intros (v & t & l & Sn & Q & X). exists v, t, l. split; [now apply (snapshot_later s)|]. split; auto.
-  intros q [A B]%Q. auto using request_later.
+  intros (v & t & l & limit & Sn & Q & X). exists v, t, l, limit. split; [now apply (snapshot_later s)|].
+  split; auto. intros q [A B]%Q. auto using request_later.
 Qed.
 Lemma backed_later i p : backed s i p -> backed s' i p.
 Proof. intros [A B]. split; [now apply valid_later|eapply vle_trans; [exact B|apply E]]. Qed.
@@ -84,7 +84,7 @@ Qed.
 
 Lemma valid_requested s p r : valid s p -> In r p -> requested s r.
 Proof.
-  intros (v & t & l & Sn & Q & -> & _) (e & rest & E)%in_split.
+  intros (v & t & l & limit & Sn & Q & -> & _) (e & rest & E)%in_split.
   apply decided_after in E as (q & [[A B] D]%Q & ->). exists q. rewrite B. splits; auto.
   exists v, t, (map r_op e), (get t SEQ + length e). auto using Nat.le_add_r.
 Qed.
@@ -204,7 +204,7 @@ Qed.
 
 Section Configured.
 Variable C : cfg.
-Hypothesis HC : proper C.
+Hypothesis HC : absent C = [SEQ].
 
 Lemma did_pull prev b s : Did b s -> Did (pull_for C prev b) s.
 Proof.
@@ -319,7 +319,7 @@ End Configured.
     The records that a handler adds to the log are still there at its end. So it is enough to know that the
     forced records agree in the end, and [OneOrder] has proved that. *)
 Section Vote.
-Variables (C : cfg) (m0 : @mgr Op Val).
+Variables (C : settings) (m0 : @mgr Op Val).
 Hypothesis HC : proper C.
 Hypothesis Wi : i < nR.
 Hypothesis old_records : forall r, In r (acc s0) -> New r.
@@ -445,7 +445,7 @@ Lemma did_choose p b s : Did b s -> backed s i p -> let l :=
   l <> [] -> (forall r, In r l -> New r) -> does s (do_commit (choose SEQ (core_of b) p) b).
 Proof.
   intros D [V L] l Nl N. pose proof (fun r => valid_requested s p r V) as Rq.
-  destruct V as (v & t & ready & _ & _ & Ep & Np). set (n := get t SEQ) in Ep.
+  destruct V as (v & t & ready & limit & _ & _ & Ep & Np). set (n := get t SEQ) in Ep.
   set (qs := decide_all _ _ _ _ _) in Ep. assert (Ne : qs <> []) by (intros E; now rewrite E in Ep).
   apply did_log; auto. fold l. specialize (L SEQ place).
   fold (begins SEQ p) in L. rewrite Ep, decided_begins, (did_rm b s D) in L by assumption.
@@ -515,15 +515,15 @@ Proof.
   apply ok_role; auto. intros q [= <-]. auto.
 Qed.
 
-Lemma good_propose_next w : Good w -> Good (propose_next SEQ decide batch_max C record_next w).
+Lemma good_propose_next w : Good w -> Good (propose_next SEQ decide (batch_max C) C record_next w).
 Proof.
   intros G. unfold propose_next. destruct (role _) as [| |n [p|] l]; auto.
   destruct (Nat.eqb_spec (get (vts (rm_of w)) SEQ) (held SEQ (rm_of w))) as [V|]; auto. cbn [negb].
   destruct (decide_all _ _ _ _ _) as [|q qs] eqn:Dq; auto. apply good_propose; auto. intros s K. cbn [snd].
   pose proof (K_did w s K) as D. pose proof (did_inv _ _ D) as I. pose proof (D_stable _ _ D) as Fx.
   unfold rm_of in *. rewrite <- (did_rm _ _ D) in *. split.
-  - eexists (val (rms s i)), (vts (rms s i)), _. splits; [now apply snapshot_now| |now rewrite V, <- Dq|easy].
-    intros x Hx.
+  - eexists (val (rms s i)), (vts (rms s i)), _, (batch_max C).
+    splits; [now apply snapshot_now| |now rewrite V, <- Dq|easy]. intros x Hx.
     apply filter_In in Hx as [Hx L]. apply andb_true_iff in L as [L _]. split; [|now apply vleb_spec].
     apply in_map_iff in Hx as (y & <- & Hy).
     now apply (V_wanted _ _ _ _ _ (K_votes w s K)), in_turn_in with (1 := Hy).
@@ -531,7 +531,7 @@ Proof.
     now apply (L_vr _ _ _ _ (O_log _ _ _ _ (I_own s I i Hi))).
 Qed.
 
-Lemma good_lead w : Good w -> Good (lead_if_joined SEQ decide batch_max C record_next w).
+Lemma good_lead w : Good w -> Good (lead_if_joined SEQ decide (batch_max C) C record_next w).
 Proof.
   intros G. unfold lead_if_joined. destruct (role _) as [|l|] eqn:R; auto. destruct (negb _); auto.
   destruct (unfinished _ _ _) as [[j p]|] eqn:U; [destruct (vleb _ _ _) eqn:L|].
@@ -543,7 +543,7 @@ Proof.
   - apply good_propose_next, (good_step w); [auto|easy|]. intros s K. now apply ok_role.
 Qed.
 
-Lemma good_continue w : Good w -> Good (continue_with SEQ decide batch_max C record_next w).
+Lemma good_continue w : Good w -> Good (continue_with SEQ decide (batch_max C) C record_next w).
 Proof.
   intros G. apply good_replies in G. apply good_propose_next, good_lead.
   destruct (offered_ (answer_wanted w)) as [p|] eqn:O; auto.
@@ -552,13 +552,13 @@ Proof.
 Qed.
 End Next.
 
-Lemma good_ordering w : Good w -> Good (continue_ordering SEQ decide batch_max C w).
+Lemma good_ordering w : Good w -> Good (continue_ordering SEQ decide (batch_max C) C w).
 Proof.
   unfold continue_ordering. generalize (2 + length (wanted_ w)) as n. intros n. revert w.
   induction n as [|n IH]; simpl; auto. now apply good_continue.
 Qed.
 
-Lemma good_start_view w : Good w -> Good (start_view SEQ decide batch_max C w).
+Lemma good_start_view w : Good w -> Good (start_view SEQ decide (batch_max C) C w).
 Proof.
   intros G. apply (good_lead _ good_ordering), (good_step w); [auto|easy|]. intros s K.
   apply ok_say; [|exact I]. apply ok_role; [now apply ok_join|]. intros j p [[= _ A]|[]].
@@ -571,7 +571,7 @@ Lemma ok_ext w s : Ok w s -> ext s0 s.
 Proof. intros K. apply K. Qed.
 
 Lemma good_request q b w : Good w -> forced_request s0 q ->
-  Good (on_ordered_update SEQ decide batch_max C q b w).
+  Good (on_ordered_update SEQ decide (batch_max C) C q b w).
 Proof.
   intros G Hq. unfold on_ordered_update. destruct (_ && _).
   { destruct b; auto. apply (good_step w); [auto|easy|]. intros s K. now apply ok_emit. }
@@ -589,7 +589,7 @@ Proof.
   now apply (request_later s0).
 Qed.
 
-Lemma good_new_view from v w : Good w -> Good (on_new_view SEQ decide batch_max C from v w).
+Lemma good_new_view from v w : Good w -> Good (on_new_view SEQ decide (batch_max C) C from v w).
 Proof.
   intros G. unfold on_new_view. destruct (earlier v _).
   { apply (good_step w); [auto|easy|]. intros s K. now apply ok_say. }
@@ -604,7 +604,7 @@ Qed.
 Variable m : @orderer Op Val.
 Hypothesis G0 : Good (begin m).
 
-Lemma good_sequencing from x : valid_note s0 x -> Good (on_sequencing SEQ decide batch_max C m from x).
+Lemma good_sequencing from x : valid_note s0 x -> Good (on_sequencing SEQ decide (batch_max C) C m from x).
 Proof.
   intros V. unfold on_sequencing. destruct (negb _); auto. destruct x as [q|v|v y|p|b|b].
   - destruct (known _ _); auto. now apply good_request.
@@ -623,7 +623,7 @@ Proof.
     now apply (good_record _ good_ordering).
 Qed.
 
-Lemma good_timer : Good (on_order_timer SEQ decide batch_max C m).
+Lemma good_timer : Good (on_order_timer SEQ decide (batch_max C) C m).
 Proof.
   unfold on_order_timer. destruct (role _) as [|l|n [p|] l] eqn:R; auto.
   - destruct (orb _ (existsb _ _)); auto. now apply good_start_view.

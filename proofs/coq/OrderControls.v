@@ -95,12 +95,12 @@ Notation cluster := (@Ordered.cluster op (list op)).
 (** Replica [i] receives an update of a client, or the [n]th most recent message. *)
 Inductive event := Asked (i : nat) (o : op) | Heard (i n : nat).
 Definition happen (G : cluster) (i : nat) x : cluster :=
-  if i =? 3 then G else Ordered.after 3 as_asked 10 (fun _ => config) G i x.
+  if i =? 3 then G else Ordered.after 3 as_asked (fun _ => config) 10 G i x.
 Definition play (G : cluster) (e : event) : cluster := match e with
   | Asked i o => happen G i (Ordered.Orders (mkreq (o, 1) 0 [] o))
   | Heard i n => match nth_error (Ordered.told G) n with Some (j, x) => happen G i (Ordered.Says j x) | None => G end
   end.
-Notation possible := (Ordered.possible 3 as_asked 10 (fun _ => config)).
+Notation possible := (Ordered.possible 3 as_asked (fun _ => config)).
 Lemma play_possible l : forall G, possible G -> possible (fold_left play l G).
 Proof.
   assert (K : forall G i x, possible G -> Ordered.arrives G x -> possible (happen G i x)).

@@ -661,7 +661,6 @@ Notation orderer := (@orderer Op Val).
 Variable SEQ : nat.
 Hypothesis place : SEQ < nR.
 Variable decide : Val -> list Op -> Op -> Op.
-Variable batch_max : nat.
 (** The configuration of each replica. All have the same voters. *)
 Variable config : nat -> cfg.
 Variable voters : list nat.
@@ -673,7 +672,7 @@ Inductive input :=
 | Orders (q : req) | Says (from : nat) (x : @note Op) | Clock | Updates (q : req) | Queries (c : cid) (prev : vec)
 | Hears (n : nat) (g : @gsp Op) | Pulls (from : nat) (t : vec) | Ticks (to : nat) | Restarts.
 
-Definition handle (C : cfg) (m : orderer) (x : input) : owork := match x with
+Definition handle (batch_max : nat) (C : cfg) (m : orderer) (x : input) : owork := match x with
   | Orders q => on_forced SEQ decide batch_max C m q
   | Says j x => on_sequencing SEQ decide batch_max C m j x
   | Clock => on_order_timer SEQ decide batch_max C m
@@ -697,14 +696,15 @@ Definition arrives (G : cluster) (x : input) : Prop := match x with
   | Hears _ g => forall r, In r (g_log g) -> exists k, In r (history G k) \/ In r (pend (core (causal (at_ G k))))
   | _ => True
   end.
-Definition after (G : cluster) (i : nat) (x : input) : cluster :=
-  let w := handle (config i) (at_ G i) x in
+Definition after (batch_max : nat) (G : cluster) (i : nat) (x : input) : cluster :=
+  let w := handle batch_max (config i) (at_ G i) x in
   mkcluster (fun k => if k =? i then mkorderer (now (base w)) (seat_ w) (wanted_ w) (offered_ w) else at_ G k)
     (fun k => if k =? i then history G i ++ ran (base w) else history G k)
     (map (fun n => (i, snd n)) (notes w) ++ told G).
+(** Each call may have any limit for a proposal, including 0. *)
 Inductive possible : cluster -> Prop :=
 | begins_so : possible empty
-| goes_on G i x : possible G -> i <> SEQ -> arrives G x -> possible (after G i x).
+| goes_on batch_max G i x : possible G -> i <> SEQ -> arrives G x -> possible (after batch_max G i x).
 
 (** The ordered updates that a replica has executed, in order. *)
 Definition ordered_at (G : cluster) (i : nat) : list urec := filter (fun r => r_org r =? SEQ) (history G i).
@@ -718,9 +718,10 @@ Record Is (G : cluster) (s : @state Op Val) : Prop := {
 Lemma said_same C D (s : @state Op Val) i x : Ordering.voters C = Ordering.voters D -> said C s i x -> said D s i x.
 Proof. intros E. destruct x; simpl; auto. now rewrite E. Qed.
 
-Lemma handled C s0 i (m : orderer) x : Ordering.voters C = voters -> reachable SEQ voters s0 -> i <> SEQ ->
+Lemma handled batch_max C s0 i (m : orderer) x : Ordering.voters C = voters -> reachable SEQ voters s0 -> i <> SEQ ->
   Sim SEQ C s0 i (begin m) s0 -> (forall j n, x = Says j n -> said C s0 j n) ->
-  (forall n g r, x = Hears n g -> In r (g_log g) -> In r (made s0)) -> exists s, Sim SEQ C s0 i (handle C m x) s.
+  (forall n g r, x = Hears n g -> In r (g_log g) -> In r (made s0)) ->
+  exists s, Sim SEQ C s0 i (handle batch_max C m x) s.
 Proof.
   intros E R Hi Z Hs Hg. rewrite <- E in R. destruct x; simpl.
   - now apply on_forced_good.
@@ -745,13 +746,13 @@ Qed.
 Lemma is_empty : Is empty initial.
 Proof. constructor; [constructor| |easy]. intros i. splits; simpl; auto; easy. Qed.
 
-Lemma is_after G s i x : Is G s -> i <> SEQ -> arrives G x ->
-  exists s', Is (after G i x) s' /\ Sim SEQ (config i) s i (handle (config i) (at_ G i) x) s'.
+Lemma is_after batch_max G s i x : Is G s -> i <> SEQ -> arrives G x ->
+  exists s', Is (after batch_max G i x) s' /\ Sim SEQ (config i) s i (handle batch_max (config i) (at_ G i) x) s'.
 Proof.
   intros K Hi Ha. destruct (Is_at _ _ K i) as (A & B & D & E & F).
   assert (Z : Sim SEQ (config i) s i (begin (at_ G i)) s).
   { constructor; simpl; auto; try easy; [apply no_step|now rewrite app_nil_r]. }
-  destruct (handled (config i) s i (at_ G i) x (same_voters i)) as (s' & Z'); auto.
+  destruct (handled batch_max (config i) s i (at_ G i) x (same_voters i)) as (s' & Z'); auto.
   - apply K.
   - intros j n ->. apply (said_same (config j)); [now rewrite !same_voters|now apply (Is_told _ _ K)].
   - intros n g r -> Hr. destruct (Ha r Hr) as (k & Hk). destruct (Is_at _ _ K k) as (A' & B' & _).
@@ -772,8 +773,8 @@ Qed.
 
 Theorem is_run G : possible G -> exists s, Is G s.
 Proof.
-  induction 1 as [|G i x _ (s & K) Hi Ha]; [exists initial; exact is_empty|].
-  destruct (is_after G s i x K Hi Ha) as (s' & K' & _). eauto.
+  induction 1 as [|batch_max G i x _ (s & K) Hi Ha]; [exists initial; exact is_empty|].
+  destruct (is_after batch_max G s i x K Hi Ha) as (s' & K' & _). eauto.
 Qed.
 
 (** In every run of the handlers, of the sequences of ordered updates that two replicas have applied, one is a prefix
