@@ -570,11 +570,14 @@ impl<K: Key + Clone, V: Clone> Base<K, V> {
         })
     }
 
+    /// Does [`Table::find`] for a key without a slot.
     fn find<Q: Key + ?Sized>(&self, key: &Q) -> Option<(Cow<'_, V>, usize)>
     where
         K: Borrow<Q>,
     {
-        if self.visible == 0 {
+        // The identifier of a new update is usually in a gap, so the search for a duplicate reads no disk.
+        let gap = self.gaps.range::<Q, _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        if self.visible == 0 || gap.is_some_and(|(_, end)| key < end.borrow()) {
             return None;
         }
         match &*self.layer {
