@@ -69,7 +69,7 @@ pub struct Limits {
     pub discard_records: u64,
     /// Bytes of the operations that one step discards. The last record can exceed them.
     pub discard_bytes: usize,
-    /// Ordered updates in one proposal.
+    /// Ordered updates in one proposal. With zero, a leader that has not begun to prepare one lets them wait.
     pub ordered_batch: usize,
     /// Bytes in a proposal with several updates.
     pub ordered_batch_bytes: usize,

@@ -126,6 +126,22 @@ impl Hook<Applied> for Observer<'_> {
     ) -> Result<(), Mismatch> {
         let (after, fx) = self.oracle.step_ordered(node, before, input)?;
         let leads = |state: &ManagerState<_>| matches!(state.sequencer.phase, Phase::Leader { .. });
+        if leads(before) {
+            // A host lets its leader wait for further updates in this way.
+            let mut lingering = node.clone();
+            lingering.limits.ordered_batch = 0;
+            let (waiting, _) = self.oracle.step_ordered(&lingering, before, input)?;
+            if waiting != after
+                && let Some(chosen) = &waiting.replica.votes().accepted
+            {
+                let end = Message::Sequencing(Sequencing::Chosen { ballot: chosen.ballot });
+                self.oracle.step_ordered(
+                    node,
+                    &waiting,
+                    &Input::Message(Sender::Replica(node.id), end),
+                )?;
+            }
+        }
         let is_elected = node.membership.replicas > 1 && !leads(before) && leads(&after);
         self.counts.elections += usize::from(is_elected);
         self.counts.compared += 1;

@@ -133,6 +133,42 @@ fn distant_replicas_keep_their_leader() {
 }
 
 #[test]
+fn busy_clients_of_the_leader_need_one_round_trip() {
+    let cluster = with_distant_leader();
+
+    withdraw(&cluster, 0, 0..8);
+    let mut sent = 8;
+    for _ in 0..1_000 {
+        cluster.pass(MS);
+        let answered = cluster.take_replies().len() as u64;
+        withdraw(&cluster, 0, sent..sent + answered);
+        sent += answered;
+    }
+
+    assert_eq!(sent - 8, 1 + 7 + 7 * 8, "all clients share each of nine votes after the second");
+}
+
+/// The first update has a vote of its own. Its client sends no further one.
+#[test]
+fn leader_lingers_briefly_and_only_if_it_can_help() {
+    let lingers = |first_at, waiting: u64| {
+        let cluster = with_distant_leader();
+        let ordered = || cluster.host(0).status().replica_ts.ordered();
+        withdraw(&cluster, first_at, 0..1);
+        cluster.pass(70 * MS);
+        withdraw(&cluster, 0, 1..1 + waiting);
+        wait_until(&cluster, || ordered() == 2);
+
+        let took = wait_until(&cluster, || ordered() == 2 + waiting);
+
+        assert!(took < 150 * MS, "{took:?}");
+        took > 115 * MS
+    };
+
+    assert_eq!([lingers(0, 1), lingers(0, 2), lingers(1, 1)], [true, false, false]);
+}
+
+#[test]
 fn immediate_update_succeeds_over_a_satellite_link() {
     let cluster = Shared::<BankAccount>::connected(FAST, 1_100);
     let mut client = cluster.client_of(1, TIMEOUT);
@@ -255,4 +291,20 @@ fn wait_until<S: Service>(cluster: &Shared<S>, condition: impl Fn() -> bool) -> 
         cluster.pass(10 * MS);
     }
     cluster.now() - start
+}
+
+/// Returns a cluster with round trips of 100 ms, in which rm0 has ordered one update.
+fn with_distant_leader() -> Shared<BankAccount> {
+    let cluster = Shared::connected(FAST, 100);
+    cluster.client_of(0, TIMEOUT).update(BankOp::Withdraw(0)).unwrap();
+    cluster.pass(SECOND);
+    cluster.take_replies();
+    cluster
+}
+
+/// Sends a forced update of each of these clients to a replica.
+fn withdraw(cluster: &Shared<BankAccount>, replica: u16, clients: std::ops::Range<u64>) {
+    for client in clients {
+        cluster.send_update(replica, update(100 + client, 0, BankOp::Withdraw(0)));
+    }
 }

@@ -35,6 +35,7 @@ pub(crate) mod fixtures;
 mod installer;
 mod journal;
 mod lifecycle;
+mod linger;
 mod observer;
 mod outbox;
 mod peers;
@@ -94,9 +95,8 @@ use crate::{
 use admission::{Admission, Decision, Denial};
 use audit::Audits;
 use chinwag_proto::{
-    ChangeRefusal, Destination, GossipWindow, Group, GroupAction, GroupCommand, KeyId, Phase,
-    Refusal, Relation, ReplicaId, ReplicaManager, RequestId, STEP_RECORDS_MAX, Sender, Timer,
-    Timestamp,
+    ChangeRefusal, Destination, GossipWindow, Group, GroupAction, KeyId, Phase, Refusal, Relation,
+    ReplicaId, ReplicaManager, RequestId, STEP_RECORDS_MAX, Sender, Timer, Timestamp,
 };
 use clients::Clients;
 use context::Context;
@@ -105,6 +105,7 @@ use deferred::Deferred;
 use installer::{Reason, SnapshotInstaller, SnapshotProgress};
 use journal::{Journal, OwnedStorage};
 use lifecycle::Lifecycle;
+use linger::Linger;
 use outbox::Outbox;
 use peers::Peers;
 use retention::{LogRetention, RetentionInputs};
@@ -119,6 +120,10 @@ use tracing::{info, warn};
 
 /// Maximum number of inputs that share one write to the journal.
 pub const BATCH_INPUTS_MAX: usize = 64;
+
+/// A batch without changes ends with this number of replies. They share no sync, and their clients would be
+/// idle while the replica answers further ones.
+const READ_BATCH_REPLIES_MAX: usize = 8;
 
 /// A batch of deferred messages ends at this size, in bytes, because queries wait for its end.
 const DEFERRED_BATCH_BYTES: usize = 32 << 10;
@@ -153,6 +158,7 @@ pub struct Host {
     admission: Admission,
     deferred: Deferred,
     timers: Timers,
+    linger: Option<Linger>,
     snapshots: Snapshots,
     subscribers: Subscribers,
     audits: Audits,
@@ -264,6 +270,7 @@ impl Host {
             admission: Admission::new(&config),
             deferred: Deferred::default(),
             timers: Timers::new(config.manager.id, config.gossip_interval),
+            linger: None,
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),
             audits: Audits::new(&config, now, &machine.replica().history.outvoted_by),
@@ -535,14 +542,12 @@ impl Host {
         self.lifecycle.awaits_data()
     }
 
-    /// Returns whether the answer to a query waits for the next commit.
-    pub fn has_queued_answer(&self) -> bool {
-        self.cx.outbox.messages().iter().any(|(_, sent)| matches!(sent, Message::QueryReply { .. }))
-    }
-
-    /// Returns whether further inputs should wait for the next commit, because the write would take long.
+    /// Returns whether further inputs should wait for the next commit: its write would take long, or it has
+    /// several replies and nothing to write.
     pub fn has_full_batch(&self) -> bool {
-        self.cx.journal.has_full_batch()
+        let Context { journal, outbox, .. } = &self.cx;
+        journal.has_full_batch()
+            || journal.queued().is_empty() && outbox.messages().len() >= READ_BATCH_REPLIES_MAX
     }
 
     /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its
@@ -644,7 +649,7 @@ impl Host {
     fn handle_deferred(&mut self) -> Result<(), HostError> {
         let mut handled_bytes = 0;
         for _ in 0..BATCH_INPUTS_MAX {
-            let is_full = self.has_full_batch() || handled_bytes >= DEFERRED_BATCH_BYTES;
+            let is_full = self.cx.journal.has_full_batch() || handled_bytes >= DEFERRED_BATCH_BYTES;
             if self.cx.journal.is_behind() || is_full {
                 break;
             }
@@ -1015,16 +1020,17 @@ impl Host {
             )? {
                 return Ok(Some(DropReason::DiskFull));
             }
-            self.submit(command)?;
+            self.submit(Sequencing::Command(command))?;
         }
         let reply = objection.map_or(GroupReply::Submitted, GroupReply::Refused);
         self.cx.outbox.queue_addressed(from, &Packet::GroupReply(reply));
         Ok(None)
     }
 
-    fn submit(&mut self, command: GroupCommand) -> Result<(), HostError> {
+    /// Gives the vote a message from this replica itself.
+    fn submit(&mut self, message: Sequencing) -> Result<(), HostError> {
         let me = Sender::Replica(self.cx.machine.manager().id);
-        self.step(NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))))
+        self.step(NodeInput::Message(me, Message::Sequencing(message)))
     }
 
     /// Shortens a long log by one step, and asks for a group record if there is a reason.
@@ -1062,7 +1068,7 @@ impl Host {
             self.step(NodeInput::Timer(Timer::Gossip { to }))?;
         }
         if let Some(command) = command {
-            self.submit(command)?;
+            self.submit(Sequencing::Command(command))?;
         }
         Ok(())
     }
@@ -1339,9 +1345,12 @@ impl Host {
             _ => self.retention.discard_limit(now, &self.cx.machine),
         };
         self.cx.machine.limit_discarding(records);
+        let linger = self.linger.or_else(|| self.linger_after(&input));
+        self.cx.machine.hold_proposals(linger.is_some());
         if let Some(interrupted) = self.cx.machine.step(input, &mut fx, &mut self.cx.observer)? {
             return self.roll_back(interrupted);
         }
+        self.linger = linger.filter(|_| Linger::is_possible(self.cx.machine.state()));
         self.timers.on_step(now, self.cx.machine.state(), &mut fx);
         self.send_dependencies(&fx);
         if let Role::Member(member) = &mut self.role {
@@ -1354,6 +1363,18 @@ impl Host {
         self.cx.outbox.messages_mut().append(&mut fx.sends);
         self.spare_effects = fx;
         Ok(())
+    }
+
+    /// Returns the wait of the leader that follows if this input completes a vote.
+    fn linger_after(&self, input: &NodeInput) -> Option<Linger> {
+        let NodeInput::Message(
+            Sender::Replica(voter),
+            Message::Sequencing(Sequencing::Accepted { .. }),
+        ) = input
+        else {
+            return None;
+        };
+        Linger::after_vote(self.cx.now, self.cx.machine.state(), self.peers.link(*voter).round_trip)
     }
 
     /// Returns the limits for a step that sends gossip to one peer.
@@ -1413,6 +1434,12 @@ impl Host {
         // everything.
         let is_recovering = !self.lifecycle.accepts_updates(now);
         let is_copying = self.installer.suspends_timers();
+        let state = self.cx.machine.state();
+        if let Some(linger) = self.linger.take_if(|linger| linger.deadline(now, state) <= now)
+            && !is_copying
+        {
+            self.submit(linger.end())?;
+        }
         for timer in self.timers.due(now) {
             self.timers.cancel(timer);
             let is_throttled = match timer {
@@ -1698,6 +1725,7 @@ impl Host {
             self.retention.deadline().map(|at| at.max(now)),
             self.installer.deadline(),
             self.timers.deadline(),
+            self.linger.map(|linger| linger.deadline(now, self.cx.machine.state())),
             self.needs_clock().then(|| self.timers.clock_deadline().max(now)),
             self.cx.journal.deadline(),
             self.peers.deadline(),
@@ -1803,6 +1831,25 @@ mod tests {
         assert_eq!((of_updates, of_query, wake_at), (vec![1, 1, 0], 1, MS));
         assert!(later.iter().any(|(to, _)| *to == address(1).into()));
         assert_eq!(host.status().value_ts.get(ReplicaId(0)), 3);
+    }
+
+    #[test]
+    fn only_a_batch_with_changes_collects_many_replies() {
+        let mut host = open(config(), TestStorage::default());
+        host.commit(MS).unwrap();
+        let mut is_full_after = |message| {
+            let bytes =
+                config().codec.encode_message(Sender::FrontEnd(ClientId(1)), &message).unwrap();
+            host.handle_input(MS, Input::Message { from: address(9).into(), bytes: &bytes })
+                .unwrap();
+            host.has_full_batch()
+        };
+        let query = Message::Query { id: update(1, 0).id, prev: MEMBERS.zero(), query: total() };
+
+        let queries = (1..BATCH_INPUTS_MAX).find(|_| is_full_after(query.clone()));
+        let is_full_with_update = is_full_after(Message::Update(update(1, 0)));
+
+        assert_eq!((queries, is_full_with_update), (Some(READ_BATCH_REPLIES_MAX), false));
     }
 
     #[test]

@@ -14,8 +14,8 @@ use crate::{
     wire::Names,
 };
 use chinwag_proto::{
-    ClusterSecret, Digests, GossipWindow, Interruption, MemberName, ReplicaId, ReplicaManager,
-    RequestId, Sender, Settings, Timer,
+    ClusterSecret, Digests, GossipWindow, Interruption, Limits, MemberName, ReplicaId,
+    ReplicaManager, RequestId, Sender, Settings, Timer,
 };
 use std::mem;
 
@@ -24,8 +24,8 @@ use std::mem;
 pub(super) struct StateMachine {
     /// Its `membership` follows the newest group record, for the other parts of the host.
     manager: ReplicaManager,
-    /// The configured number of records that one step discards.
-    discard_records: u64,
+    /// The configured limits. Those of `manager` can be lower for a step.
+    limits: Limits,
     state: ManagerState,
     replacements: u64,
 }
@@ -59,15 +59,7 @@ impl StateMachine {
         }
         let mut fx = Effects::default();
         let state = manager.start(replica, &mut fx);
-        (
-            Self {
-                discard_records: manager.limits.discard_records,
-                manager,
-                state,
-                replacements: 0,
-            },
-            fx.start_timers,
-        )
+        (Self { limits: manager.limits, manager, state, replacements: 0 }, fx.start_timers)
     }
 
     pub fn service(&self) -> &'static ServiceTable {
@@ -132,7 +124,12 @@ impl StateMachine {
 
     /// Lets each following step discard at most this number of records, within the limit of the protocol.
     pub fn limit_discarding(&mut self, records: usize) {
-        self.manager.limits.discard_records = self.discard_records.min(records as u64);
+        self.manager.limits.discard_records = self.limits.discard_records.min(records as u64);
+    }
+
+    /// Keeps the following steps from proposing the updates of clients, or allows it again.
+    pub fn hold_proposals(&mut self, holds: bool) {
+        self.manager.limits.ordered_batch = if holds { 0 } else { self.limits.ordered_batch };
     }
 
     /// Limits the interval between the following ticks, in milliseconds.

@@ -28,12 +28,9 @@ use tracing::warn;
 /// Maximum number of consecutive socket errors that count as temporary. They span one second.
 pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
-/// A batch with answers ends after this time, because slow answers are large and stay in memory until then.
-const ANSWER_BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
-
-/// Every batch ends after this time, because the replica sends nothing meanwhile. Steps that read a long log
-/// from disk are so slow that its peers would otherwise count it as lost.
-const BATCH_DURATION_MAX: Duration = Duration::from_millis(50);
+/// A batch ends after this time, because the replica sends nothing meanwhile, and keeps all answers in
+/// memory. A query that arrives behind gossip can wait for two batches.
+const BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
 
 /// How often the host gets the measurements of the transport.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
@@ -144,12 +141,9 @@ pub(super) fn serve_with(
             if let Some(probe) = host.take_name_probe() {
                 probes.begin(probe);
             }
-            let limit = if host.has_queued_answer() {
-                ANSWER_BATCH_DURATION_MAX
-            } else {
-                BATCH_DURATION_MAX
-            };
-            if clock.now() > *batch_began.get_or_insert(now) + limit || host.has_full_batch() {
+            if clock.now() > *batch_began.get_or_insert(now) + BATCH_DURATION_MAX
+                || host.has_full_batch()
+            {
                 break;
             }
             wait = Duration::ZERO;
