@@ -36,7 +36,7 @@ commands! {
     Serve(serve::ReplicaArgs) => serve::serve;
     /// Serve the HTTP API for clients that cannot reach the replicas.
     Gateway(gateway::GatewayArgs) => gateway::run;
-    /// Send an update, and wait until it is on disk.
+    /// Send an update, and wait for its acknowledgement.
     #[command(after_help = call::updates_help())]
     Update(call::UpdateArgs) => call::update;
     /// Read data.

@@ -35,7 +35,7 @@ pub struct GatewayArgs {
     api_origin: Vec<Origin>,
     /// The address for /metrics. It needs no token.
     #[arg(long, value_name = "ADDRESS:PORT")]
-    http_listen: Option<SocketAddr>,
+    http: Option<SocketAddr>,
     #[command(flatten)]
     logs: crate::logs::LogArgs,
 }
@@ -60,8 +60,8 @@ pub fn run(args: &GatewayArgs) -> Result<(), CliError> {
         CliError::new(if is_misconfigured { 2 } else { 1 }, format!("--listen: {error}"))
     };
     let api = Api::new(service, config, &settings, None).map_err(failed)?;
-    let metrics = args.http_listen.map(|at| api.serve_metrics(at)).transpose();
-    let _metrics = metrics.map_err(|error| CliError::new(1, format!("--http-listen: {error}")))?;
+    let metrics = args.http.map(|at| api.serve_metrics(at)).transpose();
+    let _metrics = metrics.map_err(|error| CliError::new(1, format!("--http: {error}")))?;
     let _server = api.listen(args.listen).map_err(failed)?;
     while !stop.load(Ordering::Relaxed) {
         thread::sleep(STOP_POLL);

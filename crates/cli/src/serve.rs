@@ -61,7 +61,7 @@ pub struct ReplicaArgs {
     /// The address for the HTTP API, instead of `api` in the file.
     #[arg(long, value_name = "ADDRESS:PORT")]
     api: Option<String>,
-    /// The key ring, instead of `key_file` in the file.
+    /// The key ring, instead of `key_file` in the file. A replica ignores `CHINWAG_KEYS`.
     #[arg(long, value_name = "RING")]
     keys: Option<PathBuf>,
     /// Stop when standard input ends, for example because the parent process has ended.

@@ -281,7 +281,7 @@ fn local_cluster_has_readers_and_lets_members_leave() {
     let directory = tempfile::tempdir().unwrap();
     let start = || {
         let words =
-            ["cluster", "--replicas", "2", "--read-only", "1", "--service", "counter", "--json"];
+            ["cluster", "--replicas", "2", "--readers", "1", "--service", "counter", "--json"];
         Process::spawn_json(chinwag().args(words).arg("--dir").arg(directory.path()))
     };
     let config = directory.path().join("cluster.toml");

@@ -62,7 +62,7 @@ pub struct ClusterArgs {
     replicas: Option<u16>,
     /// Number of readers, which answer only queries.
     #[arg(long)]
-    read_only: Option<u16>,
+    readers: Option<u16>,
     #[command(flatten)]
     choice: IfOffered<ChoiceArgs>,
     /// Directory for configurations and data. An existing cluster in it continues.
@@ -167,7 +167,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
 
 /// Changes the links of a running cluster, and prints all of them.
 fn change_links(args: &ClusterArgs, change: &Change) -> Result<(), CliError> {
-    let has_numbers = [args.replicas, args.read_only, args.api].iter().any(Option::is_some);
+    let has_numbers = [args.replicas, args.readers, args.api].iter().any(Option::is_some);
     if has_numbers || args.choice.0.service.is_some() || args.watch || !args.api_origin.is_empty() {
         return Err(CliError::usage(
             "`cut`, `delay` and `heal` take only --dir and --json. The other options start a cluster",
@@ -280,7 +280,7 @@ fn exit_message(replica: ReplicaId, dir: &Path, links: &Links, status: ExitStatu
         Some(0) => "asked to stop".to_string(),
         Some(2) => "fix the error above first".to_string(),
         Some(4) => "its disk failed; see the error above".to_string(),
-        Some(5) => "it had lost state that its peers know of; see docs/lost.md".to_string(),
+        Some(5) => "it had lost state that its peers know of; see docs/recovery.md".to_string(),
         Some(_) => "see the error above".to_string(),
     };
     let config = dir.join(format!("rm{}.toml", replica.0));
@@ -356,7 +356,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         }
         let members = found.membership().replicas;
         let there = [members, found.replica_count() - members];
-        for (wanted, there) in [args.replicas, args.read_only].into_iter().zip(there) {
+        for (wanted, there) in [args.replicas, args.readers].into_iter().zip(there) {
             if let Some(wanted) = wanted.filter(|wanted| *wanted != there) {
                 return Err(CliError::usage(format!(
                     "{}: has {there} such replicas, not {wanted}. Name another --dir, or leave out \
@@ -457,13 +457,13 @@ pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
 /// Returns the number of replicas, if it is valid.
 fn replica_count(args: &ClusterArgs) -> Result<u16, CliError> {
     let replicas = args.replicas.unwrap_or(REPLICAS);
-    let read_only = args.read_only.unwrap_or(0);
+    let readers = args.readers.unwrap_or(0);
     if !(1..=ENTRIES_MAX).contains(&replicas.into()) {
         return Err(CliError::usage(format!("--replicas: use 1 to {ENTRIES_MAX}")));
     }
     let most = REPLICAS_MAX - usize::from(replicas);
-    if usize::from(read_only) > most {
-        return Err(CliError::usage(format!("--read-only: use 0 to {most}")));
+    if usize::from(readers) > most {
+        return Err(CliError::usage(format!("--readers: use 0 to {most}")));
     }
-    Ok(replicas + read_only)
+    Ok(replicas + readers)
 }
