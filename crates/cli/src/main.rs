@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// A checkpoint frees many small rows on another thread, which makes the allocator of glibc slow.
+/// With the allocator of glibc, a busy replica takes about a tenth fewer updates.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

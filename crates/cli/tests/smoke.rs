@@ -31,9 +31,14 @@ fn session_continues_in_another_process_at_another_replica() {
 
 #[test]
 fn simulated_runs_keep_the_guarantees() {
-    for seed in 0..5 {
+    let simulate = |seed| {
         let outcome = chinwag_simulator::run(&Plan::of_seed(seed, false), None, false);
 
         assert!(!matches!(outcome.end, End::Violated(_)), "seed {seed}: {:?}", outcome.end);
-    }
+    };
+    std::thread::scope(|threads| {
+        for seed in 0..5 {
+            threads.spawn(move || simulate(seed));
+        }
+    });
 }
