@@ -144,9 +144,10 @@ impl ReplicaManager {
         let mut records = Vec::new();
         let mut so_far = Vec::new();
         let mut bytes = 0;
+        let mut decider = replica.value().decider();
         for (position, update) in (replica.replica_ts().ordered() + 1..).zip(updates) {
             let earlier = &so_far[..self.rules.earlier_decisions(so_far.len())];
-            let decide = || decide_storable(replica.value(), earlier, &update.op);
+            let decide = || decide_storable::<S>(&mut decider, earlier, &update.op);
             let decision = decided(&update.op).map_or_else(decide, Ok);
             // The update still gets its position. A refusal would not be final, because another leader can
             // have a copy of the request.
@@ -172,6 +173,7 @@ impl ReplicaManager {
             }
             records.push(Arc::new(LogRecord { origin: ReplicaId::SEQUENCER, ts, update, is_void }));
         }
+        drop(decider);
         let view = replica.votes().view;
         let Phase::Leader { count, barrier, .. } = &mut state.sequencer.phase else { return };
         *count += 1;
@@ -329,12 +331,12 @@ impl ReplicaManager {
 /// Calls [`Service::decide`]. A decision that the journal and the peers could not read counts as a panic of
 /// that method.
 fn decide_storable<S: Service>(
-    value: &S,
+    decider: impl FnOnce(&[S::Op], &S::Op) -> S::Op,
     so_far: &[S::Op],
     op: &S::Op,
 ) -> Result<S::Op, ServicePanic> {
     ServicePanic::catch("decide", op, || {
-        let decided = value.decide(so_far, op);
+        let decided = decider(so_far, op);
         if decided != *op {
             assert_storable::<S>(&decided);
         }

@@ -457,6 +457,13 @@ pub trait Service: Datum + Default {
         Self::ENCODING
     }
 
+    /// Returns [`Service::decide`] for the updates of one proposal, so `so_far` may only grow between calls.
+    /// An erased service then converts each decision once, instead of once for each later update.
+    #[doc(hidden)]
+    fn decider(&self) -> impl FnMut(&[Self::Op], &Self::Op) -> Self::Op {
+        |so_far, op| self.decide(so_far, op)
+    }
+
     /// Returns whether data can come from a compatible version, and so can lack fields.
     #[doc(hidden)]
     fn fills_defaults() -> bool {

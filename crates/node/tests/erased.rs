@@ -307,6 +307,22 @@ fn other_ready_made_services_are_transparent() {
 }
 
 #[test]
+fn erased_service_counts_each_decision_of_a_proposal_once() {
+    let service = ServiceTable::of::<BankAccount>();
+    let mut replica = empty_replica(service, 2);
+    let op = ErasedOp::new::<BankAccount>;
+    service.scope(|| replica.commit(&STANDARD, &record(1, &op(BankOp::Deposit(3)))));
+    let mut decider = replica.value().decider();
+    let mut so_far = Vec::new();
+
+    for _ in 0..4 {
+        so_far.push(decider(&so_far, &op(BankOp::Withdraw(1))));
+    }
+
+    assert_eq!(so_far[2..], [BankOp::Withdraw(1), BankOp::Refused(1)].map(op));
+}
+
+#[test]
 fn erased_service_of_a_user_is_transparent() {
     let ops = [
         write("b", json!({ "list": [1, -2.5, null], "large": u64::MAX })),

@@ -240,7 +240,11 @@ impl Service for ErasedService {
     }
 
     fn decide(&self, so_far: &[ErasedOp], op: &ErasedOp) -> ErasedOp {
-        (self.service().decide)(self, so_far, op)
+        self.decider()(so_far, op)
+    }
+
+    fn decider(&self) -> impl FnMut(&[ErasedOp], &ErasedOp) -> ErasedOp {
+        (self.service().decider)(self)
     }
 
     fn refusal(decided: &ErasedOp) -> Option<String> {

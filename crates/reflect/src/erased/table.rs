@@ -23,6 +23,8 @@ thread_local! {
     static SCOPED: Cell<Option<&'static ServiceTable>> = const { Cell::new(None) };
 }
 
+type Decider<'a> = Box<dyn FnMut(&[ErasedOp], &ErasedOp) -> ErasedOp + 'a>;
+
 /// The constants and methods of a service, which [`ErasedService`] uses in place of its own.
 pub struct ServiceTable {
     /// Identifies the Rust type of the service.
@@ -57,7 +59,7 @@ pub struct ServiceTable {
     pub(super) tables: fn(&mut ErasedService, &mut Tables<'_>),
     pub(super) frees_space: fn(&ErasedOp) -> bool,
     pub(super) order: fn(&ErasedOp) -> Order,
-    pub(super) decide: fn(&ErasedService, &[ErasedOp], &ErasedOp) -> ErasedOp,
+    pub(super) decider: fn(&ErasedService) -> Decider<'_>,
     pub(super) refusal: fn(&ErasedOp) -> Option<String>,
     pub(super) is_decision: fn(&ErasedOp) -> bool,
     fence: fn() -> Option<ErasedOp>,
@@ -176,9 +178,12 @@ impl ServiceTable {
             tables: |value, tables| value.get_mut::<S>().tables(tables),
             frees_space: |op| S::frees_space(op.get::<S>()),
             order: |op| S::order(op.get::<S>()),
-            decide: |value, so_far, op| {
-                let so_far: Vec<_> = so_far.iter().map(|op| op.get::<S>().clone()).collect();
-                Erased::new::<S>(value.get::<S>().decide(&so_far, op.get::<S>()))
+            decider: |value| {
+                let mut typed = Vec::new();
+                Box::new(move |so_far, op| {
+                    typed.extend(so_far[typed.len()..].iter().map(|op| op.get::<S>().clone()));
+                    Erased::new::<S>(value.get::<S>().decide(&typed, op.get::<S>()))
+                })
             },
             refusal: |decided| S::refusal(decided.get::<S>()),
             is_decision: |op| S::is_decision(op.get::<S>()),
