@@ -59,8 +59,104 @@ impl Linger {
         if state.sequencer.requests.len() >= self.requests { now } else { self.until }
     }
 
+    /// Returns a wait that lasts until this time, even if all clients are back.
+    pub fn postponed(self, until: Duration) -> Self {
+        Self { requests: usize::MAX, until, ..self }
+    }
+
     /// Returns the message with which the leader continues.
     pub fn end(self) -> Sequencing {
         Sequencing::Chosen { ballot: self.ballot }
+    }
+}
+
+/// The simulator tests the duration of the wait, and whom it helps.
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        host::{
+            Host, HostConfig, Input,
+            fixtures::{MEMBERS, MS, PEER, SECOND, TestStorage, address, config, update},
+        },
+        protocol::{ErasedOp, Message, ServiceTable, Update},
+        transport::Link,
+        wire::{ClusterId, Codec},
+    };
+    use chinwag_proto::{ClientId, Sender};
+    use chinwag_services::{BankAccount, BankOp};
+
+    fn codec() -> Codec {
+        Codec::new(ClusterId(7), MEMBERS, ServiceTable::of::<BankAccount>())
+    }
+
+    fn deliver(host: &mut Host, sender: Sender, message: &Message) {
+        let bytes = codec().encode_message(sender, message).unwrap();
+        host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes }).unwrap();
+    }
+
+    fn from_voter(host: &mut Host, message: Sequencing) {
+        deliver(host, Sender::Replica(PEER), &Message::Sequencing(message));
+    }
+
+    fn withdraw(host: &mut Host, client: u64) {
+        let op = ErasedOp::new::<BankAccount>(BankOp::Withdraw(0));
+        let message = Message::Update(Update { op, ..update(client, 0) });
+        deliver(host, Sender::FrontEnd(ClientId(client)), &message);
+    }
+
+    fn open_ballot(host: &Host) -> Option<Ballot> {
+        let Phase::Leader { proposal, .. } = &host.state().sequencer.phase else {
+            panic!("the replica does not lead")
+        };
+        proposal.as_ref().map(|proposal| proposal.ballot)
+    }
+
+    /// Returns a leader and the ballot of its first vote, which has just ended. A second update is waiting.
+    fn leader_after_vote(round_trip: Duration) -> (Host, Ballot) {
+        let config = HostConfig { codec: codec(), ..config() };
+        let mut host = Host::open(config, TestStorage::default(), (), Duration::ZERO).unwrap();
+        host.set_peer(PEER, address(1));
+        host.measure_links(MS, |_| Some(Link { round_trip, ..Link::default() }));
+        withdraw(&mut host, 1);
+        let view = host.state().replica.votes().view;
+        from_voter(&mut host, Sequencing::Joined { view, accepted: None });
+        let ballot = open_ballot(&host).unwrap();
+        withdraw(&mut host, 2);
+        from_voter(&mut host, Sequencing::Accepted { ballot });
+        (host, ballot)
+    }
+
+    #[test]
+    fn leader_waits_only_after_a_distant_vote() {
+        let waits = [ROUND_TRIP_MIN - MS, ROUND_TRIP_MIN]
+            .map(|round_trip| open_ballot(&leader_after_vote(round_trip).0).is_none());
+
+        assert_eq!(waits, [false, true]);
+    }
+
+    #[test]
+    fn late_vote_begins_no_wait() {
+        let (mut host, ballot) = leader_after_vote(SECOND);
+        withdraw(&mut host, 3);
+        host.handle(MS, Input::Tick).unwrap();
+
+        from_voter(&mut host, Sequencing::Accepted { ballot });
+
+        assert!(open_ballot(&host).is_some() && host.linger.is_none());
+    }
+
+    #[test]
+    fn wait_lasts_while_the_disk_is_full() {
+        let (mut host, _) = leader_after_vote(SECOND);
+        withdraw(&mut host, 3);
+
+        let proposes = [(SECOND, true), (5 * SECOND, false)].map(|(now, is_full)| {
+            host.storage_mut::<TestStorage>().is_full = is_full;
+            assert!(host.handle(now, Input::Tick).unwrap().wake_at > now);
+            open_ballot(&host).is_some()
+        });
+
+        assert_eq!(proposes, [false, true]);
     }
 }

@@ -760,9 +760,11 @@ impl Host {
             (Role::Member(_), Sender::Replica(ReplicaId::READER)) => {
                 self.on_packet_of_reader(envelope, packet)
             }
-            (Role::Member(_), Sender::Replica(_)) | (_, Sender::FrontEnd(_)) => {
+            (Role::Member(member), Sender::Replica(_)) => {
+                member.readers.on_member(envelope.from.socket);
                 self.on_packet_of_peer_or_client(envelope, packet)
             }
+            (_, Sender::FrontEnd(_)) => self.on_packet_of_peer_or_client(envelope, packet),
         }
     }
 
@@ -1432,13 +1434,15 @@ impl Host {
         self.repeat_early_gossip()?;
         // This replica may have an old copy of its data. Its messages would claim that it still has
         // everything.
-        let is_recovering = !self.lifecycle.accepts_updates(now);
-        let is_copying = self.installer.suspends_timers();
+        let is_paused = !self.lifecycle.accepts_updates(now) || self.installer.suspends_timers();
         let state = self.cx.machine.state();
-        if let Some(linger) = self.linger.take_if(|linger| linger.deadline(now, state) <= now)
-            && !is_copying
-        {
-            self.submit(linger.end())?;
+        if let Some(linger) = self.linger.take_if(|linger| linger.deadline(now, state) <= now) {
+            if !is_paused && self.cx.journal.reserve_for_step(now, state, 0)? {
+                self.submit(linger.end())?;
+            } else {
+                // A leader without a proposal has no timer that would continue for it.
+                self.linger = Some(linger.postponed(now + self.timers.gossip_interval()));
+            }
         }
         for timer in self.timers.due(now) {
             self.timers.cancel(timer);
@@ -1457,7 +1461,7 @@ impl Host {
                     !self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 0)?
                 }
             };
-            if is_recovering || is_copying || is_throttled {
+            if is_paused || is_throttled {
                 self.timers.postpone(now, timer);
             } else {
                 self.step(NodeInput::Timer(timer))?;
@@ -1466,15 +1470,12 @@ impl Host {
         if now >= self.timers.clock_deadline() && self.needs_clock() {
             // Time that no step gets is lost, which only delays expiry.
             let elapsed_ms = self.timers.read_clock(now);
-            if !is_recovering
-                && !is_copying
-                && self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 0)?
-            {
+            if !is_paused && self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 0)? {
                 self.cx.machine.limit_tick_interval(self.timers.tick_interval_ms_max(now));
                 self.step(NodeInput::Clock(elapsed_ms))?;
             }
         }
-        if is_recovering || is_copying || self.cx.journal.is_behind() {
+        if is_paused || self.cx.journal.is_behind() {
             self.retention.pause();
         } else {
             self.keep_up()?;
@@ -1741,12 +1742,11 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::InstanceId;
     use crate::{
         config::MissingDependencies,
         host::fixtures::total,
         storage::Durability,
-        wire::{Rejection, Since},
+        wire::{InstanceId, Pace, ReaderPoll, Rejection, Since},
     };
     use chinwag_proto::ClientId;
     use chinwag_services::Counter;
@@ -1850,6 +1850,27 @@ mod tests {
         let is_full_with_update = is_full_after(Message::Update(update(1, 0)));
 
         assert_eq!((queries, is_full_with_update), (Some(READ_BATCH_REPLIES_MAX), false));
+    }
+
+    #[test]
+    fn new_member_no_longer_counts_as_a_reader() {
+        let mut host = open(config(), TestStorage::default());
+        host.commit(MS).unwrap();
+        let progress = chinwag_proto::ReaderProgress {
+            replica_ts: MEMBERS.zero(),
+            discarded: MEMBERS.zero(),
+            epoch: 0,
+            timeline: Default::default(),
+        };
+        let poll = Packet::ReaderPoll(ReaderPoll { progress, pace: Pace::Round });
+        let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
+
+        let readers = [(ReplicaId::READER, poll), (PEER, heartbeat)].map(|(sender, packet)| {
+            deliver(&mut host, Sender::Replica(sender), &packet).unwrap();
+            host.description().readers
+        });
+
+        assert_eq!(readers, [vec![address(1)], vec![]]);
     }
 
     #[test]

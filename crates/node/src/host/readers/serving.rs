@@ -100,6 +100,11 @@ impl Readers {
         None
     }
 
+    /// Notes that a member has this address. Before it joined, it has polled like a reader.
+    pub fn on_member(&mut self, address: SocketAddr) {
+        self.seen.remove(&address);
+    }
+
     /// Returns the readers that have polled lately.
     pub fn addresses(&self, now: Duration) -> Vec<SocketAddr> {
         let recent = self.seen.iter().filter(|(_, at)| now < **at + RECENT_KEPT_FOR);
