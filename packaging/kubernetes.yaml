@@ -1,9 +1,10 @@
-# Three replicas. First create a key ring, and store it as a secret:
+# Three replicas. Build the Dockerfile, push the image, and set `image` below.
+# Create a key ring, and store it as a secret:
 #   chinwag keygen ring && kubectl create secret generic chinwag-ring --from-file=ring
 # Apply this file, and then create the cluster, once:
 #   kubectl exec chinwag-0 -- /usr/libexec/chinwag/start.sh init && kubectl delete pod chinwag-0
 # The other pods join by themselves. All have the operator's ring. After the loss of a volume, see docs/lost.md.
-# Before you scale down, let the last pod leave: chinwag remove chinwag-4.chinwag:4001
+# Before you scale down, let the last pod leave: chinwag remove chinwag-2.chinwag:4001
 # The network policy admits only the replicas themselves, and pods of this namespace with
 # the label chinwag/client.
 apiVersion: v1
@@ -82,8 +83,8 @@ spec:
           startupProbe:
             httpGet: { path: /healthz, port: metrics }
             periodSeconds: 1
-            # Recovery reads the journal first.
-            failureThreshold: 300
+            # One day. The port is closed during a migration or a restore, which a restart would interrupt.
+            failureThreshold: 86400
           livenessProbe:
             httpGet: { path: /healthz, port: metrics }
             periodSeconds: 10

@@ -270,7 +270,7 @@ impl fmt::Display for Readiness {
             }
             Self::ReadOnly => {
                 "it acknowledges no update, because it leaves, waits for `chinwag recover`, or hears fewer \
-                 members than `ack_replicas`. Then start or add members, or lower that with `chinwag set`"
+                 members than `ack_replicas`. In the last case, start or add members, or use `chinwag set`"
             }
             Self::Ready => "ready",
         })

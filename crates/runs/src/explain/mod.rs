@@ -208,9 +208,14 @@ pub fn describe_model(model: &Model, mutant: Option<&Mutant>) -> String {
     format!("{}: {}", model.name, describe_bounds(model, mutant))
 }
 
+/// Returns the number of replicas with its noun.
+pub(crate) fn describe_replicas(model: &Model) -> String {
+    if model.replicas == 1 { "1 replica".into() } else { format!("{} replicas", model.replicas) }
+}
+
 /// Describes the bounds of a model, without its name.
 pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
-    let mut parts = vec![format!("{} replicas", model.replicas)];
+    let mut parts = vec![describe_replicas(model)];
     if model.has_reader {
         parts.push("a reader".into());
     }

@@ -18,8 +18,8 @@ use chinwag_render::{MessageRef, RunStep, StepKind};
 impl<F: SystemUnderTest> Cluster<F> {
     /// The cluster in one line.
     pub(super) fn summary(&self) -> String {
-        let Model { replicas, links, batch, pulls, relays, .. } = &self.model;
-        let mut parts = vec![format!("{replicas} replicas")];
+        let Model { links, batch, pulls, relays, .. } = &self.model;
+        let mut parts = vec![explain::describe_replicas(&self.model)];
         let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
         also(*links == Links::Ring, "gossip along a ring".into());
         let links: Vec<_> =

@@ -148,6 +148,9 @@ fn tls(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
     };
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
     let chain: Vec<_> = chain.map_err(|error| unreadable(certificate, error))?;
+    if chain.is_empty() {
+        return Err(invalid(format!("{}: the file has no PEM certificate", certificate.display())));
+    }
     let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()

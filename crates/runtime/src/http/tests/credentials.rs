@@ -72,6 +72,19 @@ fn reload_ends_the_watches_without_rights() {
 }
 
 #[test]
+fn empty_certificate_file_is_named() {
+    let files = Files::new(&[("a", "")]);
+    let pem = NamedTempFile::new().unwrap();
+    let path = Some(pem.path().to_owned());
+    let settings =
+        Settings { certificate: path.clone(), private_key: path, ..files.settings.clone() };
+
+    let error = Credentials::read(&settings, None).err().unwrap().to_string();
+
+    assert!(error.ends_with("the file has no PEM certificate"), "{error}");
+}
+
+#[test]
 fn faulty_file_keeps_only_its_own_credentials() {
     let files = Files::new(&[("a", "")]);
     let pem = NamedTempFile::new().unwrap();
