@@ -26,6 +26,8 @@ MEASURED = re.compile(r"src/.*\.rs|crates/services/src/(store/.*|data/expiring|s
 SKIPPED = re.compile(rb"mod tests|(pub\S* )?(const |static |fn \w*_cmp\b)|impl\b[^{]*\b(Debug|Display) for")
 COMPARISONS = {b"==", b"!=", b"<", b"<=", b">", b">="}
 STEPS = {"call_expression", "assignment_expression", "compound_assignment_expr"}
+# The code does not compile without these steps.
+NEEDED = re.compile(r"resume_unwind|^drop\(")
 # The switches of a patch have the numbers below this one.
 FIRST_SWITCH = 1_000
 # A first pass stops each search after this number of states, because most mistakes show early.
@@ -111,7 +113,7 @@ def with_switches(path, source, switches):
         if is_condition(node):
             switches.extend([Switch(place, "always true"), Switch(place, "always false")])
             return f"{module}::condition({number}, {text})"
-        if node.type == "expression_statement" and node.children[0].type in STEPS and "resume_unwind" not in text:
+        if node.type == "expression_statement" and node.children[0].type in STEPS and not NEEDED.search(text):
             switches.append(Switch(place, "omitted"))
             return f"if !{module}::on({number}) {{ {text} }};"
         return text
