@@ -34,15 +34,18 @@ fn wear_out(cluster: &mut Cluster) -> (Option<i32>, String) {
     (status.code(), fs::read_to_string(cluster.path("rm0.log")).unwrap())
 }
 
-/// The first replica reaches its limit and ends with this code and this message. Then it restarts with all
+/// The first replica reaches its limit and ends with exit code 4 and this message. Then it restarts with all
 /// its data.
-fn ends_and_comes_back(limits: impl FnOnce(&Cluster) -> String, code: Option<i32>, words: &[&str]) {
+fn ends_and_comes_back(limits: impl FnOnce(&Cluster) -> String, words: &[&str]) {
     let (_, cluster) = survives(false, |cluster, progress| {
         progress.wait(&ALL, 5);
         let what = limits(cluster);
         limit(cluster, 0, &what);
         let (found, said) = wear_out(cluster);
-        assert!(found == code && words.iter().all(|word| said.contains(word)), "{found:?}: {said}");
+        assert!(
+            found == Some(4) && words.iter().all(|word| said.contains(word)),
+            "{found:?}: {said}"
+        );
         progress.wait(&ALL, 5);
         cluster.run(0);
         progress.wait(&ALL, 5);
@@ -54,14 +57,14 @@ fn ends_and_comes_back(limits: impl FnOnce(&Cluster) -> String, code: Option<i32
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn replica_out_of_memory_exits_without_data_loss() {
     let limits = |cluster: &Cluster| format!("--as={}", cluster.memory(0, "VmSize:") << 10);
-    // No exit code, because a signal ends the process.
-    ends_and_comes_back(limits, None, &["memory allocation of"]);
+    // The allocator has reserved its addresses in advance, so a stack is the first thing that finds no room.
+    ends_and_comes_back(limits, &["checkpoint: start a thread"]);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn replica_out_of_descriptors_exits_without_data_loss() {
-    ends_and_comes_back(|_| "--nofile=3".into(), Some(4), &["Too many open files", "rm0"]);
+    ends_and_comes_back(|_| "--nofile=3".into(), &["Too many open files", "rm0"]);
 }
 
 #[test]
