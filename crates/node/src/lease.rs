@@ -53,6 +53,8 @@ pub struct Acquisition {
     sent: Instant,
     stage: Stage,
     late_replies: u32,
+    /// Whether the client has renewed the first place, because most of its time was over.
+    has_refreshed: bool,
 }
 
 /// The result of the last attempt.
@@ -96,7 +98,14 @@ impl Acquisition {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let terms = Terms { key: key.into(), holder, ttl_ms };
         let deadline = wait.and_then(|wait| now.checked_add(wait));
-        Self { terms, deadline, sent: now, stage: Stage::New, late_replies: 0 }
+        Self {
+            terms,
+            deadline,
+            sent: now,
+            stage: Stage::New,
+            late_replies: 0,
+            has_refreshed: false,
+        }
     }
 
     /// Returns the update that joins the queue or renews the place, unless the wait is over.
@@ -158,10 +167,19 @@ impl Acquisition {
     }
 
     /// Handles an answer with the values of the key.
-    pub fn on_queue(&self, now: Instant, answer: &StoreAnswer) -> Next {
+    pub fn on_queue(&mut self, now: Instant, answer: &StoreAnswer) -> Next {
         let StoreAnswer::Values(values) = answer else { return Next::Retry };
         let own = StoreValue::from(&self.terms.holder);
+        let is_half_over =
+            now + Duration::from_millis(self.terms.waiting_ttl_ms() / 2) > self.end();
         match (self.stage, values.iter().position(|value| *value == own)) {
+            // The confirmation was late, so the lease could end before its first renewal. One further attempt
+            // is allowed even after the wait.
+            (Stage::Queued { .. }, Some(0)) if is_half_over && !self.has_refreshed => {
+                self.has_refreshed = true;
+                self.stage = Stage::New;
+                Next::Retry
+            }
             (Stage::Queued { fence, .. }, Some(0)) if now < self.end() => {
                 Next::Hold(Arc::new(Holding::new(self.terms.clone(), fence, self.end())))
             }
@@ -344,9 +362,12 @@ mod tests {
     fn queued(outcome: Option<StoreOp>) -> (Acquisition, Instant) {
         let start = Instant::now();
         let mut acquisition = Acquisition::new(start, "k", "ann".into(), 10 * SECOND, None);
-        let done = Acknowledged { id: RequestId::in_model(0, 0), ts: Timestamp::zero(1), outcome };
-        acquisition.on_reply(start + SECOND, Ok(done)).unwrap();
+        acquisition.on_reply(start + SECOND, Ok(confirmation(outcome))).unwrap();
         (acquisition, start)
+    }
+
+    fn confirmation(outcome: Option<StoreOp>) -> Acknowledged<StoreOp> {
+        Acknowledged { id: RequestId::in_model(0, 0), ts: Timestamp::zero(1), outcome }
     }
 
     fn queue(holders: &[&str]) -> StoreAnswer {
@@ -356,7 +377,7 @@ mod tests {
     fn holding() -> (Arc<Holding>, Instant) {
         let renewal =
             StoreOp::Lock { key: "k".into(), holder: "ann".into(), ttl_ms: 1, fence: Some(7) };
-        let (acquisition, start) = queued(Some(renewal));
+        let (mut acquisition, start) = queued(Some(renewal));
         let Next::Hold(holding) = acquisition.on_queue(start + SECOND, &queue(&["ann", "bob"]))
         else {
             panic!("not held")
@@ -367,7 +388,8 @@ mod tests {
 
     #[test]
     fn only_the_first_place_holds_and_only_while_it_lasts() {
-        let (acquisition, start) = queued(None);
+        let (mut acquisition, start) = queued(None);
+        acquisition.has_refreshed = true;
 
         let next =
             [(2, &["bob", "ann"][..]), (2, &["bob"]), (10, &["ann"])].map(|(seconds, holders)| {
@@ -375,6 +397,21 @@ mod tests {
             });
 
         assert!(matches!(next, [Next::Watch(_), Next::Retry, Next::Watch(_)]));
+    }
+
+    #[test]
+    fn late_confirmation_is_renewed_once_before_the_work_begins() {
+        let mut now = Instant::now();
+        let mut acquisition = Acquisition::new(now, "k", "ann".into(), 10 * SECOND, Some(SECOND));
+
+        let next = [(); 2].map(|()| {
+            acquisition.attempt(now).unwrap();
+            now += 6 * SECOND;
+            acquisition.on_reply(now, Ok(confirmation(None))).unwrap();
+            acquisition.on_queue(now, &queue(&["ann"]))
+        });
+
+        assert!(matches!(next, [Next::Retry, Next::Hold(_)]));
     }
 
     #[test]
