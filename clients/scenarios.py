@@ -549,6 +549,21 @@ async def unconfirmed_release_is_an_error(site, key):
         await lock.release()
 
 
+@scenario(rust="lease.rs tests this case", command_line="lease.rs tests this case")
+async def lock_that_is_confirmed_late_lasts(site, key):
+    client = await site.client(0, timeout=LONG)
+    await client.get(key)
+    delays = iter([7])
+    # Three replies take the lock within its lease. The two replies of a renewal would come too late.
+    client.doors[0].before_reply = lambda: asyncio.sleep(next(delays, 1))
+
+    lock = await client.lock(key, ttl=10)
+
+    await lock.put(key + "guarded", "in time")
+    assert not await lock.lost()
+    await lock.release()
+
+
 @scenario()
 async def lease_outlasts_a_cut_of_its_first_server(site, key):
     holder, neighbour = await site.client(0, 1, 2), await site.client(0)

@@ -1216,11 +1216,17 @@ class Lease {
     // The events only wake the waiter, because an event can be older than the last update of the lock.
     const events = closable((stop) => this.#session.follow({ key: this.#key }, stop), signal);
     let event;
+    let hasRefreshed = false;
     try {
       for (;;) {
         try {
           if (now() >= this.#renewalTime()) await this.#extend(null, patience());
           const place = await this.#place(patience());
+          if (place === 0 && this.#remaining() < this.#ttlMs / 2 && !hasRefreshed) {
+            // The confirmation was late, so the lease could end before its first renewal.
+            hasRefreshed = true;
+            continue;
+          }
           if (place === 0 && this.#remaining() > 0) return;
           if (place <= 0) this.#sentAt = -Infinity;
         } catch (error) {

@@ -157,6 +157,7 @@ class AsyncLock(AsyncWrites):
 
         watcher = None
         renew_at = -math.inf
+        has_refreshed = False
         try:
             while True:
                 timeout = max(min(end - monotonic(), self._ttl), _ATTEMPT)
@@ -171,7 +172,11 @@ class AsyncLock(AsyncWrites):
                 if self.holder not in queue or self._remaining() <= 0:
                     return False
                 if queue[0] == self.holder:
-                    return True
+                    if self._remaining() >= self._ttl / 2 or has_refreshed:
+                        return True
+                    # The confirmation was late, so the lease could end before its first renewal.
+                    has_refreshed = True
+                    continue
                 if monotonic() >= end:
                     raise LockHeld("lock_held", f"{queue[0]} holds the lock {self.key!r}: wait longer")
                 watcher = watcher or asyncio.create_task(watch())
