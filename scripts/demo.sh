@@ -10,7 +10,7 @@ dir=$(mktemp -d)
 cd "$dir"
 export CHINWAG_CONFIG=$dir/cluster/cluster.toml
 declare -a pids=()
-trap 'touch stop; kill "${loads[@]}" "${pids[@]}" "$cluster" 2>/dev/null || true; rm -rf "$dir"' EXIT
+trap 'touch stop; kill "${loads[@]}" "${pids[@]}" "$cluster" 2>/dev/null || true; wait; rm -rf "$dir"' EXIT
 
 say() { printf '%s  %s\n' "$(date +%T.%3N)" "$*"; }
 fail() { say "FAILED: $*"; exit 1; }
