@@ -386,14 +386,16 @@ impl Replicas {
     /// Turns away from a replica without a majority, once another member has shown that it has a majority and
     /// all updates in `seen`. At a site that is cut off, the session so stays with the only replica in reach.
     pub fn leave_isolated(&mut self, isolated: Contact, seen: &Timestamp) {
-        let is_better = |(replica, status): (Contact, &Status)| {
+        let is_better = |&(replica, status): &(Contact, &Status)| {
             replica != isolated
                 && self.directory.is_member(replica)
                 && self.has_majority(status)
                 && status.value_ts.covers(seen)
         };
-        if self.statuses().any(is_better) {
-            self.penalise(isolated);
+        let costs = self.statuses().filter(is_better).map(|(replica, _)| self.cost(replica));
+        if let Some(cost) = costs.min() {
+            // The better member can still count as slow after an earlier failure.
+            self.replicas[isolated.index()].penalty = cost + PENALTY_MIN;
         } else {
             self.request_all_statuses();
         }
@@ -586,7 +588,10 @@ impl Replica {
 mod tests {
     use super::*;
     use crate::{
-        host::fixtures::COUNTER,
+        host::{
+            Host,
+            fixtures::{COUNTER, MEMBERS, TestStorage, config},
+        },
         session::tests::setup,
         wire::{ClusterId, Codec},
     };
@@ -639,6 +644,18 @@ mod tests {
         replicas.penalise(NEAR);
         assert_eq!(selected(&mut replicas), FAR);
         replicas.on_answer(NEAR, Some(150 * MS));
+        assert_eq!(selected(&mut replicas), FAR);
+    }
+
+    #[test]
+    fn isolated_replica_is_left_even_for_one_that_has_failed_before() {
+        let mut replicas = measured();
+        let host = Host::open(config(), TestStorage::default(), (), Duration::ZERO).unwrap();
+        replicas.penalise(FAR);
+        replicas.on_status(None, FAR, replicas.status_round, host.status());
+
+        replicas.leave_isolated(NEAR, &MEMBERS.zero());
+
         assert_eq!(selected(&mut replicas), FAR);
     }
 
