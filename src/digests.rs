@@ -9,8 +9,8 @@
 //! believes a confirmation. So the replica with more records can always compute the digest of the other.
 
 use crate::{Change, Gossip, LogRecord, RecordKey, Replica, ReplicaId, Service, Timestamp};
-use sha2::{Digest, Sha256};
 use std::sync::Arc;
+use xxhash_rust::xxh3::Xxh3Default;
 
 /// The digest up to each record in the log of a replica, and up to the last discarded record of each origin.
 #[derive(Debug)]
@@ -129,19 +129,20 @@ fn slot(origin: ReplicaId) -> usize {
 /// Hashes the identifier and the timestamps of a record.
 ///
 /// The hash omits the operation, because migrations change it and equal operations can have different bytes.
-/// It omits zeros in timestamps, because a replacement adds some.
+/// It omits zeros in timestamps, because a replacement adds some. It need not be cryptographic, because
+/// it detects accidents among replicas that trust each other.
 fn hash<S: Service>(record: &LogRecord<S>) -> u64 {
     let id = record.update.id;
     let prev = &record.update.prev;
-    let mut hash = Sha256::new();
-    hash.update(id.client.0.to_le_bytes());
-    hash.update(id.serial.incarnation.to_le_bytes());
-    hash.update(id.serial.number.to_le_bytes());
-    hash.update(prev.get(record.origin).to_le_bytes());
-    hash.update(prev.ordered().to_le_bytes());
+    let mut hash = Xxh3Default::new();
+    hash.update(&id.client.0.to_le_bytes());
+    hash.update(&id.serial.incarnation.to_le_bytes());
+    hash.update(&id.serial.number.to_le_bytes());
+    hash.update(&prev.get(record.origin).to_le_bytes());
+    hash.update(&prev.ordered().to_le_bytes());
     for (origin, count) in record.ts.entries().filter(|(_, count)| *count > 0) {
-        hash.update(origin.0.to_le_bytes());
-        hash.update(count.to_le_bytes());
+        hash.update(&origin.0.to_le_bytes());
+        hash.update(&count.to_le_bytes());
     }
-    u64::from_le_bytes(*hash.finalize().first_chunk().expect("a digest has 32 bytes"))
+    hash.digest()
 }

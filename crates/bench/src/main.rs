@@ -46,6 +46,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The exponent of the Zipf distribution in YCSB.
 const ZIPF_EXPONENT: f64 = 0.99;
 
+/// The clients of all systems share the processors with their servers, so they should cost little.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 static HAS_INPUT_ENDED: AtomicBool = AtomicBool::new(false);
 
 struct Load {
@@ -61,6 +65,8 @@ struct Load {
     /// The length of a value, or its maximum for `churn`.
     bytes: u64,
     clients: u64,
+    /// Whether the clients of chinwag are clones, and so share one session.
+    clones: bool,
     /// The number of puts in a pipeline of Valkey or a transaction of etcd.
     batch: u64,
     /// The percentage of reads in `ycsb`.
@@ -125,6 +131,7 @@ impl Load {
             keys: number("keys", u64::MAX),
             bytes: number("bytes", 100),
             clients: number("clients", 1),
+            clones: number("clones", 0) > 0,
             batch: number("batch", 1),
             reads: number("reads", 50),
             replica: number("replica", 0).try_into()?,
@@ -152,6 +159,11 @@ impl Load {
         if self.system != "chinwag" {
             let first = if let Some(Client::Peer(first)) = first { Some(first) } else { None };
             return Ok(Client::Peer(Peer::connect(&self.system, &self.address, first).await?));
+        }
+        if self.clones
+            && let Some(Client::Chinwag(first)) = first
+        {
+            return Ok(Client::Chinwag(first.clone()));
         }
         let client = AsyncClient::<Store>::connect(&Config::read(&self.address)?).await?;
         client.set_timeout(TIMEOUT);

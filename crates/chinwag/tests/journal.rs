@@ -191,7 +191,7 @@ fn lost_identity_file_is_no_first_start() {
 
 /// After a change here, the directory needs a new version number.
 #[test]
-fn format_of_version_15_is_unchanged() {
+fn format_of_version_16_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
@@ -200,8 +200,8 @@ fn format_of_version_15_is_unchanged() {
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a0f0001000700000000000000090000000000000000000000000000006414dc5e\
-         05000000010000000000000000000000936fc85362617463681fff69eb"
+        "43574a0a100001000700000000000000090000000000000000000000000000000fde254c\
+         050000000100000000000000000000000f8f30c06261746368ad8f9ade"
     );
     assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }
@@ -213,13 +213,13 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
     let identity = directory.path().join("identity");
     let text = fs::read_to_string(&identity).unwrap();
     let later =
-        with_checksum(&without_checksum(&text).unwrap().replace("format = 15", "format = 16"));
+        with_checksum(&without_checksum(&text).unwrap().replace("format = 16", "format = 17"));
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 16, and this program reads format 15 only. Use the program that wrote";
+        "written in format 17, and this program reads format 16 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);

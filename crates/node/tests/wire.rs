@@ -15,8 +15,8 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Encoding, ReaderProgress, Refusal, ReplicaId, RequestId, Sender,
-    Serial, Service, Timestamp,
+    AppliedUpdate, Change, ClientId, Digests, Encoding, ReaderProgress, Refusal, ReplicaId,
+    RequestId, Sender, Serial, Service, Timestamp,
 };
 use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use packets::{GROUP, codec, packet};
@@ -284,7 +284,7 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.client);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "43576e0ade0aa6bab6df187001070000070001000000000100040000000000016b02767600000000"
+        "43576f0ade0aa6bab6df187001070000070001000000000100040000000000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
@@ -298,9 +298,22 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "43576e05de0aa6bab6df187000010005000403000000010000000000000000000003400107000100000000016b027676f000\
+        "43576f05de0aa6bab6df187000010005000403000000010000000000000000000003400107000100000000016b027676f000\
          0200016b00f0000300016b017600000000000000000000"
     );
+}
+
+/// Replicas store and compare digests, so a change here requires new formats for the wire, the disk and
+/// backups. Otherwise an upgraded replica would seem to have lost its data.
+#[test]
+fn digest_of_records_is_unchanged() {
+    let mut replica = host().state().replica.clone();
+    let records = record_of_lengths(&[2, 0]);
+    let change = Change::Log { replica_ts: records[1].ts.clone(), records };
+
+    Digests::add(&mut replica, &[change]);
+
+    assert_eq!(replica.history.digests, [0, 2_470_296_061_480_155_682]);
 }
 
 #[test]
@@ -649,7 +662,7 @@ fn with_timestamp(ts: &Timestamp) -> Vec<(Sender, Packet)> {
         sent(Message::Pull { replica_ts: ts.clone() }),
         sent(Message::Sequencing(raised)),
         sent(Message::Tell { ts: ts.clone(), body: Vec::new() }),
-        (PEER, Packet::ReaderAnswer(answer)),
+        (PEER, Packet::ReaderAnswer(answer.into())),
         (PEER, Packet::Heartbeat { replica_ts: ts.clone() }),
     ]);
     packets

@@ -1,11 +1,13 @@
-//! Errors of the operating system when datagrams are sent or received (fault 14).
+//! The batches of the event loop, and errors of the operating system when it sends or receives (fault 14).
 
-use super::{address, config, is_reply, open, update};
+use super::{address, config, is_reply, open, query, update};
 use chinwag::{ReplicaId, ServerError};
 use chinwag_node::{
-    host::{Counters, DropReason},
+    host::{BATCH_INPUTS_MAX, Counters, DropReason},
+    protocol::Message,
     storage::MemoryStorage,
     transport::{Address, Clock, Transport},
+    wire::{Packet, payload::is_read},
 };
 use chinwag_runtime::{
     net::SystemClock,
@@ -33,7 +35,15 @@ struct Struck<'a> {
     arrives: VecDeque<Result<Vec<u8>, i32>>,
     fails: VecDeque<i32>,
     sent: Vec<Vec<u8>>,
+    /// The length of `sent` at each flush.
+    flushes: Vec<usize>,
     stop: &'a AtomicBool,
+}
+
+impl<'a> Struck<'a> {
+    fn new(arrives: VecDeque<Result<Vec<u8>, i32>>, stop: &'a AtomicBool) -> Self {
+        Self { arrives, fails: VecDeque::new(), sent: Vec::new(), flushes: vec![0], stop }
+    }
 }
 
 impl Transport for Struck<'_> {
@@ -45,6 +55,16 @@ impl Transport for Struck<'_> {
                 Ok(())
             }
         }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.flushes.push(self.sent.len());
+        Ok(())
+    }
+
+    fn take_read(&mut self) -> Option<(Address, Vec<u8>)> {
+        let index = self.arrives.iter().position(|next| next.as_deref().is_ok_and(is_read))?;
+        Some((address(9).into(), self.arrives.remove(index)?.ok()?))
     }
 
     fn receive(&mut self, _: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
@@ -68,8 +88,7 @@ fn socket_errors_are_counted_and_fatal_only_if_persistent() {
 
     let each = ERRORS.into_iter().map(Err);
     let arrives = (1..=9).flat_map(|n| each.clone().chain([Ok(update(n))])).collect();
-    let fails = ERRORS.into();
-    let mut struck = Struck { arrives, fails, sent: Vec::new(), stop: &stop };
+    let mut struck = Struck { fails: ERRORS.into(), ..Struck::new(arrives, &stop) };
     serve(&mut host, &mut struck, &clock, &none, &stop).unwrap();
     let dropped = &host.observer::<Counters>().dropped;
     assert_eq!(dropped[&DropReason::NotReceived], 9 * ERRORS.len() as u64);
@@ -80,7 +99,7 @@ fn socket_errors_are_counted_and_fatal_only_if_persistent() {
 
     stop.store(false, Ordering::Relaxed);
     let arrives = vec![Err(9); RECEIVE_FAILURES_MAX as usize + 1].into();
-    let mut closed = Struck { arrives, fails: VecDeque::new(), sent: Vec::new(), stop: &stop };
+    let mut closed = Struck::new(arrives, &stop);
     let ended = serve(&mut host, &mut closed, &clock, &none, &stop);
     assert!(matches!(ended, Err(ServerError::Io(error)) if error.raw_os_error() == Some(9)));
 }
@@ -97,17 +116,64 @@ impl Clock for SteppingClock {
     }
 }
 
+const FAST: Duration = Duration::ZERO;
+const SLOW: Duration = Duration::from_millis(60);
+
+/// Serves messages that have arrived together. Returns the replies in each batch: `u` for an update, and `q`
+/// for a query.
+fn batches(step: Duration, messages: impl IntoIterator<Item = Vec<u8>>) -> Vec<String> {
+    let stop = AtomicBool::new(false);
+    let (_addresses, none) = channel();
+    let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
+    let mut socket = Struck::new(messages.into_iter().map(Ok).collect(), &stop);
+    // The first round of the loop only sends the messages of the start.
+    socket.arrives.push_front(Err(ERRORS[0]));
+    let clock = SteppingClock { now: Cell::default(), step };
+    serve(&mut host, &mut socket, &clock, &none, &stop).unwrap();
+    let letter = |bytes: &Vec<u8>| match super::codec().decode(bytes).unwrap().1 {
+        Packet::Message(Message::UpdateReply { .. }) => Some('u'),
+        Packet::Message(Message::QueryReply { .. }) => Some('q'),
+        _ => None,
+    };
+    let batch = |ends: &[usize]| socket.sent[ends[0]..ends[1]].iter().filter_map(letter).collect();
+    socket.flushes.windows(2).map(batch).filter(|batch: &String| !batch.is_empty()).collect()
+}
+
 #[test]
-fn slow_inputs_do_not_share_a_batch() {
-    let batches = [Duration::ZERO, Duration::from_millis(60)].map(|step| {
-        let stop = AtomicBool::new(false);
-        let (_addresses, none) = channel::<(ReplicaId, SocketAddr)>();
-        let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
-        let arrives = (1..=9).map(|n| Ok(update(n))).collect();
-        let mut socket = Struck { arrives, fails: VecDeque::new(), sent: Vec::new(), stop: &stop };
-        serve(&mut host, &mut socket, &SteppingClock { now: Cell::default(), step }, &none, &stop)
-            .unwrap();
-        host.observer::<Counters>().batches
+fn batch_is_limited_in_size_and_time() {
+    let many = (1..).map(update).take(BATCH_INPUTS_MAX + 1);
+
+    assert_eq!(batches(FAST, many), [&"u".repeat(BATCH_INPUTS_MAX), "u"]);
+    assert_eq!(batches(SLOW, (1..=3).map(update)), ["u", "u", "u"]);
+}
+
+#[test]
+fn reads_are_answered_before_the_next_write() {
+    let messages = [query(1), update(2), update(3)].into_iter().chain((4..=11).map(query));
+
+    assert_eq!(batches(FAST, messages), ["qqqqqqqq", "q", "uu"]);
+}
+
+#[test]
+fn reads_do_not_starve_a_write() {
+    let overtaking = [FAST, SLOW].map(|step| {
+        let messages = [update(1)].into_iter().chain(vec![query(2); BATCH_INPUTS_MAX + 1]);
+        batches(step, messages).concat().find('u')
     });
-    assert_eq!(batches, [1, 9]);
+
+    assert_eq!(overtaking, [Some(BATCH_INPUTS_MAX), Some(1)]);
+}
+
+/// The timers are due at the start. They can write too, for example when they discard a backlog.
+#[test]
+fn read_does_not_wait_for_due_timers() {
+    let stop = AtomicBool::new(false);
+    let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
+    let mut socket = Struck::new([Ok(query(1))].into(), &stop);
+
+    serve(&mut host, &mut socket, &SystemClock::default(), &channel().1, &stop).unwrap();
+
+    let [_, before_timers, _] = socket.flushes[..] else { panic!("the round has no two commits") };
+    let mut early = socket.sent[..before_timers].iter().map(|bytes| super::codec().decode(bytes));
+    assert!(early.any(|sent| matches!(sent, Ok((_, Packet::Message(Message::QueryReply { .. }))))));
 }

@@ -121,7 +121,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ("tell", client, message(Message::Tell { ts: ts.clone(), body: b"hello".to_vec() })),
         ("answer-too-large", replica, Packet::AnswerTooLarge { id, bytes: 1 << 40 }),
         ("status-request", client, Packet::StatusRequest { round: 7, hurries_gossip: true }),
-        ("status", replica, Packet::Status(7, status(&ts))),
+        ("status", replica, Packet::Status(7, status(&ts).into())),
         ("value-request", client, Packet::ValueRequest { round: 7, at: Some(ts.clone()) }),
         ("value-report", replica, Packet::ValueReport(7, value_report(&ts))),
         ("audit-request", replica, Packet::Audit(AuditMessage::Request(7, Some(ts.clone())))),
@@ -133,7 +133,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ("copy-part", replica, Packet::SnapshotChunk(copy.clone())),
         ("backup-request", client, Packet::BackupRequest(wanted)),
         ("backup-part", replica, Packet::BackupChunk(copy)),
-        ("superseded", replica, Packet::Superseded { to, group: later }),
+        ("superseded", replica, Packet::Superseded { to, group: later.into() }),
         ("losses-request", client, Packet::LossesRequest),
         (
             "losses",

@@ -230,6 +230,10 @@ impl Transport for CountingTransport {
         self.socket.receive(wait)
     }
 
+    fn take_read(&mut self) -> Option<(Address, Vec<u8>)> {
+        self.socket.take_read()
+    }
+
     fn link(&self, to: SocketAddr) -> Option<Link> {
         self.socket.link(to)
     }

@@ -126,6 +126,10 @@ impl Clients {
         self.status_requests.push((from, round));
     }
 
+    pub fn status_request_count(&self) -> usize {
+        self.status_requests.len()
+    }
+
     pub fn take_status_requests(&mut self) -> Vec<(Address, u32)> {
         mem::take(&mut self.status_requests)
     }

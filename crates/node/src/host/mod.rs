@@ -546,8 +546,8 @@ impl Host {
     /// several replies and nothing to write.
     pub fn has_full_batch(&self) -> bool {
         let Context { journal, outbox, .. } = &self.cx;
-        journal.has_full_batch()
-            || journal.queued().is_empty() && outbox.messages().len() >= READ_BATCH_REPLIES_MAX
+        let replies = outbox.messages().len() + self.clients.status_request_count();
+        journal.has_full_batch() || journal.queued().is_empty() && replies >= READ_BATCH_REPLIES_MAX
     }
 
     /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its
@@ -932,7 +932,7 @@ impl Host {
                 member.readers.on_poll(now, from.socket, poll)
             }
             Packet::ReaderAnswer(answer) if let Role::Member(member) = &self.role => {
-                let Some((peer, gossip)) = member.readers.on_answer(&self.cx, from.socket, answer)
+                let Some((peer, gossip)) = member.readers.on_answer(&self.cx, from.socket, *answer)
                 else {
                     return Ok(Some(DropReason::Unexpected));
                 };
@@ -965,7 +965,7 @@ impl Host {
         if let Some((from, bytes)) = reader.following.take_spooled(&mut self.cx, &self.installer)
             && let Ok((sender, Packet::ReaderAnswer(answer))) =
                 self.cx.outbox.codec().decode(&bytes)
-            && let Some(gossip) = reader.following.judge(&mut self.cx, &mut self.installer, answer)
+            && let Some(gossip) = reader.following.judge(&mut self.cx, &mut self.installer, *answer)
         {
             self.on_followed_gossip(Envelope { now, sender, from, bytes: &bytes }, gossip)?;
         }
@@ -1610,7 +1610,7 @@ impl Host {
         }
         let status_requests = self.clients.take_status_requests();
         if !status_requests.is_empty() {
-            let status = self.status();
+            let status = Box::new(self.status());
             for (to, round) in status_requests {
                 let packet = Packet::Status(round, status.clone());
                 self.cx.outbox.release_to_client(to, &packet, &mut self.cx.observer);
@@ -1837,19 +1837,20 @@ mod tests {
     fn only_a_batch_with_changes_collects_many_replies() {
         let mut host = open(config(), TestStorage::default());
         host.commit(MS).unwrap();
-        let mut is_full_after = |message| {
-            let bytes =
-                config().codec.encode_message(Sender::FrontEnd(ClientId(1)), &message).unwrap();
+        let mut is_full_after = |packet: &Packet| {
+            let bytes = config().codec.encode(Sender::FrontEnd(ClientId(1)), packet).unwrap();
             host.handle_input(MS, Input::Message { from: address(9).into(), bytes: &bytes })
                 .unwrap();
             host.has_full_batch()
         };
         let query = Message::Query { id: update(1, 0).id, prev: MEMBERS.zero(), query: total() };
+        let reads =
+            [Packet::Message(query), Packet::StatusRequest { round: 0, hurries_gossip: false }];
 
-        let queries = (1..BATCH_INPUTS_MAX).find(|_| is_full_after(query.clone()));
-        let is_full_with_update = is_full_after(Message::Update(update(1, 0)));
+        let replies = (1..BATCH_INPUTS_MAX).find(|count| is_full_after(&reads[count % 2]));
+        let is_full_with_update = is_full_after(&Packet::Message(Message::Update(update(1, 0))));
 
-        assert_eq!((queries, is_full_with_update), (Some(READ_BATCH_REPLIES_MAX), false));
+        assert_eq!((replies, is_full_with_update), (Some(READ_BATCH_REPLIES_MAX), false));
     }
 
     #[test]
@@ -1897,6 +1898,7 @@ mod tests {
         let stops = [(earlier, 1_000), (own, 0), (own, 1_000)].map(|(to, start)| {
             let mut group = Group::founding(MEMBERS, &[]);
             group.timelines.current.start = start;
+            let group = Box::new(group);
             deliver(&mut host, Sender::Replica(PEER), &Packet::Superseded { to, group }).is_err()
         });
 

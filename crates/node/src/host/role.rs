@@ -132,7 +132,7 @@ impl Reader {
         self.following.on_heard(cx, member, envelope);
         Ok(match packet {
             Packet::ReaderAnswer(answer) => {
-                let gossip = self.following.on_answer(cx, installer, member, envelope, answer);
+                let gossip = self.following.on_answer(cx, installer, member, envelope, *answer);
                 gossip.map_or(ReaderOutcome::Done, ReaderOutcome::Gossip)
             }
             Packet::SnapshotChunk(chunk) => {
@@ -147,7 +147,7 @@ impl Reader {
             }
             Packet::ReaderPoll(poll) if member != ReplicaId::READER => {
                 let answer = answer_to(&poll, &Default::default(), &cx.machine);
-                cx.outbox.queue_addressed(envelope.from, &Packet::ReaderAnswer(answer));
+                cx.outbox.queue_addressed(envelope.from, &Packet::ReaderAnswer(answer.into()));
                 ReaderOutcome::Done
             }
             _ => ReaderOutcome::Unexpected,

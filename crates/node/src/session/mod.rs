@@ -136,6 +136,9 @@ pub struct Session {
     next_operation: u64,
     /// The version of the roster for which the requests and the subscription have their receivers.
     roster_version: u64,
+    /// The deadline of `requests` after the last input. Each waiting caller of a shared session asks for it,
+    /// and finding it takes time for each request in flight.
+    requests_deadline: Option<Duration>,
 }
 
 /// The time, and the parts that both requests and the subscription use.
@@ -169,6 +172,7 @@ impl Session {
             outbox: VecDeque::new(),
             next_operation: 0,
             roster_version: 0,
+            requests_deadline: None,
             setup,
         }
     }
@@ -297,8 +301,9 @@ impl Session {
 
     /// Returns when to call [`Session::handle_timeout`]. `None` while the session waits for nothing.
     pub fn next_deadline(&self) -> Option<Duration> {
+        debug_assert_eq!(self.requests_deadline, self.requests.deadline());
         let deadlines =
-            [self.requests.deadline(), self.subscription.deadline(), self.probe_deadline()];
+            [self.requests_deadline, self.subscription.deadline(), self.probe_deadline()];
         deadlines.into_iter().flatten().min()
     }
 
@@ -691,7 +696,7 @@ impl Session {
         }
     }
 
-    fn on_status(&mut self, now: Duration, replica: Contact, round: u32, status: Status) {
+    fn on_status(&mut self, now: Duration, replica: Contact, round: u32, status: Box<Status>) {
         let (requests, subscription, mut cx) = self.split(now);
         // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
         let is_prompt = requests.count() + subscription.waiter_count() > 0;
@@ -739,6 +744,7 @@ impl Session {
             self.send(self.setup.codec, address, &Packet::StatusRequest { round, hurries_gossip });
         }
         self.requests.end_keyed();
+        self.requests_deadline = self.requests.deadline();
     }
 
     fn send(&mut self, codec: Codec, to: SocketAddr, packet: &Packet) {

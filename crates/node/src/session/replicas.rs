@@ -81,7 +81,7 @@ struct Replica {
     /// Added to the response time while the replica does not answer.
     penalty: Duration,
     /// The status since [`Replicas::forget_statuses`].
-    status: Option<Status>,
+    status: Option<Box<Status>>,
     /// When the probe without an answer was sent.
     probed_at: Option<Duration>,
     /// When the first request for a status was sent. Its answer gives the first response time.
@@ -411,7 +411,7 @@ impl Replicas {
     // ---- status and probes ----
 
     pub fn status(&self, replica: Contact) -> Option<&Status> {
-        self.replicas[replica.index()].status.as_ref()
+        self.replicas[replica.index()].status.as_deref()
     }
 
     /// Returns the replicas that have answered in this round, with their status.
@@ -516,7 +516,7 @@ impl Replicas {
         arrived: Option<Duration>,
         replica: Contact,
         round: u32,
-        status: Status,
+        status: Box<Status>,
     ) {
         self.is_searching = false;
         for link in &status.links {
@@ -652,7 +652,7 @@ mod tests {
         let mut replicas = measured();
         let host = Host::open(config(), TestStorage::default(), (), Duration::ZERO).unwrap();
         replicas.penalise(FAR);
-        replicas.on_status(None, FAR, replicas.status_round, host.status());
+        replicas.on_status(None, FAR, replicas.status_round, host.status().into());
 
         replicas.leave_isolated(NEAR, &MEMBERS.zero());
 

@@ -454,7 +454,7 @@ fn status_from_before_the_restore_is_forgotten() {
     let request = session.setup.codec.decode(&sent[0].bytes);
     let Packet::StatusRequest { round, .. } = request.unwrap().1 else { panic!("it asks") };
     let status = Status { replica_ts: Timestamp::from_iter([7]), ..empty_status() };
-    reply_in(0, &mut session, &Packet::Status(round, status));
+    reply_in(0, &mut session, &Packet::Status(round, status.into()));
     assert!(session.replicas.status(Contact(0)).is_some());
 
     contact_restored_cluster(&mut session);

@@ -32,7 +32,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 11;
+pub const BACKUP_VERSION: u16 = 12;
 
 const TITLE: &str = "chinwag backup\n";
 

@@ -9,7 +9,7 @@ use chinwag_proto::{ReadFailure, Rows, ServiceTypes};
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 15;
+pub const FORMAT_VERSION: u16 = 16;
 
 /// The advice for a damaged data directory.
 pub const REMEDY: &str = "A replica that keeps running repairs itself from its peers. If it stops \

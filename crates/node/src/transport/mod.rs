@@ -36,6 +36,11 @@ pub trait Transport {
     /// Waits at most `wait` for a message, and returns it with its sender. Errors can be temporary.
     fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>>;
 
+    /// Returns a [read](crate::wire::payload::is_read) that has arrived, ahead of its turn. Never waits.
+    fn take_read(&mut self) -> Option<(Address, Vec<u8>)> {
+        None
+    }
+
     /// Returns whether the socket can send to IPv6 addresses.
     fn is_ipv6(&self) -> bool {
         false

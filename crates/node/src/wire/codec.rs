@@ -46,10 +46,11 @@ pub struct Codec {
 }
 
 /// The version of the wire format. Messages of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 14;
+pub const WIRE_VERSION: u8 = 15;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;
+const _: () = assert!(WIRE_VERSION < 1 << WIRE_BITS, "a higher version needs another header");
 
 /// How many versions a program may be behind another one and still know its version.
 pub const SERVICE_VERSIONS_APART_MAX: u32 = 7;

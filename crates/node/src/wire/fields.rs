@@ -26,7 +26,7 @@ use std::sync::Arc;
 pub const COUNT_MAX: u64 = 1 << 62;
 
 /// The initial capacity of a writer. Most messages are shorter, and so need no reallocation.
-const WRITER_BYTES: usize = 128;
+const WRITER_BYTES: usize = 256;
 
 /// Encodes a sequence of values.
 pub(crate) struct Writer {

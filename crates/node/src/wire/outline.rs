@@ -15,13 +15,9 @@ use std::{borrow::Cow, convert::Infallible};
 
 /// A packet without its attachments.
 #[derive(Serialize, Deserialize)]
-#[allow(
-    clippy::large_enum_variant,
-    reason = "an outline lives only while it is encoded or decoded"
-)]
 pub(super) enum Outline<'a> {
     Message(Message<NoData>),
-    ReaderAnswer(Cow<'a, ReaderAnswer>, Option<ReaderReply<NoData>>),
+    ReaderAnswer(Box<Cow<'a, ReaderAnswer>>, Option<Box<ReaderReply<NoData>>>),
     /// A packet without data of the service.
     Whole(Cow<'a, Packet>),
 }
@@ -82,7 +78,7 @@ impl<'a> Outline<'a> {
             Self::Message(message) => Packet::Message(attach.message(&message)?),
             Self::ReaderAnswer(answer, reply) => {
                 let reply = reply.map(|reply| attach.reader_reply(&reply)).transpose()?;
-                Packet::ReaderAnswer(ReaderAnswer { reply, ..answer.into_owned() })
+                Packet::ReaderAnswer(Box::new(ReaderAnswer { reply, ..answer.into_owned() }))
             }
             Self::Whole(packet) => match packet.into_owned() {
                 Packet::Poll(poll) => {
@@ -108,7 +104,10 @@ impl<'a> Outline<'a> {
             Packet::Message(message) => Self::Message(detach.message(message)?),
             Packet::ReaderAnswer(answer) => {
                 let reply = answer.reply.as_ref().map(|reply| detach.reader_reply(reply));
-                Self::ReaderAnswer(Cow::Borrowed(answer), reply.transpose()?)
+                Self::ReaderAnswer(
+                    Box::new(Cow::Borrowed(answer)),
+                    reply.transpose()?.map(Box::new),
+                )
             }
             whole => Self::Whole(Cow::Borrowed(whole)),
         })

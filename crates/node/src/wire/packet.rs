@@ -42,8 +42,8 @@ pub enum Direction {
 /// The content of a message, for the protocol or for the runtime.
 ///
 /// Encode packets with a [`Codec`](super::Codec), because serde alone covers only some of the variants.
+/// Large content is boxed, because each request moves its packet several times.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[allow(clippy::large_enum_variant, reason = "a packet lives only while it is encoded or handled")]
 pub enum Packet {
     /// An answer is longer than [`Codec::answer_bytes_max`](super::Codec::answer_bytes_max).
     AnswerTooLarge {
@@ -70,7 +70,7 @@ pub enum Packet {
         hurries_gossip: bool,
     },
     /// The status of a replica, after the `round` of its request.
-    Status(u32, #[serde(serialize_with = "Status::serialize_all_fields")] Status),
+    Status(u32, #[serde(serialize_with = "Status::serialize_all_fields")] Box<Status>),
     /// A client asks a replica to capture its value, or for the digest of this value at a later timestamp.
     ValueRequest {
         /// A number that the reply repeats, so that the client recognises late replies.
@@ -103,7 +103,7 @@ pub enum Packet {
         /// The process that was heard. A later process at the same address ignores the notice.
         to: InstanceId,
         /// The group of the sender.
-        group: Group,
+        group: Box<Group>,
     },
     /// A client asks which updates the cluster has lost.
     LossesRequest,
@@ -163,7 +163,7 @@ pub enum Packet {
     },
     /// The answer of a member to a reader.
     #[serde(skip)]
-    ReaderAnswer(ReaderAnswer),
+    ReaderAnswer(Box<ReaderAnswer>),
 }
 
 /// The knowledge of a peer, with which a replica checks that it has not lost state.

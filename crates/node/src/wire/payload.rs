@@ -8,12 +8,14 @@ use crate::wire::{
 };
 use chinwag_proto::{Message, Sender, Service};
 
-// A kind has only the facts that are needed before decoding: the direction, the stream and the extensions.
+// A kind has only the facts that are needed before decoding: the direction, the stream, the priority
+// and the extensions.
 const TO_REPLICA: u8 = 10;
 pub(super) const TO_CLIENT: u8 = 11;
 const TO_PEER: u8 = 12;
 const TO_PEER_WITH_FLOW: u8 = 13;
 const NOTICE: u8 = 14;
+const READ: u8 = 15;
 const GOSSIP: u8 = 5;
 const BACKUP_CHUNK: u8 = 20;
 pub(super) const DESCRIPTION_REQUEST: u8 = 33;
@@ -27,7 +29,7 @@ const CLIENT_OUTLINE_BYTES_MAX: usize = POLL_QUERY_BYTES_MAX + 256;
 /// Returns the direction of the messages of this kind, or `None` for an unknown kind.
 pub fn direction(kind: u8) -> Option<Direction> {
     match kind {
-        TO_REPLICA | DESCRIPTION_REQUEST => Some(Direction::ToReplica),
+        TO_REPLICA | READ | DESCRIPTION_REQUEST => Some(Direction::ToReplica),
         TO_CLIENT | BACKUP_CHUNK | DESCRIPTION => Some(Direction::ToClient),
         TO_PEER | NOTICE | TO_PEER_WITH_FLOW | GOSSIP => Some(Direction::BetweenReplicas),
         _ => None,
@@ -37,6 +39,11 @@ pub fn direction(kind: u8) -> Option<Direction> {
 /// Returns whether an encoded message is gossip.
 pub fn is_gossip(message: &[u8]) -> bool {
     message.get(KIND_AT) == Some(&GOSSIP)
+}
+
+/// Returns whether an encoded message is a query or a request for the status, which write nothing.
+pub fn is_read(message: &[u8]) -> bool {
+    message.get(KIND_AT) == Some(&READ)
 }
 
 /// Returns whether an encoded message tells its receiver that it must end.
@@ -72,7 +79,7 @@ fn kind_and_name(packet: &Packet) -> (u8, &'static str) {
         Packet::Poll(_) => (TO_REPLICA, "poll"),
         Packet::PollReply { .. } => (TO_CLIENT, "poll reply"),
         Packet::ReaderAnswer(_) => (TO_PEER, "reader answer"),
-        Packet::StatusRequest { .. } => (TO_REPLICA, "status request"),
+        Packet::StatusRequest { .. } => (READ, "status request"),
         Packet::ValueRequest { .. } => (TO_REPLICA, "value request"),
         Packet::BackupRequest(_) => (TO_REPLICA, "backup request"),
         Packet::LossesRequest => (TO_REPLICA, "losses request"),
@@ -99,7 +106,8 @@ fn kind_and_name(packet: &Packet) -> (u8, &'static str) {
 
 fn kind_of_message(message: &Message<impl Service>) -> u8 {
     match message {
-        Message::Update(_) | Message::Query { .. } | Message::Tell { .. } => TO_REPLICA,
+        Message::Update(_) | Message::Tell { .. } => TO_REPLICA,
+        Message::Query { .. } => READ,
         Message::UpdateReply { .. } | Message::QueryReply { .. } | Message::Refused { .. } => {
             TO_CLIENT
         }
@@ -119,7 +127,7 @@ pub(super) fn read(
     let outline = read_outline(reader, sender, kind)?;
     let request = outline.request();
     let mut packet = match (outline.attach(reader), request) {
-        (Err(DecodeError::ServiceVersion), Some(id)) if kind == TO_REPLICA => {
+        (Err(DecodeError::ServiceVersion), Some(id)) if matches!(kind, TO_REPLICA | READ) => {
             reader.remainder();
             Packet::OtherVersion { id, types: reader.types() }
         }

@@ -218,7 +218,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         )| {
             Packet::Status(
                 log as u32,
-                Status {
+                Box::new(Status {
                     leads: dedup_entries % 2 == 1,
                     replica_ts,
                     value_ts,
@@ -269,7 +269,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                         (ReplicaId(log as u16), Conflict::OtherCluster);
                         (dropped % 64) as usize
                     ],
-                },
+                }),
             )
         },
     );
@@ -290,7 +290,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         copy_part().prop_map(Packet::SnapshotChunk),
         copy_part().prop_map(Packet::BackupChunk),
         (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
-        instance().prop_map(|to| Packet::Superseded { to, group: Group::founding(GROUP, &[]) }),
+        instance()
+            .prop_map(|to| Packet::Superseded { to, group: Group::founding(GROUP, &[]).into() }),
         (timeline(), vec((timeline(), timestamp()), 0..3)).prop_map(|(current, earlier)| {
             Packet::Losses(chinwag_node::wire::Losses {
                 timelines: Timelines { current, earlier },

@@ -10,9 +10,10 @@ use chinwag_node::{
     host::{Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
     protocol::ServiceTable,
     storage::{Background, Storage, StorageError},
-    transport::{Clock, Transport},
+    transport::{Address, Clock, Transport},
+    wire::payload::is_read,
 };
-use chinwag_proto::{KeyId, ReplicaId};
+use chinwag_proto::{Group, KeyId, ReplicaId};
 use std::{
     io::{self, ErrorKind},
     net::SocketAddr,
@@ -29,7 +30,7 @@ use tracing::warn;
 pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
 /// A batch ends after this time, because the replica sends nothing meanwhile, and keeps all answers in
-/// memory. A query that arrives behind gossip can wait for two batches.
+/// memory.
 const BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
 
 /// How often the host gets the measurements of the transport.
@@ -90,7 +91,8 @@ pub(super) fn open_with(
 
 /// Serves until `stop` is set. All acknowledged updates are durable when this function returns.
 ///
-/// All inputs that arrived during a disk write are handled together, and share the next write.
+/// Of the inputs that arrived during a disk write, the reads are answered first, because they need not wait
+/// for the disk. The others are handled together, and share the next write.
 /// `addresses` gives the host those of peers that its group does not name.
 pub fn serve(
     host: &mut Host,
@@ -107,88 +109,179 @@ pub(super) fn serve_with(
     host: &mut Host,
     transport: &mut impl Transport,
     clock: &impl Clock,
-    mut book: AddressBook,
+    book: AddressBook,
     addresses: Option<&Receiver<(ReplicaId, SocketAddr)>>,
     stop: &AtomicBool,
 ) -> Result<(), ServerError> {
-    let mut wake_at = clock.now();
-    let mut failures = 0;
-    let mut known_group = None;
-    let mut probes = ProbeLookups::new(transport.is_ipv6());
-    let mut warnings = Warnings::default();
-    let mut measure_at = clock.now();
+    let mut event_loop = EventLoop {
+        probes: ProbeLookups::new(transport.is_ipv6()),
+        host,
+        transport,
+        clock,
+        book,
+        addresses,
+        wake_at: clock.now(),
+        measure_at: clock.now(),
+        known_group: None,
+        receive_failures: 0,
+        warnings: Warnings::default(),
+    };
+    event_loop.update_links();
     while !stop.load(Ordering::Relaxed) {
-        let mut wait = wake_at.saturating_sub(clock.now()).min(STOP_POLL);
-        let mut batch_began = None;
+        event_loop.run_once()?;
+    }
+    host.close()?;
+    Ok(())
+}
+
+/// A message with its sender.
+type Received = (Address, Vec<u8>);
+
+struct EventLoop<'a, T, C> {
+    host: &'a mut Host,
+    transport: &'a mut T,
+    clock: &'a C,
+    book: AddressBook,
+    addresses: Option<&'a Receiver<(ReplicaId, SocketAddr)>>,
+    probes: ProbeLookups,
+    wake_at: Duration,
+    measure_at: Duration,
+    /// The group that the book and the transport follow.
+    known_group: Option<Group>,
+    /// The number of consecutive errors of the socket.
+    receive_failures: u32,
+    warnings: Warnings,
+}
+
+impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
+    /// Answers the reads that have arrived, and then handles one batch of other messages and the timers.
+    fn run_once(&mut self) -> Result<(), ServerError> {
+        let wait = self.wake_at.saturating_sub(self.clock.now()).min(STOP_POLL);
+        if let Some(first) = self.receive(wait)?
+            && let Some(next) = self.handle_reads(first)?
+        {
+            self.handle_batch(next)?;
+        }
+        self.update_links();
+        self.host.handle_input(self.clock.now(), Input::Tick)?;
+        self.commit()
+    }
+
+    /// Handles the reads among `first` and the waiting messages, and returns the message whose turn is next.
+    /// To the protocol, the overtaken messages are delayed in the network.
+    fn handle_reads(&mut self, first: Received) -> Result<Option<Received>, ServerError> {
+        let mut next = Some(first);
+        let mut now = self.clock.now();
+        let end = now + BATCH_DURATION_MAX;
+        let mut has_replies = false;
         for _ in 0..BATCH_INPUTS_MAX {
-            let received = transport.receive(wait);
-            failures = if received.is_ok() { 0 } else { failures + 1 };
-            let (from, bytes) = match received {
-                Ok(Some(received)) => received,
-                Ok(None) => break,
-                Err(error) if failures > RECEIVE_FAILURES_MAX => Err(ServerError::Io(error))?,
-                Err(error) => {
-                    host.record_drop(DropReason::NotReceived);
-                    if let Some(count) = warnings.count("receive", clock.now()) {
-                        warn!(count, "cannot receive a datagram: {error}");
-                    }
-                    thread::sleep(RECEIVE_PAUSE);
-                    break;
-                }
-            };
-            let now = clock.now();
-            host.handle_input(now, Input::Message { from, bytes: &bytes })?;
-            if let Some(probe) = host.take_name_probe() {
-                probes.begin(probe);
+            let read = next.take_if(|(_, bytes)| is_read(bytes));
+            let Some((from, bytes)) = read.or_else(|| self.transport.take_read()) else { break };
+            self.host.handle_input(now, Input::Message { from, bytes: &bytes })?;
+            has_replies = true;
+            if self.host.has_full_batch() {
+                self.commit()?;
+                has_replies = false;
             }
-            if clock.now() > *batch_began.get_or_insert(now) + BATCH_DURATION_MAX
-                || host.has_full_batch()
-            {
+            if next.is_none() {
+                next = self.receive(Duration::ZERO)?;
+            }
+            now = self.clock.now();
+            if now > end {
                 break;
             }
-            wait = Duration::ZERO;
         }
-        // Take new addresses before sending, because a lookup may have finished during the wait.
+        // Without a further message or a due timer, the commit that ends this round writes nothing.
+        if has_replies && (next.is_some() || now >= self.wake_at) {
+            self.commit()?;
+        }
+        Ok(next)
+    }
+
+    /// Handles `first`, and the further messages that can share its write to the journal.
+    fn handle_batch(&mut self, first: Received) -> Result<(), ServerError> {
+        let mut next = Some(first);
+        let mut now = self.clock.now();
+        let end = now + BATCH_DURATION_MAX;
+        let mut count = 0;
+        while let Some((from, bytes)) = next {
+            self.host.handle_input(now, Input::Message { from, bytes: &bytes })?;
+            if let Some(probe) = self.host.take_name_probe() {
+                self.probes.begin(probe);
+            }
+            count += 1;
+            now = self.clock.now();
+            if count == BATCH_INPUTS_MAX || now > end || self.host.has_full_batch() {
+                break;
+            }
+            next = self.receive(Duration::ZERO)?;
+        }
+        Ok(())
+    }
+
+    /// Waits at most `wait` for a message. Errors: the socket fails again and again.
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<Received>> {
+        let received = self.transport.receive(wait);
+        self.receive_failures = if received.is_ok() { 0 } else { self.receive_failures + 1 };
+        match received {
+            Err(error) if self.receive_failures <= RECEIVE_FAILURES_MAX => {
+                self.host.record_drop(DropReason::NotReceived);
+                if let Some(count) = self.warnings.count("receive", self.clock.now()) {
+                    warn!(count, "cannot receive a datagram: {error}");
+                }
+                thread::sleep(RECEIVE_PAUSE);
+                Ok(None)
+            }
+            received => received,
+        }
+    }
+
+    /// Gives the host new addresses and measurements, and the transport the revoked keys. This comes before
+    /// sending, because a lookup may have finished during the wait.
+    fn update_links(&mut self) {
+        let Self { host, transport, book, .. } = self;
         let group = host.group();
-        let version = (group.timeline(), group.epoch);
-        if known_group
-            .as_ref()
-            .is_none_or(|(known, entries)| *known != version || *entries != group.entries)
-        {
-            known_group = Some((version, group.entries.clone()));
+        if self.known_group.as_ref().is_none_or(|known| {
+            known.timeline() != group.timeline()
+                || known.epoch != group.epoch
+                || known.entries != group.entries
+        }) {
+            self.known_group = Some(group.clone());
             book.set_group(group, transport.is_ipv6());
             transport.set_revoked(&group.settings.revoked);
         }
         book.update(host);
-        for (peer, address) in addresses.into_iter().flat_map(Receiver::try_iter) {
+        for (peer, address) in self.addresses.into_iter().flat_map(Receiver::try_iter) {
             host.set_peer(peer, address);
         }
-        for (address, directory) in probes.take() {
+        for (address, directory) in self.probes.take() {
             host.send_probe(address, directory);
         }
-        let now = clock.now();
-        if now >= measure_at {
-            measure_at = now + MEASURE_INTERVAL;
+        let now = self.clock.now();
+        if now >= self.measure_at {
+            self.measure_at = now + MEASURE_INTERVAL;
             host.measure_links(now, |address| transport.link(address));
             host.set_transport_drops(transport.dropped());
             while let Some((from, link_error)) = transport.link_error() {
                 host.record_link_error(now, from, link_error);
             }
         }
-        host.handle_input(clock.now(), Input::Tick)?;
-        let output = host.commit(clock.now())?;
+    }
+
+    /// Makes the changes of the host durable, and sends its messages.
+    fn commit(&mut self) -> Result<(), ServerError> {
+        let output = self.host.commit(self.clock.now())?;
         // After an error, a message is lost. The protocol repeats necessary ones.
-        let sent = output.messages.into_iter().map(|(to, bytes)| transport.send(to, bytes));
+        let sent = output.messages.into_iter().map(|(to, bytes)| self.transport.send(to, bytes));
         let sent = sent.fold(Ok(()), Result::and);
-        if let Err(error) = transport.flush().and(sent)
-            && let Some(count) = warnings.count("send", clock.now())
+        if let Err(error) = self.transport.flush().and(sent)
+            && let Some(count) = self.warnings.count("send", self.clock.now())
         {
             warn!(count, "cannot send to {error}");
         }
-        wake_at = output.wake_at;
+        self.wake_at = output.wake_at;
+        Ok(())
     }
-    host.close()?;
-    Ok(())
 }
 
 /// Opens the transport of a replica, with the keys that the configuration names.

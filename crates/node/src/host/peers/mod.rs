@@ -297,7 +297,7 @@ impl Peers {
                 if matches!(packet, Packet::Heartbeat { .. }) {
                     cx.outbox.queue_addressed(
                         from,
-                        &Packet::Superseded { to: instance, group: group.clone() },
+                        &Packet::Superseded { to: instance, group: group.clone().into() },
                     );
                 }
                 return Ok(Some(DropReason::NoMember));

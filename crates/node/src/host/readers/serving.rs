@@ -155,7 +155,7 @@ impl Readers {
                 self.due.pop_front().and_then(|reader| self.held.remove_entry(&reader))
         {
             if encoded.iter().all(|(same, _)| *same != poll) {
-                let answer = Packet::ReaderAnswer(answer_to(&poll, recent, &cx.machine));
+                let answer = Packet::ReaderAnswer(answer_to(&poll, recent, &cx.machine).into());
                 encoded.extend(cx.outbox.encode(&answer).map(|bytes| (poll.clone(), bytes)));
             }
             if let Some((_, bytes)) = encoded.iter().find(|(same, _)| *same == poll) {

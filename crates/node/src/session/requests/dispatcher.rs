@@ -118,7 +118,9 @@ impl Dispatcher {
     pub(super) fn must_hold_back(&self, request: &Request) -> bool {
         let mut abandoned =
             self.state.in_flight.iter().filter(|(number, _)| !self.owners.contains_key(number));
+        // Each owner has a request in flight, so equal numbers spare the search.
         self.front_end.is_shared
+            && self.owners.len() < self.state.in_flight.len()
             && abandoned.any(|(_, sent)| is_ordered(request) || !is_ordered(&sent.request))
     }
 
@@ -239,8 +241,8 @@ impl Dispatcher {
             attempts.has_timed_out(cx.now, cx.replicas.directory())
                 || has_no_alternative && attempts.refusals() > 0
         };
-        let owners = self.owners.iter();
-        owners.filter(move |(number, _)| has_timed_out(&self.attempts[number])).map(|(_, id)| *id)
+        let hopeless = self.attempts.iter().filter(move |(_, attempts)| has_timed_out(attempts));
+        hopeless.filter_map(|(number, _)| self.owners.get(number).copied())
     }
 
     /// Returns whether the request of this operation would stay in progress after [`Dispatcher::give_up`].

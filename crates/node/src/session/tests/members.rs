@@ -124,7 +124,9 @@ impl Cluster {
         }
         let ts = Timestamp::zero(1);
         let (kind, packet) = match codec.decode(bytes).unwrap().1 {
-            Packet::StatusRequest { round, .. } => ("status", Packet::Status(round, self.status())),
+            Packet::StatusRequest { round, .. } => {
+                ("status", Packet::Status(round, self.status().into()))
+            }
             Packet::Message(Message::Query { id, .. }) => {
                 let answer = ErasedAnswer::new::<Counter>(name.id.0.into());
                 ("query", Packet::Message(Message::QueryReply { id, ts, answer }))

@@ -90,7 +90,7 @@ fn idle_session_asks_for_the_period_first() {
 
     session.submit(later, Operation::Update(add(1))).unwrap();
     let before = sent_updates(&mut session);
-    hear(&mut session, later, 40, &Packet::Status(0, empty_status()));
+    hear(&mut session, later, 40, &Packet::Status(0, empty_status().into()));
 
     assert_eq!([periods(&before), periods(&sent_updates(&mut session))], [vec![], vec![40]]);
 }

@@ -1,7 +1,10 @@
 //! The messages that have arrived for a replica or a session, from the network or from the same process.
 
 use super::{endpoint::split_channel, lock};
-use chinwag_node::transport::{Address, Shares};
+use chinwag_node::{
+    transport::{Address, Shares},
+    wire::payload::is_read,
+};
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
@@ -26,6 +29,9 @@ const MESSAGE_BYTES_MIN: usize = 4 << 10;
 /// This number of short messages of each kind need no share, because counting it costs time.
 const FREE_MESSAGES: usize = 64;
 
+/// A read overtakes fewer than this number of requests, because the search for it costs time.
+const SEARCHED_MESSAGES_MAX: usize = 256;
+
 /// The two kinds of senders, as indexes.
 const REPLICAS: usize = 0;
 const CLIENTS: usize = 1;
@@ -33,7 +39,7 @@ const CLIENTS: usize = 1;
 /// The messages for one receiver. As a [`Wake`], it ends the receiver's wait.
 ///
 /// Replicas and clients take turns by their bytes, so that a query does not wait behind a whole backlog of
-/// gossip. The messages of each kind keep the order of their arrival.
+/// gossip. The messages of each kind keep the order of their arrival, except in [`Inbox::pop_read`].
 #[derive(Default)]
 pub(super) struct Inbox(Mutex<State>);
 
@@ -63,6 +69,14 @@ impl Default for Queue {
     fn default() -> Self {
         let shares = Shares::new(INBOX_BYTES_MAX, ADDRESS_FACTOR);
         Self { messages: VecDeque::new(), shares, taken_bytes: 0 }
+    }
+}
+
+impl Queue {
+    fn remove(&mut self, index: usize) -> Option<(Address, Vec<u8>)> {
+        let Queued { from, bytes, share } = self.messages.remove(index)?;
+        self.shares.release(&sender(from), share);
+        Some((from, bytes))
     }
 }
 
@@ -106,10 +120,18 @@ impl Inbox {
         }
         let waiting = queues.iter_mut().filter(|queue| !queue.messages.is_empty());
         let queue = waiting.min_by_key(|queue| queue.taken_bytes)?;
-        let Queued { from, bytes, share } = queue.messages.pop_front()?;
+        let (from, bytes) = queue.remove(0)?;
         queue.taken_bytes += bytes.len() as u64;
-        queue.shares.release(&sender(from), share);
         Some((from, bytes))
+    }
+
+    /// Takes the oldest read, whoever has the turn. It does not count towards the turn of the clients, or
+    /// their updates would starve behind gossip.
+    pub fn pop_read(&self) -> Option<(Address, Vec<u8>)> {
+        let queue = &mut lock(&self.0).queues[CLIENTS];
+        let mut searched = queue.messages.iter().take(SEARCHED_MESSAGES_MAX);
+        let index = searched.position(|message| is_read(&message.bytes))?;
+        queue.remove(index)
     }
 
     /// Calls `waker` for each further message and interruption. Returns false if there is one already.

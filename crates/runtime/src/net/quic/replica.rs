@@ -153,6 +153,10 @@ impl Transport for ReplicaTransport {
         self.driver.receive(&self.in_process.replica, wait)
     }
 
+    fn take_read(&mut self) -> Option<(Address, Vec<u8>)> {
+        self.in_process.replica.pop_read()
+    }
+
     fn link(&self, to: SocketAddr) -> Option<Link> {
         self.driver.with(|endpoint| endpoint.link(0, to))
     }

@@ -538,6 +538,21 @@ fn queries_overtake_a_backlog_of_gossip() {
     assert_eq!(sizes, [250, 100, 100, 100, 250, 100, 250]);
 }
 
+#[test]
+fn read_overtakes_other_requests_which_keep_their_order() {
+    let mut replica = replica(None);
+    let from = Address { channel: 1, ..IN_PROCESS.into() };
+    for bytes in [vec![1], vec![2], request(0), vec![3]] {
+        replica.in_process().replica.push(from, bytes);
+    }
+
+    let reads = [(); 2].map(|()| replica.take_read());
+    let others = [(); 3].map(|()| receive(&mut replica).1);
+
+    assert_eq!(reads, [Some((from, request(0))), None]);
+    assert_eq!(others, [[1], [2], [3]]);
+}
+
 /// Forwards datagrams between one client and the address in `target`, or drops them if there is none.
 fn relay(target: &Arc<Mutex<Option<SocketAddr>>>) -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
