@@ -4,7 +4,6 @@ mod common;
 
 mod inductive;
 mod protocol;
-mod scenarios;
 mod schedules;
 mod statements;
 mod tidy;

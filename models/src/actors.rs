@@ -4,12 +4,12 @@
 //! ghost state. Stateright alone searches these models. The catalogue has the larger ones, for our own
 //! engine.
 
+use crate::Transcript;
 use crate::mutants::Variant;
 use chinwag_proto::{
     Destination, Effects, Input, ManagerState, Replica, ReplicaId, Request, Sender, Timer,
     actor::{self, ActorState, GossipActor, Role, Stored},
 };
-use chinwag_services::Transcript;
 use stateright::{
     Checker, Expectation, HasDiscoveries, Model as _,
     actor::{Actor as _, ActorModel, ActorModelAction, ActorModelState, Id},

@@ -9,13 +9,14 @@ mod commit;
 mod driver;
 mod replica;
 pub mod runtime;
+mod store;
 
 pub use client::ClientBug;
 pub use commit::CommitBug;
 pub use driver::{CopyBug, DriverMutation, EffectKind};
 pub use replica::ReplicaBug;
+pub use store::StoreBug;
 
-use crate::{model::Model, properties, store::StoreBug};
 use DriverMutation::{Client, Commit, Copy, Drops, Replica, Store};
 use chinwag_proto::{MemberState, ReplicaId, Rules, Timestamp, rules::STANDARD};
 use runtime::{
@@ -73,19 +74,6 @@ pub enum Expected {
     },
     /// The change has no observable effect, for this reason.
     Equivalent(&'static str),
-}
-
-impl Mutant {
-    /// Returns the model in which this bug is studied. Single steps are checked only for bugs that no other
-    /// property finds, because they would otherwise end the search before the consequences of a bug show.
-    pub fn adapt_model(&self, model: &Model) -> Model {
-        let step_properties = match self.expected {
-            Expected::Killed { by, .. } => properties::is_step_property(by),
-            Expected::Equivalent(_) => false,
-        };
-        // A seeded bug should be found where it occurs, and not at the end of a run.
-        Model { step_properties, final_invariants: false, ..model.clone() }
-    }
 }
 
 /// A seeded bug, by the kind of check that finds it.

@@ -3,13 +3,12 @@
 //! There is no clock, so a test fires the timers that it needs. The cluster checks nothing itself: a [`Hook`]
 //! sees each step. Hosts, disks and time are the subject of the simulator.
 
-use crate::mutants::Variant;
+use crate::{Transcript, mutants::Variant};
 use chinwag_proto::{
     Change, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, ManagerState,
     Membership, Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Sender,
     Serial, Service, Steps, Timer, Timestamp, Update,
 };
-use chinwag_services::{Store, StoreOp, StoreQuery};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Replicas, clients, and the messages in flight between them.
@@ -227,14 +226,12 @@ pub trait Numbered: Service {
     fn query(number: u64) -> Self::Query;
 }
 
-impl Numbered for Store {
-    fn op(number: u64) -> StoreOp {
-        StoreOp::Put { key: (number % 2).to_string(), value: number.to_string() }
+impl Numbered for Transcript {
+    fn op(number: u64) -> u8 {
+        number as u8
     }
 
-    fn query(number: u64) -> StoreQuery {
-        StoreQuery::Get((number % 2).to_string())
-    }
+    fn query(_: u64) {}
 }
 
 impl Setting {

@@ -1,11 +1,11 @@
 //! The properties of the plain actors. The tests of `check` try them with the seeded bugs.
 
+use chinwag_models::Transcript;
 use chinwag_models::{
     actors::{CONVERGENCE, Cluster},
     mutants::Variant,
 };
 use chinwag_proto::{Effects, Handlers, Input, ManagerState, ReplicaManager, Steps};
-use chinwag_services::Transcript;
 use stateright::{Checker, Model};
 use std::sync::Arc;
 

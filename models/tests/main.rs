@@ -1,16 +1,3 @@
-//! Tests of the models and their properties.
-
-mod small;
-mod support;
-mod unreduced;
+//! Tests of the models and of the program `check`.
 
 mod actors;
-mod agreement;
-mod brute_force;
-mod changes;
-mod consistency;
-mod decomposition;
-mod engines;
-mod exported;
-mod histories;
-mod reductions;

@@ -5,7 +5,7 @@ use chinwag::{
     AppliedUpdate, MigrateFrom, Service,
     services::data::{Data, Map, Register},
 };
-use chinwag_models::world::{Move, World};
+use chinwag_catalogue::world::{Move, World};
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, rc::Rc};

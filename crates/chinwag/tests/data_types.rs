@@ -10,7 +10,7 @@ use chinwag::{
     },
     testing::{Check, Samples},
 };
-use chinwag_models::world::{Move, World};
+use chinwag_catalogue::world::{Move, World};
 use chinwag_proto::ClientId;
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! All small histories, and literal definitions of the checked guarantees.
 
 use crate::spec::{Access, Store};
+use chinwag_catalogue::consistency::{CausalConsistencyTester, Consistency as ExactVerdict, Level};
 use chinwag_history::{ConsistencyModel, History, Outcome, Recorder};
-use chinwag_models::consistency::{CausalConsistencyTester, Consistency as ExactVerdict, Level};
 use stateright::semantics::{ConsistencyTester, SequentialSpec};
 use std::collections::BTreeMap;
 

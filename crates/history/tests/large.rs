@@ -4,8 +4,8 @@ use super::{
     spec::{Access, Store},
     stores,
 };
+use chinwag_catalogue::consistency::{CausalConsistencyTester, Consistency as ExactVerdict, Level};
 use chinwag_history::{ConsistencyModel, Verdict, check};
-use chinwag_models::consistency::{CausalConsistencyTester, Consistency as ExactVerdict, Level};
 use stateright::semantics::ConsistencyTester;
 use stores::*;
 

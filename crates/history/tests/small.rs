@@ -3,8 +3,8 @@
 //! causal convergence.
 
 use super::{definitions, spec::Access};
+use chinwag_catalogue::consistency::Level;
 use chinwag_history::{ConsistencyModel, Pattern, Verdict, Violation, check};
-use chinwag_models::consistency::Level;
 use definitions::*;
 use proptest::prelude::*;
 

@@ -4,10 +4,10 @@
 use super::support::{cases, changes};
 use cases::*;
 use changes::{Change, changed};
+use chinwag_models::Transcript;
 use chinwag_models::mutants::Variant;
 use chinwag_oracle::{Mismatch, Oracle, Refused, TraceEvent, TraceEventKind};
 use chinwag_proto::{Gossip, Input, Membership, ReplicaId, ReplicaManager, Timer, Timestamp};
-use chinwag_services::Transcript;
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 /// The way in which a negative control can be shown with Rust code.

@@ -2,11 +2,11 @@
 //! must differ.
 
 use super::support;
-use chinwag_models::{
+use chinwag_catalogue::{
     catalogue::{self, CATALOGUE},
     model::{Family, Model, Tier},
-    mutants::{DriverMutation, Expected, MUTANTS, Mutant, Variant},
 };
+use chinwag_models::mutants::{DriverMutation, Expected, MUTANTS, Mutant, Variant};
 use chinwag_oracle::{Mismatch, Oracle};
 use chinwag_proto::Limits;
 use std::{

@@ -9,7 +9,6 @@ use chinwag_models::{
 };
 use chinwag_oracle::{Mismatch, Oracle};
 use chinwag_proto::{AppliedUpdate, Hashable, RequestId, Service, Timestamp};
-use chinwag_services::Store;
 use proptest::{
     prelude::*,
     test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner},
@@ -20,8 +19,7 @@ use std::cell::Cell;
 /// Steps of one run.
 const STEPS_MAX: usize = 120;
 
-/// Records each call with its arguments. Unlike the value of [`Store`], this value shows in which
-/// order a replica executes updates.
+/// Records each call with its arguments. So it shows in which order a replica executes updates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Calls(Vec<Arguments>);
 
@@ -229,7 +227,7 @@ fn steps_chosen_by_kind_equal_the_proved_ones() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_of_short_runs_equal_the_proved_ones() {
-    agrees::<Store>(1, clusters(), runs(), 20_000);
+    agrees::<Calls>(1, clusters(), runs(), 20_000);
 }
 
 #[test]

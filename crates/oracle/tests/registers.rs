@@ -1,7 +1,7 @@
 //! Compares the register map and the observed-remove set in Rust with the proved ones after each step of
 //! random histories.
 
-use chinwag_models::world::{Move, World};
+use chinwag_catalogue::world::{Move, World};
 use chinwag_oracle::{Oracle, Registers, Sibling};
 use chinwag_proto::{AppliedUpdate, ClientId, RequestId, Serial, Service, Timestamp};
 use chinwag_services::{OrSet, OrSetOp, Store, StoreOp};

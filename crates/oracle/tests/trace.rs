@@ -3,16 +3,16 @@
 
 use super::support::{alterations, comparison};
 use alterations::ALTERATIONS;
+use chinwag_models::Transcript;
 use chinwag_models::{
     mutants::Variant,
     test_cluster::{Setting, Step},
 };
 use chinwag_oracle::{Oracle, Refused, TraceEvent};
 use chinwag_proto::{Membership, ReplicaManager};
-use chinwag_services::Store;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
-type Trace = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;
+type Trace = Vec<(ReplicaManager, Vec<TraceEvent<Transcript>>)>;
 
 const GROUP: Membership = Membership::of(3);
 
@@ -32,7 +32,7 @@ fn recorded(oracle: &Oracle) -> Trace {
         relays: false,
         first_count: 0,
     };
-    let mut cluster = comparison::cluster::<Store>(oracle, &setting, Variant::CORRECT);
+    let mut cluster = comparison::cluster::<Transcript>(oracle, &setting, Variant::CORRECT);
     cluster.hook.tape = Some(GROUP.members().map(|_| Vec::new()).collect());
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
     for round in 0..6 {
@@ -62,7 +62,7 @@ fn recorded(oracle: &Oracle) -> Trace {
 /// Returns the places of some events that wrote to the journal. The last event of a replica is never among
 /// them.
 fn journalling(trace: &Trace) -> Vec<(usize, usize)> {
-    let of = |(m, (_, events)): (usize, &(_, Vec<TraceEvent<Store>>))| {
+    let of = |(m, (_, events)): (usize, &(_, Vec<TraceEvent<Transcript>>))| {
         let early = events.iter().enumerate().take(events.len().saturating_sub(1));
         let found = early.filter(|(_, event)| !event.effects.journal.is_empty());
         found.map(|(n, _)| (m, n)).collect::<Vec<_>>()

@@ -6,7 +6,6 @@
 //! | [`OrSet`] | a set of strings | an addition survives a removal that did not see it |
 //! | [`Store`] | texts, counters, sets, maps and lists by key | merge; concurrent texts are all kept |
 //! | [`BulletinBoard`] | posts and replies | are all shown, replies after their posts |
-//! | [`Transcript`] | the operations in order | **show their order**: for checking only |
 //! | [`BankAccount`] | a balance | deposits commute; withdrawals have one order |
 //! | [`NaiveAccount`] | a balance | **diverge**: a counterexample |
 
@@ -17,7 +16,6 @@ pub mod data;
 mod or_set;
 mod stamps;
 mod store;
-mod transcript;
 
 pub use bank::{BankAccount, BankOp, NaiveAccount, NaiveOp};
 pub use bulletin_board::{BulletinBoard, Post, Shown};
@@ -31,7 +29,6 @@ pub use store::{
 };
 #[doc(hidden)]
 pub use store::{binary, checked_ttl_ms};
-pub use transcript::Transcript;
 
 /// The exported macros name the types of the protocol by this path.
 #[doc(hidden)]

@@ -201,12 +201,11 @@ fn services_that_break_the_law_are_found() {
     let withdraw = || vec![NaiveOp::Deposit(1), NaiveOp::Withdraw(1)];
 
     let found = [
-        broken(Samples::<Transcript>::new().operations(|_| vec![0, 1]).queries([()])),
         broken(Samples::<NaiveAccount>::new().operations(move |_| withdraw()).queries([()])),
         broken(Samples::<OneStampSet>::new().operations(|_| vec![true, false]).queries([()])),
     ];
 
-    let expected = [Mistake::Commutativity, Mistake::Commutativity, Mistake::Repetition];
+    let expected = [Mistake::Commutativity, Mistake::Repetition];
     assert_eq!(found.map(|found| found.mistake), expected);
 }
 

@@ -6,7 +6,7 @@ use crate::{
     plan::Plan,
     run::run,
 };
-use chinwag_models::shard::Shard;
+use chinwag_catalogue::shard::Shard;
 use std::{
     collections::BTreeMap,
     panic,

@@ -10,7 +10,7 @@ use crate::{
     plan::{Action, CLIENTS_MAX, Operation, Plan, REPLICAS_MAX, Settings},
     random::Random,
 };
-use chinwag_models::{application::TAGS_MAX, model::ServiceKind};
+use chinwag_catalogue::{application::TAGS_MAX, model::ServiceKind};
 use chinwag_node::wire::DurabilityLevel;
 
 /// Duration of faults and requests in a run of few updates.

@@ -2,7 +2,7 @@
 //!
 //! It has two versions. Operations and values carry theirs, so that a missing migration is noticed.
 
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{Application, Op, Operations, Payload, Value, name},
     model::ServiceKind,
     store::StoreUpdate,

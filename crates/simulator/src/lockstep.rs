@@ -1,7 +1,7 @@
 //! Runs deployed hosts beside the model, with the steps of a scenario and any transport.
 
 use crate::typed::{erased, typed};
-use chinwag_models::{application::Application, node::Outgoing};
+use chinwag_catalogue::{application::Application, node::Outgoing};
 use chinwag_node::{
     host::{Host, HostError, Input as HostInput, Output},
     wire::{Codec, Packet},

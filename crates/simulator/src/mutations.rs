@@ -7,10 +7,8 @@ pub use chinwag_models::mutants::runtime::{
 use chinwag_models::mutants::{DriverMutation, Variant};
 use chinwag_node::seeded::{self, Guard};
 
-use chinwag_models::{
-    mutants::{Expected, MUTANTS, Mutant, simulated},
-    properties::is_step_property,
-};
+use chinwag_catalogue::properties::is_step_property;
+use chinwag_models::mutants::{Expected, MUTANTS, Mutant, simulated};
 use chinwag_node::{
     protocol::Message,
     wire::{Codec, Packet},

@@ -4,7 +4,7 @@
 mod text;
 
 use crate::fault::{Fault, Kind};
-use chinwag_models::{application::TAGS_MAX, model::ServiceKind};
+use chinwag_catalogue::{application::TAGS_MAX, model::ServiceKind};
 use chinwag_node::wire::DurabilityLevel;
 
 /// The largest number of lines in the text of a plan.

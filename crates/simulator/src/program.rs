@@ -9,7 +9,7 @@ use crate::{
     mutations::{self, Mutation},
     run, shrink,
 };
-use chinwag_models::shard::Shard;
+use chinwag_catalogue::shard::Shard;
 use clap::Parser;
 use serde_json::json;
 use std::{

@@ -11,7 +11,7 @@ use crate::{
     node::{ClusterConfig, EXTENT},
     random::Random,
 };
-use chinwag_models::{application::Application, node::Outgoing};
+use chinwag_catalogue::{application::Application, node::Outgoing};
 use chinwag_node::{
     host::{Host, HostConfig},
     protocol::ServiceTable,

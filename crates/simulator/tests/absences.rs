@@ -2,7 +2,7 @@
 //! random run: no update is applied twice or lost, and the values are equal.
 
 use crate::support::world::World;
-use chinwag_models::store::write;
+use chinwag_catalogue::store::write;
 use chinwag_proto::ReplicaId;
 use chinwag_simulator::{Feature, fault::Kind};
 

@@ -1,7 +1,7 @@
 //! Runs in which all features meet.
 
 use crate::support::{find_in, mutation, violation};
-use chinwag_models::shard::Shard;
+use chinwag_catalogue::shard::Shard;
 use chinwag_simulator::{End, Feature, Plan, campaign, generate, run, shrink::shrink};
 
 /// Returns a plan of three replicas, two users, two gateways and one subscriber.

@@ -2,7 +2,7 @@
 //! random run.
 
 use crate::support::world::World;
-use chinwag_models::store::{LOCK, texts, write};
+use chinwag_catalogue::store::{LOCK, texts, write};
 use chinwag_proto::ReplicaId;
 use chinwag_services::{Condition, StoreOp};
 use chinwag_simulator::{fault::Kind, ledger::Ledger};

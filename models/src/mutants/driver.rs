@@ -1,8 +1,7 @@
 //! Seeded bugs around the steps of the protocol. Every driver of a test runs its steps through
 //! [`DriverMutation`], which does nothing more than the real step unless it is a bug.
 
-use super::{ClientBug, CommitBug, ReplicaBug, replica::Step};
-use crate::store::StoreBug;
+use super::{ClientBug, CommitBug, ReplicaBug, StoreBug, replica::Step};
 use chinwag_proto::{
     Change, Destination, Effects, FrontEnd, FrontEndState, Input, ManagerState, Message, Replica,
     ReplicaManager, Rules, Sequencing, Service, Steps, Timer, causal,

@@ -1,10 +1,10 @@
 //! States and inputs for which the negative controls of the proofs differ.
 
+use chinwag_models::Transcript;
 use chinwag_proto::{
     ClientId, Effects, Gossip, Input, ManagerState, Membership, Message, Replica, ReplicaId,
     ReplicaManager, RequestId, Sender, Serial, Timer, Timestamp, Update,
 };
-use chinwag_services::Transcript;
 
 pub const CLIENT: ClientId = ClientId(0);
 pub const OTHER: ClientId = ClientId(1);

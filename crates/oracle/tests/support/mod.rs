@@ -7,14 +7,14 @@ pub mod changes;
 pub mod comparison;
 pub mod guard;
 
-use chinwag_models::{
+use chinwag_catalogue::{
     application::Application,
     engine::{LocalTransition, Options, Report, Tables, Trigger, search},
     model::Model,
-    mutants::Variant,
     node::{MemberState, Node, NodeState, ReplicaNode, ReplicaNodeState},
     system::{NodeEvent, System},
 };
+use chinwag_models::mutants::Variant;
 use chinwag_oracle::{Mismatch, Oracle};
 use chinwag_proto::{Effects, Input, ManagerState, Message, Replica, ReplicaManager};
 use std::{collections::HashSet, sync::Arc};

@@ -2,7 +2,7 @@
 //!
 //! Ghost state appears only if it is not empty, and budgets as their remaining part.
 
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{Application, Tags, name, names},
     engine::{Envelope, Receivers},
     node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState, UNLIMITED, violation},
@@ -237,7 +237,7 @@ pub(super) fn gossip_label(gossip: &Gossip<Application>) -> String {
 pub(super) fn describe_client_message(body: &[u8]) -> String {
     let word = <[u8; 4]>::try_from(body).map(u32::from_le_bytes);
     word.map_or_else(
-        |_| chinwag_models::node::describe_membership_message(body).to_owned(),
+        |_| chinwag_catalogue::node::describe_membership_message(body).to_owned(),
         |tags| format!("{:?}", Tags(tags)),
     )
 }

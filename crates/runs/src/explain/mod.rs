@@ -17,21 +17,21 @@ pub use steps::{describe_action, describe_event};
 pub(crate) use violation::explain_violation;
 
 use crate::recording::RunBuilder;
-use chinwag_models::{
+use chinwag_catalogue::{
     application::name,
     engine::{self, Expectation, PropertyInfo, Stage, System as _, TERMINATION, Trace},
     model::{Links, Model, NetworkModel, ReplicaChoice, Restart},
-    mutants::Mutant,
     node::{ClientAction, NodeState, UNLIMITED},
     properties::{PROPERTIES, Scope},
     system::{NodeEvent, System},
     view::View,
 };
+use chinwag_models::mutants::Mutant;
 use chinwag_proto::{Limits, Message};
 use chinwag_render::{Ending, Lane, LaneKind, Run, RunStep};
 
 /// An action of a model.
-pub type Action = engine::Action<Message<chinwag_models::application::Application>, NodeEvent>;
+pub type Action = engine::Action<Message<chinwag_catalogue::application::Application>, NodeEvent>;
 
 /// A state of a model.
 pub type Snapshot = engine::Snapshot<System>;

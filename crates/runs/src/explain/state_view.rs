@@ -1,7 +1,7 @@
 //! The state of a node field by field, for a page that lays it out in tables; [`describe`] has it in lines.
 
 use super::describe::{describe, describe_request, entries};
-use chinwag_models::{
+use chinwag_catalogue::{
     application::name,
     node::{ClientNodeState, NodeState, ReplicaNodeState},
 };

@@ -7,7 +7,7 @@ use super::{
     describe_script, lane, with_change,
 };
 use crate::recording::{Frame, RunBuilder};
-use chinwag_models::{
+use chinwag_catalogue::{
     application::Application,
     engine::{Envelope, PathStep, Receivers, Stage, System as _},
     node::{MembershipEvent, Node},

@@ -10,7 +10,7 @@ mod timestamps;
 mod well_formedness;
 
 use super::{capitalised, describe::order};
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{TAGS_MAX, Tag, Tags, name, names},
     node::{ClientNodeState, Dependencies, ReplicaNodeState},
     properties::{
@@ -68,7 +68,7 @@ pub fn explain_violation(
         "every change of the members is finished" => members::unfinished(view),
         "one of two members can give the other a copy" => members::impossible_copies(view),
         "old identifiers eventually expire" => members::old_periods(view),
-        "nothing expires early" => chinwag_models::properties::store::early_expiries(view),
+        "nothing expires early" => chinwag_catalogue::properties::store::early_expiries(view),
         "each durable field agrees with the records" => fields::wrong_fields(view),
         "each durable field ends within its bound" => fields::large_fields(view),
         "a tick reports at most two seconds" => store::ticks(view),

@@ -2,15 +2,15 @@
 
 use super::{ProtocolVariant, StopReason, SystemUnderTest, command::CLIENTS_MAX};
 use crate::{explain, recording::RunBuilder};
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{Application, Op, Operations, Payload, Tag, Tags, name, operation},
     model::{DEFAULTS, Links, Model, ServiceKind},
-    mutants::{MUTANTS, Mutant},
     node::{ClientNode, MemberState, Node, NodeState, Outgoing, ReplicaNodeState, UNLIMITED},
     properties::{Kind as PropertyKind, PROPERTIES, Scope, is_step_property},
     system::NodeEvent,
     view::{Constants, View},
 };
+use chinwag_models::mutants::{MUTANTS, Mutant};
 use chinwag_proto::{
     ClientId, FrontEnd, Input, Message, ReplicaId, RequestId, Routing, Sender, Timer, Timestamp,
 };
@@ -19,7 +19,7 @@ use chinwag_services::StoreOp;
 use std::ops::Range;
 
 /// The violated property if messages never end. The engine checks it, so it has no predicate.
-pub(super) const TERMINATION: &str = chinwag_models::properties::TERMINATION.name;
+pub(super) const TERMINATION: &str = chinwag_catalogue::properties::TERMINATION.name;
 
 /// Maximum number of messages in flight.
 const IN_FLIGHT_MAX: usize = 1_000;

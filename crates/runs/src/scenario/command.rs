@@ -1,6 +1,6 @@
 //! Parses the lines of a scenario into commands.
 
-use chinwag_models::{application::Tag, model::ServiceKind};
+use chinwag_catalogue::{application::Tag, model::ServiceKind};
 use chinwag_proto::Timestamp;
 
 /// Maximum number of replicas in a scenario, and of copies of an update.

@@ -8,14 +8,14 @@ use super::{
     network::kind_of,
 };
 use crate::explain::{self, Action, Snapshot};
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{Application, name},
     engine::{self, Envelope, Expectation, PropertyInfo, System as _, Trace},
     model::{Family, Links, Model, ReplicaChoice, ServiceKind},
-    mutants::Mutant,
     node::{ClientAction, ClientNodeState, MembershipEvent, NodeState, ReplicaNodeState},
     system::{NodeEvent, System},
 };
+use chinwag_models::mutants::Mutant;
 use chinwag_proto::{Limits, Message, ReplicaId, Timer, Timestamp};
 
 type MessageEnvelope = Envelope<Message<Application>>;
@@ -60,7 +60,7 @@ pub fn is_exportable(model: &Model) -> bool {
     model.absent.is_empty()
         && model.changes.is_empty()
         && model.restarts == 0
-        && model.restart == chinwag_models::model::Restart::AtOnce
+        && model.restart == chinwag_catalogue::model::Restart::AtOnce
         && model.outage.is_empty()
         && !matches!(model.family(), Family::Observed | Family::Store)
         && service(model).is_some()

@@ -1,7 +1,7 @@
 //! Faults of a replica in a scenario: a restart, and a restart with an old copy of its data.
 
 use super::{StopReason, SystemUnderTest, cluster::Cluster, record::fault_step};
-use chinwag_models::{
+use chinwag_catalogue::{
     node::{MemberState, MembershipEvent, Node, NodeState, ReplicaNodeState},
     system::NodeEvent,
 };

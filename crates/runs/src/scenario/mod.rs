@@ -17,8 +17,8 @@ mod script;
 mod settle;
 mod show;
 
+pub use chinwag_catalogue::scenarios::{NamedScenario, SCENARIOS};
 use chinwag_models::mutants::Variant;
-pub use chinwag_models::scenarios::{NamedScenario, SCENARIOS};
 pub use command::{ClientRequest, Command, Kind, MessageSelector, Selector};
 pub use diff::DiffSide;
 pub use export::{export, is_exportable};
@@ -26,13 +26,10 @@ pub use result::ScenarioResult;
 pub use run::Run;
 pub use script::{Block, Mismatch, Script};
 
-use chinwag_models::{
-    application::Application,
-    mutants::{
-        self, Mutant,
-        runtime::{HostMutation, Mutation},
-    },
-    node::Outgoing,
+use chinwag_catalogue::{application::Application, node::Outgoing};
+use chinwag_models::mutants::{
+    self, Mutant,
+    runtime::{HostMutation, Mutation},
 };
 use chinwag_proto::{Input, ManagerState, ReplicaId, ReplicaManager};
 

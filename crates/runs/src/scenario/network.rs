@@ -5,7 +5,7 @@ use super::{
     cluster::{Cluster, Packet},
     show,
 };
-use chinwag_models::{
+use chinwag_catalogue::{
     application::Application,
     node::{NodeState, Outgoing},
 };

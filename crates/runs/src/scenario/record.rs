@@ -8,7 +8,7 @@ use crate::{
     explain::{self, label},
     recording::{Frame, InFlightMessage},
 };
-use chinwag_models::{
+use chinwag_catalogue::{
     model::{Links, Model},
     node::NodeState,
     system::NodeEvent,

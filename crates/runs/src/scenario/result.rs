@@ -6,7 +6,7 @@ use crate::{
     explain,
     recording::{Comparison, Recording, Verdict},
 };
-use chinwag_models::view::View;
+use chinwag_catalogue::view::View;
 use chinwag_render::Ending;
 
 /// A scenario that was played.

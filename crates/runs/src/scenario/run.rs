@@ -9,7 +9,7 @@ use crate::{
     explain,
     recording::{Recording, RunBuilder},
 };
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{Tag, name},
     node::{ClientAction, ClientNode, NodeState, Outgoing},
 };
@@ -368,7 +368,7 @@ fn restarted_client(client: &mut ClientNode, local: &NodeState) -> (NodeState, V
     let causes = before.dependencies.clone();
     let history = before.history.clone();
     (
-        NodeState::Client(chinwag_models::node::ClientNodeState {
+        NodeState::Client(chinwag_catalogue::node::ClientNodeState {
             dependencies: causes,
             history,
             ..fresh
@@ -378,7 +378,7 @@ fn restarted_client(client: &mut ClientNode, local: &NodeState) -> (NodeState, V
 }
 
 /// Which request a message is about.
-fn request(message: &Message<chinwag_models::application::Application>) -> Option<RequestId> {
+fn request(message: &Message<chinwag_catalogue::application::Application>) -> Option<RequestId> {
     match message {
         Message::Update(update) => Some(update.id),
         Message::Query { id, .. }

@@ -4,7 +4,7 @@ use super::{
     StopReason, SystemUnderTest,
     cluster::{Cluster, TERMINATION},
 };
-use chinwag_models::{
+use chinwag_catalogue::{
     node::{Node, NodeState},
     properties::Scope,
     system::UNANSWERED_RETRIES_MAX,

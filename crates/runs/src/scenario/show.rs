@@ -4,7 +4,7 @@ use super::{
     SystemUnderTest,
     cluster::{Cluster, Packet},
 };
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{Application, Tags, name, names},
     node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState},
     view::Record,

@@ -9,16 +9,16 @@ use crate::{
     plan::Plan,
     typed::typed,
 };
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{Application, Tags},
     consistency::sessions,
     histories,
     model::ServiceKind,
-    mutants::Variant,
     node::{ClientNodeState, MemberState, ReplicaNodeState, violation},
     properties::{Kind, PROPERTIES, Scope},
     view::{Constants, View},
 };
+use chinwag_models::mutants::Variant;
 use chinwag_node::{
     protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable},
     storage::Durability,

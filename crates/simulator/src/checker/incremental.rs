@@ -8,8 +8,8 @@ use crate::{
     plan::{Action, Plan},
     random::Random,
 };
+use chinwag_catalogue::properties::acknowledged_identifiers;
 use chinwag_history::{ConsistencyModel, Outcome, Recorder, Verdict, check};
-use chinwag_models::properties::acknowledged_identifiers;
 use chinwag_node::{
     protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable},
     storage::Durability,

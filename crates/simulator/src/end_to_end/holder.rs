@@ -8,7 +8,7 @@ use crate::{
     plan::{GATEWAYS_MAX, Plan},
     random::Random,
 };
-use chinwag_models::store::LOCK;
+use chinwag_catalogue::store::LOCK;
 use chinwag_node::{
     lease::{Acquisition, Holding, Next, Request},
     protocol::Replica,

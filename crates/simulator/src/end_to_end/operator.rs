@@ -17,7 +17,7 @@ use crate::{
     plan::Plan,
     random::Random,
 };
-use chinwag_models::application::Payload;
+use chinwag_catalogue::application::Payload;
 use chinwag_node::storage::{Disk, journal_file::STOPPED, journal_number};
 use chinwag_node::{
     host::{Applicant, HostError, conversion},

@@ -15,7 +15,7 @@ use crate::{
     outcome::{Counts, Feature},
     plan::{Plan, STORE, Settings},
 };
-use chinwag_models::{application::Payload, model::ServiceKind};
+use chinwag_catalogue::{application::Payload, model::ServiceKind};
 use chinwag_node::{
     protocol::Replica,
     wire::{Notification, NotificationKind},

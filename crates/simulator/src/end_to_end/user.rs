@@ -11,7 +11,7 @@ use crate::{
     plan::{Action, Plan},
     random::Random,
 };
-use chinwag_models::application::Payload;
+use chinwag_catalogue::application::Payload;
 use chinwag_node::{
     session::{ClientError, Output},
     wire::{SessionError, SessionToken},

@@ -6,7 +6,7 @@ use crate::{
     plan::{Action, GATEWAYS_MAX, Operation, Plan, STORE, Settings},
     random::Random,
 };
-use chinwag_models::model::ServiceKind;
+use chinwag_catalogue::model::ServiceKind;
 use chinwag_node::wire::DurabilityLevel;
 
 pub(super) fn plan(seed: u64) -> Plan {

@@ -7,7 +7,7 @@ use crate::{
         Plan, STORE, Settings,
     },
 };
-use chinwag_models::model::ServiceKind;
+use chinwag_catalogue::model::ServiceKind;
 use chinwag_node::wire::DurabilityLevel;
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Deployed blocking clients in the simulated cluster: time passes there while they wait.
 
 use super::typed::TypedConnection;
-use chinwag_models::model::ServiceKind;
+use chinwag_catalogue::model::ServiceKind;
 use chinwag_node::{
     config::RequestPolicy,
     host::{Host, HostConfig},

@@ -1,7 +1,7 @@
 //! Explains violations at the end of a run, and runs without an end.
 
 use crate::explain::describe::{awaited, describe_request, order};
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{Tags, name},
     view::View,
 };

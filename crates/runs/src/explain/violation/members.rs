@@ -1,6 +1,6 @@
 //! Explains violations of the properties of changes of the members, trimming and periods.
 
-use chinwag_models::{
+use chinwag_catalogue::{
     properties::{absences, changes},
     view::View,
 };
@@ -45,7 +45,7 @@ pub(super) fn impossible_copies(view: &View<'_>) -> Vec<String> {
     let wrong = view
         .replicas
         .iter()
-        .filter(|(_, m)| m.violations & chinwag_models::node::violation::COPY != 0);
+        .filter(|(_, m)| m.violations & chinwag_catalogue::node::violation::COPY != 0);
     each.chain(wrong.map(|(id, _)| format!("{id:?} did not trim or install a copy as it should.")))
         .collect()
 }

@@ -1,6 +1,6 @@
 //! Explains violations of the properties of ordered updates.
 
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{name, names},
     properties::ordered::{immediate, ordered, proposals, vote_without_dependencies},
     view::View,

@@ -1,6 +1,6 @@
 //! Explains violations of the properties of the store.
 
-use chinwag_models::{
+use chinwag_catalogue::{
     properties::store::{store, tick_times},
     store::{LOCK, PAIR, PRESENCE, SETTING, texts},
     view::View,

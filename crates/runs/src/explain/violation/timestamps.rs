@@ -2,7 +2,7 @@
 
 use super::{records_of, well_formedness::before_and_after};
 use crate::explain::describe::order;
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{name, names},
     node::{ReplicaNodeState, violation},
     view::{Record, View},
@@ -56,7 +56,7 @@ pub fn equal_timestamps(view: &View<'_>) -> Vec<String> {
     guilty.map(told).into_iter().collect()
 }
 
-fn value_of(m: &ReplicaNodeState) -> &chinwag_models::application::Value {
+fn value_of(m: &ReplicaNodeState) -> &chinwag_catalogue::application::Value {
     &m.state.replica.value().value
 }
 

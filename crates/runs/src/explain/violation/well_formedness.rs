@@ -2,7 +2,7 @@
 
 use super::records_of;
 use crate::explain::describe::{describe_violations, order};
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{TAGS_MAX, Tag, Tags, name, names},
     node::{ReplicaNodeState, violation},
     view::{Record, View},

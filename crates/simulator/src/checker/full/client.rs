@@ -7,12 +7,12 @@ use crate::{
     plan::{Action, Plan},
     typed::{erased, typed},
 };
-use chinwag_models::{
+use chinwag_catalogue::{
     application::{Application, Op, Operations, Payload, REGISTER, TAGS_MAX, Tag, Tags, name},
     model::ServiceKind,
-    mutants::DriverMutation,
     node::{ClientAction, ClientEvent, ClientNode, ClientNodeState},
 };
+use chinwag_models::mutants::DriverMutation;
 use chinwag_node::session::ClientSetup;
 use chinwag_proto::{ClientId, FrontEnd, Request, RequestId, Routing};
 use chinwag_services::{OrSetOp, Post, StoreOp};

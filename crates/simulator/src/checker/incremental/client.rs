@@ -6,7 +6,7 @@ use crate::{
     ledger::{Entry, First, Tags, entry},
     plan::Action,
 };
-use chinwag_models::model::ServiceKind;
+use chinwag_catalogue::model::ServiceKind;
 use chinwag_node::{
     protocol::{ErasedOp, ErasedQuery, Event, FrontEndState, Request},
     session::ClientSetup,

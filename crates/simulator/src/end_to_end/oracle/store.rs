@@ -5,7 +5,7 @@ use crate::{
     ledger::Tags,
     outcome::{Counts, Feature},
 };
-use chinwag_models::store::{LOCK, PAIR, PRESENCE, SETTING, texts, write};
+use chinwag_catalogue::store::{LOCK, PAIR, PRESENCE, SETTING, texts, write};
 use chinwag_proto::Service;
 use chinwag_services::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version};
 use std::collections::{BTreeMap, BTreeSet};

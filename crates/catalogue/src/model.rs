@@ -1,0 +1,594 @@
+//! A model: the system, its faults and the expected result.
+
+pub use crate::application::ServiceKind;
+use crate::{
+    application::{TAGS_MAX, Tag, Tags, operation},
+    changes::{Changes, GroupChange},
+    node::{ChangeRole, ClientAction, ClientNode, Clock, Node, ReplicaNode, Role, Trials},
+    view::Constants,
+};
+use chinwag_models::mutants::{DriverMutation, Variant};
+use chinwag_models::mutants::{Expected, Mutant};
+use chinwag_proto::{
+    ClientId, FrontEnd, Limits, Membership, ReplicaId, ReplicaManager, Routing, Timestamp,
+};
+
+/// The replicas that clients use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaChoice {
+    /// Any replica for each request and repetition. The search tries all choices.
+    Any,
+    /// Client `i` starts with the `i`-th of these and tries the next replica after a timeout.
+    Home(&'static [u16]),
+    /// Client `i` sends its `n`-th request to the `n`-th replica of the `i`-th route, every time.
+    Route(&'static [&'static [u16]]),
+}
+
+/// The links along which replicas send gossip without being asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Links {
+    /// Each replica sends gossip to all others.
+    Mesh,
+    /// Each replica sends gossip to the next one, which relays it.
+    Ring,
+    /// Only along these links: a permanent partition. Then the replicas need not become equal.
+    Only(&'static [(u16, u16)]),
+}
+
+/// The faults of the network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NetworkModel {
+    /// Each copy arrives once at most, in any order, at any time or never.
+    Reorders,
+    /// Each copy arrives once at most, and equal messages count as often as they were sent: a request that
+    /// goes out in two copies arrives up to twice, where the network chooses. Any copy may be lost.
+    CountsCopies,
+    /// Requests and replies can arrive any number of times at their first receiver. Gossip
+    /// arrives at most once. Any message can be lost. Not for clients that repeat requests, because a
+    /// repetition could not be distinguished.
+    DuplicatesToSameReplica,
+    /// As `Once`, but losing a message is a separate step, so lost messages are gone in an idle state.
+    Lossy,
+    /// Requests and replies may arrive any number of times, gossip once at most.
+    DuplicatesRequests,
+    /// Every message may arrive any number of times, in any order, at any time or never.
+    DuplicatesAll,
+}
+
+/// The way in which a replica starts again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restart {
+    /// The replica serves at once.
+    AtOnce,
+    /// The replica first asks its peers whether it has lost state.
+    Handshake,
+    /// As `Handshake`, and the first replica can start from an old copy of its disk. It may then stop
+    /// forever, so the properties of the end of a run are not judged.
+    OldCopy,
+}
+
+/// The expected result of a model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExpectedVerdict {
+    /// Every property holds.
+    Holds,
+    /// This property is violated. The model shows a limit of the protocol.
+    Violated(&'static str),
+}
+
+/// Models with more states than this are in the tier [`Tier::Deep`], unless they have a fixed tier.
+pub const SMALL_STATES_MAX: u64 = 200_000;
+
+/// The command that searches a model. Each of the first three includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tier {
+    /// `check`: the small models, and the pairs whose search is exhaustive.
+    Default,
+    /// `check --deep`: models that take seconds, or up to a minute.
+    Deep,
+    /// `check --all`: models that take minutes and gigabytes.
+    All,
+    /// `check random`: the pairs of which only the first states are searched.
+    Sampled,
+}
+
+impl Tier {
+    /// Returns the printed name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Default => "default",
+            Self::Deep => "deep",
+            Self::All => "all",
+            Self::Sampled => "sampled",
+        }
+    }
+}
+
+/// A group of models, which share one line in the output of `check`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Family {
+    /// Causal updates without faults.
+    Causal,
+    /// Causal updates with loss, repetitions or crashes.
+    Faults,
+    /// Changes of the members.
+    Changes,
+    /// A reader, with its polls and copies.
+    Readers,
+    /// The questions after a start.
+    Handshake,
+    /// Forced updates.
+    Forced,
+    /// Immediate updates.
+    Immediate,
+    /// Ordered updates while a minority of the replicas stays down.
+    Outage,
+    /// The store with ticks, leases, conditions and batches.
+    Store,
+    /// Subscriptions, `Service::settled` and held replies.
+    Observed,
+    /// The generated models: see [`crate::pairs`].
+    Pairs,
+}
+
+impl Family {
+    /// Returns the printed name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Causal => "causal updates",
+            Self::Faults => "loss, repetition, crashes",
+            Self::Changes => "changes of the members",
+            Self::Readers => "readers",
+            Self::Handshake => "restarts and old copies",
+            Self::Forced => "forced updates",
+            Self::Immediate => "immediate updates",
+            Self::Outage => "a minority stays down",
+            Self::Store => "expiry, leases, batches",
+            Self::Observed => "feed, settled, held replies",
+            Self::Pairs => "pairs of features",
+        }
+    }
+}
+
+/// A system with bounds, and the expected result.
+#[derive(Clone, Debug)]
+pub struct Model {
+    /// The name of the model on the command line.
+    pub name: &'static str,
+    /// Why the model is in the catalogue.
+    pub purpose: &'static str,
+    /// The number of founding members.
+    pub replicas: u16,
+    /// Whether a reader follows the replicas. It has the next number.
+    pub has_reader: bool,
+    /// The requests of each client: `u` update, `i` independent update, `q` query, `a` query without
+    /// waiting for the answer, `t0` tell client 0, `w` wait for a message.
+    pub scripts: &'static [&'static str],
+    /// The replicas that clients use.
+    pub replica_choice: ReplicaChoice,
+    /// To how many replicas an update is sent at once.
+    pub copies: u16,
+    /// How often each client may time out.
+    pub retries: u8,
+    /// Whether a client gives up after the last fault, if a few repetitions get no reply. This is implied if
+    /// a replica is lost.
+    pub gives_up: bool,
+    /// How often each client loses its state and starts again.
+    pub restarts: u8,
+    /// The changes of the members.
+    pub changes: Changes,
+    /// The entries in timestamps that have no member.
+    pub absent: &'static [u16],
+    /// How often replicas may replace a leader of ordered updates that does not answer.
+    pub views: u8,
+    /// Whether a replica without a request of its own also replaces a leader before the faults end.
+    pub takeovers: bool,
+    /// Links that lose every message, as sender and receiver.
+    pub broken_links: &'static [(u16, u16)],
+    /// Whether the network loses every request that a replica forwards to its leader. Each leader then
+    /// orders only the requests of its own clients, which keeps a model with three leaders small.
+    pub loses_forwards: bool,
+    /// Replicas that stop forever at any moment, at the latest when the other faults end. They must be a
+    /// minority.
+    pub outage: &'static [u16],
+    /// Whether timers send gossip only after the last fault. This keeps models of the vote small.
+    pub late_gossip: bool,
+    /// How many replicas must have an update before its client gets the reply.
+    pub ack_replicas: u16,
+    /// Whether each replica keeps a feed for subscribers.
+    pub subscribers: bool,
+    /// How often each replica may crash. Replicas without an entry never crash.
+    pub crashes: &'static [u8],
+    /// How often the clock of each replica advances before the faults end. If the list is empty, no time
+    /// passes afterwards either.
+    pub clock_steps: &'static [u8],
+    /// The times by which a clock can advance in one step, in milliseconds.
+    pub elapsed_ms: &'static [u16],
+    /// The way in which a replica starts again.
+    pub restart: Restart,
+    /// The faults of the network.
+    pub network: NetworkModel,
+    /// The gossip partners.
+    pub links: Links,
+    /// The number of updates after which gossip is sent at once (`G` in the paper), or 0.
+    pub batch: u32,
+    /// Whether replicas request missing updates, as servers do. A model departs from that only to stay small.
+    pub pulls: bool,
+    /// Whether gossip carries timestamp tables, as that of servers does. A model departs from that only to
+    /// stay small: see also [`Model::has_relays`].
+    pub relays: bool,
+    /// Records that fit in one message.
+    pub records_per_gossip_max: usize,
+    /// The limits for blocked requests and message sizes.
+    pub limits: Limits,
+    /// The service.
+    pub service: ServiceKind,
+    /// Does the last client claim, from the start, to have seen the first update of `rm0`?
+    pub forges_dependencies: bool,
+    /// Whether each single step is checked, too. With a seeded bug that violates another property, the search
+    /// continues to the more serious violation.
+    pub step_properties: bool,
+    /// The further inputs that are tried on a copy of a replica. They count as step properties.
+    pub trials: Trials,
+    /// Whether the properties of nodes and pairs are also judged where a run without further faults ends.
+    /// Nodes remember violated step properties, so these are judged for the whole run.
+    pub final_invariants: bool,
+    /// The number of states after which the search ends, for a generated model.
+    pub states_max: Option<u64>,
+    /// Do clients keep their histories, for the testers that look at nothing else?
+    pub histories: bool,
+    /// Whether ghost state records that a late duplicate was refused.
+    pub tracks_late_duplicates: bool,
+    /// Reduction: replies that are waited for arrive at once.
+    pub eager: bool,
+    /// The tier, if it does not follow from the expected number of states.
+    pub fixed_tier: Option<Tier>,
+    /// The expected result.
+    pub expected: ExpectedVerdict,
+    /// Unique states and depth of the complete search.
+    pub expected_size: (u64, usize),
+}
+
+/// The defaults of the catalogue: two replicas with the settings of a server, and no faults.
+pub const DEFAULTS: Model = Model {
+    name: "",
+    purpose: "",
+    replicas: 2,
+    has_reader: false,
+    scripts: &[],
+    replica_choice: ReplicaChoice::Any,
+    copies: 1,
+    retries: 0,
+    gives_up: false,
+    restarts: 0,
+    changes: Changes::NONE,
+    absent: &[],
+    views: 1,
+    takeovers: false,
+    broken_links: &[],
+    loses_forwards: false,
+    outage: &[],
+    late_gossip: false,
+    ack_replicas: 1,
+    subscribers: false,
+    crashes: &[],
+    clock_steps: &[],
+    elapsed_ms: &[],
+    restart: Restart::AtOnce,
+    network: NetworkModel::Reorders,
+    links: Links::Mesh,
+    batch: 0,
+    pulls: true,
+    relays: true,
+    records_per_gossip_max: usize::MAX,
+    limits: Limits::STANDARD,
+    service: ServiceKind::Transcript,
+    forges_dependencies: false,
+    step_properties: true,
+    trials: Trials::None,
+    final_invariants: true,
+    states_max: None,
+    histories: false,
+    tracks_late_duplicates: false,
+    eager: false,
+    fixed_tier: None,
+    expected: ExpectedVerdict::Holds,
+    expected_size: (0, 0),
+};
+
+impl Model {
+    /// Returns the model in which this bug is studied. Single steps are checked only for bugs that no other
+    /// property finds, because they would otherwise end the search before the consequences of a bug show.
+    pub fn for_mutant(&self, mutant: &Mutant) -> Model {
+        let step_properties = match mutant.expected {
+            Expected::Killed { by, .. } => crate::properties::is_step_property(by),
+            Expected::Equivalent(_) => false,
+        };
+        // A seeded bug should be found where it occurs, and not at the end of a run.
+        Model { step_properties, final_invariants: false, ..self.clone() }
+    }
+
+    /// Returns the tier of the model.
+    pub fn tier(&self) -> Tier {
+        self.fixed_tier.unwrap_or(if self.is_small() { Tier::Default } else { Tier::Deep })
+    }
+
+    /// Returns whether the model is expected to have at most [`SMALL_STATES_MAX`] states.
+    pub fn is_small(&self) -> bool {
+        self.expected_size.0 <= SMALL_STATES_MAX
+    }
+
+    /// Returns whether the replicas relay their timestamp tables. A ring needs that. It is off if a replica
+    /// stays cut off or down, because a relaying replica repeats its gossip until all have its records, and
+    /// the run would have no end.
+    pub fn has_relays(&self) -> bool {
+        let is_cut_off = matches!(self.links, Links::Only(_)) || !self.outage.is_empty();
+        self.links == Links::Ring || self.relays && !is_cut_off
+    }
+
+    /// Returns the family of the model.
+    pub fn family(&self) -> Family {
+        let is_observed = self.subscribers
+            || self.ack_replicas > 1
+            || matches!(self.service, ServiceKind::Settling(_));
+        let has_faults = self.network != NetworkModel::Reorders
+            || !self.crashes.is_empty()
+            || self.retries + self.restarts > 0
+            || self.copies > 1;
+        match self.service {
+            _ if self.states_max.is_some() => Family::Pairs,
+            ServiceKind::Store(_) => Family::Store,
+            _ if !self.changes.is_empty() => Family::Changes,
+            _ if self.has_reader => Family::Readers,
+            _ if is_observed => Family::Observed,
+            _ if !self.outage.is_empty() => Family::Outage,
+            _ if self.restart != Restart::AtOnce => Family::Handshake,
+            ServiceKind::Bank(letters) if letters.contains('i') => Family::Immediate,
+            ServiceKind::Bank(_) => Family::Forced,
+            _ if has_faults => Family::Faults,
+            _ => Family::Causal,
+        }
+    }
+
+    /// Returns the model with one client for each text. The letters are those of [`Model::scripts`], with `f`
+    /// for a forced update and `m` for an immediate one. With these, the service is the bank.
+    ///
+    /// # Errors
+    ///
+    /// Names the first mistake in the texts.
+    pub fn with_requests(self, clients: &[&str]) -> Result<Self, String> {
+        let mut orders = String::new();
+        for client in clients {
+            let mut letters = client.chars();
+            while let Some(letter) = letters.next() {
+                let mut receiver = || letters.next().and_then(|digit| digit.to_digit(10));
+                match letter {
+                    'u' | 'i' => orders.push('d'),
+                    'f' => orders.push('w'),
+                    'm' => orders.push('i'),
+                    'q' | 'a' | 'w' => {}
+                    't' if receiver().is_some_and(|to| (to as usize) < clients.len()) => {}
+                    't' => return Err(format!("in `{client}`, `t` needs the number of a client")),
+                    _ => {
+                        return Err(format!(
+                            "`{letter}` is no request: use u, i, f, m, q, a, t or w"
+                        ));
+                    }
+                }
+            }
+        }
+        if orders.len() > TAGS_MAX {
+            return Err(format!("there are {} updates, and {TAGS_MAX} are allowed", orders.len()));
+        }
+        let service = match self.service {
+            ServiceKind::Settling(_) => ServiceKind::Settling(orders.leak()),
+            _ if orders.contains(['w', 'i']) => ServiceKind::Bank(orders.leak()),
+            service => service,
+        };
+        let scripts = clients.iter().map(|client| &*client.replace(['f', 'm'], "u").leak());
+        Ok(Self { scripts: scripts.collect::<Vec<_>>().leak(), service, ..self })
+    }
+
+    /// Returns the members of the cluster.
+    pub fn membership(&self) -> Membership {
+        let absent = self.absent.iter().fold(0, |bits, entry| bits | 1 << entry);
+        Membership { replicas: self.replicas, absent, lost: 0 }
+    }
+
+    /// Returns the replicas that the clients know: the members, the reader, and the new replicas.
+    pub fn membership_with_reader(&self) -> Membership {
+        let membership = self.membership();
+        let replicas = membership.replicas + u16::from(self.has_reader);
+        match self.changes.joins() {
+            0 => Membership { replicas, ..membership },
+            joins => Membership::of(replicas + joins),
+        }
+    }
+
+    /// Returns the constants for the properties.
+    pub fn constants(&self) -> Constants {
+        let updates = self.client_scripts().into_iter().flatten().filter_map(|line| match line {
+            ClientAction::Update(tag) | ClientAction::Independent(tag) => Some(tag),
+            _ => None,
+        });
+        let asked: Tags = updates.collect();
+        let whole = !matches!(self.links, Links::Only(_))
+            && self.outage.is_empty()
+            && self.restart != Restart::OldCopy;
+        // The updates of the first do not commute, and a value of the second has more than its answers show.
+        let lawful = !matches!(self.service, ServiceKind::NaiveBank | ServiceKind::Settling(_));
+        Constants {
+            membership: self.membership(),
+            honest_clients: !self.forges_dependencies,
+            connected: whole,
+            commutative: lawful,
+            updates: asked,
+            step_properties: self.step_properties && self.changes.is_empty(),
+            outage: !self.outage.is_empty(),
+            durable_fields: self.step_properties,
+        }
+    }
+
+    /// Returns whether a client repeats an unanswered request forever, beyond its normal repetitions. This
+    /// is unnecessary in models without loss and without refusals: the client waits.
+    pub fn retries_forever(&self) -> bool {
+        let may_wait_in_vain = self.retries > 0 || self.forges_dependencies || self.restarts > 0;
+        // Requests beyond a limit are refused, and repeated. A reader drops its blocked queries with a copy.
+        let may_be_refused = self.limits != Limits::STANDARD || self.has_reader;
+        self.network != NetworkModel::Reorders
+            || !self.crashes.is_empty()
+            || !self.outage.is_empty()
+            || !self.changes.is_empty()
+            || may_wait_in_vain
+            || may_be_refused
+    }
+
+    /// The nodes: replicas first, then clients.
+    pub fn nodes(&self, variant: Variant) -> Vec<Node> {
+        let places = self.membership_with_reader().places();
+        let replicas = places.map(|id| Node::Replica(self.manager(id, variant)));
+        let scripts = self.client_scripts().into_iter().enumerate();
+        let clients =
+            scripts.map(|(i, script)| Node::Client(self.client(i, script, variant.driver)));
+        replicas.chain(clients).collect()
+    }
+
+    fn manager(&self, id: ReplicaId, variant: Variant) -> ReplicaNode {
+        let role = if self.absent.contains(&id.0) {
+            Role::Removed
+        } else if self.outage.contains(&id.0) || self.changes.contains(GroupChange::Lose(id.0)) {
+            Role::Failing
+        } else if self.restart == Restart::OldCopy && id == ReplicaId(0) {
+            Role::OldCopy
+        } else {
+            Role::None
+        };
+        let membership = self.membership();
+        // The number of a reader is only its address in the model.
+        let is_reader = id.0 >= membership.replicas;
+        let mut node =
+            ReplicaManager::new(if is_reader { ReplicaId::READER } else { id }, membership)
+                .with_rules(variant.rules);
+        if self.links == Links::Ring && !is_reader {
+            node.partners = vec![ReplicaId((id.0 + 1) % self.replicas)];
+        }
+        if let Links::Only(links) = self.links {
+            let own = links.iter().filter(|(from, _)| *from == id.0);
+            node.partners = own.map(|(_, to)| ReplicaId(*to)).collect();
+        }
+        node.batch = self.batch;
+        node.limits = self.limits;
+        if !self.outage.is_empty() && !self.outage.contains(&id.0) {
+            // After the last fault, all timers fire equally often. So followers would replace a leader that
+            // waits for the barrier of a stopped replica, before it has asked a second time.
+            node.limits.barrier_tries = 1;
+        }
+        node.pulls &= self.pulls;
+        node.reports_leaves = self.ack_replicas > 1;
+        node.relays &= self.has_relays();
+        ReplicaNode {
+            node,
+            crashes: self.crashes.get(id.index()).copied().unwrap_or(0),
+            clock: (!self.clock_steps.is_empty()).then(|| Clock {
+                steps: self.clock_steps.get(id.index()).copied().unwrap_or(0),
+                elapsed_ms: self.elapsed_ms,
+            }),
+            records_per_gossip_max: self.records_per_gossip_max,
+            tracks_late_duplicates: self.tracks_late_duplicates,
+            driver: variant.driver,
+            role,
+            trials: if self.step_properties { self.trials } else { Trials::None },
+            ack_replicas: self.ack_replicas,
+            subscribers: self.subscribers,
+            handshakes: self.restart != Restart::AtOnce && !is_reader,
+            has_reader: self.has_reader || self.changes.joins() > 0,
+            changes: (!self.changes.is_empty()).then(|| ChangeRole {
+                changes: self.changes,
+                place: id.0,
+                places: self.membership_with_reader().replicas,
+            }),
+            step_properties: self.step_properties,
+        }
+    }
+
+    fn client(
+        &self,
+        index: usize,
+        script: Vec<ClientAction>,
+        driver: DriverMutation,
+    ) -> ClientNode {
+        let routing = match self.replica_choice {
+            ReplicaChoice::Any | ReplicaChoice::Route(_) => Routing::Any,
+            ReplicaChoice::Home(homes) => Routing::Home(ReplicaId(homes[index])),
+        };
+        let mut node =
+            FrontEnd::new(ClientId(index as u64), 0, self.membership_with_reader(), routing);
+        node.copies = self.copies;
+        node.limits = self.limits;
+        let lies = self.forges_dependencies && index + 1 == self.scripts.len();
+        let seen = if lies {
+            self.membership().zero().with(ReplicaId(0), 1)
+        } else {
+            Timestamp::zero(self.replicas.into())
+        };
+        let route = match self.replica_choice {
+            ReplicaChoice::Route(routes) => Some(routes[index]),
+            ReplicaChoice::Any | ReplicaChoice::Home(_) => None,
+        };
+        let bug = if let DriverMutation::Store(bug) = driver { Some(bug) } else { None };
+        ClientNode {
+            node,
+            script,
+            route,
+            retries: self.retries,
+            restarts: self.restarts,
+            seen,
+            op: operation(self.service, bug),
+            keeps_history: self.histories,
+            gives_up: self.gives_up || !self.outage.is_empty(),
+            driver,
+            step_properties: self.step_properties,
+        }
+    }
+
+    /// May replies that are waited for be delivered at once? Only where a request has one copy: else the
+    /// order of two replies matters, and the reduction hides violations (`tests/reductions.rs` shows one).
+    pub fn may_be_eager(&self) -> bool {
+        let one_copy = self.copies == 1 && self.retries == 0 && self.restarts == 0;
+        one_copy
+            && !self.has_reader
+            && self.changes.is_empty()
+            && self.network == NetworkModel::Reorders
+            && self.crashes.is_empty()
+    }
+
+    /// The scripts, with the updates tagged in order.
+    pub fn client_scripts(&self) -> Vec<Vec<ClientAction>> {
+        let mut tag = 0;
+        let mut next = || {
+            tag += 1;
+            tag - 1
+        };
+        self.scripts.iter().map(|script| read_script(script, &mut next)).collect()
+    }
+}
+
+fn read_script(script: &str, next: &mut impl FnMut() -> Tag) -> Vec<ClientAction> {
+    let mut lines = Vec::new();
+    let mut letters = script.chars();
+    while let Some(letter) = letters.next() {
+        lines.push(match letter {
+            'u' => ClientAction::Update(next()),
+            'i' => ClientAction::Independent(next()),
+            'q' => ClientAction::Query,
+            'a' => ClientAction::AsyncQuery,
+            'w' => ClientAction::Wait,
+            't' => {
+                let to = letters.next().and_then(|digit| digit.to_digit(10));
+                ClientAction::Tell(to.expect("a script names the receiving client").into())
+            }
+            other => panic!("a script has no letter {other:?}"),
+        });
+    }
+    lines
+}

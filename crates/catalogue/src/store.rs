@@ -1,0 +1,156 @@
+//! The operations of the models of the store: keys that expire, leases, conditions and batches.
+//! `node/clock.rs` lets time pass, and `properties/store.rs` judges the results.
+
+pub(crate) mod plain;
+pub(crate) mod sequences;
+
+use crate::application::{Tag, name};
+pub use chinwag_models::mutants::StoreBug;
+use chinwag_proto::{Order, RequestId, Service};
+use chinwag_services::{Blob, Condition, Store, StoreOp, StoreQuery, Version};
+use serde::{Deserialize, Serialize};
+
+/// The duration of every lease and of every key that expires, in milliseconds.
+pub const TTL_MS: u16 = 2_000;
+
+/// The tag of the first tick, whose name is `t`. Clients have the tags before it.
+pub const FIRST_TICK: Tag = 19;
+
+/// A key that causal updates write, with or without a duration.
+pub const PRESENCE: &str = "presence";
+
+/// The key of the lock.
+pub const LOCK: &str = "lock";
+
+/// A key whose text is always the same, so that only its version shows a write.
+pub const SETTING: &str = "setting";
+
+/// Two keys that every update changes together.
+pub const PAIR: [&str; 2] = ["pair/left", "pair/right"];
+
+/// An operation of the store in a model.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct StoreUpdate {
+    /// The operation.
+    pub op: StoreOp,
+    /// The seeded bug with which replicas handle it.
+    pub bug: Option<StoreBug>,
+}
+
+impl StoreUpdate {
+    /// Returns the operation for a letter of [`ServiceKind::Store`](crate::application::ServiceKind::Store).
+    pub(crate) fn of(letter: u8, tag: Tag, bug: Option<StoreBug>) -> Self {
+        let ttl_ms = Some(TTL_MS.into());
+        let holder = if letter.eq_ignore_ascii_case(&b'a') { "ann" } else { "bob" };
+        let batch = |conditions, changes| StoreOp::Batch { conditions, changes };
+        let both = || PAIR.map(|key| write(key, &name(tag), None)).to_vec();
+        let op = match letter {
+            b'e' => write(PRESENCE, &name(tag), ttl_ms),
+            b'p' => write(PRESENCE, &name(tag), None),
+            b'A' | b'B' => {
+                batch(vec![Condition::Absent(LOCK.into())], vec![write(LOCK, holder, ttl_ms)])
+            }
+            b'a' | b'b' => {
+                let is_held = Condition::Equals { key: LOCK.into(), value: holder.into() };
+                batch(vec![is_held], vec![write(LOCK, holder, ttl_ms)])
+            }
+            b'c' => {
+                batch(vec![Condition::Absent(SETTING.into())], vec![write(SETTING, "on", None)])
+            }
+            b'v' => {
+                let any_of = vec![Version::of_write(RequestId::in_model(0, 0))];
+                let is_first = Condition::Version { key: SETTING.into(), any_of };
+                batch(vec![is_first], vec![write(SETTING, "on", None)])
+            }
+            b'm' => sequences::import(),
+            b'w' => batch(Vec::new(), both()),
+            b'W' => batch(vec![Condition::Absent(PAIR[0].into())], both()),
+            b'd' => StoreOp::DeletePrefix("pair/".into()),
+            _ => panic!("the store has no operation {:?}", char::from(letter)),
+        };
+        Self { op, bug }
+    }
+
+    pub(crate) fn order(&self) -> Order {
+        match self.bug {
+            Some(StoreBug::CausalConditions) => Order::Causal,
+            _ => Store::order(&self.op),
+        }
+    }
+
+    /// Returns the decision of a leader with this value.
+    pub(crate) fn decide(&self, store: &Store, so_far: &[StoreOp]) -> Self {
+        let mut tested = self.op.clone();
+        if let StoreOp::Batch { conditions, .. } = &mut tested {
+            if self.bug == Some(StoreBug::TestsFirstCondition) {
+                conditions.truncate(1);
+            }
+            for condition in conditions {
+                *condition = match (self.bug, condition.clone()) {
+                    (Some(StoreBug::IgnoresHolder), Condition::Equals { key, .. }) => {
+                        Condition::Present(key)
+                    }
+                    (Some(StoreBug::GuardsAnyPlace), Condition::Holder { key, .. }) => {
+                        Condition::Present(key)
+                    }
+                    (Some(StoreBug::ComparesTexts), Condition::Version { key, .. }) => {
+                        Condition::Equals { key, value: "on".into() }
+                    }
+                    (_, condition) => condition,
+                };
+            }
+        }
+        let so_far = if self.bug == Some(StoreBug::IgnoresEarlierBatches) { &[] } else { so_far };
+        let decided = store.decide(so_far, &tested);
+        Self { op: if decided == tested { self.op.clone() } else { decided }, bug: self.bug }
+    }
+
+    /// Returns the operation that a replica applies.
+    pub(crate) fn applied(&self) -> StoreOp {
+        let mut op = self.cut_by(StoreBug::AppliesFirstChange);
+        if let StoreOp::Write { ttl_ms, .. } = &mut op
+            && self.bug == Some(StoreBug::DropsDuration)
+        {
+            *ttl_ms = None;
+        }
+        match op {
+            StoreOp::WithContext { changes, .. } if self.bug == Some(StoreBug::DropsContext) => {
+                StoreOp::Batch { conditions: Vec::new(), changes }
+            }
+            op => op,
+        }
+    }
+
+    /// Returns the operation that a replica gets with a further record of the update.
+    pub(crate) fn repeated(&self) -> StoreOp {
+        self.cut_by(StoreBug::MergesFirstChange)
+    }
+
+    /// Returns the operation. With this seeded bug, a batch has only its first change.
+    fn cut_by(&self, bug: StoreBug) -> StoreOp {
+        let mut op = self.op.clone();
+        if let StoreOp::Batch { changes, .. } = &mut op
+            && self.bug == Some(bug)
+        {
+            changes.truncate(1);
+        }
+        op
+    }
+}
+
+/// Returns the texts of a key.
+pub fn texts(store: &Store, key: &str) -> Vec<String> {
+    let answer = store.answer(&StoreQuery::Get(key.into()));
+    answer.texts().iter().map(|text| text.to_string()).collect()
+}
+
+/// Returns all keys of the models with their versions and values, as text.
+pub(crate) fn show(store: &Store) -> String {
+    let keys = [PRESENCE, LOCK, SETTING, PAIR[0], PAIR[1]].map(String::from);
+    format!("{:?}", store.answer(&StoreQuery::Read(keys.into())))
+}
+
+/// Returns the update that writes a text, with a time to live if one is given.
+pub fn write(key: &str, text: &str, ttl_ms: Option<u64>) -> StoreOp {
+    StoreOp::Write { key: key.into(), value: Blob::Text(text.into()), ttl_ms }
+}

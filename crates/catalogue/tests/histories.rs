@@ -1,0 +1,73 @@
+//! The history checkers see only the observations of clients: they accept every history of the protocol, and
+//! each of them rejects a violated session guarantee.
+
+use super::{small, unreduced::UnreducedModel};
+use chinwag_catalogue::{
+    application::Tag,
+    consistency::sessions::{self, History},
+    histories::{ClientMessage, histories_are_causal, history, is_explained},
+    model::{Model, ReplicaChoice},
+    view::View,
+};
+use small::{bug, explore};
+use std::collections::HashMap;
+
+#[rustfmt::skip]
+const HISTORY_MODELS: &[Model] = &[
+    Model { name: "writes", scripts: &["uq", "uq"], histories: true, replica_choice: ReplicaChoice::Home(&[0, 1]), ..super::small::PLAIN },
+    Model { name: "reads", scripts: &["u", "qq"], histories: true, ..super::small::PLAIN },
+    Model { name: "roams", scripts: &["uuq"], histories: true, ..super::small::PLAIN },
+    Model { name: "client-messages", scripts: &["ut1", "wqq"], histories: true, ..super::small::PLAIN },
+    Model { name: "told twice", scripts: &["ut1t1", "wqu"], histories: true, ..super::small::PLAIN },
+    Model { name: "retries", scripts: &["uq"], retries: 1, histories: true, ..super::small::PLAIN },
+];
+
+/// How many different histories there are, and how many of them are refuted. Panics where the checkers
+/// differ.
+fn count_histories(model: &Model, name: &str) -> (usize, usize) {
+    let (_, variant) = bug(name);
+    let plain = UnreducedModel::new(model, variant);
+    let setting = model.constants();
+    let mut verdicts: HashMap<History<Tag, ClientMessage>, bool> = HashMap::new();
+    explore(&plain, |state| {
+        let locals = plain.locals(state);
+        let view = View::of(&setting, locals.iter().copied().enumerate());
+        let history = history(&view);
+        verdicts.entry(history).or_insert_with_key(|history| {
+            let fast = histories_are_causal(&view);
+            let exact = is_explained(history);
+            assert_eq!(fast, exact, "{} / {name}: {:?}", model.name, sessions::all(history));
+            fast
+        });
+    });
+    (verdicts.len(), verdicts.values().filter(|is_causal| !**is_causal).count())
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn all_that_clients_see_is_causal() {
+    for model in HISTORY_MODELS {
+        let (all, refuted) = count_histories(model, "no bug");
+        println!("{:10} {all:4} histories", model.name);
+        assert_eq!(refuted, 0, "{}", model.name);
+        assert!(all > 1, "{}: {all}", model.name);
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn session_violations_are_detected() {
+    for (name, model) in [
+        ("does not wait for timestamps", "roams"),
+        ("ignores timestamps of update replies", "roams"),
+        ("ignores timestamps of answers", "reads"),
+        ("ignores other clients' timestamps", "client-messages"),
+        ("answers too early", "roams"),
+        ("applies duplicates", "retries"),
+    ] {
+        let model = HISTORY_MODELS.iter().find(|m| m.name == model).expect("it is there");
+        let (all, refuted) = count_histories(model, name);
+        println!("{name}: {refuted} of {all} histories are refuted");
+        assert!(refuted > 0, "{name} on {}", model.name);
+    }
+}

@@ -1,0 +1,98 @@
+//! The links of the page: every model, every seeded bug with its counterexample, and every corner case.
+
+use super::FIRST_MODEL;
+use crate::names;
+use chinwag_catalogue::{
+    model::{ExpectedVerdict, Family, Model, Tier},
+    properties::{Kind, PROPERTIES},
+};
+use chinwag_models::mutants::{Expected, MUTANTS};
+use chinwag_runs::scenario::{NamedScenario, SCENARIOS};
+use serde_json::{Value, json};
+
+/// Everything that the page lists.
+pub fn catalogue() -> Value {
+    let is_listed = |model: &&Model| model.tier() != Tier::All && model.family() != Family::Pairs;
+    let models = names::models().filter(is_listed).map(|model| {
+        let refutes = match model.expected {
+            ExpectedVerdict::Violated(property_name) => Some(property_name),
+            ExpectedVerdict::Holds => None,
+        };
+        json!({ "name": model.name, "purpose": model.purpose, "refutes": refutes })
+    });
+    let mutants = MUTANTS.iter().map(|mutant| {
+        let (model, by, reason) = match mutant.expected {
+            Expected::Killed { model, by } => (model, Some(by), None),
+            Expected::Equivalent(reason) => ("two-clients", None, Some(reason)),
+        };
+        json!({
+            "name": mutant.name, "assumption": mutant.assumption, "model": model, "by": by,
+            "why": reason,
+        })
+    });
+    let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
+        let listed = WITNESS_MODELS.iter().find(|(property_name, _)| *property_name == p.name);
+        let model = listed.map_or(FIRST_MODEL, |(_, model)| *model);
+        json!({ "name": p.name, "model": model })
+    });
+    json!({
+        "models": models.collect::<Vec<_>>(),
+        "mutants": mutants.collect::<Vec<_>>(),
+        "witnesses": witnesses.collect::<Vec<_>>(),
+        "scenarios": scenario_links(),
+    })
+}
+
+/// The scenario of this name.
+pub fn find_scenario(name: &str) -> Option<NamedScenario> {
+    SCENARIOS.iter().copied().find(|(known, _)| *known == name)
+}
+
+/// Lists the scenarios for the page: each alone, and with each seeded bug that it finds.
+fn scenario_links() -> Vec<Value> {
+    SCENARIOS.iter().map(scenario_link).collect()
+}
+
+fn scenario_link((name, text): &NamedScenario) -> Value {
+    let mutants = text.lines().filter_map(|line| line.strip_prefix("# mutant: "));
+    let mutants = mutants.filter_map(|line| line.split_once(" => "));
+    let mutants = mutants.map(|(bug, by)| json!({ "bug": bug, "by": by }));
+    let about = text.lines().next().unwrap_or_default().trim_start_matches(['#', ' ']);
+    json!({ "run": name, "about": about, "mutants": mutants.collect::<Vec<_>>() })
+}
+
+/// In which model each corner case is found soonest, if not in [`FIRST_MODEL`].
+const WITNESS_MODELS: &[(&str, &str)] = &[
+    ("a client reads twice", "monotonic-reads"),
+    ("a client reads after it was told about an update", "client-messages"),
+    ("a client writes twice", "loss"),
+    ("a client writes after a read", "histories"),
+    ("an update waits for its dependencies", "client-messages"),
+    ("an ordered update is applied at two replicas", "bank"),
+    ("an immediate update is applied at two replicas", "bank-interest"),
+    ("a bank has money", "bank"),
+    ("one update is recorded twice", "retry"),
+    ("an identifier leaves the deduplication table", "loss"),
+    ("a late duplicate arrives", "late-duplicates"),
+    ("a client is told about an update before it has read it", "client-messages"),
+    ("a value timestamp covers an update that is not applied yet", "loss"),
+    ("two proposals compete for one position", "bank-competing"),
+    ("a new leader completes the proposal of another one", "bank-competing"),
+    ("a subscriber can change to a replica with further updates", "subscribers"),
+    ("an update is settled", "settled"),
+    ("a new member records an update", "join-immediate"),
+    ("a member is removed", "leave"),
+    ("a new member takes the entry of an earlier one", "replace"),
+    ("an update is applied without its lost dependency", "remove"),
+    ("a log is trimmed", "trim"),
+    ("a member takes a copy", "repair"),
+    ("the identifiers of a period expire", "periods"),
+    ("an update of a later period is recorded", "periods"),
+    ("a reader takes a copy", "reader"),
+    ("a reply waits for another replica", "held-replies"),
+    ("a key expires", "expiry"),
+    ("a batch is declined", "versions"),
+    ("a batch of two changes is applied", "batches"),
+    ("a lease is renewed after a tick", "lease"),
+    ("a second leader makes a tick", "lease-leader-change"),
+];

@@ -1,0 +1,251 @@
+//! stateright's explorer over a model of the catalogue, with states and diagrams for people.
+
+use crate::{actions, names, runner, vacuity};
+use chinwag_catalogue::{
+    engine::{
+        Expectation, Interned, InternedState, Judge, Move, Options, PathStep, PropertyInfo, Stage,
+        System as _, Tables, Target, Trace, stateright_properties,
+    },
+    model::{Model, SMALL_STATES_MAX},
+    properties::is_step_property,
+    system,
+    system::System,
+};
+use chinwag_models::mutants::{Expected, Mutant};
+use chinwag_render as render;
+use chinwag_runs::explain::{self, Action, Context};
+use serde_json::Value;
+use stateright::{Model as _, Path, Property};
+use std::{
+    fmt,
+    hash::{Hash, Hasher},
+    io,
+    net::TcpListener,
+    sync::Arc,
+};
+
+/// The search for the shortest counterexample ends after this number of states.
+const STATES_MAX: u64 = 2_000_000;
+
+/// Serves the explorer at the address of this socket until the process ends.
+pub fn serve(
+    model: &Model,
+    mutant: Option<&'static Mutant>,
+    reserved: TcpListener,
+    threads: usize,
+) -> io::Result<()> {
+    // Stateright binds the port itself. The model takes seconds, in which another socket could take the port.
+    let checker = ExplorerModel::new(model, mutant).checker().threads(threads);
+    let address = reserved.local_addr()?;
+    drop(reserved);
+    checker.serve(address);
+    Ok(())
+}
+
+/// Returns the properties that apply to a model: a property whose situation occurs there, with or without the
+/// seeded bug, or that the bug violates. If the model is too large to tell, all of them apply.
+fn applicable(
+    model: &Model,
+    mutant: Option<&Mutant>,
+    tables: &Tables<System>,
+) -> Vec<PropertyInfo> {
+    let mut properties = names::properties(tables.system());
+    if !model.is_small() {
+        return properties;
+    }
+    let search = |tables: &Tables<System>, states_max| {
+        let options = Options {
+            liveness: true,
+            keep_going: true,
+            states_max: Some(states_max),
+            ..Options::default()
+        };
+        system::search(tables, &options, &mut |_| {})
+    };
+    let mut reports = vec![search(&runner::tables(model, None), SMALL_STATES_MAX + 1)];
+    if !reports[0].is_exhaustive() {
+        return properties;
+    }
+    if mutant.is_some() {
+        // A bug can violate several properties, and make the model endless.
+        reports.push(search(tables, (2 * reports[0].unique).max(50_000)));
+    }
+    // A model with a seeded bug may not look at single steps, so these properties could not fail there.
+    let has_steps = mutant.is_none() || tables.system().model.step_properties;
+    properties.retain(|property| {
+        reports.iter().any(|report| {
+            report.finding(property.name).is_some_and(|finding| finding.depth.is_some())
+                || vacuity::is_premise_met(report, property.name)
+                    && (has_steps || !is_step_property(property.name))
+        })
+    });
+    properties
+}
+
+/// Returns the steps of the shortest counterexample of a seeded bug, if the tables are those of its model.
+fn shortest_counterexample(tables: &Tables<System>, mutant: &Mutant) -> Option<Vec<Action>> {
+    let Expected::Killed { model, by } = mutant.expected else { return None };
+    if model != tables.system().model.name {
+        return None;
+    }
+    let property = names::property(tables.system(), by).ok()?;
+    let liveness = property.expectation == Expectation::Finally;
+    let options = Options { liveness, states_max: Some(STATES_MAX), ..Options::default() };
+    let trace = system::shortest(tables, Target::of(&property), &options).ok()??;
+    Some(trace.steps.into_iter().map(|step| step.action).collect())
+}
+
+/// The model that the explorer shows. Its name stands on the page.
+#[derive(Clone)]
+struct ExplorerModel {
+    inner: Interned<System>,
+    mutant: Option<&'static Mutant>,
+    /// The steps that stateright tries first. Its explorer goes into the depth, and in a large or endless
+    /// model it may never return to a short counterexample. The hint changes only the order of the search.
+    hint: Vec<Action>,
+    /// The names of the nodes.
+    names: Arc<[String]>,
+}
+
+/// A state that people can read.
+#[derive(Clone, PartialEq)]
+struct Readable {
+    state: InternedState<System>,
+    /// The number of steps so far, if all have followed the hint. It is hashed, because the search would lose
+    /// the hint at a state that it has reached in another way.
+    hinted: Option<usize>,
+    names: Arc<[String]>,
+}
+
+impl Hash for Readable {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        (&self.state, self.hinted).hash(hasher);
+    }
+}
+
+impl fmt::Debug for Readable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let snapshot = self.state.snapshot();
+        for (name, local) in self.names.iter().zip(&snapshot.locals) {
+            writeln!(f, "{name}")?;
+            let Value::Object(fields) = explain::describe(local) else { continue };
+            for (field, value) in fields.iter().filter(|(_, value)| !is_empty(value)) {
+                writeln!(f, "  {field}: {}", value.to_string().replace('"', ""))?;
+            }
+        }
+        for envelope in &snapshot.in_flight {
+            writeln!(f, "in flight: {}", explain::describe_envelope(envelope, &self.names))?;
+        }
+        Ok(())
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    value.as_array().is_some_and(Vec::is_empty)
+}
+
+impl ExplorerModel {
+    fn new(model: &Model, mutant: Option<&'static Mutant>) -> Self {
+        let tables = runner::tables(model, mutant);
+        let hint =
+            mutant.and_then(|mutant| shortest_counterexample(&tables, mutant)).unwrap_or_default();
+        let properties = applicable(model, mutant, &tables);
+        let inner = Interned::over(tables).judging(properties);
+        let system = inner.tables().system();
+        let names = (0..system.nodes()).map(|node| system.node_name(node)).collect();
+        Self { inner, mutant, hint, names }
+    }
+
+    fn system(&self) -> &System {
+        self.inner.tables().system()
+    }
+
+    fn readable(&self, state: InternedState<System>, hinted: Option<usize>) -> Readable {
+        Readable { state, hinted, names: Arc::clone(&self.names) }
+    }
+
+    fn follows_hint(&self, state: &Readable, action: &Move<System>) -> bool {
+        state
+            .hinted
+            .and_then(|steps| self.hint.get(steps))
+            .is_some_and(|next| *next == action.action())
+    }
+
+    fn trace(&self, path: Path<Readable, Move<System>>) -> Option<Trace<System>> {
+        let path = path.into_vec();
+        let shots: Vec<_> = path.iter().map(|(s, _)| Arc::new(s.state.snapshot())).collect();
+        let actions = path.iter().filter_map(|(_, action)| action.as_ref().map(Move::action));
+        let step = |(action, pair): (Action, &[Arc<explain::Snapshot>])| PathStep {
+            action,
+            stage: Stage::Chosen,
+            before: Arc::clone(&pair[0]),
+            after: Arc::clone(&pair[1]),
+        };
+        let steps = actions.zip(shots.windows(2)).map(step).collect();
+        let verdict = self.inner.check(&path.last()?.0.state);
+        Some(Trace { start: shots.first()?.clone(), steps, verdict, is_endless: false })
+    }
+}
+
+impl stateright::Model for ExplorerModel {
+    type State = Readable;
+    type Action = Move<System>;
+
+    fn init_states(&self) -> Vec<Readable> {
+        let hinted = (!self.hint.is_empty()).then_some(0);
+        self.inner.init_states().into_iter().map(|state| self.readable(state, hinted)).collect()
+    }
+
+    fn actions(&self, state: &Readable, actions: &mut Vec<Self::Action>) {
+        self.inner.actions(&state.state, actions);
+        // The search continues with the last action.
+        if let Some(place) = actions.iter().position(|action| self.follows_hint(state, action)) {
+            actions[place..].rotate_left(1);
+        }
+    }
+
+    fn next_state(&self, last: &Readable, action: Self::Action) -> Option<Readable> {
+        let hinted = if self.follows_hint(last, &action) {
+            last.hinted.map(|steps| steps + 1)
+        } else {
+            None
+        };
+        self.inner.next_state(&last.state, action).map(|state| self.readable(state, hinted))
+    }
+
+    fn format_action(&self, action: &Self::Action) -> String {
+        actions::describe(self.system(), &action.action())
+    }
+
+    fn format_step(&self, last: &Readable, action: Self::Action) -> Option<String> {
+        let before = last.state.snapshot();
+        let (node, words, _) = explain::describe_action(self.system(), &action.action(), &before);
+        let after = self.inner.next_state(&last.state, action)?.snapshot();
+        let was = explain::describe(&before.locals[node]);
+        let is = explain::describe(&after.locals[node]);
+        let mut text = format!("{} {words}\n", self.system().node_name(node));
+        for change in render::diff(&was, &is) {
+            let side = |value: Option<String>| value.unwrap_or_else(|| "nothing".to_owned());
+            let before = side(change.before);
+            let after = side(change.after);
+            text += &format!("  {}: {before} -> {after}\n", change.path);
+        }
+        Some(text)
+    }
+
+    fn as_svg(&self, path: Path<Readable, Self::Action>) -> Option<String> {
+        let trace = self.trace(path)?;
+        let about = Context { mutant: self.mutant, property: None, replay: "" };
+        Some(render::svg(&explain::build_run(self.system(), &trace, &about)))
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        stateright_properties(self.inner.judged())
+    }
+}
+
+impl Judge for ExplorerModel {
+    fn is_found(&self, state: &Readable, is_witness: bool, bit: u32) -> bool {
+        self.inner.is_found(&state.state, is_witness, bit)
+    }
+}

@@ -1,0 +1,162 @@
+//! Describes a place: the nodes before and after the last step, the messages, the steps and the diagram.
+
+use super::path::Choice;
+use chinwag_catalogue::{
+    application::Application,
+    engine::{Envelope, Expectation, Interned, PathStep, PropertyInfo, Stage, System as _, Trace},
+    node::NodeState,
+    system::System,
+};
+use chinwag_models::mutants::Mutant;
+use chinwag_proto::Message;
+use chinwag_render::{self as render, Run};
+use chinwag_runs::explain::{self, Action, Context};
+use serde_json::{Value, json};
+
+/// A place in a model, after replaying its steps.
+pub struct View {
+    /// The steps so far.
+    pub trace: Trace<System>,
+    /// Where each position of the whole trace ends.
+    pub ends: Vec<usize>,
+    /// The position that is shown.
+    pub at: usize,
+    /// The number of positions.
+    pub length: usize,
+    /// The texts of all steps, including those after this position.
+    pub texts: Vec<String>,
+    /// The possible steps.
+    pub choices: Vec<Choice>,
+    /// The violated property, or the situation that was searched for.
+    pub property: Option<PropertyInfo>,
+    /// The property in the address, if the path does not lead to its violation.
+    pub unmet: Option<PropertyInfo>,
+}
+
+/// The place as the page reads it.
+pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, view: &View) -> Value {
+    let system = model.tables().system();
+    let names: Vec<_> = (0..system.nodes()).map(|node| system.node_name(node)).collect();
+    let trace = &view.trace;
+    let about = Context { mutant, property: view.property.as_ref(), replay: "" };
+    let run = explain::build_run(system, trace, &about);
+    let last = last_steps(view);
+    let after = trace.end();
+    let before = trace.steps.get(last).map_or(after, |step| &step.before);
+    let nodes = before.locals.iter().zip(&after.locals).enumerate();
+    let told = crate::names::properties(system);
+    let (seen, violated): (Vec<_>, Vec<_>) = told
+        .iter()
+        .filter(|p| p.is_found_by(trace.verdict))
+        .partition(|p| p.expectation == Expectation::Sometimes);
+    let property_names =
+        |of: Vec<&PropertyInfo>| of.into_iter().map(|p| p.name).collect::<Vec<_>>();
+    let choices = view.choices.iter().enumerate();
+    json!({
+        "about": explain::describe_model(&system.model, mutant),
+        "purpose": system.model.purpose,
+        "assumption": mutant.map(|mutant| mutant.assumption),
+        "at": view.at,
+        "length": view.length,
+        "texts": view.texts,
+        "last": describe_last_steps(system, trace, last),
+        "parties": nodes.map(|(i, (was, is))| node_view(&names[i], was, is)).collect::<Vec<_>>(),
+        "messages": messages(&before.in_flight, &after.in_flight, &names),
+        "choices": choices.map(|(i, choice)| step(system, i, choice, &names)).collect::<Vec<_>>(),
+        "found": view.property.map(|property| property.name),
+        "violated": property_names(violated),
+        "note": view.unmet.map(not_met),
+        "claim": run.claim,
+        "verdict": run.verdict,
+        "explain": run.explain,
+        "seen": property_names(seen),
+        "endless": trace.is_endless,
+        "diagram": diagram(run),
+    })
+}
+
+/// Explains that the path does not lead to this property.
+fn not_met(property: PropertyInfo) -> String {
+    let what = match property.expectation {
+        Expectation::Sometimes => "is not seen on this path",
+        Expectation::Always | Expectation::Finally => "holds all along this path",
+    };
+    format!("The address says that the path leads to “{}”; but that {what}.", property.name)
+}
+
+/// The index of the first step of the trace that belongs to the last position.
+fn last_steps(view: &View) -> usize {
+    match view.at {
+        0 => view.trace.steps.len(),
+        1 => {
+            let first = view.trace.steps.iter().position(|step| step.stage != Stage::Eager);
+            first.unwrap_or(view.trace.steps.len())
+        }
+        at => view.ends[at - 2],
+    }
+}
+
+/// Describes the last position, one step per line.
+fn describe_last_steps(system: &System, trace: &Trace<System>, from: usize) -> Vec<String> {
+    let steps = trace.steps[from..].iter();
+    let steps = steps.filter(|s| !(s.stage == Stage::Fair && matches!(s.action, Action::Drop(_))));
+    let line = |step: &PathStep<System>| {
+        let (node, words, _) = explain::describe_action(system, &step.action, &step.before);
+        match step.action {
+            Action::LoseAll => words,
+            _ => format!("{} {words}", system.node_name(node)),
+        }
+    };
+    steps.map(line).collect()
+}
+
+fn node_view(name: &str, before: &NodeState, after: &NodeState) -> Value {
+    let kind = match after {
+        NodeState::Replica(_) => "manager",
+        NodeState::Client(_) => "front-end",
+    };
+    let changes = render::diff(&explain::describe(before), &explain::describe(after));
+    json!({
+        "name": name,
+        "kind": kind,
+        "before": explain::state_view(before),
+        "after": explain::state_view(after),
+        "changes": changes,
+    })
+}
+
+type Envelopes = [Envelope<Message<Application>>];
+
+/// Lists the messages in flight and those that have just left the network. New ones are marked.
+fn messages(before: &Envelopes, after: &Envelopes, names: &[String]) -> Value {
+    let row = |envelope: &Envelope<_>, mark: &str| {
+        let kind = Message::kind(&envelope.message);
+        json!({ "text": explain::describe_envelope(envelope, names), "kind": kind, "mark": mark })
+    };
+    let mut old: Vec<_> = before.iter().collect();
+    let mut rows = Vec::new();
+    for envelope in after {
+        let known = old.iter().position(|was| *was == envelope);
+        known.map(|place| old.remove(place));
+        rows.push(row(envelope, if known.is_some() { "" } else { "new" }));
+    }
+    rows.extend(old.into_iter().map(|envelope| row(envelope, "gone")));
+    json!(rows)
+}
+
+/// Describes a possible step and its group.
+fn step(system: &System, number: usize, choice: &Choice, names: &[String]) -> Value {
+    let (kind, actor) = match &choice.action {
+        Action::Deliver { envelope, node } => (envelope.message.kind().to_owned(), *node),
+        Action::Fire { node, event } => (system.event_kind(event).to_owned(), *node),
+        Action::Drop(envelope) => ("loss".to_owned(), envelope.to.receivers().start),
+        Action::LoseAll => ("loss".to_owned(), 0),
+    };
+    json!({ "number": number, "text": choice.text, "kind": kind, "party": names[actor] })
+}
+
+/// Returns the sequence diagram without the text that the page shows beside it.
+fn diagram(run: Run) -> String {
+    let Run { lanes, steps, repeats_from, outcome, .. } = run;
+    render::svg(&Run { lanes, steps, repeats_from, outcome, ..Run::default() })
+}

@@ -1,0 +1,128 @@
+//! `check`: verifies the models of chinwag and the seeded bugs, and shows the results.
+//!
+//! The program starts searches in the engine, compares the results with the expectations in the catalogue,
+//! and reports them. `check --help` lists the exit codes.
+
+mod actions;
+mod cli;
+mod console;
+mod custom;
+mod explore;
+mod history;
+mod input;
+mod json;
+mod list;
+mod matrix;
+mod merge;
+mod mutants;
+mod names;
+mod numbers;
+mod progress;
+mod report;
+mod runner;
+mod scenario;
+mod show;
+mod summary;
+mod table;
+mod vacuity;
+mod verify;
+mod walk;
+mod with_stateright;
+
+use cli::{Cli, Command};
+use console::Console;
+use runner::SearchLimits;
+use std::{env, panic, process::ExitCode};
+
+/// The words that start this program, for the commands that it recommends.
+const COMMAND: &str = "cargo run -p chinwag-check-all --";
+
+/// How a command ended: the exit code of the process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// All as the catalogue expects, within the bounds and exhaustively.
+    AsExpected = 0,
+    /// A property is violated, or something else is not as expected.
+    Violation = 1,
+    /// The command line, or a file that it names, is invalid.
+    Usage = 2,
+    /// A limit on time, memory or states was met, so there is no verdict.
+    CutOff = 3,
+    /// A bug of the checker, a failed assertion of the protocol, or a result that could not be written.
+    Internal = 4,
+}
+
+/// Why a command could not begin: said on stderr, exit code 2.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CliError(pub String);
+
+/// How a command ended, or why it could not begin.
+pub type CommandResult = Result<Exit, CliError>;
+
+/// Runs the program `check`, and returns the exit code of the process.
+pub fn main() -> ExitCode {
+    let cli = Cli::read(env::args_os().skip(1));
+    let console = Console::of(&cli.common);
+    progress::handle_interrupts();
+    runner::capture_panics();
+    let ended = panic::catch_unwind(panic::AssertUnwindSafe(|| run(&cli, &console)));
+    let exit = match ended {
+        Ok(Ok(exit)) => exit,
+        Ok(Err(CliError(text))) => {
+            console.error(&text);
+            Exit::Usage
+        }
+        Err(_) => {
+            console.error(&format!("internal: {}", runner::last_panic()));
+            Exit::Internal
+        }
+    };
+    match (exit, console.write_error()) {
+        (Exit::AsExpected, Some(reason)) => {
+            console.error(&reason);
+            ExitCode::from(Exit::Internal as u8)
+        }
+        _ => ExitCode::from(exit as u8),
+    }
+}
+
+fn run(cli: &Cli, console: &Console) -> CommandResult {
+    let common = &cli.common;
+    if let Some(mistake) = cli.usage_error() {
+        return Err(CliError(mistake));
+    }
+    if let Some(dir) = &common.trace_dir {
+        // Report this error before the search, which can take minutes.
+        let cannot = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
+        std::fs::create_dir_all(dir).map_err(cannot)?;
+    }
+    report::prepare(common)?;
+    let exit = command(cli, console)?;
+    json::write_end(common, cli.command.as_ref().map_or("verify", Command::name), exit)?;
+    Ok(exit)
+}
+
+fn command(cli: &Cli, console: &Console) -> CommandResult {
+    let common = &cli.common;
+    match &cli.command {
+        None if cli.list => list::list(console, common),
+        None => verify::verify(cli, cli.mutant.as_deref(), console),
+        Some(Command::Mutants { name: None, states_max, keep_going }) => {
+            let limits = SearchLimits { keep_going: *keep_going, states_max: Some(*states_max) };
+            mutants::all(limits, common, console)
+        }
+        Some(Command::Mutants { name: Some(name), .. }) => mutants::one(name, common, console),
+        Some(Command::Show { model, property, mutant }) => {
+            show::show(model, property.as_deref(), mutant.as_deref(), common, console)
+        }
+        Some(Command::History(args)) => history::history(args, common, console),
+        Some(Command::Scenario(args)) => scenario::scenarios(args, common, console),
+        Some(Command::Merge { files }) => merge::merge(files, common, console),
+        Some(Command::Random(args)) => match &args.model {
+            Some(model) => walk::walk(model, args, common, console),
+            None => verify::verify(cli, args.mutant.as_deref(), console),
+        },
+        Some(Command::Explore(args)) => explore::explore(args, common, console),
+    }
+}

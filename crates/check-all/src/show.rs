@@ -1,0 +1,225 @@
+//! Shows the shortest way to a violation or to a witness.
+
+use crate::{
+    COMMAND, CliError, CommandResult, Exit,
+    cli::Common,
+    console::{Console, Style},
+    json, names,
+    runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
+    table,
+};
+use chinwag_catalogue::{
+    engine::{End, Expectation, PropertyInfo, Tables, Trace},
+    model::{ExpectedVerdict, Model},
+    system::System,
+};
+use chinwag_models::mutants::Mutant;
+use chinwag_render::{self as render, Run};
+use chinwag_runs::{
+    explain::{self, Context},
+    scenario,
+};
+use std::path::{Path, PathBuf};
+
+/// The ending of a scenario's file.
+pub const SCENARIO: &str = "scenario.txt";
+
+/// A run, and the scenario that repeats it.
+#[derive(Debug)]
+pub struct Counterexample {
+    /// The run.
+    pub run: Run,
+    stem: String,
+    /// The text of the scenario, or the reason why no scenario can describe this run.
+    scenario: Result<String, String>,
+}
+
+impl Counterexample {
+    /// Describes a trace. `command` finds the same trace again.
+    pub fn of(
+        system: &System,
+        trace: &Trace<System>,
+        mutant: Option<&'static Mutant>,
+        property: Option<&PropertyInfo>,
+        command: &str,
+    ) -> Self {
+        let model = &system.model;
+        let run = explain::build_run(system, trace, &Context { mutant, property, replay: command });
+        let parts = [Some(model.name), mutant.map(|m| m.name), property.map(|p| p.name)];
+        let stem = slug(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "));
+        let scenario = scenario::export(system, trace, mutant, property);
+        Counterexample { run, stem, scenario }
+    }
+
+    /// Names the scenario's file in `dir` as the way to repeat the run, if there is a scenario.
+    pub fn repeated_by(mut self, dir: &Path) -> Self {
+        if self.scenario.is_ok() {
+            let file = dir.join(format!("{}.{SCENARIO}", self.stem));
+            let file = quoted(&file.to_string_lossy());
+            self.run.replay = format!("{COMMAND} scenario {file}");
+        }
+        self
+    }
+
+    /// Returns the name and the text of the run's file in a format.
+    pub fn exported(&self, format: &str) -> Result<(String, String), CliError> {
+        let text = match format {
+            SCENARIO => {
+                let complain = |reason| CliError(format!("not as a scenario: {reason}"));
+                self.scenario.clone().map_err(complain)?
+            }
+            _ => render::file(&self.run, format).ok_or_else(|| {
+                let all = render::FORMATS.join(", ");
+                CliError(format!("no format \"{format}\"; there are {all}, {SCENARIO}"))
+            })?,
+        };
+        Ok((format!("{}.{format}", self.stem), text))
+    }
+
+    /// Writes the run in every format, if `--trace-dir` asks for it. Returns the run and its files.
+    pub fn write(self, common: &Common) -> Result<(Run, Vec<PathBuf>), CliError> {
+        let Some(dir) = &common.trace_dir else { return Ok((self.run, Vec::new())) };
+        let shown = self.repeated_by(dir);
+        let in_dir = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
+        let mut written = render::write_all(dir, &shown.stem, &shown.run).map_err(in_dir)?;
+        if let Ok(text) = &shown.scenario {
+            let file = dir.join(format!("{}.{SCENARIO}", shown.stem));
+            std::fs::write(&file, text).map_err(in_dir)?;
+            written.push(file);
+        }
+        Ok((shown.run, written))
+    }
+}
+
+/// The command that finds the same trace again.
+fn recompute(model: &Model, mutant: Option<&Mutant>, property: &PropertyInfo) -> String {
+    let mut command = format!("{COMMAND} show {} {}", model.name, quoted(property.name));
+    if let Some(mutant) = mutant {
+        command += &format!(" --mutant {}", quoted(mutant.name));
+    }
+    command
+}
+
+/// Quotes the text for a shell.
+pub fn quoted(text: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
+    if text.chars().all(plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+/// The text as part of a file's name.
+pub fn slug(text: &str) -> String {
+    let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let text: String = text.chars().map(letter).collect();
+    text.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-")
+}
+
+/// The shortest counterexample to a property, or witness, as a run.
+pub fn counterexample(
+    runner: &SearchRunner,
+    tables: &Tables<System>,
+    mutant: Option<&'static Mutant>,
+    property: &PropertyInfo,
+) -> Result<PathResult<Counterexample>, CliError> {
+    let found = runner.shortest(tables, property, None);
+    let trace = found.unwrap_or_else(|Panicked(text)| panic!("{text}"));
+    let command = recompute(&tables.system().model, mutant, property);
+    Ok(trace
+        .map(|trace| Counterexample::of(tables.system(), &trace, mutant, Some(property), &command)))
+}
+
+/// Shows a run.
+pub fn show(
+    model: &str,
+    words: Option<&str>,
+    mutant: Option<&str>,
+    common: &Common,
+    console: &Console,
+) -> CommandResult {
+    let model = names::model(model)?;
+    let mutant = names::optional_mutant(mutant)?;
+    let runner = SearchRunner::new(common);
+    let tables = runner::tables(model, mutant);
+    let property = match (words, model.expected) {
+        (Some(words), _) => PathResult::Found(names::property(tables.system(), words)?),
+        (None, ExpectedVerdict::Violated(words)) => {
+            PathResult::Found(names::property(tables.system(), words)?)
+        }
+        (None, ExpectedVerdict::Holds) => first_violated(&runner, model, mutant)?,
+    };
+    let property = match property {
+        PathResult::Found(property) => property,
+        PathResult::None => {
+            console.print_line(&format!("Nothing is violated in model {}.", model.name));
+            return Ok(Exit::AsExpected);
+        }
+        PathResult::CutOff(end) => return Ok(cut_off(console, "nothing was violated", end)),
+    };
+    let words = match property.expectation {
+        Expectation::Sometimes => "seen",
+        Expectation::Always | Expectation::Finally => "violated",
+    };
+    let shown = match counterexample(&runner, &tables, mutant, &property)? {
+        PathResult::Found(shown) => shown,
+        PathResult::None => {
+            console.print_line(&format!(
+                "\"{}\" is never {words} in model {}.",
+                property.name, model.name
+            ));
+            return Ok(Exit::AsExpected);
+        }
+        PathResult::CutOff(end) => {
+            let so_far = format!("\"{}\" was not {words}", property.name);
+            return Ok(cut_off(console, &so_far, end));
+        }
+    };
+    let (run, written) = shown.write(common)?;
+    present(console, &run, &written);
+    let exit = exit_of(&run, model, &property);
+    json::write(common, || json::shown("show", &run, exit))?;
+    Ok(exit)
+}
+
+/// Reports that the search reached a bound before it had a result.
+fn cut_off(console: &Console, so_far: &str, end: End) -> Exit {
+    let cut = console.style(Style::Warn, "CUT OFF:");
+    console.print_line(&format!("{cut} {so_far} before that ({}).", table::bound(end)));
+    Exit::CutOff
+}
+
+/// Draws a run, and lists the written files.
+pub fn present(console: &Console, run: &Run, written: &[PathBuf]) {
+    if console.quiet {
+        console.print_line(&format!("{}: {}", run.title, run.verdict));
+    } else {
+        console.draw(run);
+    }
+    for path in written {
+        console.print_line(&console.style(Style::Dim, &format!("wrote {}", path.display())));
+    }
+}
+
+/// Returns the exit code for a run. A violation is a failure unless the model expects it.
+fn exit_of(run: &Run, model: &Model, property: &PropertyInfo) -> Exit {
+    let expected = model.expected == ExpectedVerdict::Violated(property.name);
+    if run.is_counterexample() && !expected { Exit::Violation } else { Exit::AsExpected }
+}
+
+fn first_violated(
+    runner: &SearchRunner,
+    model: &Model,
+    mutant: Option<&Mutant>,
+) -> Result<PathResult<PropertyInfo>, CliError> {
+    let tables = runner::tables(model, mutant);
+    let report = runner.search(&tables, model.name, SearchLimits::default());
+    let report = report.unwrap_or_else(|Panicked(text)| panic!("{text}"));
+    let first = report.violations().min_by_key(|found| found.depth);
+    Ok(match first {
+        Some(found) => PathResult::Found(found.property),
+        None if report.is_exhaustive() => PathResult::None,
+        None => PathResult::CutOff(report.end),
+    })
+}

@@ -1,0 +1,130 @@
+//! Searches the small models with the checker of stateright, and compares its verdicts with those of the
+//! engine.
+
+use crate::{
+    CliError, CommandResult, Exit,
+    cli::Cli,
+    console::{Console, Style, count, plural, seconds},
+    names,
+    runner::{self, Panicked, SearchLimits, SearchRunner},
+    summary::Conclusion,
+};
+use chinwag_catalogue::{
+    engine::{Interned, Report, Tables},
+    model::{Family, Model},
+    system::System,
+};
+use chinwag_models::mutants::Mutant;
+use stateright::{Checker, Model as _};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Stateright searches larger models only if `--model` names them, because it keeps whole states.
+const STATES_MAX: u64 = 20_000;
+
+/// Verifies models with both checkers. Any difference between them is a violation.
+pub fn verify(
+    models: &[&'static Model],
+    mutant: Option<&'static Mutant>,
+    runner: &SearchRunner,
+    cli: &Cli,
+    console: &Console,
+) -> CommandResult {
+    if cli.common.writes_files() {
+        let reason = "--engine stateright has no --json, --report or --trace-dir";
+        return Err(CliError(reason.into()));
+    }
+    let is_small =
+        |model: &Model| model.family() != Family::Pairs && model.expected_size.0 <= STATES_MAX;
+    console.print_line(&console.style(Style::Bold, &row("model", "unique", "verdict")));
+    let mut exits = Vec::new();
+    let chosen: Vec<_> =
+        models.iter().copied().filter(|model| !cli.models.is_empty() || is_small(model)).collect();
+    let search = |runner: &SearchRunner, model: &&Model| {
+        // The engine does not count the states before an immediate reply, and stateright would.
+        let model = Model { eager: false, final_invariants: false, ..(*model).clone() };
+        // A seeded bug can make a model endless.
+        let limits = SearchLimits { keep_going: true, states_max: mutant.map(|_| 10 * STATES_MAX) };
+        let tables = runner::tables(&model, mutant);
+        let report = runner.search(&tables, model.name, limits);
+        let (exit, style, words) = match &report {
+            Ok(report) if report.is_exhaustive() => compare(runner, &model, tables, report),
+            Ok(_) => (Exit::CutOff, Style::Warn, "CUT OFF".into()),
+            Err(Panicked(text)) => (Exit::Internal, Style::Bad, text.clone()),
+        };
+        let unique = report.map_or_else(|_| String::new(), |report| count(report.unique));
+        (exit, row(model.name, &unique, &console.style(style, &words)))
+    };
+    runner.side_by_side(&chosen, search, |(exit, line)| {
+        console.print_line(&line);
+        exits.push(exit);
+    });
+    let worst =
+        [Exit::Violation, Exit::Internal, Exit::CutOff].into_iter().find(|e| exits.contains(e));
+    let (style, head) = match worst {
+        None => (Style::Good, "AS EXPECTED."),
+        Some(Exit::CutOff) => (Style::Warn, "CUT OFF."),
+        Some(_) => (Style::Bad, "NOT AS EXPECTED."),
+    };
+    let agreed = exits.iter().filter(|exit| **exit == Exit::AsExpected).count();
+    let words = format!(
+        "In {agreed} of {}, stateright found the same number of states, the same violations and the \
+         same situations as chinwag's engine ({}). It judged every property, also convergence. \
+         Where votes arrive at once, the numbers of states are not compared.",
+        plural(exits.len(), "model"),
+        seconds(runner.seconds())
+    );
+    let mut paragraphs = vec![words];
+    if models.len() > exits.len() {
+        paragraphs.push(format!(
+            "Left out: {}, which are pairs of features or have more than {} states. \
+             --model names any of them.",
+            plural(models.len() - exits.len(), "model"),
+            count(STATES_MAX)
+        ));
+    }
+    console.print_line("");
+    Conclusion { style, head, paragraphs }.print(console);
+    Ok(worst.unwrap_or(Exit::AsExpected))
+}
+
+/// `tables` have the steps of single nodes from the search of the engine, so no handler runs a second time.
+fn compare(
+    runner: &SearchRunner,
+    model: &Model,
+    tables: Arc<Tables<System>>,
+    report: &Report,
+) -> (Exit, Style, String) {
+    let properties = names::properties(tables.system());
+    let mut builder = Interned::over(tables).judging(properties).checker();
+    if let Some(left) = runner.time_left() {
+        builder = builder.timeout(left);
+    }
+    let checker = builder.spawn_bfs().join();
+    if runner.is_out_of_time() {
+        return (Exit::CutOff, Style::Warn, "CUT OFF".into());
+    }
+    let theirs: BTreeSet<_> = checker.discoveries().into_keys().collect();
+    let found = report.findings.iter().filter(|finding| finding.depth.is_some());
+    let ours: BTreeSet<_> = found.map(|finding| finding.property.name).collect();
+    let unique = checker.unique_state_count() as u64;
+    // Stateright also counts the states before a prompt vote, and without this bound the model is too large.
+    let is_counted = !model.changes.prompt_votes;
+    if (is_counted && unique != report.unique) || ours != theirs {
+        let differing: Vec<_> = ours.symmetric_difference(&theirs).collect();
+        let words =
+            format!("DIFFERENT: stateright has {unique} states; other verdicts: {differing:?}");
+        return (Exit::Violation, Style::Bad, words);
+    }
+    match (crate::verify::violations(model, report).first(), report.violations().next()) {
+        (Some(problem), _) => (Exit::Violation, Style::Bad, problem.clone()),
+        (None, Some(_)) => (Exit::AsExpected, Style::Good, "refuted by both, as expected".into()),
+        (None, None) if is_counted => (Exit::AsExpected, Style::Good, "holds in both".into()),
+        (None, None) => {
+            (Exit::AsExpected, Style::Good, "holds in both, counts not compared".into())
+        }
+    }
+}
+
+fn row(model: &str, unique: &str, verdict: &str) -> String {
+    format!("{model:<21} {unique:>11}  {verdict}")
+}

@@ -1,0 +1,579 @@
+//! The program `check` as its users meet it: exit codes, output, files.
+
+mod history;
+
+use serde_json::Value;
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{BufRead, BufReader, Read},
+    net::TcpListener,
+    path::{Path, PathBuf},
+    process::{Child, Command, Output, Stdio},
+};
+
+const MUTANT: &str = "answers too early";
+
+pub fn check(args: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
+    command.args(args).env_remove("NO_COLOR");
+    command.output().expect("the program was built for this test")
+}
+
+pub fn stdout(output: &Output) -> String {
+    String::from_utf8(output.stdout.clone()).expect("the program writes UTF-8")
+}
+
+fn stderr(output: &Output) -> String {
+    String::from_utf8(output.stderr.clone()).expect("the program writes UTF-8")
+}
+
+#[track_caller]
+pub fn assert_exit(output: &Output, code: i32) {
+    assert_eq!(output.status.code(), Some(code), "{}\n{}", stdout(output), stderr(output));
+}
+
+/// A new directory of this test's own.
+fn directory(name: &str) -> PathBuf {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let _ = fs::remove_dir_all(&path); // It may not exist.
+    fs::create_dir_all(&path).expect("the build directory can be written to");
+    path
+}
+
+/// The scenario of the mutant's counterexample, and the directory it is in.
+fn counterexample(name: &str) -> (PathBuf, PathBuf) {
+    let dir = directory(name);
+    let output = check(&["mutants", MUTANT, "--quiet", "--trace-dir", &dir.to_string_lossy()]);
+    assert_exit(&output, 0);
+    let files = fs::read_dir(&dir).expect("the directory was just written");
+    let mut paths = files.map(|entry| entry.expect("it can be listed").path());
+    let is_scenario = |path: &PathBuf| path.to_string_lossy().ends_with(".scenario.txt");
+    (paths.find(is_scenario).expect("a scenario was written"), dir)
+}
+
+#[test]
+fn a_model_that_holds_is_as_expected() {
+    let output = check(&["--model", "client-messages"]);
+
+    assert_exit(&output, 0);
+    assert!(stdout(&output).contains("exhaustive"), "{}", stdout(&output));
+    assert!(stdout(&output).contains("AS EXPECTED."), "{}", stdout(&output));
+}
+
+#[test]
+fn options_define_a_model() {
+    let states = |options: &[&str]| {
+        let output = check(&[options, &["--json", "-"]].concat());
+        assert_exit(&output, 0);
+        let report: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
+        report["models"][0]["unique"].as_u64().expect("the model was searched")
+    };
+
+    assert_eq!(states(&["--requests", "u,qq"]), states(&["--model", "monotonic-reads"]));
+    let plain = states(&["--requests", "u"]);
+    for more in [["--replicas", "3"], ["--crashes", "1"], ["--retries", "1"], ["--with", "loss"]] {
+        assert!(states(&[&more[..], &["--requests", "u"]].concat()) > plain, "{more:?}");
+    }
+}
+
+#[test]
+fn impossible_model_is_rejected() {
+    for args in [
+        &["--requests", "ux"][..],
+        &["--requests", "ut5"],
+        &["--replicas", "16"],
+        &["--requests", "q,w"],
+        &["--with", "fog"],
+        &["--with", "crash", "--crashes", "0"],
+        &["--with", "one-replica", "--replicas", "3"],
+        &["--with", "outage", "--replicas", "2"],
+        &["--with", "loss,duplicates"],
+        &["--replicas", "3", "--model", "bank"],
+    ] {
+        assert_exit(&check(args), 2);
+    }
+}
+
+#[test]
+fn partial_search_of_a_pair_is_not_called_exhaustive() {
+    let output = check(&["--model", "causal+duplicates"]);
+
+    assert_exit(&output, 0);
+    let said = stdout(&output);
+    assert!(said.contains("in part") && said.contains("only the first"), "{said}");
+    assert!(!said.contains("exhaustive") && !said.contains("Every property holds"), "{said}");
+}
+
+#[test]
+fn whole_run_has_a_line_for_each_family() {
+    let lines = |args: &[&str]| stdout(&check(args)).lines().count();
+
+    assert!(lines(&["--timeout", "0"]) < 32);
+    assert!(lines(&["--timeout", "0", "--verbose"]) > 390);
+}
+
+#[test]
+fn each_command_selects_its_tiers() {
+    let tiers = |args: &[&str]| {
+        let output = check(&[args, &["--timeout", "0", "--json", "-"]].concat());
+        let report: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
+        let models = report["models"].as_array().expect("the models are listed");
+        let tiers: BTreeSet<_> = models.iter().filter_map(|model| model["tier"].as_str()).collect();
+        Vec::from_iter(tiers).join(" ")
+    };
+
+    assert_eq!(tiers(&[]), "default");
+    assert_eq!(tiers(&["--deep"]), "deep default");
+    assert_eq!(tiers(&["--all"]), "all deep default");
+    assert_eq!(tiers(&["random"]), "sampled");
+}
+
+#[test]
+fn results_keep_the_order_of_the_models() {
+    let names = ["client-messages", "single-replica", "forged-timestamp"];
+    let models = names.map(|name| ["--model", name]).concat();
+
+    let output = check(&[&models[..], &["--threads", "3", "--json", "-"]].concat());
+
+    assert_exit(&output, 0);
+    let report: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
+    assert_eq!([0, 1, 2].map(|place| &report["models"][place]["name"]), names);
+}
+
+#[test]
+fn stateright_agrees_on_an_ordered_model() {
+    let output = check(&["--engine", "stateright", "--model", "interest-retry"]);
+
+    assert_exit(&output, 0);
+    assert!(stdout(&output).contains("530  holds in both"), "{}", stdout(&output));
+}
+
+#[test]
+fn stateright_agrees_on_a_model_with_prompt_votes() {
+    let output = check(&["--engine", "stateright", "--model", "remove-twice"]);
+
+    assert_exit(&output, 0);
+    assert!(stdout(&output).contains("counts not compared"), "{}", stdout(&output));
+}
+
+#[test]
+fn timed_out_search_is_not_called_exhaustive() {
+    let output = check(&["--model", "two-clients", "--timeout", "0"]);
+
+    assert_exit(&output, 3);
+    assert!(stdout(&output).contains("CUT OFF"), "{}", stdout(&output));
+    assert!(!stdout(&output).contains("exhaustive"), "{}", stdout(&output));
+}
+
+#[test]
+fn a_search_for_the_shortest_way_obeys_the_timeout() {
+    let never = "a late duplicate is never applied again";
+    let output = check(&["show", "mesh", never, "--timeout", "0.5"]);
+
+    assert_exit(&output, 3);
+    assert!(stdout(&output).contains("CUT OFF"), "{}", stdout(&output));
+}
+
+/// Starts the program. Returns it and the output after the first line that begins with these words.
+fn begun(args: &[&str], words: &str) -> (Child, BufReader<impl Read + use<>>) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
+    command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child = command.spawn().expect("the program was built for this test");
+    let mut said = BufReader::new(child.stdout.take().expect("it is piped"));
+    let mut line = String::new();
+    while !line.starts_with(words) {
+        line.clear();
+        let read = said.read_line(&mut line).expect("the program writes UTF-8");
+        assert!(read > 0, "it ended and never said \"{words}\"");
+    }
+    (child, said)
+}
+
+#[cfg(unix)]
+#[test]
+fn interrupt_prints_a_summary() {
+    let (mut child, mut said) =
+        begun(&["--model", "client-messages", "--model", "mesh"], "client-messages");
+
+    let kill = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
+    assert!(kill.expect("there is a kill").success());
+
+    let mut rest = String::new();
+    said.read_to_string(&mut rest).expect("the program writes UTF-8");
+    assert_eq!(child.wait().expect("it ends").code(), Some(3), "{rest}");
+    assert!(rest.contains("CUT OFF.") && rest.contains("interrupted"), "{rest}");
+    assert!(
+        rest.contains(
+            "a client is told about an update before it has read it             client-messages"
+        ),
+        "{rest}"
+    );
+    assert!(!rest.contains("exhaustive"), "{rest}");
+}
+
+#[test]
+fn explorer_prints_its_address() {
+    let free = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
+    let port = free.expect("there is a loopback").port().to_string();
+
+    let (mut child, _) = begun(
+        &["explore", "monotonic-reads", "--port", &port],
+        &format!("http://127.0.0.1:{port}/"),
+    );
+
+    child.kill().expect("it serves until it is stopped");
+    child.wait().expect("it was killed");
+}
+
+#[test]
+fn options_without_an_effect_are_rejected() {
+    for args in [
+        &["--seed", "7"][..],
+        &["mutants", "--seed=7"],
+        &["show", "bank-naive", "--seed", "7"],
+        &["--model", "two-clients", "mutants"],
+        &["--deep", "show", "bank-naive"],
+        &["--list", "--model", "two-clients"],
+        &["--list", "--timeout", "1"],
+        &["history", "fine.jsonl", "--memory-limit", "1GiB"],
+        &["--timeout", "1", "history", "fine.jsonl"],
+        &["mutants", MUTANT, "--keep-going"],
+        &["explore", "two-clients", "--json", "it.json"],
+        &["explore", "two-clients", "--trace-dir", "out"],
+        &["--model", "two-clients", "--trace-dir", "-"],
+        &["--all", "mutants"],
+        &["random", "--walks", "1"],
+        &["random", "two-clients", "--walks", "0"],
+        &["random", "two-clients", "--steps", "0"],
+    ] {
+        assert_exit(&check(args), 2);
+    }
+    let said = stderr(&check(&["--seed", "7"]));
+    assert!(said.contains("only `check random` has a --seed"), "{said}");
+}
+
+/// Each common option is either in the help of a command, or the command rejects it by name.
+#[test]
+fn help_lists_the_accepted_options_only() {
+    let common = [
+        ("--threads", "1"),
+        ("--timeout", "1"),
+        ("--memory-limit", "1GiB"),
+        ("--json", "/no/such/directory/file"),
+        ("--trace-dir", "-"),
+        ("--report", "-"),
+        ("--width", "100"),
+    ];
+    for (command, file) in [
+        ("history", "-"),
+        ("scenario", "-"),
+        ("show", "no such model"),
+        ("random", "no such model"),
+        ("explore", "/no/such.file"),
+    ] {
+        let help = stdout(&check(&[command, "--help"]));
+        for (option, value) in common {
+            let said = stderr(&check(&[command, file, option, value]));
+            let is_rejected = said.contains(&format!("has no option {option}"));
+            assert_ne!(
+                is_rejected,
+                help.contains(&format!("{option} ")),
+                "{command} {option}: {said}"
+            );
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn mutants_write_their_counterexamples_when_asked() {
+    let dir = directory("mutants-traces");
+    // This time is enough for some of the seeded bugs.
+    let output = check(&["mutants", "--timeout", "4", "--trace-dir", &dir.to_string_lossy()]);
+
+    assert!(stdout(&output).contains(" files to "), "{}", stdout(&output));
+    let files = fs::read_dir(&dir).expect("the directory was made");
+    let mut names = files.map(|file| file.expect("it can be listed").file_name());
+    assert!(names.any(|name| name.to_string_lossy().ends_with(".scenario.txt")));
+}
+
+#[test]
+fn json_on_standard_output_is_alone_there() {
+    for (args, command) in [
+        (&["--model", "client-messages", "--json", "-"][..], "verify"),
+        (&["show", "bank-naive", "--json", "-"], "show"),
+        (&["show", "two-clients", "--json=-"], "show"),
+        (&["random", "two-clients", "--walks", "1", "--json", "/dev/stdout"], "random"),
+    ] {
+        let output = check(args);
+        let told: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
+        assert_eq!(told["command"], command);
+        assert_eq!(told["exit"], output.status.code().unwrap_or(-1));
+        assert!(!Path::new("-").exists());
+    }
+}
+
+#[test]
+fn closed_pipe_does_not_change_the_exit_code() {
+    for (args, code) in [
+        (&["--model", "two-clients"][..], 0),
+        (&["--model", "two-clients", "--mutant", "answers too early"], 1),
+        (&["--model", "mesh", "--timeout", "0"], 3),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
+        command.args(args).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = command.spawn().expect("the binary exists");
+        drop(child.stdout.take());
+        assert_eq!(child.wait().expect("it ends").code(), Some(code), "{args:?}");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn failure_to_write_output_is_an_error() {
+    for (args, code) in [
+        (&["--model", "two-clients"][..], 4),
+        (&["--model", "two-clients", "--mutant", "answers too early"], 1),
+    ] {
+        let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
+        let output = command.args(args).stdout(full).output().expect("the binary exists");
+        assert_exit(&output, code);
+        assert!(code == 1 || stderr(&output).contains("the output is incomplete"));
+    }
+}
+
+#[test]
+fn unwritable_path_is_reported_before_the_search() {
+    let file = directory("no-directory").join("file");
+    fs::write(&file, "").expect("the file can be written");
+    let inside = file.join("report.json");
+    let file = file.to_string_lossy();
+
+    let traces = check(&["--model", "mesh", "--trace-dir", &file]);
+    let report = check(&["--model", "mesh", "--json", &inside.to_string_lossy()]);
+
+    for output in [traces, report] {
+        assert_exit(&output, 2);
+        assert!(stderr(&output).contains(&*file), "{}", stderr(&output));
+        assert_eq!(stdout(&output), "");
+    }
+}
+
+#[test]
+fn unknown_name_gets_a_suggestion() {
+    for args in
+        [&["--model", "two-cleints"][..], &["show", "two-cleints"], &["random", "two-cleints"]]
+    {
+        let output = check(args);
+        assert_exit(&output, 2);
+        assert!(stderr(&output).contains("\"two-clients\""), "{}", stderr(&output));
+    }
+    assert_exit(&check(&["mutants", "no such mutant"]), 2);
+    assert_exit(&check(&["show", "two-clients", "no such property"]), 2);
+    assert_exit(&check(&["--no-such-option"]), 2);
+}
+
+#[test]
+fn everything_is_listed() {
+    let output = check(&["--list"]);
+
+    assert_exit(&output, 0);
+    let bugs = [MUTANT, "blocks every query", "storage: never syncs"];
+    let others = ["two-clients", "updates are applied in causal order", "a query waits"];
+    for name in bugs.into_iter().chain(others) {
+        assert!(stdout(&output).contains(name), "{name} is not listed");
+    }
+}
+
+#[test]
+fn json_report_matches_the_table() {
+    let file = directory("json").join("report.json");
+
+    assert_exit(&check(&["--model", "client-messages", "--json", &file.to_string_lossy()]), 0);
+
+    let text = fs::read_to_string(&file).expect("the report was written");
+    let report: Value = serde_json::from_str(&text).expect("the report is JSON");
+    assert_eq!(report["format"], "chinwag-check/1");
+    assert_eq!(report["exhaustive"], true);
+    assert_eq!(report["models"][0]["name"], "client-messages");
+    assert!(report["models"][0]["unique"].as_u64() > Some(1000), "{report}");
+    assert_eq!(report["models"][0]["violations"], Value::Array(Vec::new()));
+}
+
+#[test]
+fn a_mutants_counterexample_reads_as_it_always_did() {
+    let output = check(&["mutants", MUTANT]);
+
+    assert_exit(&output, 0);
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/answers-too-early.txt");
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        fs::write(&golden, stdout(&output)).expect("the golden file can be written");
+    }
+    let expected = fs::read_to_string(&golden).unwrap_or_default();
+    assert_eq!(stdout(&output), expected, "UPDATE_GOLDEN=1 accepts the new text");
+}
+
+#[test]
+fn a_counterexample_is_written_in_every_format_and_repeated() {
+    let (file, dir) = counterexample("repeated");
+
+    let output = check(&["scenario", &file.to_string_lossy()]);
+
+    assert_exit(&output, 0);
+    let said = stdout(&output);
+    assert!(said.contains("Violated: a read reflects everything its session has seen"), "{said}");
+    let names = fs::read_dir(dir).expect("it was just written");
+    let names: Vec<_> = names.map(|e| e.expect("listed").file_name()).collect();
+    for end in [".txt", ".svg", ".json"] {
+        assert!(names.iter().any(|n| n.to_string_lossy().ends_with(end)), "no {end} in {names:?}");
+    }
+}
+
+#[test]
+fn without_the_bug_a_counterexample_prints_something_else() {
+    let (file, _) = counterexample("corrected");
+    let text = fs::read_to_string(&file).expect("the file was just written");
+    fs::write(&file, text.replace(&format!("bug {MUTANT}\n"), "")).expect("it can be written");
+
+    let output = check(&["scenario", &file.to_string_lossy()]);
+
+    assert_exit(&output, 1);
+    assert!(stdout(&output).contains("- VIOLATED: a read reflects"), "{}", stdout(&output));
+}
+
+#[test]
+fn equal_seeds_give_equal_walks() {
+    let walk = || check(&["random", "two-clients", "--mutant", MUTANT, "--seed", "7"]);
+
+    let one = walk();
+    let other = walk();
+
+    assert_exit(&one, 1);
+    assert_eq!(stdout(&one), stdout(&other));
+    assert!(stdout(&one).starts_with("seed 7:"), "{}", stdout(&one));
+}
+
+#[test]
+fn showing_a_reachability_check_succeeds() {
+    let output = check(&["show", "two-clients", "a query waits"]);
+
+    assert_exit(&output, 0);
+    assert!(stdout(&output).contains("seen at step"), "{}", stdout(&output));
+}
+
+#[test]
+fn help_lists_examples_and_exit_codes() {
+    let output = check(&["--help"]);
+
+    assert_exit(&output, 0);
+    assert!(stdout(&output).contains("Exit codes:"), "{}", stdout(&output));
+}
+
+/// rm1 learns of an update, which is recorded with another number than the text says.
+const DIFFERS: &str = "\
+replicas 2
+client c at 0
+
+c update a
+----
+c: c#0 is recorded at [2,0]
+";
+
+#[test]
+fn scenario_mismatch_is_shown_line_by_line() {
+    let dir = directory("scenario");
+    let file = dir.join("differs.txt");
+    let json = dir.join("out.json");
+    fs::write(&file, DIFFERS).expect("it can be written");
+    let file = file.to_string_lossy();
+    let json = json.to_string_lossy();
+
+    let output = check(&["scenario", &file, "--json", &json]);
+
+    assert_exit(&output, 1);
+    let said = stdout(&output);
+    let lines = "line 4: c update a\n    - c: c#0 is recorded at [2,0]\n    + c: c#0 is recorded at [1,0]\n";
+    assert!(said.contains(lines), "{said}");
+    assert!(said.contains("NOT AS EXPECTED: 1 of 1 scenario."), "{said}");
+    let told: Value = serde_json::from_str(&fs::read_to_string(&*json).expect("it was written"))
+        .expect("it is JSON");
+    let one = &told["scenarios"][0];
+    assert_eq!((&told["exit"], &one["as_expected"]), (&1.into(), &false.into()));
+    assert_eq!(one["differs"][0]["printed"][0], "c: c#0 is recorded at [1,0]");
+}
+
+#[test]
+fn scenario_passes_only_with_expected_output_and_violations() {
+    let named =
+        |name: &str| format!("{}/../../models/scenarios/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+    let holds = named("c03_unblocked_at_once");
+    let refutes = named("c25_conditional_updates_diverge");
+    assert_exit(&check(&["scenario", &holds, &refutes]), 0);
+
+    let output = check(&["scenario", &holds, "--mutant", "scans blocked updates only once"]);
+    assert_exit(&output, 1);
+    let said = stdout(&output);
+    assert!(
+        said.contains(
+            "rm1 still blocks update b (rm1:1 after [1,0]), although its value is at [1,0]"
+        ),
+        "{said}"
+    );
+}
+
+#[test]
+fn invalid_scenario_file_is_rejected_with_advice() {
+    let dir = directory("no-scenario");
+    let refused = |text: Option<&str>| {
+        let file = dir.join("it.txt");
+        let _ = fs::remove_file(&file); // It may not exist.
+        if let Some(text) = text {
+            fs::write(&file, text).expect("it can be written");
+        }
+        let output = check(&["scenario", &file.to_string_lossy()]);
+        assert_exit(&output, 2);
+        stderr(&output)
+    };
+    for (text, words) in [
+        (None, "there is no such file; `check mutants NAME --trace-dir DIR` writes one"),
+        (Some(" \n"), "it is empty: there is no scenario in it"),
+        (Some("# nothing\n"), "there is no command in it, only comments"),
+        (Some("seed 7\nservice counter\n"), "`simulate --plan FILE --story`"),
+    ] {
+        let said = refused(text);
+        assert!(said.contains(words), "{said}");
+    }
+    let mine = refused(Some("replicas 2\ndance\n"));
+    assert!(mine.contains("line 2: dance") && !mine.contains("simulate"), "{mine}");
+
+    let marked = dir.join("marked.txt");
+    fs::write(&marked, format!("\u{feff}{DIFFERS}")).expect("it can be written");
+    assert_exit(&check(&["scenario", &marked.to_string_lossy()]), 1);
+}
+
+#[test]
+fn pictures_of_the_tutorial_are_current() {
+    let pictures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/pictures");
+    for (picture, command) in [
+        ("1-timestamps.svg", ["mutants", "does not wait for timestamps"]),
+        ("2-waiting.svg", ["mutants", "answers too early"]),
+        ("3-gossip.svg", ["mutants", "counts records that gossip omitted"]),
+        ("4-once.svg", ["mutants", "drops an identifier with its record"]),
+        ("5-crash.svg", ["mutants", "sends before it is durable"]),
+        ("6-bank.svg", ["show", "bank-naive"]),
+    ] {
+        let dir = directory(picture);
+
+        // A picture names its directory.
+        let mut check = Command::new(env!("CARGO_BIN_EXE_check-all"));
+        check.args(command).args(["--quiet", "--trace-dir", "out"]).current_dir(&dir);
+        check.output().unwrap();
+
+        let mut files = fs::read_dir(dir.join("out")).unwrap().map(|entry| entry.unwrap().path());
+        let written = files.find(|path| path.extension().is_some_and(|end| end == "svg")).unwrap();
+        let is_current = fs::read(&written).unwrap() == fs::read(pictures.join(picture)).unwrap();
+        assert!(is_current, "copy {} to docs/pictures/{picture}", written.display());
+    }
+}

@@ -1,7 +1,0 @@
-//! The program `check`.
-
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
-    chinwag_check::main()
-}

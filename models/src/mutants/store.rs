@@ -1,0 +1,28 @@
+//! Seeded bugs of the key-value store. The models of `chinwag-catalogue` apply them.
+
+use serde::{Deserialize, Serialize};
+
+/// A seeded bug of the store. The table of rules has none, because its entries never see a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum StoreBug {
+    /// A replica applies a write without its duration.
+    DropsDuration,
+    /// A batch with conditions is a causal update.
+    CausalConditions,
+    /// The leader decides a batch without the earlier updates of its proposal.
+    IgnoresEarlierBatches,
+    /// A condition on the holder of a lock tests only that the key is present.
+    IgnoresHolder,
+    /// A guarded write tests only that the lock has a queue.
+    GuardsAnyPlace,
+    /// A replica applies an update without its context.
+    DropsContext,
+    /// A condition on a version compares the text that this version had.
+    ComparesTexts,
+    /// The leader tests only the first condition of a batch.
+    TestsFirstCondition,
+    /// A replica applies only the first change of a batch.
+    AppliesFirstChange,
+    /// Only the first change of a batch learns of a further record of its update.
+    MergesFirstChange,
+}
