@@ -1,24 +1,26 @@
 //! Replica managers and front ends as actors of [stateright](https://www.stateright.rs).
 //!
-//! [`GossipActor`] is the only actor, and runs the handlers that servers run. [`model`] gives a list of
-//! actors to stateright's checker and explorer, and `stateright::actor::spawn` runs any of them over UDP.
-//! `models/src/actors.rs` has the models and the properties of the program `check`.
+//! [`GossipActor`] is the only actor, and runs the handlers that servers run. Give a list of them to
+//! stateright's checker or explorer, or run one over UDP with `stateright::actor::spawn`. The program `check`
+//! in `models/` does all three.
 //!
 //! ```
-//! # mod chinwag {
-//! #     pub use chinwag_proto::*;
-//! #     pub use chinwag_services::{self as services, *};
-//! #     pub mod testing { pub use chinwag_proto::*; }
-//! # }
-//! use chinwag::services::Counter;
-//! use chinwag::testing::{Request, actor::{self, GossipActor}};
+//! # mod chinwag { pub use chinwag_proto as testing; }
+//! # use chinwag_models::Transcript as Numbers;
+//! use chinwag::testing::{Request, actor::{GossipActor, Line}};
+//! use stateright::actor::{ActorModel, LossyNetwork, Network};
 //! use stateright::{Checker, Expectation, Model};
 //!
-//! // Two replicas, and a client that adds 2 and then reads, each time at any replica.
-//! let script = vec![(Request::Update(2), None), (Request::Query(()), None)];
-//! let model = actor::model(GossipActor::<Counter>::cluster(2, vec![script]), ())
+//! // The service `Numbers` is a list. A client appends 7 and then reads, each time at any of two replicas.
+//! let script = [Request::Update(7), Request::Query(())].map(|request| Line::Send { request, to: None });
+//! let model = ActorModel::new((), ())
+//!     .actors(GossipActor::<Numbers>::cluster(2, vec![script.to_vec()]))
+//!     .init_network(Network::new_unordered_nonduplicating([]))
+//!     .lossy_network(LossyNetwork::Yes)
+//!     // Timers repeat messages forever, so the search needs a bound. It hides all runs that exceed it.
+//!     .within_boundary(|_, state| state.network.len() <= 1)
 //!     .property(Expectation::Always, "a client reads its own write", |_, state| {
-//!         state.actor_states[2].answers().iter().all(|answer| *answer == 2)
+//!         state.actor_states[2].answers().iter().all(|answer| answer == &[7])
 //!     })
 //!     .property(Expectation::Sometimes, "the client is answered", |_, state| {
 //!         !state.actor_states[2].answers().is_empty()
@@ -32,24 +34,19 @@
 use crate::{
     ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Handlers, Hashable, Input,
     ManagerState, Membership, Message, Replica, ReplicaId, ReplicaManager, Request, Routing,
-    Sender, Service, Steps, Timer,
+    Sender, Service, Steps, Timer, Timestamp,
 };
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
-use stateright::actor::{Actor, ActorModel, ActorModelState, Id, LossyNetwork, Network, Out};
+use stateright::actor::{Actor, Id, Out};
 use std::{borrow::Cow, cmp::Ordering, fmt, ops::Range, sync::Arc, time::Duration};
 
 /// The durations of the timers of spawned actors. They vary, so that replicas do not all try to lead at once.
 /// The checker ignores them, and fires a timer at any moment.
 const TIMEOUT: Range<Duration> = Duration::from_millis(500)..Duration::from_millis(1000);
 
-/// Maximum number of messages that are in flight at one time in a [`model`]. Without a limit there would be
-/// no end, because a replica repeats its gossip until an acknowledgement arrives.
-pub const IN_FLIGHT_MAX: usize = 2;
-
-/// The requests of a client in order, each with its replica. For `None`, the checker tries every replica, and
-/// a spawned actor picks one after a delay of up to 10 seconds.
-pub type Script<S> = Vec<(Request<S>, Option<ReplicaId>)>;
+/// The default of [`GossipActor::fragment_records`]. This many small records fit into a datagram.
+const FRAGMENT_RECORDS: usize = 256;
 
 /// A replica manager, or a client with its front end.
 #[derive(Clone)]
@@ -60,22 +57,46 @@ pub struct GossipActor<S: Service> {
     pub addresses: Vec<Id>,
     /// The handlers. Wrap them to print each step, or to seed a bug.
     pub steps: Arc<dyn Steps<S> + Send + Sync>,
+    /// Gossip with more than this number of records travels in several fragments.
+    pub fragment_records: usize,
+    /// Whether a replica saves its data in stateright's storage, from which it recovers after a crash.
+    pub uses_storage: bool,
 }
 
 /// The constants of a [`GossipActor`].
 #[derive(Clone, Debug)]
 pub enum Role<S: Service> {
     /// A replica manager.
-    Replica(ReplicaManager),
+    Replica {
+        /// The settings of the replica manager.
+        manager: ReplicaManager,
+        /// The data with which it starts, unless stateright's storage has some.
+        initial: Arc<Replica<S>>,
+    },
     /// A client with its front end.
     Client {
-        /// The front end.
+        /// The settings of the front end. With [`Routing::Any`], the checker tries every replica. A spawned
+        /// actor would pick one after up to 10 seconds, so give it [`Routing::Home`].
         front_end: FrontEnd,
-        /// The requests. The front end sends each one when the one before is answered.
-        script: Script<S>,
-        /// How often the client may repeat a request, or `None` for no limit.
-        retries: Option<u8>,
+        /// The timestamp of everything that the client has seen before it starts.
+        seen: Timestamp,
+        /// The program of the client.
+        script: Vec<Line<S>>,
     },
+}
+
+/// A line of a client's script.
+#[derive(Clone, Debug)]
+pub enum Line<S: Service> {
+    /// Passes a request to the front end, which sends it when the earlier ones are answered.
+    Send {
+        /// An update, a query, or a message to another client.
+        request: Request<S>,
+        /// The replica to try first. Without one, and for retries, the front end's [`Routing`] decides.
+        to: Option<ReplicaId>,
+    },
+    /// Waits for a message from another client.
+    Listen,
 }
 
 /// The variables of a [`GossipActor`].
@@ -86,48 +107,45 @@ pub enum ActorState<S: Service> {
     /// The state of a replica manager.
     Replica(ManagerState<S>),
     /// The state of a client.
-    Client {
-        /// The state of its front end.
-        front_end: FrontEndState<S>,
-        /// The answers to its queries, in order.
-        answers: Vec<S::Answer>,
-        /// The repetitions that are left.
-        retries: Option<u8>,
-    },
+    Client(ClientState<S>),
 }
 
-/// Returns a model of these actors, to which you add properties. `cfg` is for their use.
-///
-/// The network reorders and loses messages, and has at most [`IN_FLIGHT_MAX`] at one time. With
-/// `max_crashes`, replicas crash and recover any number of times. Clients never crash.
-pub fn model<S: Hashable, C>(actors: Vec<GossipActor<S>>, cfg: C) -> ActorModel<GossipActor<S>, C> {
-    ActorModel::new(cfg, ())
-        .actors(actors)
-        .init_network(Network::new_unordered_nonduplicating([]))
-        .lossy_network(LossyNetwork::Yes)
-        .within_boundary(|_, state| is_within_bounds(state))
-}
-
-/// Returns whether a state is within the bounds of [`model`], for a boundary of your own.
-pub fn is_within_bounds<S: Hashable>(state: &ActorModelState<GossipActor<S>>) -> bool {
-    let mut actors = state.actor_states.iter().zip(&state.crashed);
-    state.network.len() <= IN_FLIGHT_MAX
-        && actors.all(|(actor, is_down)| actor.replica().is_some() || !is_down)
+/// The variables of a client.
+#[derive(Clone, Debug, PartialEq)]
+#[derive_where(Eq, Hash; S: Hashable)]
+pub struct ClientState<S: Service> {
+    /// The state of its front end.
+    pub front_end: FrontEndState<S>,
+    /// The answers to its queries, in order.
+    pub answers: Vec<S::Answer>,
+    /// The index of the first line of its script that it has not begun.
+    pub next_line: usize,
 }
 
 impl<S: Hashable> GossipActor<S> {
-    /// Returns replicas with the settings of a server, and then a client for each script. The clients do not
-    /// repeat requests.
-    pub fn cluster(replicas: u16, scripts: Vec<Script<S>>) -> Vec<Self> {
+    /// Returns empty replicas with the settings of a server, and then a new client for each script.
+    pub fn cluster(replicas: u16, scripts: Vec<Vec<Line<S>>>) -> Vec<Self> {
         let members = Membership::of(replicas);
         let addresses: Vec<_> = (0..usize::from(replicas) + scripts.len()).map(Id::from).collect();
-        let replicas = members.members().map(|id| Role::Replica(ReplicaManager::new(id, members)));
-        let clients = (0..).zip(scripts).map(|(number, script)| {
-            let front_end = FrontEnd::new(ClientId(number), 0, members, Routing::Any);
-            Role::Client { front_end, script, retries: Some(0) }
+
+        let managers = members.members().map(|id| Role::Replica {
+            manager: ReplicaManager::new(id, members),
+            initial: Arc::new(Replica::empty(replicas.into())),
         });
-        let actor = |role| Self { role, addresses: addresses.clone(), steps: Arc::new(Handlers) };
-        replicas.chain(clients).map(actor).collect()
+        let clients = (0..).zip(scripts).map(|(number, script)| Role::Client {
+            front_end: FrontEnd::new(ClientId(number), 0, members, Routing::Any),
+            seen: members.zero(),
+            script,
+        });
+
+        let actors = managers.chain(clients).map(|role| Self {
+            role,
+            addresses: addresses.clone(),
+            steps: Arc::new(Handlers),
+            fragment_records: FRAGMENT_RECORDS,
+            uses_storage: true,
+        });
+        actors.collect()
     }
 
     /// Returns the replica or client with this address, unless it is that of a stranger.
@@ -141,7 +159,7 @@ impl<S: Hashable> GossipActor<S> {
 
     fn replicas(&self) -> usize {
         match &self.role {
-            Role::Replica(manager) => manager.membership.replicas.into(),
+            Role::Replica { manager, .. } => manager.membership.replicas.into(),
             Role::Client { front_end, .. } => front_end.membership.replicas.into(),
         }
     }
@@ -149,53 +167,97 @@ impl<S: Hashable> GossipActor<S> {
     /// Runs one handler, and passes its effects to stateright.
     fn step(&self, state: &mut Cow<'_, ActorState<S>>, input: Input<S>, o: &mut Out<Self>) {
         let mut next = ActorState::clone(state);
-        let fx = match (&self.role, &mut next) {
-            (Role::Replica(manager), ActorState::Replica(state)) => {
-                let fx = self.steps.replica(manager, state, input);
-                fx.assert_no_panic();
-                // This comes before the messages, so nothing is sent before it is stored.
-                if !fx.journal.is_empty() {
-                    o.save(Stored(Arc::new(state.replica.clone())));
-                }
-                fx
-            }
-            (
-                Role::Client { front_end, .. },
-                ActorState::Client { front_end: state, answers, .. },
-            ) => {
-                let fx = self.steps.client(front_end, state, input);
-                for event in &fx.events {
-                    if let Event::Answered { answer, .. } = event {
-                        answers.push(answer.clone());
-                    }
-                }
-                fx
-            }
-            _ => unreachable!("an actor has the state of its role"),
-        };
-        self.emit(fx, o);
+        match &mut next {
+            ActorState::Replica(replica) => self.step_replica(replica, input, o),
+            ActorState::Client(client) => self.step_client(client, input, o),
+        }
+
         // Stateright recognises a step without an effect by an untouched `Cow`.
         if next != **state {
             *state = Cow::Owned(next);
         }
     }
 
-    fn emit(&self, fx: Effects<S>, o: &mut Out<Self>) {
-        for (to, message) in fx.sends {
-            let index = match to {
-                Destination::Replica(id) => Some(id.index()),
-                Destination::FrontEnd(id) => Some(self.replicas().saturating_add(id.0 as usize)),
-                Destination::AnyReplica | Destination::AnyMember => self.scripted_replica(&message),
-            };
-            let message = Sortable(message);
-            if let Some(index) = index {
-                self.send(index, message, o);
-            } else {
-                // The key names the message, so that open choices do not replace each other.
-                let choices = (0..self.replicas()).map(|index| (index, message.clone()));
-                o.choose_random(format!("{message:?}"), choices.collect());
+    fn step_replica(&self, state: &mut ManagerState<S>, input: Input<S>, o: &mut Out<Self>) {
+        let Role::Replica { manager, .. } = &self.role else { unreachable!("this is a replica") };
+        let stored = self.uses_storage.then(|| state.replica.clone());
+
+        let fx = self.steps.replica(manager, state, input);
+        fx.assert_no_panic();
+
+        // As on a server, only the journal of the step reaches the disk, and before any message leaves.
+        if let Some(mut stored) = stored
+            && !fx.journal.is_empty()
+        {
+            for change in &fx.journal {
+                stored.commit(manager.rules(), change);
+            }
+            o.save(Stored(Arc::new(stored)));
+        }
+        self.emit(fx, o);
+    }
+
+    fn step_client(&self, client: &mut ClientState<S>, input: Input<S>, o: &mut Out<Self>) {
+        let Role::Client { front_end, script, .. } = &self.role else {
+            unreachable!("this is a client")
+        };
+        let state = &mut client.front_end;
+        let FrontEndState { next, contact, .. } = *state;
+
+        // Any step but a retry can send the next request, so the front end turns to the replica for that one.
+        let mut front_end = front_end.clone();
+        let first_choice =
+            if let Input::Timer(_) = input { None } else { first_choice(script, next) };
+        if let Some(replica) = first_choice {
+            front_end.routing = Routing::Home(replica);
+            state.contact = replica;
+        }
+        let mut fx = self.steps.client(&front_end, state, input);
+        if first_choice.is_some() && state.next == next {
+            // The request has not left yet.
+            state.contact = contact;
+        }
+
+        let events = std::mem::take(&mut fx.events);
+        self.emit(fx, o);
+        for event in events {
+            if let Event::Answered { answer, .. } = event {
+                client.answers.push(answer);
+            } else if let Event::Told { .. } = event {
+                self.continue_script(script, client, o);
             }
         }
+    }
+
+    /// Passes requests to the front end, until the script ends or waits for another client.
+    fn continue_script(&self, script: &[Line<S>], client: &mut ClientState<S>, o: &mut Out<Self>) {
+        for line in &script[client.next_line..] {
+            client.next_line += 1;
+            match line {
+                Line::Send { request, .. } => {
+                    self.step_client(client, Input::Request(request.clone()), o);
+                }
+                Line::Listen => return,
+            }
+        }
+    }
+
+    fn emit(&self, fx: Effects<S>, o: &mut Out<Self>) {
+        for (to, message) in fx.sends {
+            match to {
+                Destination::Replica(id) => self.send(id.index(), message, o),
+                Destination::FrontEnd(id) => {
+                    self.send(self.replicas().saturating_add(id.0 as usize), message, o);
+                }
+                Destination::AnyReplica | Destination::AnyMember => {
+                    // The key names the message, so that open choices do not replace each other.
+                    let choices =
+                        (0..self.replicas()).map(|index| (index, Sortable(message.clone())));
+                    o.choose_random(format!("{message:?}"), choices.collect());
+                }
+            }
+        }
+
         for timer in fx.start_timers {
             o.set_timer(timer, TIMEOUT);
         }
@@ -204,24 +266,26 @@ impl<S: Hashable> GossipActor<S> {
         }
     }
 
-    /// Returns the replica that the script names for a request.
-    fn scripted_replica(&self, message: &Message<S>) -> Option<usize> {
-        let Role::Client { script, .. } = &self.role else { return None };
-        let (Message::Update(crate::Update { id, .. }) | Message::Query { id, .. }) = message
-        else {
-            return None;
-        };
-        // A message to another client has no number.
-        let mut numbered =
-            script.iter().filter(|(request, _)| !matches!(request, Request::Tell { .. }));
-        Some(numbered.nth(id.serial.number as usize)?.1?.index())
-    }
+    fn send(&self, index: usize, message: Message<S>, o: &mut Out<Self>) {
+        let Some(&address) = self.addresses.get(index) else { return };
 
-    fn send(&self, index: usize, message: Sortable<S>, o: &mut Out<Self>) {
-        if let Some(address) = self.addresses.get(index) {
-            o.send(*address, message);
+        if let Message::Gossip(gossip) = message {
+            for fragment in gossip.fragments(self.fragment_records, |_| 1) {
+                o.send(address, Sortable(Message::Gossip(fragment)));
+            }
+        } else {
+            o.send(address, Sortable(message));
         }
     }
+}
+
+/// Returns the replica that a script names for the request with this number.
+fn first_choice<S: Service>(script: &[Line<S>], number: u64) -> Option<ReplicaId> {
+    let mut numbered = script.iter().filter_map(|line| match line {
+        Line::Listen | Line::Send { request: Request::Tell { .. }, .. } => None,
+        Line::Send { to, .. } => Some(*to),
+    });
+    numbered.nth(number as usize)?
 }
 
 impl<S: Hashable> Actor for GossipActor<S> {
@@ -234,27 +298,18 @@ impl<S: Hashable> Actor for GossipActor<S> {
 
     fn on_start(&self, _: Id, stored: &Option<Stored<S>>, o: &mut Out<Self>) -> ActorState<S> {
         match &self.role {
-            Role::Replica(manager) => {
-                let replica = match stored {
-                    Some(Stored(replica)) => Replica::clone(replica),
-                    None => Replica::empty(self.replicas()),
-                };
+            Role::Replica { manager, initial } => {
+                let replica = stored.as_ref().map_or(initial, |stored| &stored.0);
                 let mut fx = Effects::default();
-                let state = self.steps.start(manager, replica, &mut fx);
+                let state = self.steps.start(manager, Replica::clone(replica), &mut fx);
                 self.emit(fx, o);
                 ActorState::Replica(state)
             }
-            Role::Client { front_end, script, retries } => {
-                let front_end = front_end.start(front_end.membership.zero());
-                let mut state = Cow::Owned(ActorState::Client {
-                    front_end,
-                    answers: Vec::new(),
-                    retries: *retries,
-                });
-                for (request, _) in script {
-                    self.step(&mut state, Input::Request(request.clone()), o);
-                }
-                state.into_owned()
+            Role::Client { front_end, seen, script } => {
+                let front_end = front_end.start(seen.clone());
+                let mut client = ClientState { front_end, answers: Vec::new(), next_line: 0 };
+                self.continue_script(script, &mut client, o);
+                ActorState::Client(client)
             }
         }
     }
@@ -279,15 +334,6 @@ impl<S: Hashable> Actor for GossipActor<S> {
         timer: &Timer,
         o: &mut Out<Self>,
     ) {
-        if let ActorState::Client { retries: Some(0), .. } = **state {
-            // Stateright leaves out a timeout that only starts its timer again.
-            return o.set_timer(*timer, TIMEOUT);
-        }
-        if state.replica().is_none()
-            && let ActorState::Client { retries: Some(retries), .. } = state.to_mut()
-        {
-            *retries -= 1;
-        }
         self.step(state, Input::Timer(*timer), o);
     }
 
@@ -298,12 +344,12 @@ impl<S: Hashable> Actor for GossipActor<S> {
         (index, message): &Self::Random,
         o: &mut Out<Self>,
     ) {
-        self.send(*index, message.clone(), o);
+        self.send(*index, message.0.clone(), o);
     }
 
     fn name(&self) -> String {
         match &self.role {
-            Role::Replica(manager) => format!("{:?}", manager.id),
+            Role::Replica { manager, .. } => format!("{:?}", manager.id),
             Role::Client { front_end, .. } => format!("{:?}", front_end.id),
         }
     }
@@ -314,7 +360,7 @@ impl<S: Service> ActorState<S> {
     pub fn replica(&self) -> Option<&Replica<S>> {
         match self {
             Self::Replica(state) => Some(&state.replica),
-            Self::Client { .. } => None,
+            Self::Client(_) => None,
         }
     }
 
@@ -322,7 +368,7 @@ impl<S: Service> ActorState<S> {
     pub fn answers(&self) -> &[S::Answer] {
         match self {
             Self::Replica(_) => &[],
-            Self::Client { answers, .. } => answers,
+            Self::Client(client) => &client.answers,
         }
     }
 }
@@ -339,7 +385,7 @@ impl<S: Service> fmt::Debug for ActorState<S> {
                 write!(f, "table {:?}", causal.timestamp_table)?;
                 causal.waiting.keys().try_for_each(|id| write!(f, ", {id:?} waits"))
             }
-            Self::Client { front_end, answers, .. } => {
+            Self::Client(ClientState { front_end, answers, .. }) => {
                 let open = front_end.in_flight.len() + front_end.outbox.len();
                 write!(f, "has seen {:?}, answers {answers:?}, open requests {open}", front_end.ts)
             }

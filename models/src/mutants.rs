@@ -4,6 +4,7 @@
 //! simulated host, or a switch in the runtime; none is in the protocol's code.
 //! A property that finds no seeded bug is not known to be able to fail.
 
+pub mod causal;
 mod client;
 mod commit;
 mod driver;
@@ -40,11 +41,8 @@ impl Variant {
 
     /// Returns the protocol with the seeded bug of this name. Panics if there is no such bug.
     pub fn with_bug(name: &str) -> Self {
-        let tested = BUGS.iter().find_map(|bug| match *bug {
-            Bug::Test(known, variant) => (known == name).then_some(variant),
-            Bug::Model(_) | Bug::Simulator(..) => None,
-        });
-        let variant = tested.or_else(|| Some(find(name)?.variant));
+        let exact = variants().find(|(known, _)| *known == name).map(|(_, variant)| variant);
+        let variant = exact.or_else(|| Some(find(name)?.variant));
         variant.unwrap_or_else(|| panic!("there is no seeded bug {name:?}"))
     }
 }
@@ -620,6 +618,16 @@ pub fn simulated() -> impl Iterator<Item = (&'static str, Mutation)> {
     BUGS.iter().filter_map(|bug| match *bug {
         Bug::Simulator(name, assumption) => Some((name, assumption)),
         Bug::Model(_) | Bug::Test(..) => None,
+    })
+}
+
+/// Returns the seeded bugs of the protocol and the store, with their names.
+pub fn variants() -> impl Iterator<Item = (&'static str, Variant)> {
+    BUGS.iter().filter_map(|bug| match *bug {
+        Bug::Model(Mutant { name, variant, .. }) | Bug::Test(name, variant) => {
+            Some((name, variant))
+        }
+        Bug::Simulator(..) => None,
     })
 }
 

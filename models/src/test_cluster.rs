@@ -810,7 +810,7 @@ fn timestamp_at(membership: Membership, count: u64) -> Timestamp {
 
 /// Returns a replica after this many updates of each origin. All of them have left the log and the
 /// deduplication table.
-fn replica_at<S: Service>(membership: Membership, count: u64) -> Replica<S> {
+pub(crate) fn replica_at<S: Service>(membership: Membership, count: u64) -> Replica<S> {
     let mut replica = Replica::<S>::empty(membership.replicas.into());
     if count > 0 {
         let ts = timestamp_at(membership, count);

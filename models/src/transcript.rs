@@ -2,13 +2,14 @@
 
 use chinwag_proto::{AppliedUpdate, Encoding, Service};
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// The executed operations in the order of execution.
 ///
 /// An instrument: a query's answer is exactly the set of updates that it reflects and the order in which
 /// they ran, so that the causal order can be read off it. It does **not** obey the law of
 /// [`Service`]: replicas that apply concurrent updates in different orders show different transcripts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Transcript(pub Vec<u8>);
 
 impl Service for Transcript {
@@ -23,5 +24,11 @@ impl Service for Transcript {
 
     fn answer(&self, (): &()) -> Vec<u8> {
         self.0.clone()
+    }
+}
+
+impl fmt::Debug for Transcript {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.0)
     }
 }

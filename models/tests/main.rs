@@ -1,3 +1,7 @@
-//! Tests of the models and of the program `check`.
+//! Tests of the program `check`: stateright's checker, its explorer, and its actors over UDP.
 
-mod actors;
+mod process;
+
+mod explorer;
+mod udp;
+mod verdict;

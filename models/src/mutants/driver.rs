@@ -144,6 +144,13 @@ impl<S: Service> Steps<S> for DriverMutation {
                 manager.handle(state, input, &mut fx);
                 reply_to_proposals(&mut fx);
             }
+            Self::SkipsGossipRecords => {
+                manager.handle(state, input, &mut fx);
+                fx.journal.retain(|change| match change {
+                    Change::Log { records, .. } => records.iter().all(|r| r.origin == manager.id),
+                    _ => true,
+                });
+            }
             _ => manager.handle(state, input, &mut fx),
         }
         fx
@@ -169,20 +176,6 @@ impl<S: Service> Steps<S> for DriverMutation {
 }
 
 impl DriverMutation {
-    /// Returns whether the steps alone seed this bug. The others need the disk, the copies or the store of a
-    /// node of the catalogue.
-    pub fn is_in_steps(self) -> bool {
-        match self {
-            Self::Drops(kind) => !matches!(kind, EffectKind::Holds | EffectKind::Fragments),
-            Self::None
-            | Self::Client(_)
-            | Self::Replica(_)
-            | Self::Commit(_)
-            | Self::RepliesBeforeVote => true,
-            _ => false,
-        }
-    }
-
     /// Does [`Replica::commit`], to replay a journal.
     pub fn commit<S: Service>(self, replica: &mut Replica<S>, rules: &Rules, change: &Change<S>) {
         match self {

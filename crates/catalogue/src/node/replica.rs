@@ -454,13 +454,9 @@ impl ReplicaNode {
             next.disk.commit(rules, &change);
         }
         for change in journal {
-            let from_gossip = |r: &Arc<LogRecord<_>>| r.origin != self.node.id;
             let dropped = match (self.driver, change) {
                 (DriverMutation::LosesSyncedWrites, Change::Log { records, .. }) => {
                     records.len() == 1
-                }
-                (DriverMutation::SkipsGossipRecords, Change::Log { records, .. }) => {
-                    records.iter().any(from_gossip)
                 }
                 (DriverMutation::SkipsBarrier, Change::RaiseBarrier { .. })
                 | (DriverMutation::SkipsViews, Change::Join { .. }) => true,

@@ -1,191 +1,212 @@
 //! Runs one of the checked actors as a process of its own, over UDP, with `stateright::actor::spawn`.
 
-use crate::{CliError, CommandResult, Exit, cli::SpawnArgs, progress};
-use chinwag_models::actors::Line;
+use crate::{Exit, Result, state_file::StateFile};
+use chinwag_models::{Transcript, script};
 use chinwag_proto::{
-    Effects, Event, FrontEnd, FrontEndState, Handlers, Input, ManagerState, Replica,
-    ReplicaManager, Sender, Steps,
-    actor::{ActorState, GossipActor, Role, Stored},
+    Effects, Event, FrontEnd, FrontEndState, Handlers, Input, MEMBERS_MAX, ManagerState, Message,
+    Replica, ReplicaId, ReplicaManager, Routing, Sender, Steps, Timestamp,
+    actor::{ActorState, GossipActor, Line, Role},
 };
-use chinwag_models::Transcript;
+use clap::{Args, value_parser};
+use serde::{Deserialize, Serialize};
 use stateright::actor::Id;
 use std::{
-    env,
-    error::Error,
-    fs,
+    io::{self, Write},
     net::{SocketAddrV4, UdpSocket},
-    sync::{Arc, mpsc},
+    path::PathBuf,
+    process,
+    sync::Arc,
     thread,
     time::{Duration, SystemTime},
 };
 
-/// How long a front end waits for all of its responses, unless `--timeout` is given.
-const PATIENCE: Duration = Duration::from_secs(30);
+#[derive(Args)]
+pub struct Options {
+    /// A replica manager, such as rm0, or a front end, such as fe0
+    actor: String,
+    /// The requests of a front end, such as `write:7 read@rm2`; @rm2 names the replica to try first
+    requests: Vec<String>,
+    /// The number of replicas
+    #[arg(long, default_value_t = 3, value_name = "N", value_parser = value_parser!(u16).range(1..=MEMBERS_MAX as i64))]
+    replicas: u16,
+    /// The addresses of all replicas, and then of all front ends
+    #[arg(
+        long,
+        value_name = "IP:PORT",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:3010,127.0.0.1:3011,127.0.0.1:3012,127.0.0.1:3013,127.0.0.1:3014"
+    )]
+    addresses: Vec<SocketAddrV4>,
+    /// The directory in which replicas keep their data, and front ends their timestamps
+    #[arg(long, default_value = "chinwag-actors")]
+    dir: PathBuf,
+    /// How long a front end waits for all of its responses
+    #[arg(long, default_value_t = 30, value_name = "SECONDS")]
+    timeout: u64,
+}
+
+/// The state that a front end keeps between commands.
+#[derive(Serialize, Deserialize)]
+struct Session {
+    seen: Timestamp,
+    incarnation: u128,
+}
 
 /// Runs a replica until it is stopped, or a front end until it has all responses.
-pub fn spawn(args: &SpawnArgs, timeout: Option<f64>) -> CommandResult {
-    let replicas = usize::from(args.replicas);
-    let script: Vec<_> =
-        args.requests.iter().map(|word| request(word, args.replicas)).collect::<Result<_, _>>()?;
-    let index = index_of(args)?;
-    match (index < replicas, script.is_empty()) {
-        (true, false) => {
-            return Err(CliError("only a front end, such as fe0, makes requests".into()));
-        }
-        (false, true) => {
-            return Err(CliError(
-                "a front end needs requests, such as write:7@rm0 read@rm2".into(),
-            ));
-        }
-        _ => {}
-    }
-    let address = args.addresses[index];
-    // Stateright would only panic.
-    UdpSocket::bind(address).map_err(|error| {
-        CliError(format!("cannot listen on {address}: {error}; try --addresses"))
+pub fn spawn(options: &Options) -> Result<Exit> {
+    let index = options.index()?;
+    let address = options.addresses[index];
+
+    // Stateright would only panic. The socket also keeps a second process away from the actor's file.
+    let reserved = UdpSocket::bind(address).map_err(|error| {
+        format!(
+            "cannot listen on {address}: {error}. Is {} running already? Otherwise try --addresses",
+            options.actor
+        )
     })?;
+    let actor = options.load_actor(index)?;
+    drop(reserved);
 
-    let scripts =
-        vec![script.iter().map(|line| line.scripted()).collect(); args.addresses.len() - replicas];
-    let mut actor = GossipActor::<Transcript>::cluster(args.replicas, scripts).swap_remove(index);
-    actor.addresses = args.addresses.iter().copied().map(Id::from).collect();
-    let (finish, finished) = mpsc::channel();
-    actor.steps = Arc::new(Printed { name: args.actor.clone(), finish: finish.clone() });
-    if let Role::Client { front_end, retries, .. } = &mut actor.role {
-        // Replicas would take the requests of an earlier process with this name for repetitions.
-        front_end.incarnation = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-        *retries = None;
-    } else {
-        enter_directory(args, address)?;
+    if let Role::Client { .. } = actor.role {
+        give_up_after(Duration::from_secs(options.timeout));
     }
 
-    progress::end_on_interrupt();
+    // This returns only after a panic, whose message has been printed.
+    let _ = stateright::actor::spawn(
+        postcard::to_allocvec,
+        |bytes| postcard::from_bytes(bytes),
+        |_| unreachable!("the actor does not use stateright's storage"),
+        |_| Err(postcard::Error::WontImplement),
+        vec![(address, actor)],
+    );
+    Err(format!("{} has stopped", options.actor).into())
+}
+
+fn give_up_after(timeout: Duration) {
     thread::spawn(move || {
-        let actors = vec![(address, actor)];
-        let _ = stateright::actor::spawn(
-            postcard::to_allocvec,
-            |bytes| postcard::from_bytes(bytes),
-            postcard::to_allocvec,
-            |bytes| postcard::from_bytes(bytes),
-            actors,
+        thread::sleep(timeout);
+        eprintln!(
+            "error: a response is missing, so the outcome of that request is unknown. Are the replicas \
+             running? A read needs one that has all the updates which this front end has seen."
         );
-        let _ = finish.send(Err(format!("the actor has stopped: {}", crate::runner::last_panic())));
+        process::exit(Exit::Unknown as i32);
     });
-    let patience =
-        timeout.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
-    let patience = patience.unwrap_or(if script.is_empty() { Duration::MAX } else { PATIENCE });
-    match finished.recv_timeout(patience) {
-        Ok(Ok(())) => Ok(Exit::AsExpected),
-        Ok(Err(reason)) => Err(CliError(reason)),
-        Err(_) if script.is_empty() => Ok(Exit::AsExpected),
-        Err(_) => {
-            eprintln!(
-                "a response is missing, so the outcome of that request is unknown. Are all replicas running?"
-            );
-            Ok(Exit::CutOff)
+}
+
+impl Options {
+    /// Returns the place of the actor in the list of addresses.
+    fn index(&self) -> Result<usize> {
+        let replicas = usize::from(self.replicas);
+        if self.addresses.len() <= replicas {
+            return Err(format!("--addresses needs {replicas} addresses for the replicas, and one for each front end").into());
         }
-    }
-}
-
-/// Returns the place of the actor in the list of addresses.
-fn index_of(args: &SpawnArgs) -> Result<usize, CliError> {
-    let replicas = usize::from(args.replicas);
-    if args.addresses.len() <= replicas {
-        return Err(CliError(format!(
-            "--addresses needs {replicas} addresses for the replicas, and one for each front end"
-        )));
-    }
-    for (place, address) in args.addresses.iter().enumerate() {
-        if address.port() == 0 || args.addresses[..place].contains(address) {
-            return Err(CliError(format!("--addresses: {address} has no port, or occurs twice")));
+        for (place, address) in self.addresses.iter().enumerate() {
+            if address.port() == 0 || self.addresses[..place].contains(address) {
+                return Err(format!("--addresses: {address} has no port, or occurs twice").into());
+            }
         }
-    }
-    let name = |index: usize| match index.checked_sub(replicas) {
-        None => format!("rm{index}"),
-        Some(client) => format!("fe{client}"),
-    };
-    let names: Vec<_> = (0..args.addresses.len()).map(name).collect();
-    let unknown = || {
-        CliError(format!("there is no actor `{}`: choose one of {}", args.actor, names.join(", ")))
-    };
-    names.iter().position(|name| *name == args.actor).ok_or_else(unknown)
-}
 
-/// Reads `write:7@rm0` or `read@rm2`.
-fn request(word: &str, replicas: u16) -> Result<Line, CliError> {
-    let read = || {
-        let (what, at) = word.split_once("@rm")?;
-        let at = Some(at.parse().ok().filter(|at| *at < replicas)?);
-        if what == "read" {
-            return Some(Line::Read(at));
+        let managers = (0..replicas).map(|number| format!("rm{number}"));
+        let front_ends = (0..self.addresses.len() - replicas).map(|number| format!("fe{number}"));
+        let names: Vec<_> = managers.chain(front_ends).collect();
+        names.iter().position(|name| *name == self.actor).ok_or_else(|| {
+            format!("there is no actor `{}`: choose one of {}", self.actor, names.join(", ")).into()
+        })
+    }
+
+    /// Returns the actor, with the state that its previous process has left.
+    fn load_actor(&self, index: usize) -> Result<GossipActor<Transcript>> {
+        let (replicas, clients) = self.addresses.split_at(self.replicas.into());
+        let file = StateFile::new(&self.dir, &self.actor);
+
+        let mut actor =
+            GossipActor::cluster(self.replicas, vec![Vec::new(); clients.len()]).swap_remove(index);
+        actor.addresses = self.addresses.iter().copied().map(Id::from).collect();
+        actor.steps = Arc::new(ProcessSteps { name: self.actor.clone(), file: file.clone() });
+        actor.uses_storage = false;
+
+        match &mut actor.role {
+            Role::Replica { .. } if !self.requests.is_empty() => {
+                return Err("only a front end, such as fe0, makes requests".into());
+            }
+            Role::Replica { initial, .. } => *initial = Arc::new(file.load(replicas, &**initial)?),
+            Role::Client { front_end, seen, script } => {
+                *script = self.script()?;
+
+                // Each process numbers its requests from zero, so it needs a higher incarnation than all
+                // before it. The clock provides one even if the files of the front end were deleted.
+                let mut session =
+                    file.load(replicas, &Session { seen: seen.clone(), incarnation: 0 })?;
+                let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+                session.incarnation = now_ms.max(session.incarnation + 1);
+                file.save(&session)?;
+
+                *seen = session.seen;
+                front_end.incarnation = session.incarnation;
+                front_end.routing = Routing::Home(ReplicaId(front_end.id.0 as u16 % self.replicas));
+            }
         }
-        Some(Line::Write(what.strip_prefix("write:")?.parse().ok()?, at))
-    };
-    read().ok_or_else(|| {
-        CliError(format!(
-            "`{word}` is no request: use read@rmI or write:N@rmI, with I below {replicas} and N from 0 to 255"
-        ))
-    })
-}
-
-/// Enters the directory in which stateright keeps the file of a replica. Stateright would replace a missing
-/// or damaged file by an empty replica, which then gives new updates the numbers of old ones.
-fn enter_directory(args: &SpawnArgs, address: SocketAddrV4) -> Result<(), CliError> {
-    let dir = args.dir.display();
-    let entered = fs::create_dir_all(&args.dir).and_then(|()| env::set_current_dir(&args.dir));
-    entered.map_err(|error| CliError(format!("--dir {dir}: {error}")))?;
-    let file = format!("{address}.storage");
-    check_file(args, &file).map_err(|error| {
-        CliError(format!(
-            "cannot use {dir}/{file}: {error}. Stop all replicas, and delete {dir} to start anew"
-        ))
-    })
-}
-
-/// Creates the file of a replica at its first start, and checks it. A second file records that the replica
-/// has run, and with which peers.
-fn check_file(args: &SpawnArgs, file: &str) -> Result<(), Box<dyn Error>> {
-    let replicas = usize::from(args.replicas);
-    let peers_file = format!("{}.peers", args.actor);
-    let peers = format!("{:?}", &args.addresses[..replicas]);
-    if !fs::exists(&peers_file)? && !fs::exists(file)? {
-        let empty = Stored::<Transcript>(Arc::new(Replica::empty(replicas)));
-        fs::write(file, postcard::to_allocvec(&empty)?)?;
-        fs::write(&peers_file, &peers)?;
+        Ok(actor)
     }
-    if fs::read_to_string(&peers_file).ok() != Some(peers) {
-        return Err("it belongs to other replicas or addresses".into());
+
+    fn script(&self) -> Result<Vec<Line<Transcript>>> {
+        if self.requests.is_empty() {
+            return Err("a front end needs requests, such as `write:7 read@rm2`".into());
+        }
+
+        let lines = self.requests.iter().map(|word| {
+            script::parse(word, self.replicas).filter(script::is_write_or_read).ok_or_else(|| {
+                let last = self.replicas - 1;
+                format!(
+                    "`{word}` is not a request: use `read` or `write:N`, with N from 0 to 255. Append @rm0 \
+                     to @rm{last} to choose a replica"
+                )
+                .into()
+            })
+        });
+        lines.collect()
     }
-    postcard::from_bytes::<Stored<Transcript>>(&fs::read(file)?)?;
-    Ok(())
 }
 
-/// The handlers, with a line of output for each message.
-struct Printed {
+/// The handlers in a process: each step is saved and printed before its messages leave.
+///
+/// Stateright has no way to stop an actor, so these steps also end the process.
+struct ProcessSteps {
     name: String,
-    /// Gets the result of the process.
-    finish: mpsc::Sender<Result<(), String>>,
+    file: StateFile,
 }
 
-impl Printed {
-    fn input(&self, input: &Input<Transcript>) {
+impl ProcessSteps {
+    fn save(&self, state: &impl Serialize) {
+        if let Err(error) = self.file.save(state) {
+            eprintln!("error: {error}. The outcome of the last request is unknown");
+            process::exit(Exit::Unknown as i32);
+        }
+    }
+
+    fn print_input(&self, input: &Input<Transcript>) {
         match input {
             Input::Message(Sender::Replica(from), message) => {
-                println!("{} <- {from:?}: {message:?}", self.name)
+                self.print(&format!(" <- {from:?}: {message:?}"))
             }
             Input::Message(Sender::FrontEnd(from), message) => {
-                println!("{} <- {from:?}: {message:?}", self.name)
+                self.print(&format!(" <- {from:?}: {message:?}"))
             }
             _ => {}
         }
     }
 
-    fn state(&self, state: &ManagerState<Transcript>) {
-        println!("{}: {:?}", self.name, ActorState::Replica(state.clone()));
+    fn print_state(&self, state: &ManagerState<Transcript>) {
+        self.print(&format!(": {:?}", ActorState::Replica(state.clone())));
+    }
+
+    fn print(&self, text: &str) {
+        // An actor keeps working if nobody reads its output.
+        let _ = writeln!(io::stdout(), "{}{text}", self.name);
     }
 }
 
-impl Steps<Transcript> for Printed {
+impl Steps<Transcript> for ProcessSteps {
     fn start(
         &self,
         manager: &ReplicaManager,
@@ -193,7 +214,7 @@ impl Steps<Transcript> for Printed {
         fx: &mut Effects<Transcript>,
     ) -> ManagerState<Transcript> {
         let state = Handlers.start(manager, saved, fx);
-        self.state(&state);
+        self.print_state(&state);
         state
     }
 
@@ -203,15 +224,19 @@ impl Steps<Transcript> for Printed {
         state: &mut ManagerState<Transcript>,
         input: Input<Transcript>,
     ) -> Effects<Transcript> {
-        self.input(&input);
+        self.print_input(&input);
         let fx = Handlers.replica(manager, state, input);
+
         if !fx.journal.is_empty() {
-            self.state(state);
+            self.save(&state.replica);
+            self.print_state(state);
         }
         if fx.events.iter().any(|event| matches!(event, Event::StateLost { .. })) {
-            let reason = "this replica has lost updates that others have seen. Stop all replicas, and delete \
-                          their directory to start anew";
-            let _ = self.finish.send(Err(reason.into()));
+            eprintln!(
+                "error: this replica has lost updates that others have seen. Stop all actors, and delete \
+                 their directories to start anew"
+            );
+            process::exit(Exit::Error as i32);
         }
         fx
     }
@@ -222,10 +247,22 @@ impl Steps<Transcript> for Printed {
         state: &mut FrontEndState<Transcript>,
         input: Input<Transcript>,
     ) -> Effects<Transcript> {
-        self.input(&input);
-        let fx = Handlers.client(front_end, state, input);
+        let seen_before = state.ts.clone();
+        let fx = Handlers.client(front_end, state, input.clone());
+
+        // The user sees a response only once the session covers it. A late answer is ignored, so it must not
+        // appear at all.
+        if state.ts != seen_before {
+            self.save(&Session { seen: state.ts.clone(), incarnation: front_end.incarnation });
+        }
+        match input {
+            Input::Timer(_) => self.print(&format!(": no response, trying {:?}", state.contact)),
+            Input::Message(_, Message::QueryReply { .. }) if fx.events.is_empty() => {}
+            _ => self.print_input(&input),
+        }
+
         if state.in_flight.is_empty() && state.outbox.is_empty() {
-            let _ = self.finish.send(Ok(()));
+            process::exit(Exit::Passed as i32);
         }
         fx
     }

@@ -1,157 +1,165 @@
-//! Gives the actors of the protocol to stateright's own checker, and reports on the two guarantees.
+//! The commands that search the models: the verdict, and the explorer.
 
-use crate::{
-    CliError, CommandResult, Exit,
-    console::{Console, Style, count, seconds},
-    runner::{self, Panicked, SearchRunner},
+use crate::{Exit, Result};
+use chinwag_models::{
+    clusters::CLUSTERS,
+    model::ClusterModel,
+    properties::{CONSISTENCY, CONVERGENCE},
+    search::{self, Outcome, Report},
 };
-use chinwag_catalogue::{engine::resident_bytes};
-use chinwag_models::{actors::{CAUSAL_ORDER, CONSISTENT, CONVERGENCE, Cluster, Report}, mutants::{Mutant, Variant}};
-use chinwag_proto::actor::IN_FLIGHT_MAX;
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+use std::{
+    io::{self, Write},
+    net::{Ipv4Addr, TcpListener},
+    sync::{Arc, Mutex, mpsc},
+    thread,
 };
 
-/// The guarantees of the textbook, each with its properties.
-const GUARANTEES: [(&str, &[&str]); 2] = [
-    ("each client reads all that it has written or read before, at any replica", &[CONSISTENT]),
-    (
-        "replicas converge: each applies every update, once and in causal order",
-        &[CAUSAL_ORDER, CONVERGENCE],
-    ),
-];
+/// Searches the models, and prints the verdict. `arguments` repeat the options in a suggested command.
+pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
+    let mut out = io::stdout();
 
-/// The search ends after this number of generated states, because a seeded bug can make it endless.
-const STATES_MAX: u64 = 10_000_000;
-
-/// The use of memory is measured after this number of states.
-const MEMORY_CHECK_STATES: u64 = 4_096;
-
-/// Returns the protocol with this seeded bug, unless the bug would have no effect on actors.
-pub fn variant(mutant: Option<&Mutant>) -> Result<Variant, CliError> {
-    match mutant {
-        None => Ok(Variant::CORRECT),
-        Some(mutant) if mutant.variant.driver.is_in_steps() => Ok(mutant.variant),
-        Some(mutant) => Err(CliError(format!(
-            "the plain actors do not have the part with the bug \"{}\"; `check mutants` names its model",
-            mutant.name
-        ))),
+    let (model, outcome) = search_all(models)?;
+    let cluster = &model.cluster;
+    match &outcome {
+        Outcome::Holds => {}
+        Outcome::Violated(run) => {
+            writeln!(out, "\nViolated: {}.\n\n{cluster}", run.property.name)?;
+            writeln!(out, "\nThe shortest run:\n{run}")?;
+            writeln!(
+                out,
+                "To see it in a browser: cargo run --bin check -- explore {}{arguments}",
+                cluster.name
+            )?;
+        }
+        Outcome::Vacuous => {
+            writeln!(
+                out,
+                "\nThis model never reaches its situation, so it shows nothing:\n{cluster}"
+            )?;
+        }
+        Outcome::Unfinished => {
+            writeln!(
+                out,
+                "\nThe search has given up. Does a variable grow without a limit?\n{cluster}"
+            )?;
+        }
     }
-}
 
-/// Searches these clusters, and prints the verdict in six lines at most. Counterexamples follow it.
-pub fn verify(
-    clusters: &[&'static Cluster],
-    mutant: Option<&Mutant>,
-    runner: &SearchRunner,
-    console: &Console,
-) -> CommandResult {
-    let variant = variant(mutant)?;
-    let started = runner.seconds();
-    let limits = runner.clone();
-    let states = AtomicU64::new(0);
-    let is_full = AtomicBool::new(false);
-    let must_stop = Arc::new(move || {
-        let states = states.fetch_add(1, Relaxed);
-        if states.is_multiple_of(MEMORY_CHECK_STATES)
-            && (states > STATES_MAX || resident_bytes() > limits.memory_max())
-        {
-            is_full.store(true, Relaxed);
-        }
-        is_full.load(Relaxed) || limits.is_out_of_time()
-    });
-    let check = |cluster: &&Cluster| {
-        runner::catch_panic(|| cluster.check(variant, runner.threads(), must_stop.clone()))
-    };
-    let reports: Vec<Report> = match clusters.iter().map(check).collect() {
-        Ok(reports) => reports,
-        Err(Panicked(text)) => {
-            console.error(&format!("internal: {text}"));
-            return Ok(Exit::Internal);
-        }
-    };
-
-    let bug = mutant.map_or_else(String::new, |m| format!(", with the seeded bug \"{}\"", m.name));
-    console.paragraph(&format!(
-        "Stateright has checked the two guarantees of the gossip architecture{bug}:"
-    ));
-    let is_exhaustive = reports.iter().all(|report| report.is_exhaustive);
-    let violated = || reports.iter().flat_map(|report| &report.violations);
-    for (words, properties) in GUARANTEES {
-        let (style, verdict) = if violated().any(|(name, _)| properties.contains(name)) {
-            (Style::Bad, "FAILS  ")
-        } else if is_exhaustive {
-            (Style::Good, "HOLDS  ")
-        } else {
-            (Style::Warn, "UNKNOWN")
+    writeln!(out, "\nThe two guarantees of the gossip architecture:")?;
+    for guarantee in [CONSISTENCY, CONVERGENCE] {
+        let verdict = match &outcome {
+            Outcome::Holds => "HOLDS",
+            Outcome::Violated(run) if run.property.guarantees.contains(&guarantee) => "FAILS",
+            Outcome::Violated(_) | Outcome::Vacuous | Outcome::Unfinished => "UNKNOWN",
         };
-        console.print_line(&format!("  {} {words}", console.style(style, verdict)));
+        writeln!(out, "  {verdict:<7} {guarantee}")?;
     }
-    let bounds: Vec<_> = clusters.iter().map(|cluster| bounds(cluster)).collect();
-    console.paragraph(&format!(
-        "It visited {} {} states ({}) of these clusters: {}. Messages are reordered and lost, and \
-         {IN_FLIGHT_MAX} at most are in flight. This says nothing about larger clusters.",
-        if is_exhaustive { "all" } else { "only" },
-        count(reports.iter().map(|report| report.states as u64).sum()),
-        seconds(runner.seconds() - started),
-        bounds.join("; "),
-    ));
 
-    let mut exit = if is_exhaustive { Exit::AsExpected } else { Exit::CutOff };
-    for (cluster, report) in clusters.iter().zip(&reports) {
-        let mut fail = |problem: &str| {
-            console
-                .print_line(&console.style(Style::Bad, &format!("\n{}: {problem}", cluster.name)));
-            exit = Exit::Violation;
-        };
-        for (name, steps) in &report.violations {
-            fail(&format!("VIOLATED: {name}"));
-            if !console.quiet {
-                console.print_line(&steps.join("\n"));
-            }
-        }
-        if report.is_exhaustive && mutant.is_none() {
-            surprises(cluster, report).iter().for_each(|problem| fail(problem));
-        }
+    let exit = match outcome {
+        Outcome::Holds => Exit::Passed,
+        Outcome::Violated(_) | Outcome::Vacuous => Exit::Failed,
+        Outcome::Unfinished => Exit::Unknown,
+    };
+    if let Exit::Passed = exit {
+        let searched = models.len();
+        writeln!(
+            out,
+            "\nPASSED in {searched} of {} models. This says nothing about larger clusters.",
+            CLUSTERS.len()
+        )?;
+    } else {
+        writeln!(out, "\nFAILED in the model `{}`.", cluster.name)?;
     }
+    writeln!(
+        out,
+        "For the rest of the protocol and the store, run check-all: cargo run -p chinwag-check-all"
+    )?;
     Ok(exit)
 }
 
-fn bounds(cluster: &Cluster) -> String {
-    let requests: usize = cluster.scripts.iter().map(|script| script.len()).sum();
-    let crashes = if cluster.crashes { " that crash" } else { "" };
-    format!("{} replicas{crashes}, {requests} requests", cluster.replicas)
+/// Serves stateright's explorer for the model that fails, or else for the first one.
+pub fn explore(models: &[ClusterModel], port: u16) -> Result<Exit> {
+    let mut out = io::stdout();
+
+    // Stateright would only panic, and after the search.
+    let reserved = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+        .map_err(|error| format!("cannot listen on port {port}: {error}; try --port"))?;
+    let address = reserved.local_addr()?;
+
+    let (model, outcome) = search_all(models)?;
+    drop(reserved);
+
+    writeln!(out, "\n{}\n", model.cluster)?;
+    if let Outcome::Violated(run) = outcome {
+        writeln!(out, "Violated: {}.", run.property.name)?;
+        writeln!(out, "The counterexample:    http://{address}/{}", run.url_fragment())?;
+    }
+    writeln!(out, "Stateright's explorer: http://{address}/#/steps/0  (Ctrl-C to stop)")?;
+
+    search::explore(model.clone(), address);
+    Ok(Exit::Passed)
 }
 
-/// Returns how an exhaustive search differs from the expected one.
-fn surprises(cluster: &Cluster, report: &Report) -> Vec<String> {
-    let unreached = report.unreached.iter();
-    let mut problems: Vec<_> =
-        unreached.map(|name| format!("NOT REACHED, although expected: {name}")).collect();
-    if report.states != cluster.expected_states {
-        problems.push(format!(
-            "COUNTS CHANGED: expected {}, found {}. If this is intended, explain it in the commit and \
-             change models/src/actors.rs",
-            cluster.expected_states, report.states
-        ));
+/// Prints a line for each model, up to the first violation. Returns the model with the worst outcome.
+fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
+    let mut out = io::stdout();
+    writeln!(
+        out,
+        "Stateright searches all states of small clusters, in which messages are lost and reordered.\n"
+    )?;
+    writeln!(
+        out,
+        "  {:<15} {:>8} {:>7}  {:<6} hard situation",
+        "model", "replicas", "states", "result"
+    )?;
+
+    let mut worst = (&models[0], Outcome::Holds);
+    for (model, report) in models.iter().zip(start_searches(models)) {
+        let cluster = &model.cluster;
+        let Report { states, outcome } = report.recv().map_err(|_| {
+            format!("FAILED, because an actor of the model `{}` panics at its start", cluster.name)
+        })?;
+
+        let result = if let Outcome::Holds = outcome { "ok" } else { "failed" };
+        writeln!(
+            out,
+            "  {:<15} {:>8} {states:>7}  {result:<6} {}",
+            cluster.name, cluster.replicas, cluster.witness.name
+        )?;
+
+        match outcome {
+            Outcome::Holds => {}
+            Outcome::Violated(_) => return Ok((model, outcome)),
+            // A later model may have a counterexample, which tells more.
+            Outcome::Vacuous | Outcome::Unfinished => worst = (model, outcome),
+        }
     }
-    problems
+    Ok(worst)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn other_count_and_unreached_situation_are_problems() {
-        let unreached = vec!["a query waits"];
-        let report = Report { states: 1, is_exhaustive: true, violations: Vec::new(), unreached };
-
-        let problems = surprises(Cluster::find("actors").expect("it exists"), &report);
-
-        assert!(
-            problems[0].starts_with("NOT REACHED") && problems[1].starts_with("COUNTS CHANGED")
-        );
+/// Searches the models side by side, and returns a receiver for each report. Dropping them ends the work.
+///
+/// Each search has one thread, so that it finds the same counterexample every time.
+fn start_searches(models: &[ClusterModel]) -> Vec<mpsc::Receiver<Report>> {
+    let mut jobs = Vec::new();
+    let mut reports = Vec::new();
+    for model in models {
+        let (sender, receiver) = mpsc::channel();
+        jobs.push((model.clone(), sender));
+        reports.push(receiver);
     }
+
+    let jobs = Arc::new(Mutex::new(jobs.into_iter()));
+    for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+        let jobs = Arc::clone(&jobs);
+        thread::spawn(move || {
+            let next_job = || jobs.lock().expect("taking a job cannot panic").next();
+            while let Some((model, sender)) = next_job() {
+                if sender.send(search::search(&model)).is_err() {
+                    return;
+                }
+            }
+        });
+    }
+    reports
 }

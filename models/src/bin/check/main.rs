@@ -1,0 +1,204 @@
+//! The program `check`: verifies the actors of the protocol with stateright, shows them in its explorer, and
+//! runs them over UDP. The program `check-all` has the models for the rest of chinwag.
+
+mod spawn;
+mod state_file;
+mod verify;
+
+use chinwag_models::{
+    clusters::{CLUSTERS, Cluster},
+    model::ClusterModel,
+    mutants::{
+        self, Variant,
+        causal::{self, Effect},
+    },
+};
+use clap::{Args, Parser, Subcommand};
+use std::{
+    error::Error,
+    io::{self, Write},
+    panic,
+    process::ExitCode,
+    sync::Once,
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  check --mutant \"answers too early\"            see a counterexample
+  check explore --mutant \"answers too early\"    open it in a browser
+
+Exit codes: 0 passed, 1 failed, 2 wrong command or file, 3 unknown outcome";
+
+/// The limit of a search with `--in-flight`, which can take minutes and gigabytes.
+const WIDER_STEPS_MAX: usize = 50_000_000;
+
+/// Verifies with stateright that clients get a consistent service, and that replicas converge.
+#[derive(Parser)]
+#[command(name = "check", version, after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// List the models and the seeded bugs
+    #[arg(long, exclusive = true)]
+    list: bool,
+    /// Verify only this model
+    #[arg(long)]
+    model: Option<String>,
+    #[command(flatten)]
+    options: ModelOptions,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Open the actors in stateright's explorer, at the counterexample if there is one
+    Explore {
+        /// The model; by default the one that fails, or else the smallest
+        model: Option<String>,
+        #[command(flatten)]
+        options: ModelOptions,
+        /// The port on 127.0.0.1, or 0 for any free one
+        #[arg(long, default_value_t = 3000)]
+        port: u16,
+    },
+    /// Run one of the actors as a process, over UDP
+    Spawn(spawn::Options),
+}
+
+#[derive(Args)]
+struct ModelOptions {
+    /// Put this seeded bug into the protocol; a part of its name is enough
+    #[arg(long, value_name = "BUG")]
+    mutant: Option<String>,
+    /// Let gossip timers fire until N gossip messages are in flight, instead of each model's own bound
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    in_flight: Option<u8>,
+}
+
+/// The exit code of the process.
+#[derive(Clone, Copy)]
+enum Exit {
+    Passed = 0,
+    Failed = 1,
+    Error = 2,
+    Unknown = 3,
+}
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+fn main() -> ExitCode {
+    // A handler that panics does so in many states of a search. One message shows the place.
+    let print_panic = panic::take_hook();
+    let first_panic = Once::new();
+    panic::set_hook(Box::new(move |panic| first_panic.call_once(|| print_panic(panic))));
+
+    let exit = run(Cli::parse()).unwrap_or_else(|error| {
+        let kind = error.downcast_ref().map(io::Error::kind);
+        if kind != Some(io::ErrorKind::BrokenPipe) {
+            eprintln!("error: {error}");
+        }
+        Exit::Error
+    });
+    ExitCode::from(exit as u8)
+}
+
+fn run(cli: Cli) -> Result<Exit> {
+    match cli.command {
+        None if cli.list => list(),
+        None => {
+            verify::verify(&cli.options.models(cli.model.as_deref())?, &cli.options.to_arguments())
+        }
+        Some(Command::Explore { model, options, port }) => {
+            verify::explore(&options.models(model.as_deref())?, port)
+        }
+        Some(Command::Spawn(options)) => spawn::spawn(&options),
+    }
+}
+
+fn list() -> Result<Exit> {
+    let mut out = io::stdout();
+
+    writeln!(out, "Models, for --model:")?;
+    for cluster in CLUSTERS {
+        writeln!(out, "\n{cluster}")?;
+    }
+
+    writeln!(out, "\nSeeded bugs, for --mutant:\n")?;
+    for (name, effect) in causal::BUGS {
+        match effect {
+            Effect::FailsIn(model) => writeln!(out, "  {name:<46} fails in `{model}`")?,
+            Effect::KeepsGuarantees(reason) => {
+                writeln!(out, "  {name:<46} keeps both guarantees: {reason}")?
+            }
+        }
+    }
+    Ok(Exit::Passed)
+}
+
+impl ModelOptions {
+    /// Returns the model of this name, or else all models.
+    fn models(&self, name: Option<&str>) -> Result<Vec<ClusterModel>> {
+        let variant = match &self.mutant {
+            Some(bug) => find_bug(bug)?,
+            None => Variant::CORRECT,
+        };
+        let clusters = match name {
+            Some(name) => vec![find_cluster(name)?],
+            None => CLUSTERS.to_vec(),
+        };
+
+        let models = clusters.into_iter().map(|cluster| {
+            let mut model = ClusterModel::new(cluster, variant);
+            if let Some(bound) = self.in_flight {
+                model.cluster.gossip_in_flight = bound.into();
+                model.steps_max = WIDER_STEPS_MAX;
+            }
+            model
+        });
+        Ok(models.collect())
+    }
+
+    /// Returns these options as the end of a command line.
+    fn to_arguments(&self) -> String {
+        let mut arguments = String::new();
+        if let Some(bug) = &self.mutant {
+            arguments += &format!(" --mutant \"{bug}\"");
+        }
+        if let Some(bound) = self.in_flight {
+            arguments += &format!(" --in-flight {bound}");
+        }
+        arguments
+    }
+}
+
+fn find_cluster(name: &str) -> Result<Cluster> {
+    Cluster::find(name).ok_or_else(|| {
+        let names: Vec<_> = CLUSTERS.iter().map(|cluster| cluster.name).collect();
+        format!("there is no model `{name}`: choose one of {}, or use check-all", names.join(", "))
+            .into()
+    })
+}
+
+/// Returns the protocol with the seeded bug that has this name, or whose name alone contains this text.
+fn find_bug(text: &str) -> Result<Variant> {
+    let mut matches: Vec<_> = causal::BUGS.iter().filter(|(name, _)| name.contains(text)).collect();
+    if matches.iter().any(|(name, _)| *name == text) {
+        matches.retain(|(name, _)| *name == text);
+    }
+
+    match matches[..] {
+        [(name, effect)] => {
+            if let Effect::KeepsGuarantees(reason) = effect {
+                eprintln!("note: \"{name}\" should keep both guarantees: {reason}");
+            }
+            Ok(Variant::with_bug(name))
+        }
+        [] if mutants::variants().any(|(name, _)| name.contains(text)) => Err(format!(
+            "\"{text}\" is a bug outside the causal protocol, so these models would not run it; use check-all"
+        ).into()),
+        [] => Err(format!("there is no seeded bug \"{text}\"; `check --list` names them").into()),
+        _ => {
+            let names: Vec<_> = matches.iter().map(|(name, _)| name).collect();
+            Err(format!("\"{text}\" fits several seeded bugs: {names:?}").into())
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! The clusters that stateright searches. Each is just large enough for one hard situation, because the
+//! number of states grows exponentially with replicas, requests and faults.
+
+use crate::{
+    Transcript,
+    mutants::Variant,
+    script,
+    test_cluster::replica_at,
+    witnesses::{self, Witness},
+};
+use chinwag_proto::{
+    ReplicaId,
+    actor::{GossipActor, Role},
+};
+use std::{fmt, sync::Arc};
+
+/// A small cluster, with the requests of its clients and the faults that it suffers.
+#[derive(Clone, Copy, Debug)]
+pub struct Cluster {
+    /// The name on the command line.
+    pub name: &'static str,
+    /// The situation for which this cluster exists. The check fails unless it occurs.
+    pub witness: Witness,
+    /// The number of replicas.
+    pub replicas: u16,
+    /// The [script] of each client. If a request names no replica, stateright tries each one. A number is
+    /// written only once, and a client that listens comes after the only one that tells it something.
+    pub clients: &'static [&'static str],
+    /// A gossip timer fires only while fewer gossip messages than this are in flight.
+    pub gossip_in_flight: usize,
+    /// How often the clients may time out, and repeat a request at any replica.
+    pub retries: u8,
+    /// The settings and faults that are switched on.
+    pub features: &'static [Feature],
+}
+
+/// A setting or a fault of a [`Cluster`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// A replica asks for an update that it is missing, as servers do.
+    Pulls,
+    /// Gossip includes the timestamp table, as that of servers does.
+    Relays,
+    /// A replica gossips only to the next one. This needs [`Feature::Relays`].
+    Ring,
+    /// A replica gossips as soon as it has accepted two updates.
+    Batches,
+    /// Each record travels in a message of its own.
+    Fragments,
+    /// A front end sends each update to two replicas.
+    Copies,
+    /// Replicas crash and recover, any number of times.
+    Crashes,
+    /// Until the faults stop, gossip reaches only replicas with higher numbers.
+    OneWayLinks,
+    /// Each replica has already accepted 2³² - 1 updates.
+    LargeCounts,
+    /// The client fe0 claims to have seen the first update of rm0, which need not exist yet.
+    ForgedTimestamp,
+}
+
+/// The models of the program `check`.
+pub const CLUSTERS: &[Cluster] = &[
+    Cluster {
+        name: "session",
+        witness: witnesses::WAITING_QUERY,
+        replicas: 2,
+        clients: &["write:1@rm0 read@rm1"],
+        gossip_in_flight: 3,
+        retries: 0,
+        features: &[Feature::Pulls, Feature::Relays],
+    },
+    Cluster {
+        name: "reply",
+        witness: witnesses::EFFECT_BEFORE_CAUSE,
+        replicas: 2,
+        clients: &["write:1@rm0", "read write:2 read"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[Feature::Pulls, Feature::Relays],
+    },
+    Cluster {
+        name: "overtaking",
+        witness: witnesses::OVERTAKEN_UPDATE,
+        replicas: 2,
+        clients: &["write:1 write:2 write:3 read", "write:4"],
+        gossip_in_flight: 1,
+        retries: 0,
+        features: &[],
+    },
+    Cluster {
+        name: "client-message",
+        witness: witnesses::TOLD_CLIENT_WAITS,
+        replicas: 2,
+        clients: &["write:1@rm0 tell:1", "write:2@rm1 listen read write:3"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[],
+    },
+    Cluster {
+        name: "concurrent",
+        witness: witnesses::DIFFERENT_ORDERS,
+        replicas: 2,
+        clients: &["independent:1 independent:2 read"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[Feature::Batches],
+    },
+    Cluster {
+        name: "fragments",
+        witness: witnesses::FRAGMENT_BEYOND_GAP,
+        replicas: 2,
+        clients: &["write:1 write:2 write:3"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[Feature::Fragments],
+    },
+    Cluster {
+        name: "sent-twice",
+        witness: witnesses::TWO_RECORDS,
+        replicas: 2,
+        clients: &["write:1@rm0 read read"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[Feature::Copies],
+    },
+    Cluster {
+        name: "retry",
+        witness: witnesses::RETRY_OF_BLOCKED_UPDATE,
+        replicas: 2,
+        clients: &["write:1@rm0 write:2@rm1 read"],
+        gossip_in_flight: 1,
+        retries: 1,
+        features: &[],
+    },
+    Cluster {
+        name: "collection",
+        witness: witnesses::LATE_DUPLICATE,
+        replicas: 2,
+        clients: &["write:1@rm0 write:2@rm0"],
+        gossip_in_flight: 2,
+        retries: 1,
+        features: &[],
+    },
+    Cluster {
+        name: "collection-gap",
+        witness: witnesses::FRAGMENT_BEYOND_GAP,
+        replicas: 2,
+        clients: &["write:1@rm0 write:2@rm0 write:3@rm1"],
+        gossip_in_flight: 1,
+        retries: 1,
+        features: &[Feature::Fragments],
+    },
+    Cluster {
+        name: "crash",
+        witness: witnesses::CRASH_WITH_ONLY_COPY,
+        replicas: 2,
+        clients: &["write:1@rm0 write:2"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[Feature::Crashes],
+    },
+    Cluster {
+        name: "crash-retry",
+        witness: witnesses::CRASH_WITH_WAITING_QUERY,
+        replicas: 2,
+        clients: &["write:1@rm0 read@rm1"],
+        gossip_in_flight: 1,
+        retries: 1,
+        features: &[Feature::Crashes],
+    },
+    Cluster {
+        name: "large-counts",
+        witness: witnesses::LARGE_COUNT,
+        replicas: 2,
+        clients: &["write:1@rm0 read@rm1"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[Feature::LargeCounts],
+    },
+    Cluster {
+        name: "forged",
+        witness: witnesses::BLOCKED_EVERYWHERE,
+        replicas: 2,
+        clients: &["write:1@rm1", "write:2@rm0"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[Feature::ForgedTimestamp],
+    },
+    Cluster {
+        name: "ring",
+        witness: witnesses::RELAYED_UPDATE,
+        replicas: 3,
+        clients: &["write:1@rm0 write:2@rm1"],
+        gossip_in_flight: 1,
+        retries: 0,
+        features: &[Feature::Ring, Feature::Relays],
+    },
+    Cluster {
+        name: "three-servers",
+        witness: witnesses::WAITING_QUERY,
+        replicas: 3,
+        clients: &["write:1@rm0 read@rm2"],
+        gossip_in_flight: 1,
+        retries: 0,
+        features: &[Feature::Pulls, Feature::Relays],
+    },
+    Cluster {
+        name: "mesh",
+        witness: witnesses::GOSSIP_BEFORE_CAUSE,
+        replicas: 3,
+        clients: &["write:1@rm0 write:2@rm1 read@rm2"],
+        gossip_in_flight: 1,
+        retries: 0,
+        features: &[],
+    },
+    Cluster {
+        name: "detour",
+        witness: witnesses::RELAYED_UPDATE,
+        replicas: 3,
+        clients: &["write:1@rm0 read@rm2", "write:2@rm1"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[Feature::Fragments, Feature::OneWayLinks],
+    },
+    Cluster {
+        name: "chain",
+        witness: witnesses::OVERTAKEN_UPDATE,
+        replicas: 3,
+        clients: &["write:1@rm0 write:2@rm1 write:3@rm2 read@rm2", "write:4@rm1"],
+        gossip_in_flight: 1,
+        retries: 0,
+        features: &[Feature::Fragments, Feature::OneWayLinks],
+    },
+    Cluster {
+        name: "one-way",
+        witness: witnesses::TWO_RECORDS,
+        replicas: 3,
+        clients: &["write:1@rm0 write:2@rm0"],
+        gossip_in_flight: 1,
+        retries: 1,
+        features: &[Feature::Fragments, Feature::OneWayLinks],
+    },
+];
+
+impl Cluster {
+    /// Returns the cluster of this name.
+    pub fn find(name: &str) -> Option<Self> {
+        CLUSTERS.iter().find(|cluster| cluster.name == name).copied()
+    }
+
+    /// Returns whether a feature is switched on.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// Returns the replicas and then the clients, which run this variant of the protocol.
+    pub fn actors(&self, variant: Variant) -> Vec<GossipActor<Transcript>> {
+        let scripts = self.clients.iter().map(|words| {
+            let lines = words.split(' ').map(|word| script::parse(word, self.replicas));
+            lines
+                .collect::<Option<_>>()
+                .unwrap_or_else(|| panic!("the script `{words}` is malformed"))
+        });
+
+        let mut actors = GossipActor::cluster(self.replicas, scripts.collect());
+        for actor in &mut actors {
+            actor.steps = Arc::new(variant.driver);
+            actor.uses_storage = self.has(Feature::Crashes);
+            if self.has(Feature::Fragments) {
+                actor.fragment_records = 1;
+            }
+            self.configure(&mut actor.role, variant);
+        }
+        actors
+    }
+
+    fn configure(&self, role: &mut Role<Transcript>, variant: Variant) {
+        match role {
+            Role::Replica { manager, initial } => {
+                *manager = manager.clone().with_rules(variant.rules);
+                manager.pulls = self.has(Feature::Pulls);
+                manager.relays = self.has(Feature::Relays);
+                if self.has(Feature::Ring) {
+                    manager.partners = vec![manager.membership.after(manager.id, 1)];
+                }
+                if self.has(Feature::Batches) {
+                    manager.batch = 2;
+                }
+                if self.has(Feature::LargeCounts) {
+                    *initial = Arc::new(replica_at(manager.membership, u32::MAX.into()));
+                }
+            }
+            Role::Client { front_end, seen, .. } => {
+                if self.has(Feature::Copies) {
+                    front_end.copies = 2;
+                }
+                if self.has(Feature::ForgedTimestamp) && front_end.id.0 == 0 {
+                    seen.set(ReplicaId(0), 1);
+                }
+            }
+        }
+    }
+}
+
+/// Describes the cluster in several lines: its name, its bounds, and the script of each client.
+impl fmt::Display for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, replicas, gossip_in_flight, retries, features, .. } = self;
+        writeln!(f, "Model `{name}`: {}", self.witness.name)?;
+        write!(
+            f,
+            "  replicas: {replicas}, gossip in flight: {gossip_in_flight}, retries: {retries}"
+        )?;
+        if !features.is_empty() {
+            write!(f, ", features: {features:?}")?;
+        }
+
+        for (client, script) in self.clients.iter().enumerate() {
+            write!(f, "\n  fe{client}: {script}")?;
+        }
+        Ok(())
+    }
+}

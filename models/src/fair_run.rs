@@ -1,0 +1,85 @@
+//! The continuation of a run once the faults stop: every timer fires in turn, and every message arrives.
+//!
+//! Stateright's `Expectation::Eventually` knows no fairness, so a network that loses every message would
+//! refute any promise about the future. Instead, our properties judge the end of this continuation.
+
+use crate::model::{Action, ClusterModel, State};
+use stateright::Model;
+
+/// A continuation that needs more steps counts as endless. Those of the correct protocol are far shorter.
+const STEPS_MAX: usize = 200;
+
+/// A run without faults, up to the point at which nothing changes any more.
+pub struct FairRun {
+    /// The steps, in order.
+    pub actions: Vec<Action>,
+    /// The state after the last step.
+    pub end: State,
+    /// Whether the actors would go on sending messages forever.
+    pub is_endless: bool,
+}
+
+impl FairRun {
+    /// Continues from a state that [`is_quiet`].
+    pub fn new(model: &ClusterModel, start: &State) -> Self {
+        let mut run = Self { actions: Vec::new(), end: start.clone(), is_endless: false };
+        loop {
+            let state_before = run.end.clone();
+            let steps_before = run.actions.len();
+            run.fire_all_timers(model);
+
+            if run.end == state_before || run.must_stop() {
+                run.is_endless = run.actions.len() > steps_before;
+                return run;
+            }
+        }
+    }
+
+    fn fire_all_timers(&mut self, model: &ClusterModel) {
+        let mut actions = Vec::new();
+        model.system.actions(&self.end, &mut actions);
+
+        for action in actions {
+            // A client that retries at all now does so as often as it must.
+            if let Action::Timeout(id, _) = action
+                && (model.is_replica(id) || model.cluster.retries > 0)
+                && !self.must_stop()
+            {
+                self.take(model, action);
+                self.deliver_all(model);
+            }
+        }
+    }
+
+    fn deliver_all(&mut self, model: &ClusterModel) {
+        while !is_quiet(&self.end) && !self.must_stop() {
+            let mut actions = Vec::new();
+            model.actions(&self.end, &mut actions);
+            let delivery = actions.into_iter().find(|action| {
+                matches!(action, Action::Deliver { .. } | Action::SelectRandom { .. })
+            });
+            self.take(model, delivery.expect("a message is in flight"));
+        }
+    }
+
+    fn take(&mut self, model: &ClusterModel, action: Action) {
+        if let Some(next) = model.next_state(&self.end, action.clone()) {
+            self.actions.push(action);
+            self.end = next;
+        }
+    }
+
+    fn must_stop(&self) -> bool {
+        self.actions.len() >= STEPS_MAX || self.end.history.panic.is_some()
+    }
+}
+
+/// Returns whether all replicas are up, and no message is in flight.
+///
+/// Only such states need a continuation. From any other state, the search itself reaches them, by delivering
+/// or losing the messages in every order.
+pub fn is_quiet(state: &State) -> bool {
+    state.network.len() == 0
+        && state.random_choices.iter().all(|choices| choices.map.is_empty())
+        && !state.crashed.contains(&true)
+}

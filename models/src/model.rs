@@ -1,0 +1,200 @@
+//! A cluster as a stateright model: stateright's own `ActorModel`, with bounds on its actions.
+//!
+//! Timers repeat messages forever, so the search needs a bound. We bound the *timers*, and never the network.
+//! A limit on the messages in flight would silently drop each step that sends too many of them. With a limit
+//! of two, for example, a replica could not respond to an update and pull its missing cause while the request
+//! of a second client is on its way.
+
+use crate::{
+    Transcript,
+    clusters::{Cluster, Feature},
+    mutants::Variant,
+    properties, script,
+};
+use chinwag_proto::{
+    Message, Timer,
+    actor::{GossipActor, Role, Sortable},
+    panic_message,
+};
+use stateright::{
+    Model, Path, Property,
+    actor::{
+        Actor, ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network,
+    },
+};
+use std::panic::{self, AssertUnwindSafe};
+
+/// The default of [`ClusterModel::steps_max`]: several times as many as the largest model needs.
+const STEPS_MAX: usize = 600_000;
+
+/// The states of all actors, their timers, and the messages in flight.
+pub type State = ActorModelState<GossipActor<Transcript>, History>;
+
+/// One step: a message arrives or is lost, a timer fires, a client chooses a replica, or a replica crashes or
+/// recovers.
+pub type Action = ActorModelAction<Sortable<Transcript>, Timer, (usize, Sortable<Transcript>)>;
+
+/// The stateright model of a [`Cluster`].
+#[derive(Clone)]
+pub struct ClusterModel {
+    /// The requests, faults and bounds.
+    pub cluster: Cluster,
+    /// The actors and their network, which reorders and loses messages.
+    pub system: ActorModel<GossipActor<Transcript>, (), History>,
+    /// A search gives up after trying this number of steps, because a bug can make a model infinite.
+    pub steps_max: usize,
+}
+
+/// The part of a state that no actor sees.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct History {
+    /// How often the clients may still time out.
+    pub retries_left: u8,
+    /// The message of a handler that has panicked. This ends the run.
+    pub panic: Option<String>,
+}
+
+impl ClusterModel {
+    /// Creates the model of a cluster that runs this variant of the protocol.
+    pub fn new(cluster: Cluster, variant: Variant) -> Self {
+        let history = History { retries_left: cluster.retries, panic: None };
+        let system = ActorModel::new((), history)
+            .actors(cluster.actors(variant))
+            .init_network(Network::new_unordered_nonduplicating([]))
+            .lossy_network(LossyNetwork::Yes)
+            .max_crashes(cluster.has(Feature::Crashes).into());
+        Self { cluster, system, steps_max: STEPS_MAX }
+    }
+
+    /// Returns the name of an actor, such as `rm0` or `fe1`.
+    pub fn name(&self, id: Id) -> String {
+        self.system.actors[usize::from(id)].name()
+    }
+
+    pub(crate) fn is_replica(&self, id: Id) -> bool {
+        usize::from(id) < self.cluster.replicas.into()
+    }
+
+    fn is_within_bounds(&self, state: &State, action: &Action) -> bool {
+        match action {
+            Action::Timeout(_, Timer::Retry { .. }) => state.history.retries_left > 0,
+            Action::Timeout(from, Timer::Gossip { to })
+                if self.cluster.has(Feature::OneWayLinks) && to.index() < usize::from(*from) =>
+            {
+                false
+            }
+            Action::Timeout(..) => gossip_in_flight(state) < self.cluster.gossip_in_flight,
+            // For a client that never retries, a lost message is the same as one that has not arrived yet.
+            Action::Drop(lost) => match (self.is_replica(lost.src), self.is_replica(lost.dst)) {
+                (true, true) => true,
+                (true, false) | (false, true) => self.cluster.retries > 0,
+                (false, false) => false,
+            },
+            Action::Crash(id) => self.is_replica(*id),
+            Action::Deliver { .. } | Action::Recover(_) | Action::SelectRandom { .. } => true,
+        }
+    }
+
+    /// Returns whether an action is all that its actor can do next. Postponing such an action only delays
+    /// messages, which the network does anyway, so the search takes it at once (partial-order reduction).
+    fn is_urgent(&self, action: &Action) -> bool {
+        match action {
+            Action::Recover(_) | Action::SelectRandom { .. } => true,
+            Action::Deliver { dst, .. } => self.awaits_single_responses(*dst),
+            Action::Drop(_) | Action::Timeout(..) | Action::Crash(_) => false,
+        }
+    }
+
+    fn awaits_single_responses(&self, id: Id) -> bool {
+        let Role::Client { front_end, script, .. } = &self.system.actors[usize::from(id)].role
+        else {
+            return false;
+        };
+        self.cluster.retries == 0
+            && front_end.copies == 1
+            && script.iter().all(script::is_write_or_read)
+    }
+}
+
+impl Model for ClusterModel {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        self.system.init_states()
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if state.history.panic.is_some() {
+            return;
+        }
+
+        self.system.actions(state, actions);
+        if actions.iter().any(|action| self.is_urgent(action)) {
+            actions.retain(|action| self.is_urgent(action));
+        } else {
+            actions.retain(|action| self.is_within_bounds(state, action));
+        }
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        let step = AssertUnwindSafe(|| self.system.next_state(state, action.clone()));
+        match (panic::catch_unwind(step), action) {
+            (Ok(Some(mut next)), Action::Timeout(_, Timer::Retry { .. })) => {
+                next.history.retries_left = next.history.retries_left.saturating_sub(1);
+                Some(next)
+            }
+            // Stateright would leave a message in the network if its receiver ignores it.
+            (Ok(None), Action::Deliver { src, dst, msg }) => {
+                self.system.next_state(state, Action::Drop(Envelope { src, dst, msg }))
+            }
+            (Ok(next), _) => next,
+            (Err(panic), _) => {
+                let mut last = state.clone();
+                last.history.panic = Some(panic_message(&*panic).to_owned());
+                Some(last)
+            }
+        }
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        let witness = self.cluster.witness;
+        let mut all = properties::for_stateright();
+        all.push(Property::sometimes(witness.name, witness.occurs));
+        all
+    }
+
+    fn format_action(&self, action: &Action) -> String {
+        match action {
+            Action::Deliver { src, dst, msg } => {
+                format!("{} receives from {}: {msg:?}", self.name(*dst), self.name(*src))
+            }
+            Action::Drop(Envelope { dst, msg, .. }) => {
+                format!("the network loses a message to {}: {msg:?}", self.name(*dst))
+            }
+            Action::Timeout(id, timer) => format!("a timer of {} fires: {timer:?}", self.name(*id)),
+            Action::Crash(id) => format!("{} crashes", self.name(*id)),
+            Action::Recover(id) => format!("{} recovers", self.name(*id)),
+            Action::SelectRandom { actor, random: (index, _), .. } => {
+                format!("{} chooses rm{index}", self.name(*actor))
+            }
+        }
+    }
+
+    fn format_step(&self, state: &State, action: Action) -> Option<String> {
+        // This runs the handler again, and so does the diagram. Its panic must not end the explorer.
+        panic::catch_unwind(AssertUnwindSafe(|| self.system.format_step(state, action))).ok()?
+    }
+
+    fn as_svg(&self, path: Path<State, Action>) -> Option<String> {
+        panic::catch_unwind(AssertUnwindSafe(|| self.system.as_svg(path))).ok()?
+    }
+}
+
+fn gossip_in_flight(state: &State) -> usize {
+    let Network::UnorderedNonDuplicating(messages) = &state.network else {
+        unreachable!("all models have this network")
+    };
+    let gossip = messages.iter().filter(|(sent, _)| matches!(sent.msg.0, Message::Gossip(_)));
+    gossip.map(|(_, copies)| copies).sum()
+}

@@ -1,0 +1,150 @@
+//! Runs stateright's checker on a model, and turns its discovery into a counterexample that people can read.
+
+use crate::{
+    fair_run::FairRun,
+    model::{Action, ClusterModel, State},
+    properties::{PROPERTIES, Property},
+};
+use stateright::{Checker, HasDiscoveries, Model, Path, actor::Id};
+use std::{fmt, net::SocketAddr};
+
+/// A search also gives up at runs of this length. The correct protocol reaches each state much earlier.
+const RUN_LENGTH_MAX: usize = 100;
+
+/// The result of a search.
+pub struct Report {
+    /// The number of different states that stateright has reached.
+    pub states: usize,
+    /// The verdict on the model.
+    pub outcome: Outcome,
+}
+
+/// The verdict on one model.
+pub enum Outcome {
+    /// All properties hold in all states, and the situation of the witness occurs.
+    Holds,
+    /// A property is violated.
+    Violated(Box<Counterexample>),
+    /// All properties hold, but the situation of the witness never occurs.
+    Vacuous,
+    /// The search has given up, because the model is too large or infinite.
+    Unfinished,
+}
+
+/// A shortest run to a violation. `Display` prints its steps, and the reason why it is wrong.
+pub struct Counterexample {
+    /// The violated property.
+    pub property: &'static Property,
+    model: ClusterModel,
+    reason: String,
+    /// The steps that stateright has found.
+    actions: Vec<Action>,
+    /// The steps without faults that follow them, if the property is about the future.
+    continuation: Vec<Action>,
+}
+
+/// Lets stateright search all states of a model breadth first, or those up to the first violation.
+pub fn search(model: &ClusterModel) -> Report {
+    let checker = run_checker(model, RUN_LENGTH_MAX);
+
+    let outcome = if let Some(mut found) = Counterexample::from_checker(&checker) {
+        // Stateright keeps the last path that it has found, and not the shortest one.
+        while let Some(shorter) =
+            Counterexample::from_checker(&run_checker(model, found.actions.len()))
+        {
+            found = shorter;
+        }
+        Outcome::Violated(Box::new(found))
+    } else if checker.state_count() >= model.steps_max || checker.max_depth() > RUN_LENGTH_MAX {
+        Outcome::Unfinished
+    } else if checker.discovery(model.cluster.witness.name).is_none() {
+        Outcome::Vacuous
+    } else {
+        Outcome::Holds
+    };
+    Report { states: checker.unique_state_count(), outcome }
+}
+
+/// Serves stateright's explorer until the process ends. Panics if it cannot listen at this address.
+pub fn explore(model: ClusterModel, address: SocketAddr) {
+    let steps_max = model.steps_max;
+    model.checker().target_state_count(steps_max).serve(address);
+}
+
+/// Searches the runs that have fewer steps than `length`.
+fn run_checker(model: &ClusterModel, length: usize) -> impl Checker<ClusterModel> + use<> {
+    model
+        .clone()
+        .checker()
+        .target_max_depth(length + 1)
+        .target_state_count(model.steps_max)
+        .finish_when(HasDiscoveries::AnyFailures)
+        .spawn_bfs()
+        .join()
+}
+
+impl Counterexample {
+    fn from_checker(checker: &impl Checker<ClusterModel>) -> Option<Self> {
+        let found = PROPERTIES.iter().filter_map(|property| {
+            Some(Self::new(checker.model(), property, checker.discovery(property.name)?))
+        });
+        found.min_by_key(|counterexample| counterexample.actions.len())
+    }
+
+    fn new(model: &ClusterModel, property: &'static Property, path: Path<State, Action>) -> Self {
+        let last = path.last_state();
+        let reason =
+            (property.judge)(model, last).expect_err("stateright has found a violation here");
+        let continuation =
+            if property.is_eventual { FairRun::new(model, last).actions } else { Vec::new() };
+
+        Self { property, model: model.clone(), reason, actions: path.into_actions(), continuation }
+    }
+
+    /// Returns the part of a URL that opens this run in stateright's explorer, such as `#/steps/0/2/1`. It
+    /// ends early if the continuation needs more retries than the model offers.
+    pub fn url_fragment(&self) -> String {
+        let mut fragment = String::from("#/steps/0");
+        let mut state = self.model.init_states().remove(0);
+
+        for action in self.actions.iter().chain(&self.continuation) {
+            let mut offered = Vec::new();
+            self.model.actions(&state, &mut offered);
+            let Some(index) = offered.iter().position(|other| other == action) else { break };
+
+            fragment += &format!("/{index}");
+            state = self.after(&state, action);
+        }
+        fragment
+    }
+
+    fn after(&self, state: &State, action: &Action) -> State {
+        self.model.next_state(state, action.clone()).expect("the search has taken this step")
+    }
+}
+
+impl fmt::Display for Counterexample {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut state = self.model.init_states().remove(0);
+
+        for (index, action) in self.actions.iter().chain(&self.continuation).enumerate() {
+            if index == self.actions.len() {
+                writeln!(
+                    f,
+                    "     From here on, every timer fires in turn, and every message arrives."
+                )?;
+            }
+            writeln!(f, "{:>3}. {}", index + 1, self.model.format_action(action))?;
+
+            let next = self.after(&state, action);
+            for (actor, local) in next.actor_states.iter().enumerate() {
+                if *local != state.actor_states[actor] {
+                    writeln!(f, "       {}: {local:?}", self.model.name(Id::from(actor)))?;
+                }
+            }
+            state = next;
+        }
+
+        write!(f, "\nWhy: {}.", self.reason)
+    }
+}

@@ -1,0 +1,161 @@
+//! The hard situations that the models must reach. A guarantee says little if it holds only because the
+//! bounds of a model keep its hard case away, so stateright must find an example of each.
+
+use crate::{
+    Transcript,
+    model::{ClusterModel, State},
+    properties::replicas,
+};
+use chinwag_proto::{ClientId, Message, Replica, ReplicaId, RequestId, actor::ActorState};
+
+/// A situation that occurs in some state of a model.
+#[derive(Clone, Copy, Debug)]
+pub struct Witness {
+    /// The situation in words.
+    pub name: &'static str,
+    /// Returns whether a state shows the situation.
+    pub occurs: fn(&ClusterModel, &State) -> bool,
+}
+
+// ---- hard cases for a consistent service ----
+
+pub(crate) const WAITING_QUERY: Witness = Witness {
+    name: "a query reaches a replica that is behind its client",
+    occurs: |_, state| waiting_queries(state).next().is_some(),
+};
+
+pub(crate) const TOLD_CLIENT_WAITS: Witness = Witness {
+    name: "a client hears of an update before its replica does",
+    occurs: |_, state| {
+        waiting_queries(state).any(|(at, query)| at == ReplicaId(1) && query.client == ClientId(1))
+    },
+};
+
+pub(crate) const LARGE_COUNT: Witness = Witness {
+    name: "a query waits for an update whose number needs 33 bits",
+    occurs: |_, state| {
+        waiting_queries(state).next().is_some()
+            && replicas(state).any(|(id, replica)| replica.count_of(id) > u32::MAX.into())
+    },
+};
+
+pub(crate) const CRASH_WITH_WAITING_QUERY: Witness = Witness {
+    name: "a replica crashes while a query waits there",
+    occurs: |_, state| waiting_queries(state).any(|(at, _)| state.crashed[at.index()]),
+};
+
+pub(crate) const RETRY_OF_BLOCKED_UPDATE: Witness = Witness {
+    name: "a client repeats an update that is logged but not applied",
+    occurs: |_, state| arriving_updates(state).any(|(replica, id)| replica.known(id).waiting),
+};
+
+// ---- hard cases for convergence ----
+
+pub(crate) const EFFECT_BEFORE_CAUSE: Witness = Witness {
+    name: "an effect arrives before its cause",
+    occurs: |_, state| replicas(state).any(|(_, replica)| replica.pending_count() > 0),
+};
+
+pub(crate) const GOSSIP_BEFORE_CAUSE: Witness = Witness {
+    name: "gossip brings an effect without its cause",
+    occurs: |_, state| {
+        replicas(state).any(|(id, replica)| replica.pending().any(|record| record.origin != id))
+    },
+};
+
+pub(crate) const OVERTAKEN_UPDATE: Witness = Witness {
+    name: "a later update overtakes one that waits for its cause",
+    occurs: |_, state| {
+        replicas(state).any(|(_, replica)| {
+            replica.pending().any(|record| record.key().seq < replica.value_ts().get(record.origin))
+        })
+    },
+};
+
+pub(crate) const DIFFERENT_ORDERS: Witness = Witness {
+    name: "replicas apply concurrent updates in different orders",
+    occurs: |_, state| {
+        let has = |order: &[u8]| replicas(state).any(|(_, replica)| replica.value().0 == order);
+        has(&[1, 2]) && has(&[2, 1])
+    },
+};
+
+pub(crate) const TWO_RECORDS: Witness = Witness {
+    name: "two replicas accept the same update",
+    occurs: |_, state| {
+        replicas(state)
+            .any(|(_, replica)| replica.value_ts().weight() == 2 && replica.value().0 == [1])
+    },
+};
+
+pub(crate) const LATE_DUPLICATE: Witness = Witness {
+    name: "a duplicate arrives after its identifier was discarded",
+    occurs: |_, state| {
+        arriving_updates(state).any(|(replica, id)| {
+            let known = replica.known(id);
+            known.finished && !known.executed && replica.log_len() == 0
+        })
+    },
+};
+
+pub(crate) const FRAGMENT_BEYOND_GAP: Witness = Witness {
+    name: "a fragment of gossip overtakes an earlier one",
+    occurs: |_, state| {
+        arriving(state).any(|(replica, message)| {
+            let Message::Gossip(gossip) = message else { return false };
+            gossip
+                .log
+                .first()
+                .is_some_and(|first| first.key().seq > replica.count_of(first.origin) + 1)
+        })
+    },
+};
+
+pub(crate) const RELAYED_UPDATE: Witness = Witness {
+    name: "an update travels through a third replica",
+    occurs: |_, state| {
+        state.network.iter_deliverable().any(|sent| {
+            let Message::Gossip(gossip) = &sent.msg.0 else { return false };
+            let ends = [sent.src, sent.dst].map(usize::from);
+            gossip.log.iter().any(|record| !ends.contains(&record.origin.index()))
+        })
+    },
+};
+
+pub(crate) const CRASH_WITH_ONLY_COPY: Witness = Witness {
+    name: "a replica crashes with the only copy of an update",
+    occurs: |_, state| {
+        state.crashed.contains(&true)
+            && replicas(state)
+                .all(|(id, replica)| state.crashed[id.index()] == (replica.log_len() > 0))
+            && replicas(state).any(|(_, replica)| replica.replica_ts().weight() == 0)
+    },
+};
+
+pub(crate) const BLOCKED_EVERYWHERE: Witness = Witness {
+    name: "all replicas have an update that none can apply yet",
+    occurs: |_, state| replicas(state).all(|(_, replica)| replica.pending_count() > 0),
+};
+
+/// Returns each waiting query, with the replica at which it waits.
+fn waiting_queries(state: &State) -> impl Iterator<Item = (ReplicaId, RequestId)> {
+    let waiting = state.actor_states.iter().filter_map(|actor| match &**actor {
+        ActorState::Replica(replica) => Some(&replica.causal.waiting),
+        ActorState::Client(_) => None,
+    });
+    (0..).zip(waiting).flat_map(|(at, queries)| queries.keys().map(move |id| (ReplicaId(at), *id)))
+}
+
+/// Returns each message that can reach a replica next, with that replica.
+fn arriving(state: &State) -> impl Iterator<Item = (&Replica<Transcript>, &Message<Transcript>)> {
+    state.network.iter_deliverable().filter_map(|sent| {
+        Some((state.actor_states[usize::from(sent.dst)].replica()?, &sent.msg.0))
+    })
+}
+
+fn arriving_updates(state: &State) -> impl Iterator<Item = (&Replica<Transcript>, RequestId)> {
+    arriving(state).filter_map(|(replica, message)| match message {
+        Message::Update(update) => Some((replica, update.id)),
+        _ => None,
+    })
+}

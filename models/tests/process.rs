@@ -1,0 +1,61 @@
+//! Runs the program `check`.
+
+use std::{
+    io::{BufRead, BufReader},
+    process::{Child, Command, Stdio},
+    sync::mpsc::{self, Receiver},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// A test fails if an event that it waits for takes longer.
+pub const PATIENCE: Duration = Duration::from_secs(300);
+
+/// Runs `check` to its end, demands this exit code, and returns its output followed by its errors.
+#[track_caller]
+pub fn check(args: &[&str], exit_code: i32) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_check")).args(args).output().unwrap();
+
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(exit_code), "{args:?}: {text}");
+    text
+}
+
+/// The program `check` in the background. Dropping this kills it.
+pub struct Process {
+    child: Child,
+    lines: Receiver<String>,
+}
+
+impl Process {
+    pub fn start(args: &[&str]) -> Self {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_check"));
+        let mut child = command.args(args).stdout(Stdio::piped()).spawn().unwrap();
+
+        let output = BufReader::new(child.stdout.take().unwrap());
+        let (sender, lines) = mpsc::channel();
+        thread::spawn(move || {
+            output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        Self { child, lines }
+    }
+
+    /// Waits for the next line with this text.
+    pub fn line_with(&self, text: &str) -> String {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            match self.lines.recv_timeout(deadline - Instant::now()) {
+                Ok(line) if line.contains(text) => return line,
+                Ok(_) => {}
+                Err(error) => panic!("no line with {text:?}: {error}"),
+            }
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill(); // It may have ended by itself.
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,166 @@
+//! The verdict of `check`, for the correct protocol and for each seeded bug.
+
+use crate::process::check;
+use chinwag_models::{
+    Transcript,
+    clusters::{CLUSTERS, Cluster},
+    model::ClusterModel,
+    mutants::{
+        self, DriverMutation, Variant,
+        causal::{BUGS, Effect},
+    },
+    search::{Outcome, search},
+};
+use chinwag_proto::{Effects, Input, ManagerState, ReplicaManager, Steps};
+use std::sync::Arc;
+
+/// Bugs around the steps of replicas and clients that concern other code than `src/causal/`.
+const BUGS_OF_OTHER_MODULES: &[&str] = &[
+    "accepts updates as a reader",
+    "applies dependents of a failed record",
+    "keeps its votes in a new epoch",
+    "serves sessions with lost updates",
+    "drops identifiers with a trimmed record",
+    "assumes at start that peers have trimmed records",
+    "expires identifiers of blocked records",
+    "leads although it is outvoted",
+    "repeats an update in a later period",
+    "keeps the identifiers of ticks",
+    "keeps its measured time after its own tick",
+    "drops the position from the session",
+    "never replaces a leader",
+    "settles all applied updates",
+    "never settles an update",
+    "replies before its peers have the update",
+    "does not report lost state",
+    "sends the first fragment only",
+];
+
+/// If a number of states changes, find the reason before you change the expected text.
+#[test]
+fn correct_protocol_passes() {
+    assert_eq!(check(&[], 0), include_str!("expected/passed.txt"));
+}
+
+#[test]
+fn each_bug_that_breaks_a_guarantee_fails() {
+    for (bug, effect) in BUGS {
+        let Effect::FailsIn(model) = effect else { continue };
+
+        let text = check(&["--model", model, "--mutant", bug], 1);
+
+        assert!(text.contains("\n  FAILS ") && !text.contains("panics"), "{bug}: {text}");
+    }
+}
+
+#[test]
+#[ignore = "slow: searches all models for each bug"]
+fn each_other_bug_keeps_the_guarantees() {
+    for (bug, effect) in BUGS {
+        let Effect::KeepsGuarantees(_) = effect else { continue };
+
+        for cluster in CLUSTERS {
+            let report = search(&ClusterModel::new(*cluster, Variant::with_bug(bug)));
+
+            assert!(
+                matches!(report.outcome, Outcome::Holds | Outcome::Vacuous),
+                "{bug}: {}",
+                cluster.name
+            );
+        }
+    }
+}
+
+#[test]
+fn each_bug_of_a_handler_is_classified() {
+    use DriverMutation::{Client, Commit, Drops, Replica};
+
+    for (bug, variant) in mutants::variants() {
+        if let Client(_) | Replica(_) | Commit(_) | Drops(_) = variant.driver {
+            let is_causal = BUGS.iter().any(|(name, _)| *name == bug);
+            assert_ne!(
+                is_causal,
+                BUGS_OF_OTHER_MODULES.contains(&bug),
+                "add {bug:?} to one of the lists"
+            );
+        }
+    }
+}
+
+#[test]
+fn failure_shows_its_shortest_run() {
+    assert_eq!(check(&["--mutant", "lexicographically"], 1), include_str!("expected/failed.txt"));
+}
+
+#[test]
+fn model_that_misses_its_situation_fails() {
+    let text = check(&["--model", "collection", "--mutant", "never drops identifiers"], 1);
+
+    assert!(text.contains("never reaches its situation") && !text.contains("HOLDS"), "{text}");
+}
+
+#[test]
+fn infinite_model_gets_no_verdict() {
+    let text = check(&["--model", "session", "--mutant", "records known updates again"], 3);
+
+    assert!(text.contains("given up") && !text.contains("HOLDS"), "{text}");
+}
+
+#[test]
+fn search_that_meets_its_limit_gets_no_verdict() {
+    let model = ClusterModel { steps_max: 1, ..model_of("reply") };
+
+    assert!(matches!(search(&model).outcome, Outcome::Unfinished));
+}
+
+#[test]
+fn bug_that_the_models_would_not_run_is_refused() {
+    assert!(check(&["--mutant", "counts one vote as a majority"], 2).contains("check-all"));
+}
+
+/// Replicas that respond to each request and keep nothing are always equal.
+#[test]
+fn convergence_needs_every_acknowledged_update() {
+    let mut model = model_of("forged");
+    for actor in &mut model.system.actors {
+        actor.steps = Arc::new(Broken::Forgets(Arc::clone(&actor.steps)));
+    }
+
+    assert!(counterexample(&model).ends_with("rm0 never applies update 1."));
+}
+
+#[test]
+fn panic_of_a_handler_has_a_counterexample() {
+    let mut model = model_of("session");
+    model.system.actors[1].steps = Arc::new(Broken::Panics);
+
+    assert!(counterexample(&model).ends_with("the last step panics: on purpose."));
+}
+
+fn model_of(name: &str) -> ClusterModel {
+    ClusterModel::new(Cluster::find(name).unwrap(), Variant::CORRECT)
+}
+
+fn counterexample(model: &ClusterModel) -> String {
+    let Outcome::Violated(run) = search(model).outcome else { panic!("no property is violated") };
+    run.to_string()
+}
+
+enum Broken {
+    Forgets(Arc<dyn Steps<Transcript> + Send + Sync>),
+    Panics,
+}
+
+impl Steps<Transcript> for Broken {
+    fn replica(
+        &self,
+        manager: &ReplicaManager,
+        state: &mut ManagerState<Transcript>,
+        input: Input<Transcript>,
+    ) -> Effects<Transcript> {
+        match self {
+            Self::Forgets(steps) => steps.replica(manager, &mut state.clone(), input),
+            Self::Panics => panic!("on purpose"),
+        }
+    }
+}
