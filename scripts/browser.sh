@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Opens the explorer, the live view, the data page and a report in a headless Chromium and clicks through them, and
+# Opens the explorer, the live view and the data page in a headless Chromium and clicks through them, and
 # tests the HTTP API behind nginx. Installs Chromium and nginx if they are absent, on Debian.
 # With a directory as argument, leaves screenshots there; some of them are in docs/pictures.
 set -euo pipefail
@@ -15,7 +15,6 @@ print(json.load(sys.stdin)["target_directory"])')/debug"
 PYTHONDONTWRITEBYTECODE=1 python3 scripts/browser/check.py "$programs" "$(command -v chromium)" "$@"
 PYTHONDONTWRITEBYTECODE=1 python3 scripts/browser/live.py "$programs/chinwag" "$(command -v chromium)" "$@"
 PYTHONDONTWRITEBYTECODE=1 python3 scripts/browser/data.py "$programs/chinwag" "$(command -v chromium)" "$@"
-PYTHONDONTWRITEBYTECODE=1 python3 scripts/browser/report.py "$programs/check" "$(command -v chromium)" "$@"
 
 # Debian has nginx in a directory that only root has on its PATH.
 PATH=$PATH:/usr/sbin

@@ -82,14 +82,12 @@ pub const SMALL_STATES_MAX: u64 = 200_000;
 /// The command that searches a model. Each of the first three includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tier {
-    /// `check`: the small models, and the pairs whose search is exhaustive.
+    /// `check`: the small models, and the pairs of features.
     Default,
     /// `check --deep`: models that take seconds, or up to a minute.
     Deep,
     /// `check --all`: models that take minutes and gigabytes.
     All,
-    /// `check random`: the pairs of which only the first states are searched.
-    Sampled,
 }
 
 impl Tier {
@@ -99,7 +97,6 @@ impl Tier {
             Self::Default => "default",
             Self::Deep => "deep",
             Self::All => "all",
-            Self::Sampled => "sampled",
         }
     }
 }

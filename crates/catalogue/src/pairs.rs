@@ -5,19 +5,15 @@
 
 use crate::{
     changes::{ChangeRequest, GroupChange},
-    model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind, Tier},
+    model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind},
 };
 use std::sync::LazyLock;
 
-/// The search of a pair ends after about this number of states, which are those nearest to the start. Each
-/// of them is still followed to the end of a run without further faults.
-pub const PAIR_STATES_MAX: u64 = 2_000;
+/// The search of a pair ends after about this number of states, because a mistake can make it endless. The
+/// correct protocol must stay below it.
+const PAIR_STATES_MAX: u64 = 2_000;
 
-/// The number of searched states in a pair with a join, whose runs to the end are much longer.
-pub const JOIN_PAIR_STATES_MAX: u64 = 200;
-
-/// The pairs whose search ends before its bound. The line `a: b c` stands for `a+b` and `a+c`.
-/// `check --print-expected` prints this text.
+/// The pairs that are small enough for an exhaustive search. The line `a: b c` stands for `a+b` and `a+c`.
 const EXHAUSTIVE: &str = include_str!("exhaustive_pairs.txt");
 
 /// One way in which a model can differ from two replicas without faults.
@@ -137,14 +133,18 @@ const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "held-replies"], "a single replica cannot wait for a second one"),
 ];
 
-/// The models of all pairs that are not left out.
-pub static PAIRS: LazyLock<Vec<Model>> =
-    LazyLock::new(|| pairs().filter_map(|(a, b)| combine(a, b).ok()).collect());
-
-/// Returns the name of each pair without a model, and the reason.
-pub fn left_out() -> impl Iterator<Item = (String, &'static str)> {
-    pairs().filter_map(|(a, b)| Some((format!("{}+{}", a.name, b.name), combine(a, b).err()?)))
-}
+/// The models of the pairs in `exhaustive_pairs.txt`.
+pub static PAIRS: LazyLock<Vec<Model>> = LazyLock::new(|| {
+    let mut models = Vec::new();
+    for line in EXHAUSTIVE.lines() {
+        let (first, partners) = line.split_once(':').expect("each line begins with a feature");
+        for second in partners.split_whitespace() {
+            let model = combine(feature(first), feature(second));
+            models.push(model.expect("the listed features do not exclude each other"));
+        }
+    }
+    models
+});
 
 /// Returns the reason why two of these features exclude each other, if they do.
 pub fn conflict(features: &[&str]) -> Option<&'static str> {
@@ -156,13 +156,8 @@ pub fn conflict(features: &[&str]) -> Option<&'static str> {
     WITHOUT_GROUPS.iter().find(|(name, _)| features.contains(name)).map(|(_, reason)| *reason)
 }
 
-fn pairs() -> impl Iterator<Item = (&'static Feature, &'static Feature)> {
-    (1..).zip(FEATURES).flat_map(|(next, a)| FEATURES[next..].iter().map(move |b| (a, b)))
-}
-
-fn is_exhaustive(a: &Feature, b: &Feature) -> bool {
-    let partners = EXHAUSTIVE.lines().find_map(|line| line.strip_prefix(a.name)?.strip_prefix(':'));
-    partners.is_some_and(|partners| partners.split_whitespace().any(|name| name == b.name))
+fn feature(name: &str) -> &'static Feature {
+    FEATURES.iter().find(|feature| feature.name == name).expect("the listed features exist")
 }
 
 fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
@@ -173,14 +168,10 @@ fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
         name: format!("{}+{}", a.name, b.name).leak(),
         purpose: "a pair of features",
         states_max: Some(PAIR_STATES_MAX),
-        fixed_tier: Some(if is_exhaustive(a, b) { Tier::Default } else { Tier::Sampled }),
         ..DEFAULTS
     };
     a.add_to(&mut model);
     b.add_to(&mut model);
-    if model.changes.joins() > 0 {
-        model.states_max = Some(JOIN_PAIR_STATES_MAX);
-    }
     let requests = requests_of(a, b);
     let model = model.with_requests(&requests).expect("the features have valid requests");
     let competes = requests.iter().filter(|client| client.contains(['f', 'm'])).count() > 1;
@@ -233,25 +224,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_pair_has_a_model_or_a_reason() {
-        let count = FEATURES.len() * (FEATURES.len() - 1) / 2;
-
-        assert_eq!(PAIRS.len() + left_out().count(), count);
-        assert!(left_out().count() < count / 8);
-    }
-
-    #[test]
-    fn only_exhaustive_pairs_are_in_the_default_tier() {
-        let tier = |name| PAIRS.iter().find(|model| model.name == name).unwrap().tier();
-
-        assert_eq!(tier("query+one-replica"), Tier::Default);
-        assert_eq!(tier("causal+duplicates"), Tier::Sampled);
-    }
-
-    #[test]
     fn pair_has_both_features() {
-        let model = PAIRS.iter().find(|model| model.name == "immediate+crash").unwrap();
+        let model = PAIRS.iter().find(|model| model.name == "immediate+outage").unwrap();
 
-        assert_eq!((model.service, model.crashes), (ServiceKind::Bank("id"), &[1, 1][..]));
+        assert_eq!((model.service, model.outage), (ServiceKind::Bank("id"), &[0][..]));
     }
 }

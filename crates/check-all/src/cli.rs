@@ -2,11 +2,9 @@
 
 use crate::numbers::{parse_number, parse_positive, parse_seconds, parse_size, parse_threads};
 use chinwag_catalogue::{model::Tier, shard::Shard};
-use chinwag_history::formats::Format;
 use clap::{
     ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
-    error::{ContextKind, ErrorKind},
-    parser::ValueSource,
+    error::ErrorKind, parser::ValueSource,
 };
 use std::{
     ffi::OsString,
@@ -19,18 +17,16 @@ Examples:
       verify the small models
   check --model MODEL --mutant \"answers too early\"
       one model with a seeded bug
-  check history FILE
-      judge the reads and writes of any store
   check explore MODEL
       click through the states in a browser";
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  as expected            3  cut off by a limit, or not decided
+  0  as expected            3  cut off by a limit
   1  violation              4  internal error, or output not written
   2  wrong command or file  130  interrupted twice";
 
-/// Verifies models and histories.
+/// Verifies all models of the protocol and the store, with the engine of chinwag.
 #[derive(Debug, Parser)]
 #[command(name = "check", no_binary_name = true, version, max_term_width = 110)]
 #[command(allow_negative_numbers = true)]
@@ -40,7 +36,7 @@ pub struct Cli {
     pub command: Option<Command>,
     /// List models, properties and seeded bugs
     #[arg(long, conflicts_with_all = [
-        "models", "deep", "all", "print_expected", "json", "report", "threads", "timeout", "memory_limit",
+        "models", "deep", "all", "print_expected", "json", "threads", "timeout", "memory_limit",
         "trace_dir", "quiet", "ascii", "width", "verbose", "engine", "Custom",
     ])]
     pub list: bool,
@@ -62,10 +58,10 @@ pub struct Cli {
     /// Verify with this seeded bug
     #[arg(long, value_name = "BUG", conflicts_with_all = ["list", "print_expected"])]
     pub mutant: Option<String>,
-    /// Verify only a share of the models, to split the work over machines; see `check merge`
+    /// Verify only a share of the models, to split the work over machines
     #[arg(long, value_name = "I/N")]
     pub shard: Option<Shard>,
-    /// Print the numbers of states for the catalogue, and the exhaustive pairs
+    /// Print the numbers of states for the catalogue
     #[arg(long = "print-expected")]
     pub print_expected: bool,
     /// Options of several commands.
@@ -108,7 +104,7 @@ pub struct Custom {
     pub with: Vec<String>,
 }
 
-/// Options of several commands. [`IGNORED`] lists where each has no effect.
+/// Options of several commands.
 #[derive(Args, Debug)]
 pub struct Common {
     /// Threads that search; 0: one per processor
@@ -127,9 +123,6 @@ pub struct Common {
     /// Write violations as text, pictures and more
     #[arg(long, global = true, value_name = "DIR")]
     pub trace_dir: Option<PathBuf>,
-    /// Write the result as a web page
-    #[arg(long, global = true, value_name = "DIR")]
-    pub report: Option<PathBuf>,
     /// No progress and no diagrams
     #[arg(long, short, global = true)]
     pub quiet: bool,
@@ -147,7 +140,7 @@ pub struct Common {
 impl Common {
     /// Returns whether results should also go to files.
     pub fn writes_files(&self) -> bool {
-        self.json.is_some() || self.report.is_some() || self.trace_dir.is_some()
+        self.json.is_some() || self.trace_dir.is_some()
     }
 }
 
@@ -163,9 +156,6 @@ pub enum Command {
         #[arg(long, default_value_t = 5_000_000, value_name = "N", value_parser = parse_positive::<u64>,
             conflicts_with = "name")]
         states_max: u64,
-        /// List every property that finds a bug, not only the first
-        #[arg(long, conflicts_with = "name")]
-        keep_going: bool,
     },
     /// Show the shortest run to a violation or to a reachability check
     #[command(allow_negative_numbers = true)]
@@ -178,22 +168,9 @@ pub enum Command {
         #[arg(long, value_name = "BUG")]
         mutant: Option<String>,
     },
-    /// Judge the recorded reads and writes of any store
-    #[command(allow_negative_numbers = true)]
-    History(HistoryArgs),
     /// Repeat counterexamples and other scenarios, and compare their output with their texts
     #[command(allow_negative_numbers = true)]
     Scenario(ScenarioArgs),
-    /// Give one verdict for all reports of `--shard I/N --json FILE`
-    #[command(allow_negative_numbers = true)]
-    Merge {
-        /// The reports
-        #[arg(required = true, value_name = "FILE")]
-        files: Vec<PathBuf>,
-    },
-    /// Walk through a model at random, or sample the large pairs of features
-    #[command(allow_negative_numbers = true)]
-    Random(WalkArgs),
     /// Click through the states of a model or a run in a browser
     #[command(allow_negative_numbers = true)]
     Explore(ExploreArgs),
@@ -205,10 +182,7 @@ impl Command {
         match self {
             Command::Mutants { .. } => "mutants",
             Command::Show { .. } => "show",
-            Command::History(_) => "history",
             Command::Scenario(_) => "scenario",
-            Command::Merge { .. } => "merge",
-            Command::Random(_) => "random",
             Command::Explore(_) => "explore",
         }
     }
@@ -241,79 +215,8 @@ pub struct ExploreArgs {
     pub port: u16,
 }
 
-/// Options of `check history`.
-#[derive(Args, Debug)]
-pub struct HistoryArgs {
-    /// Histories in a format of crates/history/tests/histories/README.md; `-`: standard input
-    #[arg(required = true, value_name = "FILE")]
-    pub files: Vec<PathBuf>,
-    /// lines, or elle for the histories of Jepsen; otherwise detected from the content
-    #[arg(long)]
-    pub format: Option<Format>,
-    /// The value of all keys before the first write, such as 0
-    #[arg(long, value_name = "VALUE")]
-    pub initial: Option<String>,
-    /// Judge only this; may be repeated: cc (causal consistency), cm (causal memory), ccv (causal
-    /// convergence), sessions (the four session guarantees)
-    #[arg(long, value_name = "QUESTION", hide_possible_values = true)]
-    pub ask: Vec<ConsistencyArg>,
-}
-
-/// A question about a history.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum ConsistencyArg {
-    /// Causal consistency.
-    Cc,
-    /// Causal memory.
-    Cm,
-    /// Causal convergence.
-    Ccv,
-    /// The four session guarantees.
-    Sessions,
-}
-
-/// A random walk.
-#[derive(Args, Debug)]
-pub struct WalkArgs {
-    /// The model; otherwise the first states of each pair that is too large for `check` are searched
-    pub model: Option<String>,
-    /// Enable this seeded bug
-    #[arg(long, value_name = "BUG")]
-    pub mutant: Option<String>,
-    /// Repeat the walks of this seed; otherwise a new one is chosen and printed
-    #[arg(long, value_parser = parse_number::<u64>, requires = "model")]
-    pub seed: Option<u64>,
-    /// Steps of each walk
-    #[arg(long, default_value_t = 200, value_parser = parse_positive::<usize>, requires = "model")]
-    pub steps: usize,
-    /// Number of walks
-    #[arg(long, default_value_t = 1000, value_parser = parse_positive::<u64>, requires = "model")]
-    pub walks: u64,
-    /// Show the last walk even if it violates nothing
-    #[arg(long, requires = "model")]
-    pub show: bool,
-}
-
-/// Common options without an effect on a command: its help leaves them out, and the program rejects them.
-const IGNORED: [(&str, &[&str]); 6] = [
-    ("mutants", &[]),
-    ("show", &["report"]),
-    ("history", &["threads", "timeout", "memory_limit", "report", "ascii", "width"]),
-    ("scenario", &["threads", "timeout", "memory_limit", "report"]),
-    ("merge", &["threads", "timeout", "memory_limit", "report", "trace_dir", "ascii", "width"]),
-    ("random", &["threads", "memory_limit", "report"]),
-];
-
-/// Common options that `explore` has, which serves pages until it is stopped.
-const EXPLORER: [&str; 3] = ["threads", "memory_limit", "no_color"];
-
-/// Does a command ignore a common option?
-fn ignores(command: &str, option: &str) -> bool {
-    match IGNORED.iter().find(|(name, _)| *name == command) {
-        Some((_, ignored)) => ignored.contains(&option),
-        None => !EXPLORER.contains(&option),
-    }
-}
+/// The common options that `explore` accepts. The others would have no effect, because it has no result.
+const EXPLORER_OPTIONS: [&str; 4] = ["threads", "memory_limit", "no_color", "help"];
 
 impl Cli {
     /// Parses the words after the name of the program; ends the process with help, or with exit code 2 and
@@ -326,42 +229,28 @@ impl Cli {
             .global(true)
             .help("Print help")
             .help_heading(None);
-        let mut command = Cli::command()
+        let command = Cli::command()
             .bin_name("check")
             .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"))
             .disable_help_flag(true)
             .arg(help.action(ArgAction::HelpShort));
-        let common: Vec<clap::Arg> =
-            command.get_arguments().filter(|option| option.is_global_set()).cloned().collect();
-        let names: Vec<String> =
-            command.get_subcommands().map(|command| command.get_name().to_owned()).collect();
-        for name in names {
-            let ignored = common.iter().filter(|option| ignores(&name, option.get_id().as_str()));
-            let hidden: Vec<_> = ignored.map(|option| option.clone().hide(true)).collect();
-            command = command.mut_subcommand(name, |command| command.args(hidden));
-        }
+
+        let common = command.get_arguments().filter(|option| option.is_global_set());
+        let ignored = common.filter(|option| !EXPLORER_OPTIONS.contains(&option.get_id().as_str()));
+        let ignored: Vec<_> = ignored.map(|option| option.clone().hide(true)).collect();
+        let mut command = command.mut_subcommand("explore", |explore| explore.args(&ignored));
+
         let parsed = command.try_get_matches_from_mut(words).and_then(|matches| {
-            ignored_option(&matches, &common)?;
+            reject_for_explorer(&matches, &ignored)?;
             Cli::from_arg_matches(&matches)
         });
-        parsed.unwrap_or_else(|error| {
-            let is_seed = |argument: String| argument == "--seed" || argument.starts_with("--seed=");
-            let context = error.get(ContextKind::InvalidArg).map(ToString::to_string);
-            if error.kind() == ErrorKind::UnknownArgument && context.is_some_and(is_seed) {
-                let reason = "only `check random` has a --seed: everything else is deterministic; to \
-                           look at a run of the simulator, `simulate --seed N --story`";
-                command.error(ErrorKind::UnknownArgument, reason).exit()
-            }
-            error.format(&mut command).exit()
-        })
+        parsed.unwrap_or_else(|error| error.format(&mut command).exit())
     }
 
     /// Returns the tier that the command line selects, unless it names or defines models.
     pub fn tier(&self) -> Option<Tier> {
         if !self.models.is_empty() || self.custom != Custom::default() {
             None
-        } else if matches!(self.command, Some(Command::Random(_))) {
-            Some(Tier::Sampled)
         } else if self.all {
             Some(Tier::All)
         } else if self.deep {
@@ -390,18 +279,8 @@ impl Cli {
         {
             return Some(format!("{option} cannot be used with a command"));
         }
-        if self.common.report.is_some()
-            && matches!(self.command, Some(Command::Mutants { name: Some(_), .. }))
-        {
-            return Some("`check mutants NAME` has no --report, only `check mutants`".to_owned());
-        }
-        let directories =
-            [("--trace-dir", &self.common.trace_dir), ("--report", &self.common.report)];
-        let is_stream = |directory: &Option<PathBuf>| directory.as_deref() == Some(Path::new("-"));
-        if let Some((option, _)) =
-            directories.into_iter().find(|(_, directory)| is_stream(directory))
-        {
-            return Some(format!("{option} needs a directory, and `-` is standard output"));
+        if self.common.trace_dir.as_deref() == Some(Path::new("-")) {
+            return Some("--trace-dir needs a directory, and `-` is standard output".to_owned());
         }
         let file = self.common.json.as_deref()?;
         let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -417,18 +296,19 @@ impl Cli {
     }
 }
 
-/// Fails if a common option was given to a command that ignores it.
-fn ignored_option(matches: &ArgMatches, common: &[clap::Arg]) -> Result<(), clap::Error> {
-    let Some((name, _)) = matches.subcommand() else { return Ok(()) };
+/// Fails if the command `explore` got one of these options.
+fn reject_for_explorer(matches: &ArgMatches, ignored: &[clap::Arg]) -> Result<(), clap::Error> {
+    if matches.subcommand_name() != Some("explore") {
+        return Ok(());
+    }
     let is_given = |option: &&clap::Arg| {
         matches.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine)
     };
-    let mut ignored = common.iter().filter(|option| ignores(name, option.get_id().as_str()));
-    match ignored.find(is_given) {
+    match ignored.iter().find(is_given) {
         Some(option) => {
             let option = option.get_long().unwrap_or_default();
             let reason =
-                format!("`check {name}` has no option --{option}, because it would have no effect");
+                format!("`explore` has no option --{option}, because it would have no effect");
             Err(clap::Error::raw(ErrorKind::ArgumentConflict, reason))
         }
         None => Ok(()),

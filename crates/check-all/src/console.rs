@@ -1,16 +1,12 @@
 //! Output to the terminal, and the format of numbers.
 
 use crate::cli::Common;
-use chinwag_render::{Run, TextStyle, text, visible};
+use chinwag_render::{Run, TextStyle, text};
 use std::{
     io::{Error, ErrorKind, IsTerminal, Write, stderr, stdout},
     path::Path,
     sync::{Mutex, PoisonError},
 };
-
-/// Markers for the beginning and the end of a colour, until the line is written. All other control characters
-/// are escaped then, because names may come from a foreign file.
-const STYLE_MARKERS: [char; 2] = ['\u{f0000}', '\u{f0001}'];
 
 /// The first error of stdout: nothing is written there after it.
 static WRITE_ERROR: Mutex<Option<Error>> = Mutex::new(None);
@@ -62,15 +58,10 @@ impl Console {
     }
 
     /// Writes a line for the user.
-    pub fn print_line(&self, line: &str) {
-        self.write(
-            &visible(line).replace(STYLE_MARKERS[0], "\x1b[").replace(STYLE_MARKERS[1], "\x1b[0m"),
-        );
-    }
-
+    ///
     /// If the reader has closed standard output, further lines are dropped. The exit code still reports the
     /// result.
-    fn write(&self, line: &str) {
+    pub fn print_line(&self, line: &str) {
         if self.uses_stderr {
             let _ = writeln!(stderr(), "{line}"); // Without a stderr there is nobody to tell.
             return;
@@ -100,12 +91,12 @@ impl Console {
 
     /// A warning on stderr.
     pub fn warn(&self, line: &str) {
-        let _ = writeln!(stderr(), "warning: {}", visible(line)); // Without a stderr there is nobody to warn.
+        let _ = writeln!(stderr(), "warning: {line}"); // Without a stderr there is nobody to warn.
     }
 
     /// An error on stderr.
     pub fn error(&self, line: &str) {
-        let _ = writeln!(stderr(), "error: {}", visible(line)); // As above.
+        let _ = writeln!(stderr(), "error: {line}"); // As above.
     }
 
     /// Returns the text in colour, if colours are enabled.
@@ -117,17 +108,13 @@ impl Console {
             Style::Bold => "1",
             Style::Dim => "2",
         };
-        if self.colour {
-            format!("{}{code}m{text}{}", STYLE_MARKERS[0], STYLE_MARKERS[1])
-        } else {
-            text.to_owned()
-        }
+        if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
     }
 
     /// The run as a diagram.
     pub fn draw(&self, run: &Run) {
         let style = TextStyle { width: self.width, colour: self.colour, ascii: self.ascii };
-        self.write(text(run, &style).trim_end());
+        self.print_line(text(run, &style).trim_end());
     }
 }
 

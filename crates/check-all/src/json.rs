@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The name and version of the format.
-pub const FORMAT: &str = "chinwag-check/1";
+const FORMAT: &str = "chinwag-check/1";
 
 static IS_WRITTEN: AtomicBool = AtomicBool::new(false);
 
@@ -85,7 +85,6 @@ fn model(one: &ModelResult) -> Value {
         "purpose": one.model.purpose,
         "family": one.model.family().name(),
         "tier": one.model.tier().name(),
-        "bounded": one.is_bounded(),
         "expected": expected,
         "refutes": refutes,
         "pinned": pinned,
@@ -140,13 +139,8 @@ fn finding(found: &Finding) -> Value {
     json!({ "property": found.property.name, "depth": found.depth })
 }
 
-/// A kill matrix.
-pub fn mutant_results(
-    runner: &SearchRunner,
-    all: &[MutantResult],
-    kills: &[(&str, Vec<&str>)],
-    exit: Exit,
-) -> Value {
+/// The results for all seeded bugs.
+pub fn mutant_results(runner: &SearchRunner, all: &[MutantResult], exit: Exit) -> Value {
     let mutants = all.iter().map(|one| {
         let killers = one.killers.iter();
         let killers = killers.map(|(p, depth)| json!({ "property": p, "depth": depth }));
@@ -161,18 +155,16 @@ pub fn mutant_results(
             "seconds": one.seconds,
         })
     });
-    let properties = kills.iter().map(|(p, by)| json!({ "property": p, "kills": by }));
     json!({
         "format": FORMAT,
         "command": "mutants",
         "exit": exit as u8,
         "seconds": runner.seconds(),
         "mutants": mutants.collect::<Vec<_>>(),
-        "properties": properties.collect::<Vec<_>>(),
     })
 }
 
 /// One run.
-pub fn shown(command: &str, run: &Run, exit: Exit) -> Value {
-    json!({ "format": FORMAT, "command": command, "exit": exit as u8, "run": run })
+pub fn shown(run: &Run, exit: Exit) -> Value {
+    json!({ "format": FORMAT, "command": "show", "exit": exit as u8, "run": run })
 }

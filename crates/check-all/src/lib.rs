@@ -8,17 +8,13 @@ mod cli;
 mod console;
 mod custom;
 mod explore;
-mod history;
 mod input;
 mod json;
 mod list;
-mod matrix;
-mod merge;
 mod mutants;
 mod names;
 mod numbers;
 mod progress;
-mod report;
 mod runner;
 mod scenario;
 mod show;
@@ -26,12 +22,10 @@ mod summary;
 mod table;
 mod vacuity;
 mod verify;
-mod walk;
 mod with_stateright;
 
 use cli::{Cli, Command};
 use console::Console;
-use runner::SearchLimits;
 use std::{env, panic, process::ExitCode};
 
 /// The words that start this program, for the commands that it recommends.
@@ -97,7 +91,6 @@ fn run(cli: &Cli, console: &Console) -> CommandResult {
         let cannot = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
         std::fs::create_dir_all(dir).map_err(cannot)?;
     }
-    report::prepare(common)?;
     let exit = command(cli, console)?;
     json::write_end(common, cli.command.as_ref().map_or("verify", Command::name), exit)?;
     Ok(exit)
@@ -107,22 +100,15 @@ fn command(cli: &Cli, console: &Console) -> CommandResult {
     let common = &cli.common;
     match &cli.command {
         None if cli.list => list::list(console, common),
-        None => verify::verify(cli, cli.mutant.as_deref(), console),
-        Some(Command::Mutants { name: None, states_max, keep_going }) => {
-            let limits = SearchLimits { keep_going: *keep_going, states_max: Some(*states_max) };
-            mutants::all(limits, common, console)
+        None => verify::verify(cli, console),
+        Some(Command::Mutants { name: None, states_max }) => {
+            mutants::all(*states_max, common, console)
         }
         Some(Command::Mutants { name: Some(name), .. }) => mutants::one(name, common, console),
         Some(Command::Show { model, property, mutant }) => {
             show::show(model, property.as_deref(), mutant.as_deref(), common, console)
         }
-        Some(Command::History(args)) => history::history(args, common, console),
         Some(Command::Scenario(args)) => scenario::scenarios(args, common, console),
-        Some(Command::Merge { files }) => merge::merge(files, common, console),
-        Some(Command::Random(args)) => match &args.model {
-            Some(model) => walk::walk(model, args, common, console),
-            None => verify::verify(cli, args.mutant.as_deref(), console),
-        },
         Some(Command::Explore(args)) => explore::explore(args, common, console),
     }
 }

@@ -8,20 +8,19 @@ use crate::{
 };
 use chinwag_catalogue::{
     model::{ExpectedVerdict, Family, Tier},
-    pairs::{self, FEATURES, PAIRS},
+    pairs::{FEATURES, PAIRS},
     properties::{Kind, PROPERTIES, invariants},
     reachability::required_witnesses,
 };
 use chinwag_models::mutants::{BUGS, Bug, Expected, Mutant};
 use chinwag_runs::explain;
-use std::collections::BTreeMap;
 
 /// Models with their bounds, properties with their sources, mutants with their expected results.
 pub fn list(console: &Console, _: &Common) -> CommandResult {
     console.print_line(&console.style(Style::Bold, "Models"));
     for model in names::models().filter(|model| model.family() != Family::Pairs) {
         let option = match model.tier() {
-            Tier::Default | Tier::Sampled => "",
+            Tier::Default => "",
             Tier::Deep => " (--deep)",
             Tier::All => " (--all)",
         };
@@ -47,7 +46,6 @@ pub fn list(console: &Console, _: &Common) -> CommandResult {
         PAIRS.len(),
         names.join(", ")
     ));
-    pairs_left_out(console);
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes);
     let witnesses = witnesses.map(|p| p.name).collect();
     let promised: Vec<_> = invariants().map(|p| p.name).collect();
@@ -77,15 +75,4 @@ pub fn list(console: &Console, _: &Common) -> CommandResult {
         console.print_line(&console.style(Style::Dim, &format!("      {expected}")));
     }
     Ok(Exit::AsExpected)
-}
-
-/// Prints the pairs of features without a model, with the reasons.
-pub fn pairs_left_out(console: &Console) {
-    let mut by_reason = BTreeMap::<_, Vec<_>>::new();
-    for (name, reason) in pairs::left_out() {
-        by_reason.entry(reason).or_default().push(name);
-    }
-    for (reason, names) in by_reason {
-        console.paragraph(&format!("Left out, because {reason}: {}.", names.join(", ")));
-    }
 }

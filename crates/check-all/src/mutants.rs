@@ -4,14 +4,16 @@ use crate::{
     CliError, CommandResult, Exit,
     cli::Common,
     console::{Console, Style, count, plural, seconds},
-    json, matrix, names, report,
+    json, names,
     runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
     show,
+    summary::Conclusion,
 };
 use chinwag_catalogue::{
     catalogue::{self, CATALOGUE},
     engine::{End, Finding, Report},
     model::{ExpectedVerdict, Model},
+    properties,
 };
 use chinwag_models::mutants::{Expected, MUTANTS, Mutant};
 use std::time::Instant;
@@ -59,10 +61,12 @@ impl MutantResult {
 /// Models with more states than this are not tried on mutants that should survive.
 const SURVIVAL_STATES_MAX: u64 = 50_000;
 
-/// Studies all seeded bugs and prints the kill matrix.
-pub fn all(limits: SearchLimits, common: &Common, console: &Console) -> CommandResult {
+/// Searches for all seeded bugs, and prints a line for each.
+pub fn all(states_max: u64, common: &Common, console: &Console) -> CommandResult {
     let runner = SearchRunner::new(common);
-    matrix::heading(console);
+    let limits = SearchLimits { keep_going: false, states_max: Some(states_max) };
+    console.print_line(&console.style(Style::Bold, &row("seeded bug", "model", "found by")));
+
     let mut all = Vec::new();
     let mut traces = Vec::new();
     let mutants: Vec<_> = MUTANTS.iter().collect();
@@ -70,7 +74,7 @@ pub fn all(limits: SearchLimits, common: &Common, console: &Console) -> CommandR
         &mutants,
         |runner, mutant| run_mutant(runner, mutant, limits),
         |one| {
-            matrix::line(console, &one);
+            print_result(console, &one);
             if common.trace_dir.is_some() {
                 traces.push(trace(&runner, &one, common));
             }
@@ -81,13 +85,52 @@ pub fn all(limits: SearchLimits, common: &Common, console: &Console) -> CommandR
     if let Some(dir) = &common.trace_dir {
         console.print_line(&format!("\nwrote {} to {}", plural(written, "file"), dir.display()));
     }
-    let kills = matrix::kills(&all);
-    matrix::invariants(console, &all, &kills);
-    let (exit, verdict) = matrix::verdict(&runner, &all, &kills);
+
+    let (exit, verdict) = verdict(&runner, &all);
+    console.print_line("");
     verdict.print(console);
-    report::write(common, report::MUTANTS, || report::mutant_results(&all, &kills, &verdict))?;
-    json::write(common, || json::mutant_results(&runner, &all, &kills, exit))?;
+    json::write(common, || json::mutant_results(&runner, &all, exit))?;
     Ok(exit)
+}
+
+fn print_result(console: &Console, one: &MutantResult) {
+    let result = match &one.problem {
+        Some(problem) => console.style(Style::Bad, problem),
+        None if one.is_cut_off => console.style(Style::Warn, "CUT OFF"),
+        None => console.style(Style::Good, one.expected_property.unwrap_or("nothing: harmless")),
+    };
+    console.print_line(&row(one.mutant.name, one.model, &result));
+}
+
+fn row(name: &str, model: &str, result: &str) -> String {
+    format!("{name:<45} {model:<20} {result}")
+}
+
+/// Demands that every bug is found, and that every property finds a bug, which shows that it can fail.
+fn verdict(runner: &SearchRunner, all: &[MutantResult]) -> (Exit, Conclusion) {
+    let wrong = all.iter().filter(|one| one.problem.is_some()).count();
+    let cut_off = all.iter().filter(|one| one.is_cut_off).count();
+    let finders: Vec<_> = all.iter().flat_map(|one| &one.killers).map(|(name, _)| *name).collect();
+    let names = properties::invariants().map(|property| property.name);
+    let idle: Vec<_> = names.filter(|name| !finders.contains(name)).collect();
+
+    let (exit, words) = if wrong > 0 {
+        (Exit::Violation, format!("{} had an unexpected result.", plural(wrong, "seeded bug")))
+    } else if cut_off > 0 {
+        (Exit::CutOff, format!("The search met a limit for {}.", plural(cut_off, "seeded bug")))
+    } else if !idle.is_empty() {
+        (Exit::Violation, format!("No seeded bug violates these properties: {}.", idle.join("; ")))
+    } else {
+        let found = all.iter().filter(|one| one.expected_property.is_some()).count();
+        let words = format!(
+            "{found} seeded bugs were found by the expected property, and {} are harmless. Every property \
+             finds at least one bug ({}). `check mutants NAME` shows a counterexample.",
+            all.len() - found,
+            seconds(runner.seconds())
+        );
+        (Exit::AsExpected, words)
+    };
+    (exit, Conclusion::new(exit, vec![words]))
 }
 
 /// Writes the counterexample for the property that finds a seeded bug. Returns the number of files.

@@ -156,12 +156,6 @@ impl SearchRunner {
         });
     }
 
-    /// Searches a generated model up to its bound, only to count its states. No run is followed to its end.
-    pub fn count_states(&self, model: &Model) -> Result<Report, Panicked> {
-        let options = Options { threads: 1, keep_going: true, ..self.options(model.states_max) };
-        catch_panic(|| search(&tables(model, None), &options, &mut |_| {}))
-    }
-
     /// Searches a system.
     pub fn search(
         &self,

@@ -179,7 +179,7 @@ pub fn show(
     let (run, written) = shown.write(common)?;
     present(console, &run, &written);
     let exit = exit_of(&run, model, &property);
-    json::write(common, || json::shown("show", &run, exit))?;
+    json::write(common, || json::shown(&run, exit))?;
     Ok(exit)
 }
 
@@ -191,7 +191,7 @@ fn cut_off(console: &Console, so_far: &str, end: End) -> Exit {
 }
 
 /// Draws a run, and lists the written files.
-pub fn present(console: &Console, run: &Run, written: &[PathBuf]) {
+fn present(console: &Console, run: &Run, written: &[PathBuf]) {
     if console.quiet {
         console.print_line(&format!("{}: {}", run.title, run.verdict));
     } else {

@@ -4,7 +4,7 @@ use crate::{
     Exit,
     cli::{Cli, Custom},
     console::{Console, Style, bytes, count, plural, seconds},
-    list, progress,
+    progress,
     runner::SearchRunner,
     vacuity,
     verify::ModelResult,
@@ -12,7 +12,6 @@ use crate::{
 use chinwag_catalogue::{
     engine::{Expectation, Report},
     model::{ExpectedVerdict, Model, Tier},
-    pairs::{self, JOIN_PAIR_STATES_MAX, PAIR_STATES_MAX},
     properties::{Kind, PROPERTIES},
 };
 use chinwag_models::mutants::Mutant;
@@ -83,10 +82,6 @@ pub fn summary(
     if !is_brief {
         witnesses(console, all, &vacuous.unseen, cli);
     }
-    if cli.verbose {
-        list::pairs_left_out(console);
-        console.print_line("");
-    }
     numbers(console, runner, all);
     console.print_line("");
     unused_actions(console, all);
@@ -106,7 +101,7 @@ fn unused_actions(console: &Console, all: &[ModelResult]) {
 }
 
 /// Where a witness was first seen, or why it was not, in words.
-pub fn where_seen(
+fn where_seen(
     all: &[ModelResult],
     property_name: &str,
     unseen: &[&str],
@@ -182,14 +177,24 @@ fn numbers(console: &Console, runner: &SearchRunner, all: &[ModelResult]) {
 #[derive(Debug)]
 pub struct Conclusion {
     /// The colour of the heading.
-    pub style: Style,
-    /// The heading, in two or three words.
-    pub head: &'static str,
+    style: Style,
+    /// The heading, in one or two words.
+    head: &'static str,
     /// The explanation, in paragraphs.
     pub paragraphs: Vec<String>,
 }
 
 impl Conclusion {
+    /// Creates the verdict that belongs to an exit code.
+    pub fn new(exit: Exit, paragraphs: Vec<String>) -> Self {
+        let (style, head) = match exit {
+            Exit::AsExpected => (Style::Good, "AS EXPECTED."),
+            Exit::CutOff => (Style::Warn, "CUT OFF."),
+            Exit::Violation | Exit::Internal | Exit::Usage => (Style::Bad, "NOT AS EXPECTED."),
+        };
+        Self { style, head, paragraphs }
+    }
+
     /// Prints the verdict.
     pub fn print(&self, console: &Console) {
         console.print_line(&console.style(self.style, self.head));
@@ -199,28 +204,19 @@ impl Conclusion {
     }
 }
 
-/// Returns the verdict for the terminal and for the page.
+/// Returns the verdict of a run.
 pub fn verdict(
     all: &[ModelResult],
     vacuous: &Vacuous,
     mutant: Option<&Mutant>,
     exit: Exit,
 ) -> Conclusion {
-    let mut verdict = match exit {
-        Exit::AsExpected => Conclusion {
-            style: Style::Good,
-            head: "AS EXPECTED.",
-            paragraphs: vec![as_expected(all)],
-        },
-        Exit::CutOff => {
-            Conclusion { style: Style::Warn, head: "CUT OFF.", paragraphs: vec![cut_off(all)] }
-        }
-        Exit::Violation | Exit::Internal | Exit::Usage => Conclusion {
-            style: Style::Bad,
-            head: "NOT AS EXPECTED.",
-            paragraphs: not_as_expected(all, vacuous),
-        },
+    let paragraphs = match exit {
+        Exit::AsExpected => vec![as_expected(all)],
+        Exit::CutOff => vec![cut_off(all)],
+        Exit::Violation | Exit::Internal | Exit::Usage => not_as_expected(all, vacuous),
     };
+    let mut verdict = Conclusion::new(exit, paragraphs);
     if let Some(Mutant { name, assumption, .. }) = mutant {
         verdict.head = match exit {
             Exit::AsExpected => "NOT FOUND.",
@@ -284,21 +280,11 @@ fn not_as_expected(all: &[ModelResult], vacuous: &Vacuous) -> Vec<String> {
 
 fn as_expected(all: &[ModelResult]) -> String {
     let refuted = all.iter().filter(|one| one.model.expected != ExpectedVerdict::Holds).count();
-    let bounded = all.iter().filter(|one| one.is_bounded()).count();
-    let held = all.len() - refuted - bounded;
+    let held = all.len() - refuted;
     let mut sentences = Vec::new();
     if held > 0 {
         let models = plural(held, "model");
         sentences.push(format!("Every property holds in every reachable state of {models}."));
-    }
-    if bounded > 0 {
-        sentences.push(format!(
-            "In {}, only the first {} or so states were searched ({} with a join), and no property fails \
-             there.",
-            plural(bounded, "generated model"),
-            count(PAIR_STATES_MAX),
-            count(JOIN_PAIR_STATES_MAX)
-        ));
     }
     if refuted > 0 {
         let models = plural(refuted, "model");
@@ -379,7 +365,7 @@ pub fn not_exercised(all: &[ModelResult]) -> Option<String> {
 
 /// Names the models that a run of this tier leaves out, and the commands that search them.
 pub fn left_out(tier: Tier) -> Option<String> {
-    if tier == Tier::Sampled {
+    if tier == Tier::All {
         return None;
     }
     let number = |tier| crate::names::models().filter(|model| model.tier() == tier).count();
@@ -387,11 +373,6 @@ pub fn left_out(tier: Tier) -> Option<String> {
     if tier < Tier::Deep {
         parts.push(format!("{} (--deep)", plural(number(Tier::Deep), "large model")));
     }
-    if tier < Tier::All {
-        parts.push(format!("the {} largest models (--all)", number(Tier::All)));
-    }
-    let sampled = number(Tier::Sampled);
-    parts.push(format!("{sampled} pairs of features that can only be sampled (check random)"));
-    parts.push(format!("and {} pairs without a model (check --list)", pairs::left_out().count()));
-    Some(format!("Left out: {}.", parts.join(", ")))
+    parts.push(format!("the {} largest models (--all)", number(Tier::All)));
+    Some(format!("Left out: {}.", parts.join(" and ")))
 }

@@ -3,14 +3,12 @@
 use crate::{
     console::{Console, Style, count, plural, seconds},
     progress,
-    runner::SearchRunner,
     verify::ModelResult,
 };
 use chinwag_catalogue::{
     catalogue,
     engine::{End, Report},
     model::{ExpectedVerdict, Model},
-    pairs::{FEATURES, PAIRS},
 };
 use chinwag_models::mutants::Mutant;
 
@@ -58,13 +56,10 @@ pub fn family_line(console: &Console, family: &[ModelResult]) {
     let reports = || family.iter().filter_map(|one| one.report.as_ref());
     let failed: Vec<_> = family.iter().filter(|one| !one.problems.is_empty()).collect();
     let cut = family.iter().filter(|one| one.is_cut_off()).count();
-    let bounded = family.iter().filter(|one| one.is_bounded()).count();
     let (style, words) = if !failed.is_empty() {
         (Style::Bad, format!("NOT AS EXPECTED in {}", failed.len()))
     } else if cut > 0 {
         (Style::Warn, format!("CUT OFF in {cut}"))
-    } else if bounded > 0 {
-        (Style::Good, format!("as expected, {bounded} searched in part"))
     } else {
         (Style::Good, "as expected, exhaustive".into())
     };
@@ -118,7 +113,7 @@ pub fn line(console: &Console, one: &ModelResult) {
         time,
         rate,
         size,
-        if one.is_bounded() { "in part" } else { end(report.end) },
+        end(report.end),
         &verdict,
     ]));
     problems(console, one);
@@ -131,12 +126,12 @@ pub fn line(console: &Console, one: &ModelResult) {
 }
 
 /// Returns the reason why no further search starts.
-pub fn stop_reason() -> &'static str {
+fn stop_reason() -> &'static str {
     bound(if progress::is_interrupted() { End::Stopped } else { End::Time })
 }
 
 /// How a search ended, in a word.
-pub fn end(end: End) -> &'static str {
+fn end(end: End) -> &'static str {
     match end {
         End::Exhaustive => "exhaustive",
         End::Violation => "stopped",
@@ -155,7 +150,7 @@ pub fn bound(end: End) -> &'static str {
 }
 
 /// Describes the result of a search.
-pub fn outcome(one: &ModelResult, report: &Report) -> (Style, String) {
+fn outcome(one: &ModelResult, report: &Report) -> (Style, String) {
     if !one.problems.is_empty() {
         return (Style::Bad, "NOT AS EXPECTED".into());
     }
@@ -163,7 +158,6 @@ pub fn outcome(one: &ModelResult, report: &Report) -> (Style, String) {
         return (Style::Warn, format!("nothing found before: {}", bound(report.end)));
     }
     let words = match one.model.expected {
-        _ if one.is_bounded() => "nothing found",
         ExpectedVerdict::Holds => "holds, as expected",
         ExpectedVerdict::Violated(_) => "refuted, as expected",
     };
@@ -198,33 +192,6 @@ pub fn print_expected_sizes(console: &Console, all: &[ModelResult]) {
             )),
             None => console
                 .print_line(&format!("        name: \"{}\",  // not exhaustive", one.model.name)),
-        }
-    }
-}
-
-/// Counts the states of all pairs, and prints the text of `crates/catalogue/src/exhaustive_pairs.txt`.
-pub fn print_exhaustive_pairs(console: &Console, runner: &SearchRunner) {
-    let mut exhaustive = Vec::new();
-    let mut is_complete = true;
-    let search = |runner: &SearchRunner, model: &Model| {
-        (model.name, runner.count_states(model).map(|report| report.end))
-    };
-    runner.side_by_side(&PAIRS, search, |(name, end)| match end {
-        Ok(End::Exhaustive) => exhaustive.extend(name.split_once('+')),
-        Ok(End::States) => {}
-        _ => is_complete = false,
-    });
-    console.print_line("");
-    if !is_complete {
-        return console
-            .warn("the exhaustive pairs are unknown, because a search failed or met a limit");
-    }
-    console.print_line("crates/catalogue/src/exhaustive_pairs.txt:");
-    for feature in FEATURES {
-        let pairs = exhaustive.iter().filter(|(first, _)| *first == feature.name);
-        let partners: Vec<_> = pairs.map(|(_, second)| *second).collect();
-        if !partners.is_empty() {
-            console.print_line(&format!("{}: {}", feature.name, partners.join(" ")));
         }
     }
 }

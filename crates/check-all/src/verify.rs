@@ -4,7 +4,7 @@ use crate::{
     CliError, CommandResult, Exit,
     cli::{Cli, Custom, Engine},
     console::{Console, Style, plural},
-    custom, json, names, report,
+    custom, json, names,
     runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
     show,
     summary::{self, Vacuous},
@@ -17,7 +17,6 @@ use chinwag_catalogue::{
     shard::Shard,
 };
 use chinwag_models::mutants::Mutant;
-use chinwag_render::Run;
 
 /// The result for one model.
 #[derive(Debug)]
@@ -36,13 +35,7 @@ impl ModelResult {
     /// Returns whether the search was skipped or cut off by a bound.
     pub fn is_cut_off(&self) -> bool {
         let cut = |r: &Report| !matches!(r.end, End::Exhaustive | End::Violation);
-        !self.panicked && !self.is_bounded() && self.report.as_ref().is_none_or(cut)
-    }
-
-    /// Returns whether the search of a generated model ended at the number of states that it should visit.
-    pub fn is_bounded(&self) -> bool {
-        self.model.states_max.is_some()
-            && self.report.as_ref().is_some_and(|r| r.end == End::States)
+        !self.panicked && self.report.as_ref().is_none_or(cut)
     }
 
     /// Returns whether the search stopped at a violation, and so left states unvisited.
@@ -64,21 +57,11 @@ impl ModelResult {
 }
 
 /// Verifies the models that the command line selects.
-pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResult {
+pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     let chosen = chosen(cli)?;
-    let mutant = names::optional_mutant(mutant)?;
+    let mutant = names::optional_mutant(cli.mutant.as_deref())?;
     let runner = SearchRunner::new(&cli.common);
-    let work = work(&chosen, mutant);
     let shard = cli.shard.unwrap_or(Shard::ALL);
-    let write_json = |all: &[ModelResult], exit, must_reach: bool| {
-        json::write(&cli.common, || {
-            let mut told = json::verified(&runner, all, exit);
-            told["shard"] = shard.to_string().into();
-            told["work"] = work.clone().into();
-            told["must_reach"] = must_reach.into();
-            told
-        })
-    };
     let models = (0..).zip(chosen).filter(|(place, _)| shard.contains(*place));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
     if cli.engine == Some(Engine::Stateright) {
@@ -108,13 +91,12 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
             &mut on_result,
         );
     }
-    let mut shown = Vec::new();
     // One mistake usually shows in hundreds of pairs.
     let is_pair = |one: &&ModelResult| one.model.family() == Family::Pairs;
     let failed_pairs = all.iter().filter(is_pair).filter(|one| !one.problems.is_empty());
     let pairs = failed_pairs.take(if is_whole { 1 } else { usize::MAX });
     for one in all.iter().filter(|one| !is_pair(one)).chain(pairs) {
-        shown.extend(counterexamples(cli, console, &runner, one, mutant)?);
+        counterexamples(cli, console, &runner, one, mutant)?;
     }
     // The test for vacuity needs the large models too, without a bug.
     let has_large_models = matches!(cli.tier(), Some(Tier::Deep | Tier::All));
@@ -127,7 +109,7 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
         if cli.tier() == Some(Tier::Default) && shard == Shard::ALL && mutant.is_none() {
             verdict.paragraphs.extend(summary::not_exercised(&all));
         }
-        if is_brief && cli.tier() != Some(Tier::Sampled) {
+        if is_brief {
             verdict.paragraphs.push(summary::brief_limits(&all));
         } else {
             verdict.paragraphs.extend(summary::further_bounds(&all));
@@ -137,27 +119,9 @@ pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResu
     summary::summary(console, &runner, &all, &vacuous, cli, is_brief, &verdict);
     if cli.print_expected {
         table::print_expected_sizes(console, &all);
-        if all.iter().any(|one| is_pair(&one)) {
-            table::print_exhaustive_pairs(console, &runner);
-        }
     }
-    let words = || report::verified(&cli.common, &runner, &all, &vacuous, &shown, &verdict);
-    report::write(&cli.common, report::VERIFIED, words)?;
-    write_json(&all, exit, must_reach)?;
+    json::write(&cli.common, || json::verified(&runner, &all, exit))?;
     Ok(exit)
-}
-
-/// Names the work: reports belong together if they are of the same models in the same program.
-fn work(models: &[&Model], mutant: Option<&Mutant>) -> String {
-    let names = models.iter().map(|model| model.name).collect::<Vec<_>>().join(" ");
-    let bug = mutant.map_or_else(String::new, |mutant| format!(" with \"{}\"", mutant.name));
-    let version = env!("CARGO_PKG_VERSION");
-    let models = plural(models.len(), "model");
-    format!("check {version}: {models} ({:08x}){bug}", fingerprint(&names))
-}
-
-fn fingerprint(text: &str) -> u32 {
-    text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
 fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
@@ -169,11 +133,7 @@ fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
             cli.models.iter().enumerate().filter(|(at, name)| !cli.models[..*at].contains(name));
         return named.map(|(_, name)| names::model(name)).collect();
     };
-    let is_chosen = |model: &&Model| match tier {
-        Tier::Sampled => model.tier() == Tier::Sampled,
-        Tier::Default | Tier::Deep | Tier::All => model.tier() <= tier,
-    };
-    let mut all: Vec<_> = names::models().filter(is_chosen).collect();
+    let mut all: Vec<_> = names::models().filter(|model| model.tier() <= tier).collect();
     all.sort_by_key(|model| model.family());
     Ok(all)
 }
@@ -242,10 +202,10 @@ fn refuted(model: &Model) -> Option<&'static str> {
 fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     let mut problems = violations(model, report);
     let refutes = refuted(model);
-    if report.end == End::States && model.states_max.is_some() && model.tier() != Tier::Sampled {
+    if report.end == End::States && model.states_max.is_some() {
         problems.push(
             "NOT EXHAUSTIVE, although expected: the pair has more states than before. If this is intended, \
-             copy the output of --print-expected into crates/catalogue/src/exhaustive_pairs.txt"
+             raise PAIR_STATES_MAX, or remove the pair from crates/catalogue/src/exhaustive_pairs.txt"
                 .to_owned(),
         );
     }
@@ -287,20 +247,19 @@ fn no_path_message(model: &Model, found: &Finding, end: End) -> String {
     )
 }
 
-/// Draws the first counterexample, which it returns, and writes all of them where that was asked for.
+/// Draws the first counterexample, and writes all of them where that was asked for.
 fn counterexamples(
     cli: &Cli,
     console: &Console,
     runner: &SearchRunner,
     one: &ModelResult,
     mutant: Option<&'static Mutant>,
-) -> Result<Option<Run>, CliError> {
-    let Some(report) = &one.report else { return Ok(None) };
+) -> Result<(), CliError> {
+    let Some(report) = &one.report else { return Ok(()) };
     let refutes = refuted(one.model);
-    let mut first = None;
-    let nobody_looks = console.quiet && cli.common.report.is_none();
+    let mut may_draw = !console.quiet;
     for found in report.violations() {
-        let is_news = Some(found.property.name) != refutes && first.is_none() && !nobody_looks;
+        let is_news = Some(found.property.name) != refutes && may_draw;
         if !is_news && cli.common.trace_dir.is_none() {
             continue;
         }
@@ -318,17 +277,15 @@ fn counterexamples(
         };
         let (run, written) = shown.write(&cli.common)?;
         if is_news {
-            if !console.quiet {
-                console.print_line("");
-                console.draw(&run);
-            }
-            first = Some(run);
+            console.print_line("");
+            console.draw(&run);
+            may_draw = false;
         }
         for path in written {
             console.print_line(&console.style(Style::Dim, &format!("wrote {}", path.display())));
         }
     }
-    Ok(first)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -391,15 +348,13 @@ mod tests {
     }
 
     #[test]
-    fn pair_of_the_default_tier_must_be_exhaustive() {
-        let sampled = names::model("causal+duplicates").expect("it is a pair");
-        let listed = Model { fixed_tier: Some(Tier::Default), ..sampled.clone() };
+    fn pair_must_be_exhaustive() {
+        let pair = names::model("query+crash").expect("it is a pair");
         let options = Options { states_max: Some(10), ..Options::default() };
 
-        let report = search(&runner::tables(sampled, None), &options, &mut |_| {});
+        let report = search(&runner::tables(pair, None), &options, &mut |_| {});
 
-        assert_eq!(problems_of(sampled, &report), [""; 0]);
-        assert!(problems_of(&listed, &report)[0].starts_with("NOT EXHAUSTIVE"));
+        assert!(problems_of(pair, &report)[0].starts_with("NOT EXHAUSTIVE"));
     }
 
     #[test]

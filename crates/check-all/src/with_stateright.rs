@@ -30,7 +30,7 @@ pub fn verify(
     console: &Console,
 ) -> CommandResult {
     if cli.common.writes_files() {
-        let reason = "--engine stateright has no --json, --report or --trace-dir";
+        let reason = "--engine stateright has no --json or --trace-dir";
         return Err(CliError(reason.into()));
     }
     let is_small =
@@ -60,11 +60,7 @@ pub fn verify(
     });
     let worst =
         [Exit::Violation, Exit::Internal, Exit::CutOff].into_iter().find(|e| exits.contains(e));
-    let (style, head) = match worst {
-        None => (Style::Good, "AS EXPECTED."),
-        Some(Exit::CutOff) => (Style::Warn, "CUT OFF."),
-        Some(_) => (Style::Bad, "NOT AS EXPECTED."),
-    };
+    let exit = worst.unwrap_or(Exit::AsExpected);
     let agreed = exits.iter().filter(|exit| **exit == Exit::AsExpected).count();
     let words = format!(
         "In {agreed} of {}, stateright found the same number of states, the same violations and the \
@@ -83,8 +79,8 @@ pub fn verify(
         ));
     }
     console.print_line("");
-    Conclusion { style, head, paragraphs }.print(console);
-    Ok(worst.unwrap_or(Exit::AsExpected))
+    Conclusion::new(exit, paragraphs).print(console);
+    Ok(exit)
 }
 
 /// `tables` have the steps of single nodes from the search of the engine, so no handler runs a second time.

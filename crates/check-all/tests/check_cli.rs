@@ -1,7 +1,5 @@
 //! The program `check` as its users meet it: exit codes, output, files.
 
-mod history;
-
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -96,16 +94,6 @@ fn impossible_model_is_rejected() {
 }
 
 #[test]
-fn partial_search_of_a_pair_is_not_called_exhaustive() {
-    let output = check(&["--model", "causal+duplicates"]);
-
-    assert_exit(&output, 0);
-    let said = stdout(&output);
-    assert!(said.contains("in part") && said.contains("only the first"), "{said}");
-    assert!(!said.contains("exhaustive") && !said.contains("Every property holds"), "{said}");
-}
-
-#[test]
 fn whole_run_has_a_line_for_each_family() {
     let lines = |args: &[&str]| stdout(&check(args)).lines().count();
 
@@ -126,7 +114,6 @@ fn each_command_selects_its_tiers() {
     assert_eq!(tiers(&[]), "default");
     assert_eq!(tiers(&["--deep"]), "deep default");
     assert_eq!(tiers(&["--all"]), "all deep default");
-    assert_eq!(tiers(&["random"]), "sampled");
 }
 
 #[test]
@@ -229,28 +216,17 @@ fn explorer_prints_its_address() {
 #[test]
 fn options_without_an_effect_are_rejected() {
     for args in [
-        &["--seed", "7"][..],
-        &["mutants", "--seed=7"],
-        &["show", "bank-naive", "--seed", "7"],
-        &["--model", "two-clients", "mutants"],
+        &["--model", "two-clients", "mutants"][..],
         &["--deep", "show", "bank-naive"],
         &["--list", "--model", "two-clients"],
         &["--list", "--timeout", "1"],
-        &["history", "fine.jsonl", "--memory-limit", "1GiB"],
-        &["--timeout", "1", "history", "fine.jsonl"],
-        &["mutants", MUTANT, "--keep-going"],
         &["explore", "two-clients", "--json", "it.json"],
         &["explore", "two-clients", "--trace-dir", "out"],
         &["--model", "two-clients", "--trace-dir", "-"],
         &["--all", "mutants"],
-        &["random", "--walks", "1"],
-        &["random", "two-clients", "--walks", "0"],
-        &["random", "two-clients", "--steps", "0"],
     ] {
         assert_exit(&check(args), 2);
     }
-    let said = stderr(&check(&["--seed", "7"]));
-    assert!(said.contains("only `check random` has a --seed"), "{said}");
 }
 
 /// Each common option is either in the help of a command, or the command rejects it by name.
@@ -262,16 +238,9 @@ fn help_lists_the_accepted_options_only() {
         ("--memory-limit", "1GiB"),
         ("--json", "/no/such/directory/file"),
         ("--trace-dir", "-"),
-        ("--report", "-"),
         ("--width", "100"),
     ];
-    for (command, file) in [
-        ("history", "-"),
-        ("scenario", "-"),
-        ("show", "no such model"),
-        ("random", "no such model"),
-        ("explore", "/no/such.file"),
-    ] {
+    for (command, file) in [("show", "no such model"), ("explore", "/no/such.file")] {
         let help = stdout(&check(&[command, "--help"]));
         for (option, value) in common {
             let said = stderr(&check(&[command, file, option, value]));
@@ -304,7 +273,6 @@ fn json_on_standard_output_is_alone_there() {
         (&["--model", "client-messages", "--json", "-"][..], "verify"),
         (&["show", "bank-naive", "--json", "-"], "show"),
         (&["show", "two-clients", "--json=-"], "show"),
-        (&["random", "two-clients", "--walks", "1", "--json", "/dev/stdout"], "random"),
     ] {
         let output = check(args);
         let told: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
@@ -363,9 +331,7 @@ fn unwritable_path_is_reported_before_the_search() {
 
 #[test]
 fn unknown_name_gets_a_suggestion() {
-    for args in
-        [&["--model", "two-cleints"][..], &["show", "two-cleints"], &["random", "two-cleints"]]
-    {
+    for args in [&["--model", "two-cleints"][..], &["show", "two-cleints"]] {
         let output = check(args);
         assert_exit(&output, 2);
         assert!(stderr(&output).contains("\"two-clients\""), "{}", stderr(&output));
@@ -441,18 +407,6 @@ fn without_the_bug_a_counterexample_prints_something_else() {
 
     assert_exit(&output, 1);
     assert!(stdout(&output).contains("- VIOLATED: a read reflects"), "{}", stdout(&output));
-}
-
-#[test]
-fn equal_seeds_give_equal_walks() {
-    let walk = || check(&["random", "two-clients", "--mutant", MUTANT, "--seed", "7"]);
-
-    let one = walk();
-    let other = walk();
-
-    assert_exit(&one, 1);
-    assert_eq!(stdout(&one), stdout(&other));
-    assert!(stdout(&one).starts_with("seed 7:"), "{}", stdout(&one));
 }
 
 #[test]

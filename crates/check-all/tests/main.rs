@@ -2,8 +2,4 @@
 
 mod check_cli;
 mod explorer;
-mod merge;
-mod mistyped;
-mod report;
 mod stateright;
-mod words;

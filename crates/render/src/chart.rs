@@ -1,12 +1,9 @@
-//! Charts of numbers, for reports and measurements.
+//! Charts of measurements.
 
 use plotters::prelude::*;
 
 /// Width and height of a chart, in pixels.
 const SIZE: (u32, u32) = (800, 480);
-
-/// Width and height of a bar chart, in pixels.
-const BAR_CHART_SIZE: (u32, u32) = (240, 100);
 
 /// A line with more points than this is a curve, whose points get no marks.
 const MARKED_POINTS_MAX: usize = 100;
@@ -48,40 +45,9 @@ pub fn chart(
     scale: Scale,
     series: &[Series],
 ) -> Result<String, String> {
-    to_svg(SIZE, |area| draw(area, [x_name, y_name], scale, series))
-}
-
-/// Draws a small bar chart as SVG, with one bar for each count and a transparent background.
-///
-/// # Errors
-///
-/// A message if the chart cannot be drawn.
-pub fn bar_chart(counts: &[u64]) -> Result<String, String> {
-    to_svg(BAR_CHART_SIZE, |area| {
-        let count_max = counts.iter().copied().max().unwrap_or(0).max(1);
-        let mut chart = ChartBuilder::on(area)
-            .margin(6)
-            .x_label_area_size(20)
-            .y_label_area_size(60)
-            .build_cartesian_2d(-0.5..counts.len().max(1) as f64 - 0.5, 0..count_max)?;
-        chart
-            .configure_mesh()
-            .disable_mesh()
-            .x_labels(counts.len().clamp(1, 6))
-            .x_label_formatter(&|x| format!("{:.0}", x.abs()))
-            .y_labels(4)
-            .draw()?;
-        let bars = (0_u32..).map(f64::from).zip(counts).map(|(x, count)| {
-            Rectangle::new([(x - 0.4, 0), (x + 0.4, *count)], COLOURS[0].filled())
-        });
-        chart.draw_series(bars)?;
-        area.present()
-    })
-}
-
-fn to_svg(size: (u32, u32), draw: impl FnOnce(&Area<'_>) -> Drawn) -> Result<String, String> {
     let mut svg = String::new();
-    let drawn = draw(&SVGBackend::with_string(&mut svg, size).into_drawing_area());
+    let backend = SVGBackend::with_string(&mut svg, SIZE);
+    let drawn = draw(&backend.into_drawing_area(), [x_name, y_name], scale, series);
     drawn.map_err(|error| format!("the chart cannot be drawn: {error}"))?;
     Ok(svg)
 }

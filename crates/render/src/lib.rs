@@ -16,7 +16,7 @@ mod sample;
 #[cfg(test)]
 mod tests;
 
-pub use chart::{Scale, Series, bar_chart, chart};
+pub use chart::{Scale, Series, chart};
 pub use diff::diff;
 pub use svg::{Cycle, CycleArrow, CycleBox, cycle_svg, svg};
 pub use text::{TextStyle, text};

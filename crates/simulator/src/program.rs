@@ -11,7 +11,6 @@ use crate::{
 };
 use chinwag_catalogue::shard::Shard;
 use clap::Parser;
-use serde_json::json;
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
@@ -50,12 +49,9 @@ struct Cli {
     /// The number of seeds, one after the other.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// Run only a share of the seeds, to split the work over machines; `check merge` joins the reports.
+    /// Run only a share of the seeds, to split the work over machines.
     #[arg(long, value_name = "I/N", requires = "seed", conflicts_with_all = ["plan", "mutants"])]
     shard: Option<Shard>,
-    /// Write a report of many seeds as JSON.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["plan", "mutants"])]
-    json: Option<PathBuf>,
     /// Run thousands of updates, checked incrementally. Otherwise up to 32, checked by every property.
     #[arg(long)]
     large: bool,
@@ -149,7 +145,7 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
         return Ok(mutants(cli, seeds));
     }
     println!("seed {first}, {} in all", cli.seeds);
-    if cli.seeds == 1 && cli.json.is_none() {
+    if cli.seeds == 1 {
         return one(&cli.generate(first), mutation, cli);
     }
     let shard = cli.shard.unwrap_or(Shard::ALL);
@@ -165,9 +161,6 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
         mutation.is_some(),
     );
     report(&summary, begun.elapsed());
-    if let Some(path) = &cli.json {
-        write_json(path, &summary, first, cli)?;
-    }
     if let Some((seed, _)) = summary.failures.first() {
         println!("\nthe first failing seed, {seed}:");
         if one(&cli.generate(*seed), mutation, cli)? == 0 {
@@ -255,33 +248,6 @@ fn show(outcome: &RunResult) {
             counts.skipped
         );
     }
-}
-
-/// Writes the report for `check merge`.
-fn write_json(path: &Path, summary: &Summary, first: u64, cli: &Cli) -> Result<(), Failure> {
-    let exit = match (summary.failures.is_empty(), summary.not_run) {
-        (false, _) => 1,
-        (true, 0) => 0,
-        _ => 3,
-    };
-    let size = if cli.large { ", large" } else { "" };
-    let leaders = if cli.kill_leaders { ", killing leaders" } else { "" };
-    let leaders = if cli.end_to_end { ", end-to-end" } else { leaders };
-    let bug = cli.mutant.as_ref().map_or_else(String::new, |bug| format!(" with \"{bug}\""));
-    let broken =
-        summary.failures.iter().take(100).map(|(seed, what)| json!({ "seed": seed, "what": what }));
-    let version = env!("CARGO_PKG_VERSION");
-    let told = json!({
-        "format": "chinwag-simulate/1",
-        "work": format!("simulate {version}: {} seeds from {first}{size}{leaders}{bug}", cli.seeds),
-        "shard": cli.shard.unwrap_or(Shard::ALL).to_string(),
-        "exit": exit,
-        "runs": summary.runs,
-        "not_run": summary.not_run,
-        "broken": broken.collect::<Vec<_>>(),
-    });
-    let failed = |error| (4, format!("--json {}: {error}", path.display()));
-    std::fs::write(path, format!("{told:#}\n")).map_err(failed)
 }
 
 fn report(summary: &Summary, took: Duration) {
