@@ -1,6 +1,6 @@
 //! The corner cases of gossip (`docs/corner-cases.md`), and the required behaviour in each of them.
 //!
-//! A case that a scenario of `models/scenarios` shows has no test here.
+//! A case that a model covers needs no test here. The page names the model or the test for each case.
 //!
 //! Other tests cover the order of execution (`tests/statements/vectors.rs`), the order of timestamps
 //! (`tests/timestamps.rs`) and ordered updates (`crates/simulator/tests/votes.rs`). Races within a replica

@@ -6,9 +6,7 @@ Arguments: the directory of the programs, Chromium, and optionally a directory f
 import json
 import os
 import re
-import subprocess
 import sys
-import tempfile
 
 from chromium import Chromium
 from explorer import Explorer, at, equal
@@ -28,8 +26,7 @@ def a_counterexample_is_opened_from_the_example_runs(page, explorer):
     equal(page.evaluate("document.querySelectorAll('#examples-list h3 + ul')[1].querySelectorAll('a').length"), 0)
     page.evaluate("""{ const search = document.getElementById('examples-search');
         search.value = 'scans blocked updates only once'; search.dispatchEvent(new Event('input')); }""")
-    # The model's counterexample, and the scenario that finds it too.
-    equal(page.evaluate("document.querySelectorAll('#examples-list a').length"), 2)
+    equal(page.evaluate("document.querySelectorAll('#examples-list a').length"), 1)
     page.evaluate("document.querySelector('#examples-list a').click()")
     page.wait("document.querySelector('.violated')")
     said = page.evaluate("document.querySelector('.violated').innerText")
@@ -125,137 +122,13 @@ def a_fair_continuation_is_walked_through(page, explorer):
     assert "The faults have ended" in page.evaluate("document.getElementById('steps').innerText")
 
 
-def a_counterexample_file_is_opened(page, program):
-    with tempfile.TemporaryDirectory() as directory:
-        subprocess.run([program, "mutants", "applies duplicates", "--trace-dir", directory, "--quiet"],
-                       check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        traces = [name for name in os.listdir(directory) if name.endswith(".json")]
-        equal(len(traces), 1)
-        explorer = Explorer(program, os.path.join(directory, traces[0]))
-        try:
-            page.open(explorer.opening)
-            page.wait("document.querySelector('.violated')?.innerText.includes('applied at most once')")
-        finally:
-            explorer.close()
-
-
-def a_scenario_is_walked_through(page, explorer):
-    page.open(explorer.base + "#run=c03_unblocked_at_once")
-    page.wait("document.getElementById('about').innerText.includes('unblocked by another update')")
-    length = page.evaluate("Number(document.body.dataset.at)")
-    assert length > 10, length
-    page.wait("document.getElementById('read-only')?.innerText.includes('Read only')")
-    equal(page.evaluate("document.querySelectorAll('#steps button').length"), 0)
-    equal(page.evaluate("document.getElementById('random').disabled"), True)
-    equal(page.evaluate("document.querySelector('#news code').textContent"), "settle")
-    order = "document.querySelector('[data-party=rm1] dd').innerText"
-    equal(page.evaluate(order), "a b c")
-    # Step back to the start, and forward again.
-    for place in range(length - 1, -1, -1):
-        page.press("ArrowLeft")
-        page.wait(f"document.body.dataset.at === '{place}'")
-    equal(page.evaluate(order), "empty")
-    equal(page.evaluate("document.querySelectorAll('#diagram circle').length"), 0)
-    page.press("ArrowRight")
-    at(page, 1)
-    equal(page.evaluate("document.querySelectorAll('#messages .new').length"), 1)
-    equal(page.evaluate("document.querySelector('.touched').dataset.party"), "c1 (fe0)")
-    page.evaluate("history.back()")
-    at(page, 0)
-
-
-def a_scenario_shows_a_seeded_bug(page, explorer):
-    page.press("f")
-    page.wait("document.querySelector('#examples[open]')")
-    page.evaluate("""{ const search = document.getElementById('examples-search');
-        search.value = 'c03_unblocked_at_once, with'; search.dispatchEvent(new Event('input')); }""")
-    equal(page.evaluate("document.querySelectorAll('#examples-list a').length"), 1)
-    page.evaluate("document.querySelector('#examples-list a').click()")
-    page.wait("document.querySelector('.violated')?.innerText.includes('nothing stays blocked once its dependencies are met')")
-    equal(page.evaluate("document.getElementById('bug').value"), "scans blocked updates only once")
-    # The explanation and the diagram both name the values.
-    said = page.evaluate("document.querySelector('.violated').innerText")
-    assert "rm1 still blocks update b (rm1:1 after [1,0]), although its value is at [1,0]" in said, said
-    assert "VIOLATED: rm1 still blocks" in page.evaluate("document.getElementById('diagram').textContent")
-
-
-def a_scenario_says_whether_it_prints_what_its_text_says(page, explorer):
-    page.open(explorer.base + "#run=c24b_pull")
-    page.wait("document.querySelector('.witnessed')?.innerText.includes('Output as expected')")
-    page.open(explorer.base + "#run=c24b_pull&bug=drops+queries+that+must+wait")
-    page.wait("document.querySelector('.violated')?.innerText.includes('Unexpected output: line 13')")
-    heads = "[...document.querySelectorAll('.beside thead th')].map((head) => head.textContent).join()"
-    equal(page.evaluate(heads), ",expected,printed")
-    cells = "[...document.querySelectorAll('.beside tbody td')].map((cell) => cell.textContent).join('|')"
-    assert "c1 reads <a> at [1,0]" in page.evaluate(cells).split("|")[0]
-
-
-def what_is_opened_from(page, program, what, wait):
-    """Opens a file or directory, takes a few steps, and returns the length of the run."""
-    explorer = Explorer(program, what)
-    try:
-        page.open(explorer.opening)
-        page.wait(wait)
-        page.wait("document.getElementById('read-only')")
-        last = page.evaluate("Number(document.body.dataset.at)")
-        page.press("ArrowLeft")
-        at(page, last - 1)
-        page.press("Home")
-        at(page, 0)
-        page.press("ArrowRight")
-        at(page, 1)
-        return last
-    finally:
-        explorer.close()
-
-
-def a_scenario_file_is_opened(page, check):
-    with tempfile.TemporaryDirectory() as directory:
-        scenario = os.path.join(directory, "mine.txt")
-        with open(scenario, "w", encoding="utf-8") as file:
-            file.write("# Mine.\n\nreplicas 2\nclient c1 at 0\n\nc1 update a\ngossip 0 -> 1\n")
-        what_is_opened_from(page, check, scenario, "document.getElementById('about').innerText.includes('Mine.')")
-
-
 def files_are_saved(explorer):
     found = explorer.post("/api/find", {"model": "sent-twice", "mutant": "applies duplicates",
                                         "until": "an update is applied at most once"})
-    begins = {"svg": "<svg", "txt": "Seeded bug", "json": "{",
-              "scenario.txt": "# The seeded bug"}
+    begins = {"svg": "<svg", "txt": "Seeded bug", "json": "{"}
     for form, start in begins.items():
         file = explorer.post("/api/export", {"place": found["place"], "format": form})
         assert file["name"].endswith(form) and file["text"].startswith(start) and len(file["text"]) > 300, file
-    for form in ["svg", "txt", "scenario.txt"]:
-        file = explorer.post("/api/run", {"run": "c10_recorded_twice", "format": form})
-        assert file["name"] == f"c10-recorded-twice.{form}" and len(file["text"]) > 300, file
-
-
-def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
-    page.open(explorer.base + SINGLE_PASS)
-    page.wait("document.querySelector('.violated')")
-    value = "[...document.querySelectorAll('[data-party^=rm]')].map((card) => card.innerText.replaceAll('●', '')).join()"
-    saved = ("[...document.querySelectorAll('[data-format]')].filter((b) => !b.hidden)"
-             ".map((b) => b.textContent).join()")
-    equal(page.evaluate(saved), "SVG,text,scenario")
-    path = page.evaluate("location.hash.match(/path=([0-9.]*)/)[1].split('.').map(Number)")
-    place = {"model": "counter", "mutant": "scans blocked updates only once", "path": path}
-    file = explorer.post("/api/export", {"place": place, "format": "scenario.txt"})
-    shown = page.evaluate(value)
-    with tempfile.TemporaryDirectory() as directory:
-        scenario = os.path.join(directory, file["name"])
-        with open(scenario, "w", encoding="utf-8") as text:
-            text.write(file["text"])
-        again = Explorer(program, scenario)
-        try:
-            page.open(again.opening)
-            page.wait("document.getElementById('read-only')")
-            page.wait("document.querySelector('.violated')?.innerText.includes('nothing stays blocked once its dependencies are met')")
-            equal(page.evaluate(value), shown)
-            status, why = again.ask("POST", "/api/run", json.dumps({"run": "opened", "mutant": "answers too early"}),
-                                    Content_Type="application/json")
-            assert status == 400 and "already names a seeded bug" in why, (status, why)
-        finally:
-            again.close()
 
 
 def every_example_run_leads_where_it_says(explorer):
@@ -269,16 +142,6 @@ def every_example_run_leads_where_it_says(explorer):
         place = {"model": witness["model"], "until": witness["name"]}
         state = explorer.post("/api/state", explorer.post("/api/find", place)["place"])
         assert witness["name"] in state["seen"] and not state["violated"], witness
-    for scenario in examples["scenarios"]:
-        state = explorer.post("/api/run", {"run": scenario["run"]})
-        refutes = scenario["run"] == "c25_conditional_updates_diverge"
-        assert bool(state["violated"]) == refutes and state["length"] > 2, (scenario, state["violated"])
-        for mutant in scenario["mutants"]:
-            state = explorer.post("/api/run", {"run": scenario["run"], "mutant": mutant["bug"]})
-            differs = mutant["by"] == "the output differs"
-            assert (state["beside"] if differs else mutant["by"] in state["violated"]), (mutant, state["violated"])
-            assert differs or state["explain"], mutant
-    assert len(examples["scenarios"]) > 40, examples["scenarios"]
     assert len(examples["mutants"]) > 50 and len(examples["witnesses"]) >= 10, examples
 
 
@@ -308,10 +171,6 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures):
         if pictures:
             page.picture(os.path.join(pictures, f"explorer-{name}.png"))
     page.look(1280, 960)
-    if pictures:
-        page.open(explorer.base + "#run=c03_unblocked_at_once&bug=scans+blocked+updates+only+once")
-        page.wait("document.getElementById('read-only') && document.querySelector('.violated')")
-        page.picture(os.path.join(pictures, "scenario.png"))
     loaded = page.evaluate("performance.getEntriesByType('resource').map((entry) => entry.name).join(' ')")
     assert all(name.startswith(explorer.base) for name in loaded.split()), loaded
 
@@ -347,15 +206,10 @@ def main():
         page.look(1280, 960)
         for test in [a_counterexample_is_opened_from_the_example_runs, what_each_step_changes_is_marked,
                      a_reload_and_a_sent_link_show_the_same, steps_are_grouped_searched_and_taken,
-                     the_keyboard_is_documented_and_works, a_fair_continuation_is_walked_through,
-                     a_scenario_is_walked_through, a_scenario_shows_a_seeded_bug,
-                     a_scenario_says_whether_it_prints_what_its_text_says]:
+                     the_keyboard_is_documented_and_works, a_fair_continuation_is_walked_through]:
             test(page, explorer)
             print("ok", test.__name__.replace("_", " "), flush=True)
-        a_counterexample_file_is_opened(page, program)
-        a_scenario_file_is_opened(page, program)
         files_are_saved(explorer)
-        a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program)
         every_example_run_leads_where_it_says(explorer)
         strangers_are_turned_away(explorer)
         it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures)

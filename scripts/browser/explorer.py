@@ -25,8 +25,8 @@ class Explorer:
             if line.startswith("http"):
                 printed.append(line.split()[0])
         silent.cancel()
-        self.opening, self.stateright = printed[0], printed[-1]
-        self.base = self.opening.split("#")[0]
+        self.stateright = printed[-1]
+        self.base = printed[0].split("#")[0]
         self.port = int(self.base.rstrip("/").rsplit(":", 1)[1])
 
     def ask(self, method, path, body=None, **headers):

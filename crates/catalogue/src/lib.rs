@@ -22,7 +22,6 @@ pub mod node;
 pub mod pairs;
 pub mod properties;
 pub mod reachability;
-pub mod scenarios;
 pub mod shard;
 pub mod store;
 pub mod system;

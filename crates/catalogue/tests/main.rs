@@ -11,7 +11,5 @@ mod changes;
 mod consistency;
 mod decomposition;
 mod engines;
-mod exported;
 mod histories;
 mod reductions;
-mod scenarios;

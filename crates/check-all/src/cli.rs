@@ -1,6 +1,9 @@
 //! The command line.
 
-use crate::numbers::{parse_number, parse_positive, parse_seconds, parse_size, parse_threads};
+use crate::{
+    explore::FIRST_MODEL,
+    numbers::{parse_number, parse_positive, parse_seconds, parse_size, parse_threads},
+};
 use chinwag_catalogue::{model::Tier, shard::Shard};
 use clap::{
     ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
@@ -120,7 +123,7 @@ pub struct Common {
     /// Write the result as JSON; `-`: standard output
     #[arg(long, global = true, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Write violations as text, pictures and more
+    /// Write violations as text, SVG and JSON
     #[arg(long, global = true, value_name = "DIR")]
     pub trace_dir: Option<PathBuf>,
     /// No progress and no diagrams
@@ -168,10 +171,7 @@ pub enum Command {
         #[arg(long, value_name = "BUG")]
         mutant: Option<String>,
     },
-    /// Repeat counterexamples and other scenarios, and compare their output with their texts
-    #[command(allow_negative_numbers = true)]
-    Scenario(ScenarioArgs),
-    /// Click through the states of a model or a run in a browser
+    /// Click through the states of a model in a browser
     #[command(allow_negative_numbers = true)]
     Explore(ExploreArgs),
 }
@@ -182,31 +182,17 @@ impl Command {
         match self {
             Command::Mutants { .. } => "mutants",
             Command::Show { .. } => "show",
-            Command::Scenario(_) => "scenario",
             Command::Explore(_) => "explore",
         }
     }
 }
 
-/// Scenarios.
-#[derive(Args, Debug)]
-pub struct ScenarioArgs {
-    /// A NAME.scenario.txt of --trace-dir, or another text in the language of models/scenarios/README.md;
-    /// `-`: standard input
-    #[arg(required = true, value_name = "FILE")]
-    pub files: Vec<PathBuf>,
-    /// Enable this seeded bug
-    #[arg(long, value_name = "BUG")]
-    pub mutant: Option<String>,
-}
-
 /// Options of `check explore`.
 #[derive(Args, Debug)]
 pub struct ExploreArgs {
-    /// A model, a file of `--trace-dir` or a scenario (NAME.txt); otherwise the model `two-clients`. The
-    /// model `actors` opens stateright's explorer on the plain actors
-    #[arg(value_name = "MODEL | FILE")]
-    pub what: Option<String>,
+    /// The model
+    #[arg(default_value = FIRST_MODEL)]
+    pub model: String,
     /// Enable this seeded bug
     #[arg(long, value_name = "BUG")]
     pub mutant: Option<String>,

@@ -8,7 +8,6 @@ mod cli;
 mod console;
 mod custom;
 mod explore;
-mod input;
 mod json;
 mod list;
 mod mutants;
@@ -16,7 +15,6 @@ mod names;
 mod numbers;
 mod progress;
 mod runner;
-mod scenario;
 mod show;
 mod summary;
 mod table;
@@ -108,7 +106,6 @@ fn command(cli: &Cli, console: &Console) -> CommandResult {
         Some(Command::Show { model, property, mutant }) => {
             show::show(model, property.as_deref(), mutant.as_deref(), common, console)
         }
-        Some(Command::Scenario(args)) => scenario::scenarios(args, common, console),
         Some(Command::Explore(args)) => explore::explore(args, common, console),
     }
 }

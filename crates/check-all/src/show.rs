@@ -15,23 +15,15 @@ use chinwag_catalogue::{
 };
 use chinwag_models::mutants::Mutant;
 use chinwag_render::{self as render, Run};
-use chinwag_runs::{
-    explain::{self, Context},
-    scenario,
-};
-use std::path::{Path, PathBuf};
+use chinwag_runs::explain::{self, Context};
+use std::path::PathBuf;
 
-/// The ending of a scenario's file.
-pub const SCENARIO: &str = "scenario.txt";
-
-/// A run, and the scenario that repeats it.
+/// A run, and the name of its files.
 #[derive(Debug)]
 pub struct Counterexample {
     /// The run.
     pub run: Run,
     stem: String,
-    /// The text of the scenario, or the reason why no scenario can describe this run.
-    scenario: Result<String, String>,
 }
 
 impl Counterexample {
@@ -47,47 +39,23 @@ impl Counterexample {
         let run = explain::build_run(system, trace, &Context { mutant, property, replay: command });
         let parts = [Some(model.name), mutant.map(|m| m.name), property.map(|p| p.name)];
         let stem = slug(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "));
-        let scenario = scenario::export(system, trace, mutant, property);
-        Counterexample { run, stem, scenario }
-    }
-
-    /// Names the scenario's file in `dir` as the way to repeat the run, if there is a scenario.
-    pub fn repeated_by(mut self, dir: &Path) -> Self {
-        if self.scenario.is_ok() {
-            let file = dir.join(format!("{}.{SCENARIO}", self.stem));
-            let file = quoted(&file.to_string_lossy());
-            self.run.replay = format!("{COMMAND} scenario {file}");
-        }
-        self
+        Counterexample { run, stem }
     }
 
     /// Returns the name and the text of the run's file in a format.
     pub fn exported(&self, format: &str) -> Result<(String, String), CliError> {
-        let text = match format {
-            SCENARIO => {
-                let complain = |reason| CliError(format!("not as a scenario: {reason}"));
-                self.scenario.clone().map_err(complain)?
-            }
-            _ => render::file(&self.run, format).ok_or_else(|| {
-                let all = render::FORMATS.join(", ");
-                CliError(format!("no format \"{format}\"; there are {all}, {SCENARIO}"))
-            })?,
-        };
+        let text = render::file(&self.run, format).ok_or_else(|| {
+            CliError(format!("no format \"{format}\"; there are {}", render::FORMATS.join(", ")))
+        })?;
         Ok((format!("{}.{format}", self.stem), text))
     }
 
     /// Writes the run in every format, if `--trace-dir` asks for it. Returns the run and its files.
     pub fn write(self, common: &Common) -> Result<(Run, Vec<PathBuf>), CliError> {
         let Some(dir) = &common.trace_dir else { return Ok((self.run, Vec::new())) };
-        let shown = self.repeated_by(dir);
         let in_dir = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
-        let mut written = render::write_all(dir, &shown.stem, &shown.run).map_err(in_dir)?;
-        if let Ok(text) = &shown.scenario {
-            let file = dir.join(format!("{}.{SCENARIO}", shown.stem));
-            std::fs::write(&file, text).map_err(in_dir)?;
-            written.push(file);
-        }
-        Ok((shown.run, written))
+        let written = render::write_all(dir, &self.stem, &self.run).map_err(in_dir)?;
+        Ok((self.run, written))
     }
 }
 
@@ -111,7 +79,7 @@ pub fn quoted(text: &str) -> String {
 }
 
 /// The text as part of a file's name.
-pub fn slug(text: &str) -> String {
+fn slug(text: &str) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let text: String = text.chars().map(letter).collect();
     text.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-")

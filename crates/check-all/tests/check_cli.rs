@@ -39,17 +39,6 @@ fn directory(name: &str) -> PathBuf {
     path
 }
 
-/// The scenario of the mutant's counterexample, and the directory it is in.
-fn counterexample(name: &str) -> (PathBuf, PathBuf) {
-    let dir = directory(name);
-    let output = check(&["mutants", MUTANT, "--quiet", "--trace-dir", &dir.to_string_lossy()]);
-    assert_exit(&output, 0);
-    let files = fs::read_dir(&dir).expect("the directory was just written");
-    let mut paths = files.map(|entry| entry.expect("it can be listed").path());
-    let is_scenario = |path: &PathBuf| path.to_string_lossy().ends_with(".scenario.txt");
-    (paths.find(is_scenario).expect("a scenario was written"), dir)
-}
-
 #[test]
 fn a_model_that_holds_is_as_expected() {
     let output = check(&["--model", "client-messages"]);
@@ -240,10 +229,10 @@ fn help_lists_the_accepted_options_only() {
         ("--trace-dir", "-"),
         ("--width", "100"),
     ];
-    for (command, file) in [("show", "no such model"), ("explore", "/no/such.file")] {
+    for command in ["show", "explore"] {
         let help = stdout(&check(&[command, "--help"]));
         for (option, value) in common {
-            let said = stderr(&check(&[command, file, option, value]));
+            let said = stderr(&check(&[command, "no such model", option, value]));
             let is_rejected = said.contains(&format!("has no option {option}"));
             assert_ne!(
                 is_rejected,
@@ -264,7 +253,7 @@ fn mutants_write_their_counterexamples_when_asked() {
     assert!(stdout(&output).contains(" files to "), "{}", stdout(&output));
     let files = fs::read_dir(&dir).expect("the directory was made");
     let mut names = files.map(|file| file.expect("it can be listed").file_name());
-    assert!(names.any(|name| name.to_string_lossy().ends_with(".scenario.txt")));
+    assert!(names.any(|name| name.to_string_lossy().ends_with(".svg")));
 }
 
 #[test]
@@ -382,31 +371,17 @@ fn a_mutants_counterexample_reads_as_it_always_did() {
 }
 
 #[test]
-fn a_counterexample_is_written_in_every_format_and_repeated() {
-    let (file, dir) = counterexample("repeated");
+fn a_counterexample_is_written_in_every_format() {
+    let dir = directory("formats");
 
-    let output = check(&["scenario", &file.to_string_lossy()]);
+    let output = check(&["mutants", MUTANT, "--quiet", "--trace-dir", &dir.to_string_lossy()]);
 
     assert_exit(&output, 0);
-    let said = stdout(&output);
-    assert!(said.contains("Violated: a read reflects everything its session has seen"), "{said}");
     let names = fs::read_dir(dir).expect("it was just written");
     let names: Vec<_> = names.map(|e| e.expect("listed").file_name()).collect();
     for end in [".txt", ".svg", ".json"] {
         assert!(names.iter().any(|n| n.to_string_lossy().ends_with(end)), "no {end} in {names:?}");
     }
-}
-
-#[test]
-fn without_the_bug_a_counterexample_prints_something_else() {
-    let (file, _) = counterexample("corrected");
-    let text = fs::read_to_string(&file).expect("the file was just written");
-    fs::write(&file, text.replace(&format!("bug {MUTANT}\n"), "")).expect("it can be written");
-
-    let output = check(&["scenario", &file.to_string_lossy()]);
-
-    assert_exit(&output, 1);
-    assert!(stdout(&output).contains("- VIOLATED: a read reflects"), "{}", stdout(&output));
 }
 
 #[test]
@@ -425,88 +400,6 @@ fn help_lists_examples_and_exit_codes() {
     assert!(stdout(&output).contains("Exit codes:"), "{}", stdout(&output));
 }
 
-/// rm1 learns of an update, which is recorded with another number than the text says.
-const DIFFERS: &str = "\
-replicas 2
-client c at 0
-
-c update a
-----
-c: c#0 is recorded at [2,0]
-";
-
-#[test]
-fn scenario_mismatch_is_shown_line_by_line() {
-    let dir = directory("scenario");
-    let file = dir.join("differs.txt");
-    let json = dir.join("out.json");
-    fs::write(&file, DIFFERS).expect("it can be written");
-    let file = file.to_string_lossy();
-    let json = json.to_string_lossy();
-
-    let output = check(&["scenario", &file, "--json", &json]);
-
-    assert_exit(&output, 1);
-    let said = stdout(&output);
-    let lines = "line 4: c update a\n    - c: c#0 is recorded at [2,0]\n    + c: c#0 is recorded at [1,0]\n";
-    assert!(said.contains(lines), "{said}");
-    assert!(said.contains("NOT AS EXPECTED: 1 of 1 scenario."), "{said}");
-    let told: Value = serde_json::from_str(&fs::read_to_string(&*json).expect("it was written"))
-        .expect("it is JSON");
-    let one = &told["scenarios"][0];
-    assert_eq!((&told["exit"], &one["as_expected"]), (&1.into(), &false.into()));
-    assert_eq!(one["differs"][0]["printed"][0], "c: c#0 is recorded at [1,0]");
-}
-
-#[test]
-fn scenario_passes_only_with_expected_output_and_violations() {
-    let named =
-        |name: &str| format!("{}/../../models/scenarios/{name}.txt", env!("CARGO_MANIFEST_DIR"));
-    let holds = named("c03_unblocked_at_once");
-    let refutes = named("c25_conditional_updates_diverge");
-    assert_exit(&check(&["scenario", &holds, &refutes]), 0);
-
-    let output = check(&["scenario", &holds, "--mutant", "scans blocked updates only once"]);
-    assert_exit(&output, 1);
-    let said = stdout(&output);
-    assert!(
-        said.contains(
-            "rm1 still blocks update b (rm1:1 after [1,0]), although its value is at [1,0]"
-        ),
-        "{said}"
-    );
-}
-
-#[test]
-fn invalid_scenario_file_is_rejected_with_advice() {
-    let dir = directory("no-scenario");
-    let refused = |text: Option<&str>| {
-        let file = dir.join("it.txt");
-        let _ = fs::remove_file(&file); // It may not exist.
-        if let Some(text) = text {
-            fs::write(&file, text).expect("it can be written");
-        }
-        let output = check(&["scenario", &file.to_string_lossy()]);
-        assert_exit(&output, 2);
-        stderr(&output)
-    };
-    for (text, words) in [
-        (None, "there is no such file; `check mutants NAME --trace-dir DIR` writes one"),
-        (Some(" \n"), "it is empty: there is no scenario in it"),
-        (Some("# nothing\n"), "there is no command in it, only comments"),
-        (Some("seed 7\nservice counter\n"), "`simulate --plan FILE --story`"),
-    ] {
-        let said = refused(text);
-        assert!(said.contains(words), "{said}");
-    }
-    let mine = refused(Some("replicas 2\ndance\n"));
-    assert!(mine.contains("line 2: dance") && !mine.contains("simulate"), "{mine}");
-
-    let marked = dir.join("marked.txt");
-    fs::write(&marked, format!("\u{feff}{DIFFERS}")).expect("it can be written");
-    assert_exit(&check(&["scenario", &marked.to_string_lossy()]), 1);
-}
-
 #[test]
 fn pictures_of_the_tutorial_are_current() {
     let pictures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/pictures");
@@ -520,12 +413,9 @@ fn pictures_of_the_tutorial_are_current() {
     ] {
         let dir = directory(picture);
 
-        // A picture names its directory.
-        let mut check = Command::new(env!("CARGO_BIN_EXE_check-all"));
-        check.args(command).args(["--quiet", "--trace-dir", "out"]).current_dir(&dir);
-        check.output().unwrap();
+        check(&[&command[..], &["--quiet", "--trace-dir", &dir.to_string_lossy()]].concat());
 
-        let mut files = fs::read_dir(dir.join("out")).unwrap().map(|entry| entry.unwrap().path());
+        let mut files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
         let written = files.find(|path| path.extension().is_some_and(|end| end == "svg")).unwrap();
         let is_current = fs::read(&written).unwrap() == fs::read(pictures.join(picture)).unwrap();
         assert!(is_current, "copy {} to docs/pictures/{picture}", written.display());

@@ -11,8 +11,6 @@ use std::{
 struct Explorer {
     child: Child,
     port: u16,
-    /// The first state that the page shows.
-    opening: String,
 }
 
 impl Drop for Explorer {
@@ -30,12 +28,11 @@ fn explorer(args: &[&str]) -> Explorer {
     let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
     let address = lines.find_map(|line| line.ok().filter(|line| line.starts_with("http")));
     let address = address.expect("it says where it is");
-    let (place, opening) = address.split_once("/#").expect("the address has a fragment");
+    let (place, _) = address.split_once("/#").expect("the address has a fragment");
     let port = place.rsplit(':').next().and_then(|port| port.parse().ok());
-    let opening = opening.split(' ').next().unwrap_or_default().to_owned();
     // Keep reading, so that the program does not get a broken pipe.
     std::thread::spawn(move || lines.count());
-    Explorer { child, port: port.expect("the address has a port"), opening }
+    Explorer { child, port: port.expect("the address has a port") }
 }
 
 impl Explorer {
@@ -157,137 +154,4 @@ fn link_to_an_absent_event_is_reported() {
     let unseen = note("a query waits");
     assert!(unseen.as_str().is_some_and(|said| said.ends_with("is not seen on this path.")));
     assert_eq!(note("an update is applied"), Value::Null);
-}
-
-#[test]
-fn a_counterexample_file_is_where_the_explorer_begins() {
-    let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("explored");
-    let _ = std::fs::remove_dir_all(&dir); // It may not exist.
-    let dir = dir.to_string_lossy().into_owned();
-    let args = ["mutants", "scans blocked", "--quiet", "--trace-dir", &dir];
-    let status =
-        Command::new(env!("CARGO_BIN_EXE_check-all")).args(args).stdout(Stdio::null()).status();
-    assert!(status.expect("the program was built for this test").success());
-    let files = std::fs::read_dir(&dir).expect("it was just written");
-    let mut names = files.map(|file| file.expect("it can be listed").path());
-    let trace = names.find(|path| path.to_string_lossy().ends_with(".json"));
-    let trace = trace.expect("a trace was written").to_string_lossy().into_owned();
-
-    let explorer = explorer(&[&trace]);
-
-    assert_eq!(explorer.opening, "run=opened");
-    let state = explorer.post("/api/run", &json!({ "run": "opened" }));
-    assert_eq!(state["violated"], json!(["nothing stays blocked once its dependencies are met"]));
-    let changed = |node: &&Value| !node["changes"].as_array().is_some_and(Vec::is_empty);
-    let nodes = state["parties"].as_array().expect("there are parties").iter();
-    let changed: Vec<_> = nodes.filter(changed).map(|node| &node["name"]).collect();
-    assert_eq!(changed, ["rm1"]);
-}
-
-/// A scenario in which rm1 learns of an update.
-const SCENARIO: &str = "\
-# One update.
-
-replicas 2
-client c1 at 0
-
-c1 update a
-gossip 0 -> 1
-show 1
-";
-
-#[test]
-fn scenario_can_be_opened_rewound_and_exported() {
-    let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("one-update.txt");
-    std::fs::write(&file, SCENARIO).expect("the directory is there");
-    let explorer = explorer(&[&file.to_string_lossy()]);
-
-    assert_eq!(explorer.opening, "run=opened");
-    let at = |at: Option<usize>| explorer.post("/api/run", &json!({ "run": "opened", "at": at }));
-    let last = at(None);
-    let texts = json!([
-        "c1 (fe0) requests update a",
-        "rm0 receives update fe0#0 a",
-        "c1 (fe0) learns that fe0#0 is recorded at [1,0]",
-        "rm0 gossips to rm1",
-        "rm1 receives gossip [1,0] +1 [rm0:1] (asks) from rm0",
-    ]);
-    assert_eq!((&last["texts"], &last["at"]), (&texts, &json!(5)));
-    assert_eq!((&last["choices"], &last["said"]), (&json!([]), &json!("gossip 0 -> 1")));
-    let value = |state: &Value| [0, 1].map(|rm| state["parties"][rm]["after"]["value_ts"].clone());
-    let values: Vec<_> = (0..=5).map(|place| value(&at(Some(place)))).collect();
-    let none = json!([0, 0]);
-    let one = json!([1, 0]);
-    let expected = [[0, 0], [0, 0], [1, 0], [1, 0], [1, 0], [1, 1]];
-    let expected = expected.map(|counts| counts.map(|n| [&none, &one][n].clone()));
-    assert_eq!(values, expected);
-    let marks = |state: &Value| {
-        let rows = state["messages"].as_array().expect("they are known").iter();
-        rows.map(|row| format!("{} {}", row["mark"], row["kind"])).collect::<Vec<_>>()
-    };
-    assert_eq!(marks(&at(Some(4))), [r#""new" "gossip""#]);
-    // Its receiver asked for an acknowledgement.
-    assert_eq!(marks(&last), [r#""gone" "gossip""#]);
-    let saved = explorer.post("/api/run", &json!({ "run": "opened", "format": "scenario.txt" }));
-    assert_eq!(
-        (&saved["name"], &saved["text"]),
-        (&json!("one-update.scenario.txt"), &json!(SCENARIO))
-    );
-}
-
-#[test]
-fn every_scenario_is_built_in_and_viewable() {
-    let explorer = explorer(&["monotonic-reads"]);
-    let (_, all) = explorer.send(&format!(
-        "GET /api/catalogue HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
-        explorer.host()
-    ));
-    let all: Value = serde_json::from_str(&all).expect("the answer is JSON");
-    let listed = all["scenarios"].as_array().expect("they are listed").iter();
-    let listed: Vec<_> = listed.map(|one| one["run"].as_str().unwrap_or_default()).collect();
-    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../models/scenarios");
-    let files = std::fs::read_dir(directory).expect("the scenarios can be read");
-    let names = files.map(|file| file.expect("it can be listed").file_name());
-    let mut there: Vec<_> =
-        names.filter_map(|name| Some(name.to_str()?.strip_suffix(".txt")?.to_owned())).collect();
-    there.sort();
-    assert_eq!(listed, there);
-
-    let bug =
-        json!({ "run": "c03_unblocked_at_once", "mutant": "scans blocked updates only once" });
-    let state = explorer.post("/api/run", &bug);
-    assert_eq!(state["found"], "nothing stays blocked once its dependencies are met");
-    assert_eq!(state["headline"], "Violated: nothing stays blocked once its dependencies are met");
-    let reason = ["rm1 still blocks update b (rm1:1 after [1,0]), although its value is at [1,0]."];
-    assert_eq!(state["explain"], json!(reason));
-    assert!(state["diagram"].to_string().contains("VIOLATED: rm1 still blocks"), "{state}");
-    let bug = json!({ "run": "c24b_pull", "mutant": "drops queries that must wait" });
-    let state = explorer.post("/api/run", &bug);
-    assert_eq!(state["headline"], "Unexpected output: line 13");
-    assert_eq!(state["beside"]["columns"], json!(["expected", "printed"]));
-    let row = &state["beside"]["rows"][0];
-    assert_eq!(row[0], "line 13, `settle`");
-    assert!(row[1].as_str().is_some_and(|text| text.contains("c1 reads <a> at [1,0]")), "{row}");
-    let refused =
-        explorer.ask(&explorer.host(), "application/json", "/api/run", r#"{"run":"none"}"#);
-    assert_eq!(refused.0, 400, "{}", refused.1);
-}
-
-#[test]
-fn a_file_that_is_not_a_counterexample_is_refused() {
-    let scenario = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("simulated.txt");
-    std::fs::write(&scenario, "seed 7\nservice counter\n").expect("the directory is there");
-    let scenario = scenario.to_string_lossy();
-    let refused = [
-        ("none.scenario.txt", "no such file"),
-        ("./Cargo.toml", "--trace-dir"),
-        (&scenario, "simulate --plan FILE --story"),
-    ];
-    for (what, words) in refused {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
-        let output = command.args(["explore", what]).output().expect("it was built for this test");
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(2), "{said}");
-        assert!(said.contains(words), "{said}");
-    }
 }

@@ -1,4 +1,4 @@
-//! Shows one run of a model, a scenario or a history to people and to other tools.
+//! Shows one run of a model to people and to other tools.
 //!
 //! This crate knows lanes, steps and messages, but none of the protocol's types. A [`Run`] becomes a
 //! terminal diagram ([`text`]) or a picture ([`svg`]).
@@ -195,23 +195,6 @@ impl Run {
     /// Whether the run refutes its claim.
     pub fn is_counterexample(&self) -> bool {
         self.outcome == Ending::Violated || self.steps.iter().any(|step| step.violates.is_some())
-    }
-
-    /// Returns a copy that has no steps.
-    pub fn without_steps(&self) -> Self {
-        Self {
-            title: self.title.clone(),
-            model: self.model.clone(),
-            claim: self.claim.clone(),
-            verdict: self.verdict.clone(),
-            outcome: self.outcome,
-            explain: self.explain.clone(),
-            lanes: self.lanes.clone(),
-            steps: Vec::new(),
-            repeats_from: self.repeats_from,
-            notation: self.notation.clone(),
-            replay: self.replay.clone(),
-        }
     }
 
     /// The name of a lane, or `?` when there is no such lane.

@@ -43,7 +43,7 @@ pub fn stale_read() -> Run {
         lanes,
         repeats_from: None,
         notation: "[1,0] is a timestamp: so many updates that rm0, rm1 recorded.".to_owned(),
-        replay: "cargo run --bin check -- scenario out/stale-read.scenario.txt".to_owned(),
+        replay: "cargo run -p chinwag-check-all -- show stale-read".to_owned(),
     }
 }
 

@@ -14,7 +14,6 @@ pub mod end_to_end;
 pub mod fault;
 pub mod generate;
 pub mod ledger;
-mod lockstep;
 pub mod mutations;
 pub mod network;
 pub mod node;
@@ -23,7 +22,6 @@ pub mod plan;
 pub mod program;
 pub mod random;
 pub mod run;
-pub mod scenario;
 pub mod shrink;
 pub mod typed;
 

@@ -15,7 +15,6 @@ mod ordered;
 mod program;
 mod readers;
 mod recovery;
-mod scenarios;
 mod simulation;
 mod tokens;
 mod votes;

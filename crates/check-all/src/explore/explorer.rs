@@ -17,7 +17,6 @@ use chinwag_runs::explain::Action;
 use serde_json::{Value, json};
 use std::{
     collections::VecDeque,
-    path::Path,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -75,7 +74,7 @@ impl Explorer {
         let system = explored.model.tables().system();
         let shown =
             Counterexample::of(system, &view.trace, explored.mutant, view.property.as_ref(), "");
-        let (name, text) = shown.repeated_by(Path::new("")).exported(format)?;
+        let (name, text) = shown.exported(format)?;
         Ok(json!({ "name": name, "text": text }))
     }
 

@@ -7,7 +7,6 @@ use chinwag_catalogue::{
     properties::{Kind, PROPERTIES},
 };
 use chinwag_models::mutants::{Expected, MUTANTS};
-use chinwag_runs::scenario::{NamedScenario, SCENARIOS};
 use serde_json::{Value, json};
 
 /// Everything that the page lists.
@@ -39,26 +38,7 @@ pub fn catalogue() -> Value {
         "models": models.collect::<Vec<_>>(),
         "mutants": mutants.collect::<Vec<_>>(),
         "witnesses": witnesses.collect::<Vec<_>>(),
-        "scenarios": scenario_links(),
     })
-}
-
-/// The scenario of this name.
-pub fn find_scenario(name: &str) -> Option<NamedScenario> {
-    SCENARIOS.iter().copied().find(|(known, _)| *known == name)
-}
-
-/// Lists the scenarios for the page: each alone, and with each seeded bug that it finds.
-fn scenario_links() -> Vec<Value> {
-    SCENARIOS.iter().map(scenario_link).collect()
-}
-
-fn scenario_link((name, text): &NamedScenario) -> Value {
-    let mutants = text.lines().filter_map(|line| line.strip_prefix("# mutant: "));
-    let mutants = mutants.filter_map(|line| line.split_once(" => "));
-    let mutants = mutants.map(|(bug, by)| json!({ "bug": bug, "by": by }));
-    let about = text.lines().next().unwrap_or_default().trim_start_matches(['#', ' ']);
-    json!({ "run": name, "about": about, "mutants": mutants.collect::<Vec<_>>() })
 }
 
 /// In which model each corner case is found soonest, if not in [`FIRST_MODEL`].

@@ -33,28 +33,12 @@ impl Location {
     pub fn shown_path(&self) -> &[usize] {
         &self.path[..self.at.unwrap_or(usize::MAX).min(self.path.len())]
     }
+}
 
-    /// The start of a model.
-    pub fn start(model: &Model, mutant: Option<&Mutant>) -> Self {
-        let mutant = mutant.map(|mutant| mutant.name.to_owned());
-        Location { model: model.name.to_owned(), mutant, path: Vec::new(), until: None, at: None }
-    }
-
-    /// The part of the page's address that names the place. The page's script writes and reads the same.
-    pub fn hash(&self) -> String {
-        let path: Vec<_> = self.path.iter().map(usize::to_string).collect();
-        let mut hash = format!("#model={}", self.model);
-        let mut add = |name: &str, value: &str| {
-            if !value.is_empty() {
-                hash += &format!("&{name}={}", value.replace(' ', "+").replace('"', "%22"));
-            }
-        };
-        add("bug", self.mutant.as_deref().unwrap_or_default());
-        add("path", &path.join("."));
-        add("until", self.until.as_deref().unwrap_or_default());
-        add("at", &self.at.map_or_else(String::new, |at| at.to_string()));
-        hash
-    }
+/// Returns the URL fragment for the start of a model, in the form that the page's script reads.
+pub fn start_fragment(model: &Model, mutant: Option<&Mutant>) -> String {
+    let bug = mutant.map(|mutant| format!("&bug={}", mutant.name.replace(' ', "+")));
+    format!("#model={}{}", model.name.replace('+', "%2B"), bug.unwrap_or_default())
 }
 
 /// A random walk.

@@ -7,7 +7,6 @@ use super::{
     explorer::Explorer,
     http::{self, JSON, Request, Response},
     location::{Location, Walk},
-    recorded::{self, Opened, RunLocation},
 };
 use crate::{
     CliError,
@@ -29,8 +28,6 @@ pub struct PageSettings {
     pub start_page: String,
     /// The model of stateright's explorer.
     pub model: &'static Model,
-    /// The run that the command line named.
-    pub opened: Option<Opened>,
 }
 
 /// Serves on this socket, on threads that end with the process.
@@ -56,7 +53,7 @@ fn reply(request: &Request<'_>, setting: &PageSettings, explorer: &Explorer) -> 
             Response::text(415, "the body must be application/json")
         }
         ("POST", path) => match str::from_utf8(request.body) {
-            Ok(body) => parse_request(path, body, setting, explorer),
+            Ok(body) => parse_request(path, body, explorer),
             Err(error) => Response::text(BAD_REQUEST, &format!("the body is not text: {error}")),
         },
         _ => Response::text(404, "there is no such page"),
@@ -71,12 +68,11 @@ struct Export {
     format: String,
 }
 
-fn parse_request(path: &str, body: &str, setting: &PageSettings, explorer: &Explorer) -> Response {
+fn parse_request(path: &str, body: &str, explorer: &Explorer) -> Response {
     let answered = runner::catch_panic(|| match path {
         "/api/state" => explorer.state(&read(body)?),
         "/api/find" => explorer.find(&read(body)?),
         "/api/nearest" => explorer.nearest(&read(body)?),
-        "/api/run" => recorded::answer(setting.opened.as_ref(), &read::<RunLocation>(body)?),
         "/api/walk" => explorer.walk(&read::<Walk>(body)?),
         "/api/export" => {
             let export: Export = read(body)?;

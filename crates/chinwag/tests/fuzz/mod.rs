@@ -46,7 +46,6 @@ pub const TARGETS: &[Target] = &[
         check: text::history,
         seeds: || files("crates/history/tests/histories"),
     },
-    Target { name: "scenario", check: text::scenario, seeds: || files("models/scenarios") },
     Target { name: "plan", check: text::plan, seeds: text::plan_seeds },
 ];
 

@@ -10,7 +10,6 @@ use chinwag_node::{
     wire::{ClusterId, Codec},
 };
 use chinwag_proto::Membership;
-use chinwag_runs::scenario::{Command, Script};
 use chinwag_runtime::{
     client::import::{Import, Step},
     http::Tokens,
@@ -108,16 +107,6 @@ pub fn history(bytes: &[u8]) -> bool {
     decode(bytes, Format::guess);
     let read = |format| decode(bytes, |text| formats::read(text, format, None).ok()).is_some();
     Format::ALL.map(|(_, format)| read(format)).contains(&true)
-}
-
-pub fn scenario(bytes: &[u8]) -> bool {
-    let Some(script) = decode(bytes, |text| Script::read(text).ok()) else { return false };
-    let written = script.write();
-    assert_eq!(Script::read(&written).map(|script| script.write()), Ok(written));
-    for (_, line) in script.blocks.iter().flat_map(|block| &block.lines) {
-        decode(line.as_bytes(), |line| Command::read(line).ok());
-    }
-    true
 }
 
 pub fn plan(bytes: &[u8]) -> bool {

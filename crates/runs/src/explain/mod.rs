@@ -10,13 +10,9 @@ mod steps;
 mod violation;
 
 pub use describe::{describe, describe_envelope, label};
-pub(crate) use field_names::with_readable_names;
 pub use state_view::state_view;
-pub(crate) use steps::describe_receipt;
 pub use steps::{describe_action, describe_event};
-pub(crate) use violation::explain_violation;
 
-use crate::recording::RunBuilder;
 use chinwag_catalogue::{
     application::name,
     engine::{self, Expectation, PropertyInfo, Stage, System as _, TERMINATION, Trace},
@@ -29,6 +25,8 @@ use chinwag_catalogue::{
 use chinwag_models::mutants::Mutant;
 use chinwag_proto::{Limits, Message};
 use chinwag_render::{Ending, Lane, LaneKind, Run, RunStep};
+use field_names::with_readable_names;
+use steps::RunBuilder;
 
 /// An action of a model.
 pub type Action = engine::Action<Message<chinwag_catalogue::application::Application>, NodeEvent>;
@@ -49,16 +47,15 @@ pub struct Context<'a> {
 
 /// The trace as a run that the renderers can draw.
 pub fn build_run(system: &System, trace: &Trace<System>, about: &Context<'_>) -> Run {
-    let mut builder = RunBuilder::complete();
-    steps::add_start(&mut builder, system, &trace.start);
+    let mut builder = RunBuilder::start(system, &trace.start);
     // For each step of the trace, the index of its first step in the run.
     let mut begins = Vec::new();
     let mut hit = is_found_in(system, about.property, &trace.start).then_some(0);
     for step in &trace.steps {
-        begins.push(builder.recording().run.steps.len());
-        steps::add_step(&mut builder, system, step);
+        begins.push(builder.run.steps.len());
+        builder.add_step(system, step);
         if hit.is_none() && is_found_in(system, about.property, &step.after) {
-            hit = Some(builder.recording().run.steps.len());
+            hit = Some(builder.run.steps.len());
         }
     }
     let repeats_from =
@@ -70,7 +67,7 @@ pub fn build_run(system: &System, trace: &Trace<System>, about: &Context<'_>) ->
         repeats_from,
         notation: notation(system.model.replicas),
         replay: about.replay.to_owned(),
-        ..builder.finish().run
+        ..builder.run
     };
     add_verdict(system, trace, about, hit, &mut run);
     run
@@ -177,13 +174,13 @@ fn claim(info: &PropertyInfo) -> String {
     capitalised(info.name)
 }
 
-pub(crate) fn capitalised(text: &str) -> String {
+fn capitalised(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
 /// Returns the lane of a node with this initial state.
-pub(crate) fn lane(name: String, local: &NodeState) -> Lane {
+fn lane(name: String, local: &NodeState) -> Lane {
     let kind = match local {
         NodeState::Replica(_) => LaneKind::Manager,
         NodeState::Client(_) => LaneKind::FrontEnd,
@@ -192,7 +189,7 @@ pub(crate) fn lane(name: String, local: &NodeState) -> Lane {
 }
 
 /// Returns the legend for the abbreviations in a run.
-pub fn notation(replicas: u16) -> String {
+fn notation(replicas: u16) -> String {
     let counts: Vec<_> = (0..replicas).map(|rm| u16::from(rm == 0).to_string()).collect();
     format!(
         "rm0 is a replica and fe0 a client. [{}] is a timestamp: it counts the updates from each replica. \
@@ -209,7 +206,7 @@ pub fn describe_model(model: &Model, mutant: Option<&Mutant>) -> String {
 }
 
 /// Returns the number of replicas with its noun.
-pub(crate) fn describe_replicas(model: &Model) -> String {
+fn describe_replicas(model: &Model) -> String {
     if model.replicas == 1 { "1 replica".into() } else { format!("{} replicas", model.replicas) }
 }
 
@@ -313,7 +310,7 @@ fn clients_at(model: &Model, whom: &[String]) -> String {
 }
 
 /// Describes the script of a client: `updates a, queries`.
-pub fn describe_script(lines: &[ClientAction]) -> String {
+fn describe_script(lines: &[ClientAction]) -> String {
     let word = |line: &ClientAction| match line {
         ClientAction::Update(tag) => format!("updates {}", name(*tag)),
         ClientAction::Independent(tag) => format!("updates {} independently", name(*tag)),
@@ -326,7 +323,7 @@ pub fn describe_script(lines: &[ClientAction]) -> String {
 }
 
 /// Adds the changes of a step.
-pub(crate) fn with_change(mut step: RunStep, before: &NodeState, after: &NodeState) -> RunStep {
+fn with_change(mut step: RunStep, before: &NodeState, after: &NodeState) -> RunStep {
     if before != after {
         step.state = describe(after);
         step.changes = with_readable_names(chinwag_render::diff(&describe(before), &step.state));

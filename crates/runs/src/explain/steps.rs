@@ -6,88 +6,97 @@ use super::{
     describe::{describe_client_message, gossip_label, label},
     describe_script, lane, with_change,
 };
-use crate::recording::{Frame, RunBuilder};
 use chinwag_catalogue::{
     application::Application,
     engine::{Envelope, PathStep, Receivers, Stage, System as _},
     node::{MembershipEvent, Node},
     system::{NodeEvent, System},
 };
-use chinwag_proto::{Message, ReplicaId, Sequencing, Timer};
-use chinwag_render::{RunStep, StepKind};
-use serde_json::Value;
+use chinwag_proto::{Message, Sequencing, Timer};
+use chinwag_render::{MessageRef, Run, RunStep, SentMessage, StepKind};
+use std::collections::HashMap;
 
 type MessageEnvelope = Envelope<Message<Application>>;
 
-/// Adds a lane for each node, and the first requests of all clients.
-pub(super) fn add_start(
-    builder: &mut RunBuilder<MessageEnvelope>,
-    system: &System,
-    start: &Snapshot,
-) {
-    let scripts = system.model.client_scripts();
-    for (node, local) in start.locals.iter().enumerate() {
-        builder.add_lane(lane(system.node_name(node), local), Value::Null);
-        let Node::Client(client) = &system.nodes[node] else { continue };
-        let action = format!("begins: {}", describe_script(&scripts[client.node.id.0 as usize]));
-        let step = RunStep { lane: node, action, kind: StepKind::Start, ..RunStep::default() };
-        add_with_sends(builder, step, system.start(node).sends);
-    }
+/// Builds a [`Run`], and connects each received message with the step that sent it.
+#[derive(Default)]
+pub(super) struct RunBuilder {
+    /// The lanes and the steps so far.
+    pub run: Run,
+    /// The identifier of the latest copy of each sent message.
+    ids: HashMap<MessageEnvelope, u64>,
+    last_id: u64,
 }
 
-/// Adds one step of a path.
-pub(super) fn add_step(
-    builder: &mut RunBuilder<MessageEnvelope>,
-    system: &System,
-    step: &PathStep<System>,
-) {
-    let fair = step.stage == Stage::Fair;
-    let (kind, received) = match &step.action {
-        Action::Deliver { envelope, .. } => (
-            StepKind::Action,
-            Some(builder.receive(envelope, envelope.src, label(&envelope.message))),
-        ),
-        Action::Fire { event: NodeEvent::Timer(_), .. } => (StepKind::Action, None),
-        Action::Fire { event: NodeEvent::Crash | NodeEvent::Membership(_), .. } => {
-            (StepKind::Fault, None)
+impl RunBuilder {
+    /// Begins a run with a lane for each node, and the first requests of all clients.
+    pub fn start(system: &System, start: &Snapshot) -> Self {
+        let mut builder = Self::default();
+        let scripts = system.model.client_scripts();
+        for (node, local) in start.locals.iter().enumerate() {
+            builder.run.lanes.push(lane(system.node_name(node), local));
+            let Node::Client(client) = &system.nodes[node] else { continue };
+            let action =
+                format!("begins: {}", describe_script(&scripts[client.node.id.0 as usize]));
+            let step = RunStep { lane: node, action, kind: StepKind::Start, ..RunStep::default() };
+            builder.add_with_sends(step, system.start(node).sends);
         }
-        // A fair continuation delivers everything once. Messages without an effect are left out.
-        Action::Drop(_) if fair => return,
-        Action::Drop(envelope) => return add_losses(builder, [envelope], fair),
-        Action::LoseAll => return add_losses(builder, &step.before.in_flight, fair),
-    };
-    let (lane, action, sends) = describe_action(system, &step.action, &step.before);
-    let described = RunStep { lane, action, kind, received, fair, ..RunStep::default() };
-    let described = with_change(described, &step.before.locals[lane], &step.after.locals[lane]);
-    add_with_sends(builder, described, sends);
-}
-
-fn add_losses<'a>(
-    builder: &mut RunBuilder<MessageEnvelope>,
-    lost: impl IntoIterator<Item = &'a MessageEnvelope>,
-    fair: bool,
-) {
-    for envelope in lost {
-        let to = envelope.to.receivers().start;
-        let step = builder.lose(envelope, envelope.src, to, label(&envelope.message));
-        builder.push(RunStep { fair, ..step }, Frame::default());
+        builder
     }
-}
 
-fn add_with_sends(
-    builder: &mut RunBuilder<MessageEnvelope>,
-    mut step: RunStep,
-    sends: Vec<(Receivers, Message<Application>)>,
-) {
-    for (to, message) in sends {
-        let label = label(&message);
-        step.sent.push(builder.send(
-            MessageEnvelope { src: step.lane, to, message },
-            only_receiver(to),
-            label,
-        ));
+    /// Adds one step of a path.
+    pub fn add_step(&mut self, system: &System, step: &PathStep<System>) {
+        let fair = step.stage == Stage::Fair;
+        let (kind, received) = match &step.action {
+            Action::Deliver { envelope, .. } => (StepKind::Action, Some(self.receive(envelope))),
+            Action::Fire { event: NodeEvent::Timer(_), .. } => (StepKind::Action, None),
+            Action::Fire { event: NodeEvent::Crash | NodeEvent::Membership(_), .. } => {
+                (StepKind::Fault, None)
+            }
+            // A fair continuation delivers everything once. Messages without an effect are left out.
+            Action::Drop(_) if fair => return,
+            Action::Drop(envelope) => return self.add_losses([envelope], fair),
+            Action::LoseAll => return self.add_losses(&step.before.in_flight, fair),
+        };
+        let (lane, action, sends) = describe_action(system, &step.action, &step.before);
+        let described = RunStep { lane, action, kind, received, fair, ..RunStep::default() };
+        let described = with_change(described, &step.before.locals[lane], &step.after.locals[lane]);
+        self.add_with_sends(described, sends);
     }
-    builder.push(step, Frame::default());
+
+    fn add_losses<'a>(&mut self, lost: impl IntoIterator<Item = &'a MessageEnvelope>, fair: bool) {
+        for envelope in lost {
+            let step = RunStep {
+                lane: envelope.to.receivers().start,
+                action: format!("The network loses {}", label(&envelope.message)),
+                kind: StepKind::Loss,
+                received: Some(self.receive(envelope)),
+                fair,
+                ..RunStep::default()
+            };
+            self.run.steps.push(step);
+        }
+    }
+
+    fn add_with_sends(&mut self, mut step: RunStep, sends: Vec<(Receivers, Message<Application>)>) {
+        for (to, message) in sends {
+            let id = self.new_id();
+            step.sent.push(SentMessage { id, to: only_receiver(to), label: label(&message) });
+            self.ids.insert(MessageEnvelope { src: step.lane, to, message }, id);
+        }
+        self.run.steps.push(step);
+    }
+
+    /// Describes a message for the step that takes it from the network.
+    fn receive(&mut self, envelope: &MessageEnvelope) -> MessageRef {
+        let id = self.ids.get(envelope).copied().unwrap_or_else(|| self.new_id());
+        MessageRef { id, label: label(&envelope.message), from: Some(envelope.src) }
+    }
+
+    fn new_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
 }
 
 fn only_receiver(to: Receivers) -> Option<usize> {
@@ -116,7 +125,7 @@ pub fn describe_action(
             let outcome = system.fire(*node, &before.locals[*node], event);
             let words = match event {
                 NodeEvent::Timer(Timer::Gossip { to }) if outcome.sends.is_empty() => {
-                    describe_idle_gossip(*to)
+                    format!("has no news for {to:?}")
                 }
                 _ => describe_event(event),
             };
@@ -130,7 +139,7 @@ pub fn describe_action(
     }
 }
 
-pub(crate) fn describe_receipt(message: &Message<Application>, from: &str) -> String {
+fn describe_receipt(message: &Message<Application>, from: &str) -> String {
     match message {
         Message::Update(u) => format!("receives update {:?} {:?}", u.id, u.op),
         Message::UpdateReply { id, ts, .. } => {
@@ -163,11 +172,6 @@ fn describe_vote(vote: &Sequencing<Application>, from: &str) -> String {
         Sequencing::BarrierRaised { .. } => format!("hears that {from} has raised its barrier"),
         Sequencing::Command(_) => format!("gets a command to change the members from {from}"),
     }
-}
-
-/// Describes a timer for gossip that is not due.
-pub(crate) fn describe_idle_gossip(to: ReplicaId) -> String {
-    format!("has no news for {to:?}")
 }
 
 /// Describes an internal step of a node.

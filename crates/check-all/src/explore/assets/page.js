@@ -1,11 +1,10 @@
 // The explorer's page: its position (stored in the URL), its requests to the server, and the user's actions.
 
-import { card, el, message, table } from './cards.js';
+import { card, el, message } from './cards.js';
 
 const $ = (id) => document.getElementById(id);
 const RANDOM_STEPS = 10;
 const STEP_MARGIN = 24; // pixels at the left of the step that the diagram is scrolled to
-const ALL_FORMATS = ['svg', 'txt', 'scenario.txt'];
 
 let here = null; // the place that is shown
 let shown = null; // the server's answer for it
@@ -17,10 +16,8 @@ let asked = 0; // the number of the latest request: older answers are not drawn
 function placeOf(hash) {
   const said = new URLSearchParams(hash.replace(/^#/, ''));
   const numbers = (said.get('path') ?? '').split('.').filter((part) => part !== '').map(Number);
-  const run = said.get('run');
   return {
-    // A recorded run is not a path of a model.
-    place: run ? { run, mutant: said.get('bug'), at: said.has('at') ? Number(said.get('at')) : null } : {
+    place: {
       model: said.get('model') ?? 'two-clients',
       mutant: said.get('bug'),
       path: numbers,
@@ -32,11 +29,9 @@ function placeOf(hash) {
 }
 
 function hashOf(place, find) {
-  const said = new URLSearchParams(place.run ? { run: place.run } : { model: place.model });
+  const said = new URLSearchParams({ model: place.model });
   if (place.mutant) said.set('bug', place.mutant);
-  if (place.run) {
-    if (place.at !== null) said.set('at', place.at);
-  } else if (find) said.set('find', find);
+  if (find) said.set('find', find);
   else {
     if (place.path.length) said.set('path', place.path.join('.'));
     if (place.until) said.set('until', place.until);
@@ -45,7 +40,6 @@ function hashOf(place, find) {
   return `#${said}`;
 }
 
-const startOfRun = (run, mutant) => ({ run, mutant, at: null });
 const start = (model, mutant) => ({ model, mutant, path: [], until: null, at: null });
 
 /** Goes to a place; the browser's own Back comes back from it. */
@@ -98,7 +92,7 @@ async function load() {
     }
     return;
   }
-  const state = await busy('Taking the steps', () => ask(place.run ? '/api/run' : '/api/state', place));
+  const state = await busy('Taking the steps', () => ask('/api/state', place));
   if (!state || number !== asked) return;
   [here, shown] = [place, state];
   draw();
@@ -109,7 +103,7 @@ async function load() {
 function draw() {
   drawHead();
   drawNews();
-  $('parties').replaceChildren(...shown.parties.filter((party) => party.after).map(seen).map(card));
+  $('parties').replaceChildren(...shown.parties.map(card));
   const messages = shown.messages;
   const flying = messages.filter((one) => one.mark !== 'gone').length;
   $('messages-count').textContent = `${flying || 'none'}`;
@@ -120,7 +114,7 @@ function draw() {
   $('diagram').replaceChildren(document.importNode(picture, true));
   showLastStep();
   document.body.dataset.at = shown.at;
-  document.title = `${here.mutant ?? here.model ?? here.run}, step ${shown.at} · chinwag explorer`;
+  document.title = `${here.mutant ?? here.model}, step ${shown.at} · chinwag explorer`;
 }
 
 /** Scrolls the diagram to the last event, which may be out of view. */
@@ -131,23 +125,10 @@ function showLastStep() {
   if (last) box.scrollLeft += last.left - box.getBoundingClientRect().left - STEP_MARGIN;
 }
 
-/** A new participant has no previous state. */
-function seen(party) {
-  const lists = Object.entries(party.after).map(([field, is]) => [field, Array.isArray(is) ? [] : is]);
-  return party.before ? party : { ...party, before: Object.fromEntries(lists) };
-}
-
 function drawHead() {
-  $('model').value = here.model ?? '';
+  $('model').value = here.model;
   $('bug').value = here.mutant ?? '';
-  $('bug').disabled = Boolean(here.run) && !shown.exports.includes('scenario.txt');
-  const about = here.run ? [[`${shown.about}.`, ...shown.tale].join(' ')]
-    : [`${shown.about}. Purpose: ${shown.purpose}.`];
-  for (const button of document.querySelectorAll('[data-format]')) {
-    button.hidden = !(shown.exports ?? ALL_FORMATS).includes(button.dataset.format);
-  }
-  for (const id of ['violation', 'random', 'search', 'group']) $(id).disabled = Boolean(here.run);
-  $('footer').hidden = Boolean(here.run); // The footer applies only to models.
+  const about = [`${shown.about}. Purpose: ${shown.purpose}.`];
   if (shown.assumption) about.push(el('br'), `The bug: “${here.mutant}” — ${shown.assumption}.`);
   $('about').replaceChildren(...about);
   $('position').textContent = `step ${shown.at} of ${shown.length}`;
@@ -161,32 +142,24 @@ function tellNews(content) {
 
 function drawNews() {
   const news = shown.last.map((line) => el('p', { class: 'last' }, line));
-  if (shown.said) news.unshift(el('p', { class: 'seen' }, el('code', {}, shown.said)));
   if (shown.at === 0) {
     news.push(el('p', { class: 'last' }, `The start. ${shown.length ? 'Go forward with → .' : 'Take a step, or press f for example runs.'}`));
   }
-  if (shown.found || shown.headline) {
-    const isBad = shown.found ? shown.violated.includes(shown.found) : shown.judged === 'bad';
-    const others = shown.headline ? [] : shown.violated.filter((sentence) => sentence !== shown.found);
+  if (shown.found) {
+    const isBad = shown.violated.includes(shown.found);
+    const others = shown.violated.filter((sentence) => sentence !== shown.found);
     // The diagram also counts messages that a reduction delivers within a step.
     const verdict = shown.verdict.replace(/at step \d+/, '$& of the diagram');
     const lines = others.length ? [...shown.explain, `Also violated: ${others.join('; ')}.`] : shown.explain;
-    const head = shown.headline ?? `${isBad ? 'Violated' : 'Seen'}: ${shown.found}`;
-    const sign = isBad ? '✗ ' : shown.judged === 'not' ? '' : '✓ ';
+    const head = `${isBad ? 'Violated' : 'Seen'}: ${shown.found}`;
+    const sign = isBad ? '✗ ' : '✓ ';
     news.push(el('div', { class: isBad ? 'violated' : 'witnessed', role: 'alert' },
       el('h2', {}, `${sign}${head}`), el('p', {}, verdict),
-      el('ul', {}, ...lines.map((line) => el('li', {}, line))), shown.beside ? beside(shown.beside) : null));
+      el('ul', {}, ...lines.map((line) => el('li', {}, line)))));
   }
   if (shown.note) news.push(el('p', { class: 'last' }, shown.note));
   if (shown.seen.length) news.push(el('p', { class: 'seen' }, `Seen so far: ${shown.seen.join('; ')}.`));
   tellNews(news);
-}
-
-/** Shows the expected and the actual values side by side. */
-function beside({ columns, rows }) {
-  const body = rows.map(([what, ...texts]) => el('tr', {}, el('th', { scope: 'row' }, what),
-    ...texts.map((text) => el('td', {}, text || 'nothing'))));
-  return el('div', { class: 'scroll beside' }, table('', ['', ...columns], body, ''));
 }
 
 function drawSteps() {
@@ -206,13 +179,6 @@ function drawSteps() {
   ]);
   const all = shown.choices.length;
   $('steps-count').textContent = fits.length === all ? `${all}` : `${fits.length} of ${all}`;
-  if (here.run) {
-    $('steps-count').textContent = 'none';
-    $('steps').replaceChildren(
-      el('p', { id: 'read-only' }, 'Read only: this is a recorded run. You can step back and forward, but you cannot choose other steps.'),
-      ...shown.read_only.map((note) => el('p', { class: 'faint' }, note)));
-    return;
-  }
   const fair = shown.length > here.path.length && shown.at >= here.path.length;
   const why = fair ? 'The faults have ended: all messages arrive, and all replicas gossip.' : 'No further step is possible.';
   $('steps').replaceChildren(...(all === 0 ? [el('p', { class: 'faint' }, why)] : drawn));
@@ -237,7 +203,7 @@ function take(number) {
 }
 
 async function jumpToViolation() {
-  if (!shown || here.run || shown.violated.length) return;
+  if (!shown || shown.violated.length) return;
   const found = await busy('Looking for the nearest violation', async () => {
     const end = shown.at < shown.length ? await ask('/api/state', { ...here, at: null }) : null;
     return end?.violated.length ? { place: { ...here, at: null } } : ask('/api/nearest', here);
@@ -247,15 +213,14 @@ async function jumpToViolation() {
 }
 
 async function randomWalk() {
-  if (!shown || here.run) return;
+  if (!shown) return;
   const seed = Math.floor(Math.random() * 2 ** 32);
   const walked = await busy('Walking', () => ask('/api/walk', { place: here, seed, steps: RANDOM_STEPS }));
   if (walked) go(walked.place);
 }
 
 async function save(format) {
-  const file = await busy('Writing', () =>
-    here.run ? ask('/api/run', { ...here, format }) : ask('/api/export', { place: here, format }));
+  const file = await busy('Writing', () => ask('/api/export', { place: here, format }));
   if (!file) return;
   const address = URL.createObjectURL(new Blob([file.text]));
   el('a', { href: address, download: file.name }).click();
@@ -287,10 +252,6 @@ function drawExamples() {
       catalogue.mutants.filter((m) => !m.by).map((m) => line(m.name, `${m.assumption}; ${m.why}`))],
     ['Corner cases: runs in which …', catalogue.witnesses.map((w) =>
       w.model && link(hashOf(start(w.model, null), w.name), w.name, `in ${w.model}`))],
-    ['Corner cases, as scenarios', catalogue.scenarios.flatMap((s) => [
-      link(hashOf(startOfRun(s.run, null)), s.run, s.about),
-      ...s.mutants.map((m) => link(hashOf(startOfRun(s.run, m.bug)), `${s.run}, with “${m.bug}”`, m.by)),
-    ])],
     ['Models', catalogue.models.map((m) =>
       link(hashOf(start(m.model ?? m.name, null), m.refutes), m.name, m.refutes ? `${m.purpose}: refutes “${m.refutes}”` : m.purpose))],
   ];
@@ -353,18 +314,15 @@ function listen() {
   $('search').addEventListener('input', drawSteps);
   $('group').addEventListener('change', drawSteps);
   $('examples-search').addEventListener('input', drawExamples);
-  $('model').addEventListener('change', () => $('model').value && go(start($('model').value, here?.mutant ?? null)));
-  $('bug').addEventListener('change', () => {
-    const bug = $('bug').value || null;
-    go(here?.run ? startOfRun(here.run, bug) : start($('model').value, bug));
-  });
+  $('model').addEventListener('change', () => go(start($('model').value, here?.mutant ?? null)));
+  $('bug').addEventListener('change', () => go(start($('model').value, $('bug').value || null)));
   addEventListener('keydown', onKey);
   addEventListener('hashchange', load);
 }
 
 async function begin() {
   catalogue = await (await fetch('/api/catalogue')).json();
-  $('model').append(el('option', { value: '', hidden: '' }, 'none'), ...catalogue.models.map((m) => el('option', { value: m.name }, m.name)));
+  $('model').append(...catalogue.models.map((m) => el('option', { value: m.name }, m.name)));
   $('bug').append(el('option', { value: '' }, 'none'),
     ...catalogue.mutants.map((m) => el('option', { value: m.name }, m.name)));
   $('keys').append(...KEYS.map(([keys, what]) => el('tr', {}, el('th', {}, el('kbd', {}, keys)), el('td', {}, what))));

@@ -1,0 +1,77 @@
+//! One update and one query on two replica managers, with their tables after each phase.
+//!
+//! Run it with `cargo run --example five_phases`. `docs/run.md` explains the output.
+
+use chinwag_models::{
+    Transcript,
+    mutants::Variant,
+    test_cluster::{Hook, Packet, TestCluster},
+};
+use chinwag_proto::{Membership, ReplicaId, Sender};
+
+const RM0: ReplicaId = ReplicaId(0);
+const RM1: ReplicaId = ReplicaId(1);
+
+type Cluster = TestCluster<Transcript, MessagePrinter>;
+
+fn main() {
+    let mut cluster =
+        Cluster::new(Membership::of(2), Variant::CORRECT, MessagePrinter, |manager| {
+            manager.pulls = true;
+        });
+    let ann = cluster.client(RM0);
+
+    println!("1. Request: Ann writes 7 at rm0.");
+    cluster.post(ann, 7);
+    print_tables(&cluster, RM0);
+
+    println!("2. Coordination: Ann reads at rm1, which has not received her update.");
+    cluster.turn_to(ann, RM1);
+    assert_eq!(cluster.ask(ann), None, "the query must wait");
+    print_tables(&cluster, RM1);
+
+    println!("3. Execution and 4. query response: gossip brings the update.");
+    cluster.deliver_all();
+    assert_eq!(cluster.clients[ann].answers, [[7]], "Ann must read her own write");
+    print_tables(&cluster, RM1);
+
+    println!("5. Agreement: rm0 learns that rm1 has the record, and discards it.");
+    cluster.gossip(RM1, RM0);
+    print_tables(&cluster, RM0);
+}
+
+fn print_tables(cluster: &Cluster, id: ReplicaId) {
+    let replica = cluster.replica(id);
+    let volatile = &cluster.state(id).causal;
+    let log: Vec<_> = replica.log().collect();
+    let executed: Vec<_> = replica.executed().map(|(request, _)| request).collect();
+
+    println!("   {id:?} now has:");
+    println!("     value                     {:?}", replica.value().0);
+    println!("     value timestamp           {:?}", replica.value_ts());
+    println!("     update log                {log:?}");
+    println!("     replica timestamp         {:?}", replica.replica_ts());
+    println!("     executed operation table  {executed:?}");
+    println!("     timestamp table           {:?}", volatile.timestamp_table);
+    for (request, query) in &volatile.waiting {
+        println!("     waiting query             {request:?} after {:?}", query.prev);
+    }
+}
+
+/// Prints each message when it arrives.
+struct MessagePrinter;
+
+impl Hook<Transcript> for MessagePrinter {
+    type Failure = ();
+
+    fn arrives(&mut self, packet: &Packet<Transcript>) {
+        println!("   {} -> {}: {:?}", name(packet.from), name(packet.to), packet.message);
+    }
+}
+
+fn name(node: Sender) -> String {
+    match node {
+        Sender::Replica(id) => format!("{id:?}"),
+        Sender::FrontEnd(id) => format!("{id:?}"),
+    }
+}
