@@ -148,7 +148,7 @@ pub(super) fn entries(ts: &Timestamp) -> Value {
     json!(ts.entries().map(|(_, count)| count).collect::<Vec<_>>())
 }
 
-pub(super) fn describe_violations(bits: u64) -> Vec<&'static str> {
+fn describe_violations(bits: u64) -> Vec<&'static str> {
     let known = [
         (violation::REPLY, "replied with too small a timestamp"),
         (violation::MONOTONE, "a timestamp decreased"),

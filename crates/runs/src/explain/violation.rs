@@ -1,22 +1,15 @@
 //! Explains violations: the operation, the node, the expected and the actual result.
 //!
-//! Each property with a detailed explanation has one function here. The others are explained by their name.
+//! Only the properties that a student meets have an explanation. For the others, the diagram shows the name
+//! of the property and the fields that each step changed.
 
 mod final_states;
-mod members;
-mod ordered;
-mod store;
 mod timestamps;
-mod well_formedness;
 
 use super::{capitalised, describe::order};
 use chinwag_catalogue::{
     application::{TAGS_MAX, Tag, Tags, name, names},
-    node::{ClientNodeState, Dependencies, ReplicaNodeState},
-    properties::{
-        fields,
-        subscriptions::{settled, wrong_poll},
-    },
+    node::{ClientNodeState, Dependencies, ReplicaNodeState, violation},
     view::View,
 };
 
@@ -49,42 +42,6 @@ pub fn explain_violation(
         "values have the properties of their service" | "no balance is ever negative" => {
             own_properties(view)
         }
-        "ordered updates run in the same order everywhere"
-        | "an ordered update has one outcome" => {
-            [ordered::positions(view), well_formedness::step_violations(was, view)].concat()
-        }
-        "an ordered update survives the loss of a replica" => {
-            [ordered::votes(view), well_formedness::step_violations(was, view)].concat()
-        }
-        "an immediate update has one place among all updates" => ordered::places(view),
-        "a ballot belongs to one proposal" | "higher ballots keep a chosen proposal" => {
-            ordered::ballots(view)
-        }
-        "a leader and its voters agree on their votes" => {
-            [ordered::views(view), ordered::ballots(view)].concat()
-        }
-        "each epoch has one group" => members::groups(view),
-        "only a lost member loses records" => members::lost_records(view),
-        "every change of the members is finished" => members::unfinished(view),
-        "one of two members can give the other a copy" => members::impossible_copies(view),
-        "old identifiers eventually expire" => members::old_periods(view),
-        "nothing expires early" => chinwag_catalogue::properties::store::early_expiries(view),
-        "each durable field agrees with the records" => fields::wrong_fields(view),
-        "each durable field ends within its bound" => fields::large_fields(view),
-        "a tick reports at most two seconds" => store::ticks(view),
-        "every deadline eventually passes" => [store::keys(view), store::ticks(view)].concat(),
-        "a lock has one holder at each position" => {
-            [ordered::positions(view), store::keys(view)].concat()
-        }
-        "a batch takes effect whole or not at all" => store::keys(view),
-        "no handler panics" => well_formedness::panics(view),
-        "a majority makes progress while a minority stays down" => {
-            [ordered::ballots(view), final_states::not_answered(view)].concat()
-        }
-        "a subscriber gets every update once and in order" => wrong_polls(view),
-        "a settled update is applied everywhere" | "every update is eventually settled" => {
-            settled_updates(view)
-        }
         "the value contains exactly the updates that its timestamp covers" => {
             timestamps::value_and_ts(view)
         }
@@ -101,41 +58,24 @@ pub fn explain_violation(
         "nothing is sent before it is durable" => timestamps::not_durable(view),
         "a late duplicate is never applied again" => timestamps::late_duplicate_applied(was, view),
         "a late duplicate is never recorded again" => timestamps::late_duplicate_recorded(view),
-        "replica state is well-formed" => well_formedness::malformed_state(view),
-        "timestamps refer only to existing updates" => well_formedness::nonexistent_updates(view),
-        "an update's timestamp is its dependencies plus itself" => {
-            well_formedness::wrong_timestamps(view)
-        }
-        "the value contains only received updates" => well_formedness::ahead_of_the_log(view),
-        "the log has no gaps" => well_formedness::log_gaps(view),
-        "timestamps are causally closed" => well_formedness::not_closed(view),
-        "a replica records an update once" => well_formedness::recorded_again(view),
-        "timestamps never decrease" => well_formedness::decreased_timestamps(was, view),
-        "a reply covers every record of its update" => {
-            well_formedness::reply_timestamp_too_small(was, view)
-        }
-        "a reader records no updates" => well_formedness::updates_at_readers(was, view),
-        "an isolated replica still serves clients" => {
-            well_formedness::unanswered_requests(was, view)
-        }
-        "a record is journalled once" => well_formedness::journalled_twice(was, view),
-        "an answer contains the updates that its timestamp covers" => {
-            well_formedness::answers_without(view)
-        }
+        "the log has no gaps" => timestamps::log_gaps(view),
         "nothing stays blocked once its dependencies are met" => {
             final_states::blocked_requests(view)
         }
         "idle replicas are equal" => final_states::unequal(view),
         "every update is eventually applied everywhere" => final_states::not_applied(view),
-        "every query is eventually answered" => final_states::not_answered(view),
+        "every query is eventually answered"
+        | "a majority makes progress while a minority stays down" => {
+            final_states::not_answered(view)
+        }
         "logs are eventually empty" => final_states::remaining_records(view),
         "the deduplication table eventually holds only unacknowledged updates" => {
             final_states::remaining_identifiers(view)
         }
         "gossip terminates" => final_states::busy_nodes(&restless()),
-        _ => well_formedness::step_violations(was, view),
+        _ => Vec::new(),
     };
-    found.extend(well_formedness::failed_trials(view));
+    found.extend(failures(view));
     // Two pairs can yield the same explanation.
     found.dedup();
     if found.is_empty() {
@@ -143,6 +83,23 @@ pub fn explain_violation(
     } else {
         found
     }
+}
+
+/// Returns the texts of panics and of failed trials.
+fn failures(view: &View<'_>) -> Vec<String> {
+    let mut found = Vec::new();
+    for (id, replica) in view.every_replica() {
+        let Some(failure) = &replica.failure else { continue };
+        if replica.violations & violation::PANIC == 0 {
+            found.push(format!("In a trial on a copy, {id:?} {failure}."));
+        } else {
+            found.push(format!("{id:?} panicked: {failure}."));
+        }
+    }
+    for (id, client) in view.clients.iter().enumerate() {
+        found.extend(client.panic.as_ref().map(|panic| format!("fe{id} panicked: {panic}.")));
+    }
+    found
 }
 
 fn against_timestamps(view: &View<'_>) -> Vec<String> {
@@ -207,7 +164,7 @@ fn unseen(
         let missing = minus(past(&must), seen.answer.order.iter().copied().collect());
         (now.violations != before.violations && missing != Tags::default()).then(|| {
             let missing = letters(missing);
-let shown = &seen.answer.order;
+            let shown = &seen.answer.order;
             let shown = if shown.is_empty() { "nothing".to_owned() } else { names(shown) };
             format!(
                 "fe{id} {knew} {missing} before this query, but the answer contains {shown}, at {:?}: \
@@ -310,19 +267,6 @@ fn own_properties(view: &View<'_>) -> Vec<String> {
         ))
     });
     found.collect()
-}
-
-fn wrong_polls(view: &View<'_>) -> Vec<String> {
-    let pairs = view.replica_pairs();
-    pairs.filter_map(|((id, a), (_, b))| Some(format!("{id:?} {}.", wrong_poll(a, b)?))).collect()
-}
-
-fn settled_updates(view: &View<'_>) -> Vec<String> {
-    let lines = view.replicas.iter().map(|(id, m)| {
-        let tags: Tags = settled(m).map(|r| r.update.op.tag).collect();
-        format!("{id:?} has applied {}, and its service takes {tags:?} for settled.", order(m))
-    });
-    lines.collect()
 }
 
 /// The keys of the records of an operation: `rm0:1 fe0#0 [1,0]`.

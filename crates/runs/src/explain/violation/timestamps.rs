@@ -1,13 +1,13 @@
 //! Explains errors in timestamps, logs, tables and journals.
 
-use super::{records_of, well_formedness::before_and_after};
+use super::records_of;
 use crate::explain::describe::order;
 use chinwag_catalogue::{
     application::{name, names},
     node::{ReplicaNodeState, violation},
     view::{Record, View},
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::{RecordKey, ReplicaId};
 
 pub fn value_and_ts(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
@@ -229,4 +229,30 @@ pub fn late_duplicate_recorded(view: &View<'_>) -> Vec<String> {
         }
     }
     found
+}
+
+pub fn log_gaps(view: &View<'_>) -> Vec<String> {
+    let mut found = Vec::new();
+    for (id, m) in &view.replicas {
+        let replica_ts = m.state.replica.replica_ts();
+        let mut counted = replica_ts
+            .entries()
+            .flat_map(|(origin, count)| (1..=count).map(move |seq| RecordKey { origin, seq }));
+        if let Some(key) = counted.find(|key| !m.received.contains_key(key)) {
+            found
+                .push(format!("{id:?} claims to have {replica_ts:?}, but never received {key:?}."));
+        }
+    }
+    found
+}
+
+/// Returns each replica before the last step and after it.
+fn before_and_after<'v>(
+    was: &'v View<'_>,
+    view: &'v View<'_>,
+) -> impl Iterator<Item = (ReplicaId, &'v ReplicaNodeState, &'v ReplicaNodeState)> {
+    view.replicas.iter().filter_map(|(id, now)| {
+        let before = was.replicas.iter().find(|(other, _)| other == id);
+        before.map(|(_, before)| (*id, *before, *now))
+    })
 }
