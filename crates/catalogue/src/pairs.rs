@@ -1,4 +1,4 @@
-//! Small models for all pairs of features, so that a new feature meets every other one.
+//! Small models for pairs of features, because mistakes often hide where two features meet.
 //!
 //! A feature is a kind of request, a fault, a setting or a low limit. The models of the catalogue are written
 //! by hand, and are larger.

@@ -12,7 +12,7 @@ use crate::{
 use chinwag_catalogue::shard::Shard;
 use clap::Parser;
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::ExitCode,
     sync::{
         Mutex,

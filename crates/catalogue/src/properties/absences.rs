@@ -16,7 +16,7 @@ pub fn copies_are_possible(view: &View<'_>) -> bool {
 }
 
 /// Returns whether each of two members lacks a record that the other one has discarded.
-pub fn lack_each_others_records(a: &ReplicaNodeState, b: &ReplicaNodeState) -> bool {
+fn lack_each_others_records(a: &ReplicaNodeState, b: &ReplicaNodeState) -> bool {
     let lacks = |a: &ReplicaNodeState, b: &ReplicaNodeState| {
         a.member_name().is_some()
             && !b.has_removed(a)
@@ -32,7 +32,7 @@ pub fn old_identifiers_expire(view: &View<'_>) -> bool {
 }
 
 /// Returns the periods before the newest window of which a replica needlessly keeps identifiers.
-pub fn old_periods(local: &ReplicaNodeState) -> impl Iterator<Item = Period> {
+fn old_periods(local: &ReplicaNodeState) -> impl Iterator<Item = Period> {
     let replica = &local.state.replica;
     // A record can have been blocked at the last renewal only if the cut does not cover its timestamp.
     let is_in_cut = move |period| {

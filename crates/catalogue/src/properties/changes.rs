@@ -23,7 +23,7 @@ pub fn only_lost_members_lose_records(view: &View<'_>) -> bool {
 }
 
 /// Returns the records of a replica that must survive, and that a running replica lacks.
-pub fn missing_records<'a>(
+fn missing_records<'a>(
     view: &'a View<'_>,
     source: &'a ReplicaNodeState,
 ) -> impl Iterator<Item = &'a Record> {

@@ -31,7 +31,7 @@ pub fn survive_a_loss(view: &View<'_>) -> bool {
 }
 
 /// Returns the update that a replica has accepted without holding its dependencies.
-pub fn vote_without_dependencies(manager: &ReplicaNodeState) -> Option<&Record> {
+fn vote_without_dependencies(manager: &ReplicaNodeState) -> Option<&Record> {
     let replica = &manager.state.replica;
     let first = replica.votes().accepted.as_ref()?.records.first()?;
     (!replica.replica_ts().covers(&first.update.prev)).then_some(first)

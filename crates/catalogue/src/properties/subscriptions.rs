@@ -15,7 +15,7 @@ pub fn subscribers_get_every_update_once(view: &View<'_>) -> bool {
 }
 
 /// Describes a poll at `here` with a wrong result, from a position of `here` or of `other`.
-pub fn wrong_poll(here: &ReplicaNodeState, other: &ReplicaNodeState) -> Option<String> {
+fn wrong_poll(here: &ReplicaNodeState, other: &ReplicaNodeState) -> Option<String> {
     here.feed.as_ref()?;
     panics::catch(true, || first_wrong_poll(here, other))
         .unwrap_or_else(|message| Some(format!("panics in a poll: {message}")))

@@ -312,12 +312,6 @@ impl Host {
         })
     }
 
-    /// Fires a timer before it expires. [`Host::commit`] releases the messages.
-    pub fn fire_timer(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
-        self.cx.now = now;
-        self.surviving_damage(|host| host.step(NodeInput::Timer(timer)))
-    }
-
     /// Makes all queued changes as durable as necessary, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
         self.set_time(now);
