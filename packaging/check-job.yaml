@@ -3,7 +3,7 @@
 #
 #   kubectl apply -f check-job.yaml && kubectl wait --for=condition=complete --timeout=2h job/chinwag-check
 #
-# Set `image` to one that has the programs `check` and `simulate`.
+# Set `image` to one that has the programs `check-all` and `simulate`.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -23,7 +23,7 @@ spec:
           args:
             - |
               shard=$((JOB_COMPLETION_INDEX + 1))/8
-              check --all --shard $shard
+              check-all --all --shard $shard
               simulate --seed 1 --seeds 100000 --threads 4 --shard $shard
           resources:
             requests: { cpu: "4", memory: 16Gi }

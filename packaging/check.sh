@@ -54,7 +54,7 @@ if command -v systemd-analyze >/dev/null; then
 fi
 
 # One replica, started by the script of the container.
-cargo build --locked --quiet --bin chinwag --manifest-path ../Cargo.toml
+cargo build --locked --quiet --workspace --bin chinwag --manifest-path ../Cargo.toml
 PATH=$(cd .. && realpath "${CARGO_TARGET_DIR:-target}")/debug:$PATH
 port=$("$python" -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
 printf 'cluster = "check"\nservice = "kv"\nreplicas = ["127.0.0.1:%s"]\n' "$port" >"$work/cluster.toml"

@@ -11,13 +11,13 @@ if [[ ${1:-} == --list ]]; then
   exec python3 scripts/book/run.py "$@"
 fi
 # The pages have these commands too, but a page has little time.
-cargo build --locked --quiet
+cargo build --locked --quiet --workspace
 pages=()
 for argument; do
   [[ $argument == --* ]] || pages+=("$argument")
 done
-for selection in '--package chinwag --examples' '--workspace --bin simulate'; do
-  if grep -rqF "cargo build $selection" "${pages[@]:-docs}"; then
+for selection in '--package chinwag --examples' '--example five_phases'; do
+  if grep -rqE "cargo (build|run) $selection" "${pages[@]:-docs}"; then
     # shellcheck disable=SC2086
     cargo build --locked --quiet $selection
   fi

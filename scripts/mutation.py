@@ -1,4 +1,4 @@
-"""Measures the blind spots of the default `check` (docs/contributing.md).
+"""Measures the blind spots of the default `check-all` (docs/contributing.md).
 
 Compiles a copy of the protocol and the store in which each condition and each step is behind a switch. Without
 options, fails unless the models take each condition both ways, apart from those in crates/catalogue/one_sided.txt.

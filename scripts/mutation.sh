@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the blind spots of `check` (docs/contributing.md). Installs a parser for Rust into target/tools,
+# Measures the blind spots of `check-all` (docs/contributing.md). Installs a parser for Rust into target/tools,
 # and passes its arguments to mutation.py.
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -116,5 +116,5 @@ def inline_commands(pages):
         for number, line in outside_blocks(text):
             for code in CODE.findall(line):
                 words = code.split()
-                if len(words) > 1 and words[0] in ("chinwag", "check", "simulate"):
+                if len(words) > 1 and words[0] in ("chinwag", "check", "check-all", "simulate"):
                     yield f"{page}:{number}", words

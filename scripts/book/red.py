@@ -47,7 +47,7 @@ WRONG = [
     ("`docs/absent.md`", "no such file"),
     ("`chinwag gossip`", "has no gossip"),
     ("`chinwag status --loud`", "has no --loud"),
-    ('`check show two-clients "a client sings"`', "has no 'a client sings'"),
+    ('`check-all show two-clients "a client sings"`', "has no 'a client sings'"),
 ]
 
 

@@ -117,7 +117,7 @@ def sample_of(name, text):
 def commands():
     yield "# Commands"
     yield "Each command lists its options with `--help`."
-    for program in ("chinwag", "check"):
+    for program in ("chinwag", "check", "check-all"):
         blocks = output(program, "--help").strip().split("\n\n")
         yield f"## `{program}`"
         for title, _, body in (block.partition("\n") for block in blocks):
@@ -173,17 +173,17 @@ def metrics(text):
 
 
 def part(listing, title):
-    """Returns the indented lines below a title of `check --list`."""
+    """Returns the indented lines below a title in the output of `--list`."""
     return re.search(rf"^{title}\n((?:  .*\n)+)", listing, re.M)[1]
 
 
 def models(listing):
     yield "# Models"
-    yield paragraph("`check` searches every state of these models, and of generated models for pairs of features. "
-                    "`check --list` adds their requests and bounds. [Verification](verified.md#model-checking) states "
+    yield paragraph("`check-all` searches every state of these models, and of generated models for pairs of features. "
+                    "`check-all --list --verbose` adds their requests and bounds. [Verification](verified.md#model-checking) states "
                     "the limits of the method.")
     yield "## Searched by stateright"
-    actors = re.findall(r"^  (\S+): (.*)", part(listing, "Models of the plain actors.*"), re.M)
+    actors = re.findall(r"^  (\S+): (.*)", part(output("check", "--list"), "Models.*"), re.M)
     yield table(("Model", "Situation"), [(f"`{name}`", purpose) for name, purpose in actors])
     tiers = {"": [], "--deep": [], "--all": []}
     for entry in re.split(r"\n(?=  \S)", part(listing, "Models")):
@@ -192,7 +192,7 @@ def models(listing):
         states = re.search(r"expected: ([\d,]+) states", entry)[1]
         tiers[option[1] if option else ""].append((f"`{name}`", re.sub(r" \(--\w+\)", "", purpose), states))
     for option, rows in tiers.items():
-        yield f"## Added by `check {option}`" if option else "## Searched by `check`"
+        yield f"## Added by `check-all {option}`" if option else "## Searched by `check-all`"
         yield table(("Model", "Situation", "States"), rows).replace("|---|\n", "|--:|\n", 1)
 
 
@@ -203,7 +203,7 @@ def properties(listing):
     names = {anchor(name): name for name in map(str.strip, part(listing, "Properties").splitlines())}
     yield "# Properties"
     yield paragraph("The model checker judges these properties in every reachable state, or at the end of a run without "
-                    "further faults. `check --list` names the seeded bugs that violate each one.")
+                    "further faults. `check-all --list --verbose` names the seeded bugs that violate each one.")
     for file, topic in TOPICS.items():
         yield f"## {topic}"
         for comment in re.findall(r"(?: *///.*\n)+", text_of(f"crates/catalogue/src/properties/{file}.rs")):
@@ -219,7 +219,7 @@ def properties(listing):
 
 def main():
     config, samples = observe_replica()
-    listing = output("check", "--list", "--no-color")
+    listing = output("check-all", "--list", "--verbose")
     pages = {"commands": commands(), "configuration": settings(config), "metrics": metrics(samples),
              "models": models(listing), "properties": properties(listing)}
     stale = []

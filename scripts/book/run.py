@@ -174,16 +174,16 @@ def check_inline(texts, complain):
         for option in re.findall(r"--[a-z][a-z-]*", " ".join(words[1:]).split(" -- ")[0]):
             if option not in text:
                 complain(f"{place}: `{' '.join(words)}`: {' '.join(known)} has no {option}")
-        if words[0] == "check":
+        if words[0] in ("check", "check-all"):
             for name in re.findall(r'"([^"]+)"', " ".join(words)):
                 if name not in names_of_check():
-                    complain(f"{place}: `{' '.join(words)}`: `check --list` has no {name!r}")
+                    complain(f"{place}: `{' '.join(words)}`: `check-all --list --verbose` has no {name!r}")
 
 
 @functools.cache
 def names_of_check():
     """The list of all models, properties and seeded bugs."""
-    return subprocess.check_output([os.path.join(PROGRAMS, "check"), "--list"], text=True)
+    return subprocess.check_output([os.path.join(PROGRAMS, "check-all"), "--list", "--verbose"], text=True)
 
 
 def pages_of(root):

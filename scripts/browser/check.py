@@ -199,7 +199,7 @@ def stateright_shows_a_counterexample(page, program, pictures):
 def main():
     directory, chromium = sys.argv[1:3]
     pictures = sys.argv[3] if len(sys.argv) > 3 else None
-    program = os.path.join(directory, "check")
+    program = os.path.join(directory, "check-all")
     explorer = Explorer(program, "two-clients")
     page = Chromium(chromium)
     try:
@@ -214,7 +214,7 @@ def main():
         strangers_are_turned_away(explorer)
         it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures)
         equal(page.problems, [])
-        stateright_shows_a_counterexample(page, program, pictures)
+        stateright_shows_a_counterexample(page, os.path.join(directory, "check"), pictures)
         print("ok files, example runs, strangers, a phone, stateright's own")
     finally:
         page.close()

@@ -13,7 +13,7 @@ class Explorer:
 
     def __init__(self, program, *args, addresses=2):
         self.process = subprocess.Popen(
-            [program, "explore", *args, "--port", "0", "--no-color"],
+            [program, "explore", *args, "--port", "0"],
             stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         silent = threading.Timer(PATIENCE, self.process.kill)
         silent.start()
@@ -21,7 +21,7 @@ class Explorer:
         while len(printed) < addresses:
             line = self.process.stdout.readline()
             if not line:
-                raise RuntimeError(f"check explore {args} has ended")
+                raise RuntimeError(f"{program} explore {args} has ended")
             if line.startswith("http"):
                 printed.append(line.split()[0])
         silent.cancel()

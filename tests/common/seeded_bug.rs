@@ -1,7 +1,7 @@
 //! Runs the tests with a seeded bug, to see them fail.
 //!
 //! `CHINWAG_BUG="deduplicates only by the log" cargo test --test protocol protocol` puts this
-//! seeded bug into every cluster of the tests. `check --list` lists the bugs.
+//! seeded bug into every cluster of the tests. `check-all --list --verbose` lists the bugs.
 
 use chinwag_models::mutants::Variant;
 

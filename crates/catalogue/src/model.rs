@@ -82,11 +82,11 @@ pub const SMALL_STATES_MAX: u64 = 200_000;
 /// The command that searches a model. Each of the first three includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tier {
-    /// `check`: the small models, and the pairs of features.
+    /// `check-all`: the small models, and the pairs of features.
     Default,
-    /// `check --deep`: models that take seconds, or up to a minute.
+    /// `check-all --deep`: models that take seconds, or up to a minute.
     Deep,
-    /// `check --all`: models that take minutes and gigabytes.
+    /// `check-all --all`: models that take minutes and gigabytes.
     All,
 }
 
@@ -101,7 +101,7 @@ impl Tier {
     }
 }
 
-/// A group of models, which share one line in the output of `check`.
+/// A group of models, which share one line in the output of `check-all`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
     /// Causal updates without faults.

@@ -1,6 +1,6 @@
 //! The reachability checks that each model must fulfil.
 //!
-//! Without them, a model could pass although the situation that it should test never occurs. `check` fails if
+//! Without them, a model could pass although the situation that it should test never occurs. `check-all` fails if
 //! a complete search misses one.
 
 /// The witnesses that a model must show.

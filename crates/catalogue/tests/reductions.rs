@@ -39,7 +39,7 @@ fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static st
 }
 
 /// Bugs with which a node forgets state. The reduction of dead messages assumes that nodes do not do this, so
-/// it may find fewer violations of these bugs. It still finds each bug (`check mutants`).
+/// it may find fewer violations of these bugs. It still finds each bug (`check-all mutants`).
 const WITHOUT_MONOTONICITY: &[&str] = &["overwrites its timestamp with a reply's"];
 
 #[test]

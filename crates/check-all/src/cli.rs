@@ -16,31 +16,31 @@ use std::{
 
 const EXAMPLES: &str = "\
 Examples:
-  check
+  check-all
       verify the small models
-  check --model MODEL --mutant \"answers too early\"
+  check-all --model MODEL --mutant \"answers too early\"
       one model with a seeded bug
-  check explore MODEL
+  check-all explore MODEL
       click through the states in a browser";
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  as expected            3  cut off by a limit
-  1  violation              4  internal error, or output not written
+  0  passed                 3  cut off by a limit
+  1  failed                 4  internal error, or output not written
   2  wrong command or file  130  interrupted twice";
 
 /// Verifies all models of the protocol and the store, with the engine of chinwag.
 #[derive(Debug, Parser)]
-#[command(name = "check", no_binary_name = true, version, max_term_width = 110)]
+#[command(name = "check-all", no_binary_name = true, version, max_term_width = 110)]
 #[command(allow_negative_numbers = true)]
 pub struct Cli {
-    /// Without a command, `check` verifies the models.
+    /// Without a command, `check-all` verifies the models.
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// List models, properties and seeded bugs
+    /// List the models; with --verbose also their bounds, the properties and the seeded bugs
     #[arg(long, conflicts_with_all = [
         "models", "deep", "all", "print_expected", "json", "threads", "timeout", "memory_limit",
-        "trace_dir", "quiet", "ascii", "width", "verbose", "engine", "Custom",
+        "trace_dir", "quiet", "ascii", "width", "engine", "Custom",
     ])]
     pub list: bool,
     /// Verify this model only; may be repeated
@@ -102,7 +102,7 @@ pub struct Custom {
     /// Timeouts of each client
     #[arg(long, value_name = "N", value_parser = parse_number::<u8>)]
     pub retries: Option<u8>,
-    /// Further features, such as loss,pull; see --list
+    /// Further features, such as loss,no-pulls; see --list
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub with: Vec<String>,
 }
@@ -187,7 +187,7 @@ impl Command {
     }
 }
 
-/// Options of `check explore`.
+/// Options of `check-all explore`.
 #[derive(Args, Debug)]
 pub struct ExploreArgs {
     /// The model
@@ -216,7 +216,7 @@ impl Cli {
             .help("Print help")
             .help_heading(None);
         let command = Cli::command()
-            .bin_name("check")
+            .bin_name("check-all")
             .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"))
             .disable_help_flag(true)
             .arg(help.action(ArgAction::HelpShort));

@@ -1,7 +1,7 @@
-//! `check`: verifies the models of chinwag and the seeded bugs, and shows the results.
+//! `check-all`: verifies the models of chinwag and the seeded bugs, and shows the results.
 //!
 //! The program starts searches in the engine, compares the results with the expectations in the catalogue,
-//! and reports them. `check --help` lists the exit codes.
+//! and reports them. `--help` lists the exit codes.
 
 mod actions;
 mod cli;
@@ -33,7 +33,7 @@ const COMMAND: &str = "cargo run -p chinwag-check-all --";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// All as the catalogue expects, within the bounds and exhaustively.
-    AsExpected = 0,
+    Passed = 0,
     /// A property is violated, or something else is not as expected.
     Violation = 1,
     /// The command line, or a file that it names, is invalid.
@@ -52,7 +52,7 @@ pub struct CliError(pub String);
 /// How a command ended, or why it could not begin.
 pub type CommandResult = Result<Exit, CliError>;
 
-/// Runs the program `check`, and returns the exit code of the process.
+/// Runs the program `check-all`, and returns the exit code of the process.
 pub fn main() -> ExitCode {
     let cli = Cli::read(env::args_os().skip(1));
     let console = Console::of(&cli.common);
@@ -71,7 +71,7 @@ pub fn main() -> ExitCode {
         }
     };
     match (exit, console.write_error()) {
-        (Exit::AsExpected, Some(reason)) => {
+        (Exit::Passed, Some(reason)) => {
             console.error(&reason);
             ExitCode::from(Exit::Internal as u8)
         }
@@ -97,7 +97,7 @@ fn run(cli: &Cli, console: &Console) -> CommandResult {
 fn command(cli: &Cli, console: &Console) -> CommandResult {
     let common = &cli.common;
     match &cli.command {
-        None if cli.list => list::list(console, common),
+        None if cli.list => list::list(cli, console),
         None => verify::verify(cli, console),
         Some(Command::Mutants { name: None, states_max }) => {
             mutants::all(*states_max, common, console)

@@ -2,29 +2,61 @@
 
 use crate::{
     CommandResult, Exit,
-    cli::Common,
+    cli::Cli,
     console::{Console, Style, count},
-    names,
+    custom,
 };
 use chinwag_catalogue::{
-    model::{ExpectedVerdict, Family, Tier},
-    pairs::{FEATURES, PAIRS},
+    catalogue::CATALOGUE,
+    model::{ExpectedVerdict, Model, Tier},
+    pairs::PAIRS,
     properties::{Kind, PROPERTIES, invariants},
     reachability::required_witnesses,
 };
 use chinwag_models::mutants::{BUGS, Bug, Expected, Mutant};
 use chinwag_runs::explain;
 
-/// Models with their bounds, properties with their sources, mutants with their expected results.
-pub fn list(console: &Console, _: &Common) -> CommandResult {
+/// Lists the names of the models and the features. `--verbose` adds all details.
+pub fn list(cli: &Cli, console: &Console) -> CommandResult {
+    if cli.verbose {
+        models(console);
+        features(console);
+        properties(console);
+        seeded_bugs(console);
+    } else {
+        model_names(console);
+        features(console);
+        console.print_line("");
+        console.paragraph(
+            "Add --verbose to see the bounds of each model, the properties and the seeded bugs.",
+        );
+    }
+    Ok(Exit::Passed)
+}
+
+fn model_names(console: &Console) {
+    let mut models: Vec<_> = CATALOGUE.iter().collect();
+    models.sort_by_key(|model| model.family());
+
     console.print_line(&console.style(Style::Bold, "Models"));
-    for model in names::models().filter(|model| model.family() != Family::Pairs) {
-        let option = match model.tier() {
-            Tier::Default => "",
-            Tier::Deep => " (--deep)",
-            Tier::All => " (--all)",
-        };
-        console.print_line(&format!("  {}{option}: {}", model.name, model.purpose));
+    for family in models.chunk_by(|a, b| a.family() == b.family()) {
+        let names: Vec<_> = family.iter().map(|model| name_and_tier(model)).collect();
+        console.print_line("");
+        console.paragraph(&format!("{}: {}", family[0].family().name(), names.join(", ")));
+    }
+}
+
+fn name_and_tier(model: &Model) -> String {
+    match model.tier() {
+        Tier::Default => model.name.to_owned(),
+        tier @ (Tier::Deep | Tier::All) => format!("{} (--{})", model.name, tier.name()),
+    }
+}
+
+fn models(console: &Console) {
+    console.print_line(&console.style(Style::Bold, "Models"));
+    for model in CATALOGUE {
+        console.print_line(&format!("  {}: {}", name_and_tier(model), model.purpose));
         console.print_line(&format!("      {}", explain::describe_bounds(model, None)));
         if let ExpectedVerdict::Violated(property_name) = model.expected {
             console.print_line(&format!("      refutes: {property_name}"));
@@ -38,14 +70,20 @@ pub fn list(console: &Console, _: &Common) -> CommandResult {
             console.print_line(&format!("      expected: {} states, depth {depth}", count(unique)));
         }
     }
-    let names: Vec<_> = FEATURES.iter().map(|feature| feature.name).collect();
+}
+
+fn features(console: &Console) {
     console.print_line("");
     console.print_line(&console.style(Style::Bold, "Features"));
     console.paragraph(&format!(
-        "{} further models, with names such as forced+crash, combine two of these: {}.",
+        "{} further models combine two features, such as query+crash. To define your own model, pass any of \
+         these to --with: {}.",
         PAIRS.len(),
-        names.join(", ")
+        custom::settings().join(", ")
     ));
+}
+
+fn properties(console: &Console) {
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes);
     let witnesses = witnesses.map(|p| p.name).collect();
     let promised: Vec<_> = invariants().map(|p| p.name).collect();
@@ -57,6 +95,9 @@ pub fn list(console: &Console, _: &Common) -> CommandResult {
             console.print_line(&format!("  {property_name}"));
         }
     }
+}
+
+fn seeded_bugs(console: &Console) {
     console.print_line("");
     console.print_line(&console.style(Style::Bold, "Seeded bugs"));
     for bug in BUGS {
@@ -68,11 +109,10 @@ pub fn list(console: &Console, _: &Common) -> CommandResult {
                 };
                 (format!("{name}: {assumption}"), expected)
             }
-            Bug::Test(name, _) => (name.into(), "found by `cargo test`, not by `check`".into()),
-            Bug::Simulator(name, _) => (name.into(), "found by `simulate`, not by `check`".into()),
+            Bug::Test(name, _) => (name.into(), "found by `cargo test`".into()),
+            Bug::Simulator(name, _) => (name.into(), "found by `simulate`".into()),
         };
         console.print_line(&format!("  {title}"));
         console.print_line(&console.style(Style::Dim, &format!("      {expected}")));
     }
-    Ok(Exit::AsExpected)
 }

@@ -1,4 +1,4 @@
-//! The program `check`.
+//! The program `check-all`.
 
 use std::process::ExitCode;
 

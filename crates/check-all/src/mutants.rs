@@ -45,7 +45,7 @@ impl MutantResult {
         match (&self.problem, self.is_cut_off) {
             (Some(_), _) => Exit::Violation,
             (None, true) => Exit::CutOff,
-            (None, false) => Exit::AsExpected,
+            (None, false) => Exit::Passed,
         }
     }
 
@@ -124,11 +124,11 @@ fn verdict(runner: &SearchRunner, all: &[MutantResult]) -> (Exit, Conclusion) {
         let found = all.iter().filter(|one| one.expected_property.is_some()).count();
         let words = format!(
             "{found} seeded bugs were found by the expected property, and {} are harmless. Every property \
-             finds at least one bug ({}). `check mutants NAME` shows a counterexample.",
+             finds at least one bug ({}). `check-all mutants NAME` shows a counterexample.",
             all.len() - found,
             seconds(runner.seconds())
         );
-        (Exit::AsExpected, words)
+        (Exit::Passed, words)
     };
     (exit, Conclusion::new(exit, vec![words]))
 }
@@ -156,8 +156,8 @@ pub fn one(name: &str, common: &Common, console: &Console) -> CommandResult {
         Expected::Killed { model, by } => {
             let shown = show::show(model, Some(by), Some(mutant.name), common, console)?;
             Ok(match shown {
-                Exit::Violation => Exit::AsExpected, // The bug is expected to be found.
-                Exit::AsExpected => Exit::Violation,
+                Exit::Violation => Exit::Passed, // The bug is expected to be found.
+                Exit::Passed => Exit::Violation,
                 other => other,
             })
         }

@@ -69,7 +69,7 @@ fn unknown(kind: &str, name: &str, mut known: Vec<&'static str>) -> CliError {
     let shown = if contains > 1 { contains.min(8) } else { 3 };
     let near: Vec<_> = known.iter().take(shown).map(|k| format!("\"{k}\"")).collect();
     let what = if contains > 1 { "more than one" } else { "no" };
-    let listed = "check --list shows all";
+    let listed = "check-all --list --verbose shows all";
     CliError(format!("{what} {kind} \"{name}\"; did you mean {}? ({listed})", near.join(", ")))
 }
 

@@ -122,7 +122,7 @@ pub fn show(
         PathResult::Found(property) => property,
         PathResult::None => {
             console.print_line(&format!("Nothing is violated in model {}.", model.name));
-            return Ok(Exit::AsExpected);
+            return Ok(Exit::Passed);
         }
         PathResult::CutOff(end) => return Ok(cut_off(console, "nothing was violated", end)),
     };
@@ -137,7 +137,7 @@ pub fn show(
                 "\"{}\" is never {words} in model {}.",
                 property.name, model.name
             ));
-            return Ok(Exit::AsExpected);
+            return Ok(Exit::Passed);
         }
         PathResult::CutOff(end) => {
             let so_far = format!("\"{}\" was not {words}", property.name);
@@ -173,7 +173,7 @@ fn present(console: &Console, run: &Run, written: &[PathBuf]) {
 /// Returns the exit code for a run. A violation is a failure unless the model expects it.
 fn exit_of(run: &Run, model: &Model, property: &PropertyInfo) -> Exit {
     let expected = model.expected == ExpectedVerdict::Violated(property.name);
-    if run.is_counterexample() && !expected { Exit::Violation } else { Exit::AsExpected }
+    if run.is_counterexample() && !expected { Exit::Violation } else { Exit::Passed }
 }
 
 fn first_violated(

@@ -188,9 +188,9 @@ impl Conclusion {
     /// Creates the verdict that belongs to an exit code.
     pub fn new(exit: Exit, paragraphs: Vec<String>) -> Self {
         let (style, head) = match exit {
-            Exit::AsExpected => (Style::Good, "AS EXPECTED."),
+            Exit::Passed => (Style::Good, "PASSED."),
             Exit::CutOff => (Style::Warn, "CUT OFF."),
-            Exit::Violation | Exit::Internal | Exit::Usage => (Style::Bad, "NOT AS EXPECTED."),
+            Exit::Violation | Exit::Internal | Exit::Usage => (Style::Bad, "FAILED."),
         };
         Self { style, head, paragraphs }
     }
@@ -212,14 +212,14 @@ pub fn verdict(
     exit: Exit,
 ) -> Conclusion {
     let paragraphs = match exit {
-        Exit::AsExpected => vec![as_expected(all)],
+        Exit::Passed => vec![as_expected(all)],
         Exit::CutOff => vec![cut_off(all)],
         Exit::Violation | Exit::Internal | Exit::Usage => not_as_expected(all, vacuous),
     };
     let mut verdict = Conclusion::new(exit, paragraphs);
     if let Some(Mutant { name, assumption, .. }) = mutant {
         verdict.head = match exit {
-            Exit::AsExpected => "NOT FOUND.",
+            Exit::Passed => "NOT FOUND.",
             Exit::Violation => "FOUND.",
             _ => verdict.head,
         };
@@ -291,8 +291,8 @@ fn as_expected(all: &[ModelResult]) -> String {
         sentences.push(format!("The expected counterexample was found in {models}."));
     }
     sentences.push(
-        "From each state, one run without further faults was judged at its end. Requests, retries and \
-         crashes are few, so this says nothing about larger clusters or more requests."
+        "From every state, we also stopped injecting faults and checked that connected replicas converge. \
+         Requests, retries and crashes are few, so this says nothing about larger clusters or more requests."
             .to_owned(),
     );
     sentences.join(" ")
@@ -305,7 +305,8 @@ pub fn further_bounds(all: &[ModelResult]) -> Option<String> {
         (models > 0).then(|| format!("in {}, {}", plural(models, "model"), bound.words))
     });
     let bounds: Vec<_> = bounds.collect();
-    (!bounds.is_empty()).then(|| format!("Further bounds (check --list): {}.", bounds.join("; ")))
+    (!bounds.is_empty())
+        .then(|| format!("Further bounds (--list --verbose): {}.", bounds.join("; ")))
 }
 
 /// Says in one sentence what [`further_bounds`] and [`left_out`] list.

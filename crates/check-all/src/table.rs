@@ -57,11 +57,11 @@ pub fn family_line(console: &Console, family: &[ModelResult]) {
     let failed: Vec<_> = family.iter().filter(|one| !one.problems.is_empty()).collect();
     let cut = family.iter().filter(|one| one.is_cut_off()).count();
     let (style, words) = if !failed.is_empty() {
-        (Style::Bad, format!("NOT AS EXPECTED in {}", failed.len()))
+        (Style::Bad, format!("FAILED in {}", failed.len()))
     } else if cut > 0 {
         (Style::Warn, format!("CUT OFF in {cut}"))
     } else {
-        (Style::Good, "as expected, exhaustive".into())
+        (Style::Good, "passed, exhaustive".into())
     };
     console.print_line(&family_row([
         family.first().map_or("", |one| one.model.family().name()),
@@ -120,7 +120,8 @@ pub fn line(console: &Console, one: &ModelResult) {
     if let ExpectedVerdict::Violated(property_name) = one.model.expected
         && let Some(depth) = report.finding(property_name).and_then(|found| found.depth)
     {
-        let how = format!("    refutes \"{property_name}\" in {depth} steps: check show {name}");
+        let how =
+            format!("    refutes \"{property_name}\" in {depth} steps: check-all show {name}");
         console.print_line(&console.style(Style::Dim, &how));
     }
 }
@@ -152,13 +153,13 @@ pub fn bound(end: End) -> &'static str {
 /// Describes the result of a search.
 fn outcome(one: &ModelResult, report: &Report) -> (Style, String) {
     if !one.problems.is_empty() {
-        return (Style::Bad, "NOT AS EXPECTED".into());
+        return (Style::Bad, "FAILED".into());
     }
     if one.is_cut_off() {
         return (Style::Warn, format!("nothing found before: {}", bound(report.end)));
     }
     let words = match one.model.expected {
-        ExpectedVerdict::Holds => "holds, as expected",
+        ExpectedVerdict::Holds => "holds",
         ExpectedVerdict::Violated(_) => "refuted, as expected",
     };
     match one.model.expected_size {

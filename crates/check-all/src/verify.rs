@@ -51,7 +51,7 @@ impl ModelResult {
         } else if self.is_cut_off() {
             Exit::CutOff
         } else {
-            Exit::AsExpected
+            Exit::Passed
         }
     }
 }
@@ -105,7 +105,7 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
         if must_reach && shard == Shard::ALL { Vacuous::find(&all) } else { Vacuous::default() };
     let exit = overall(&all, &vacuous);
     let mut verdict = summary::verdict(&all, &vacuous, mutant, exit);
-    if exit == Exit::AsExpected {
+    if exit == Exit::Passed {
         if cli.tier() == Some(Tier::Default) && shard == Shard::ALL && mutant.is_none() {
             verdict.paragraphs.extend(summary::not_exercised(&all));
         }
@@ -143,7 +143,7 @@ fn overall(all: &[ModelResult], vacuous: &Vacuous) -> Exit {
     let first = |exit| exits.contains(&exit).then_some(exit);
     let vacuous = (!vacuous.is_empty()).then_some(Exit::Violation);
     let worst = first(Exit::Violation).or(first(Exit::Internal));
-    worst.or(first(Exit::CutOff)).or(vacuous).unwrap_or(Exit::AsExpected)
+    worst.or(first(Exit::CutOff)).or(vacuous).unwrap_or(Exit::Passed)
 }
 
 fn verify_model(
@@ -243,7 +243,7 @@ fn no_path_message(model: &Model, found: &Finding, end: End) -> String {
     let property = show::quoted(found.property.name);
     let bound = table::bound(end);
     format!(
-        "no shortest counterexample was found ({bound}); `check show {name} {property}` searches for it"
+        "no shortest counterexample was found ({bound}); `check-all show {name} {property}` searches for it"
     )
 }
 
@@ -315,7 +315,7 @@ mod tests {
 
         assert!(unseen.contains(&"a late duplicate arrives"), "{unseen:?}");
         assert!(!unseen.contains(&"a query waits"), "{unseen:?}");
-        assert_eq!(overall(&all, &Vacuous::default()), Exit::AsExpected);
+        assert_eq!(overall(&all, &Vacuous::default()), Exit::Passed);
         let vacuous = Vacuous { unseen, untested: Vec::new() };
         assert_eq!(overall(&all, &vacuous), Exit::Violation);
     }

@@ -60,8 +60,8 @@ pub fn verify(
     });
     let worst =
         [Exit::Violation, Exit::Internal, Exit::CutOff].into_iter().find(|e| exits.contains(e));
-    let exit = worst.unwrap_or(Exit::AsExpected);
-    let agreed = exits.iter().filter(|exit| **exit == Exit::AsExpected).count();
+    let exit = worst.unwrap_or(Exit::Passed);
+    let agreed = exits.iter().filter(|exit| **exit == Exit::Passed).count();
     let words = format!(
         "In {agreed} of {}, stateright found the same number of states, the same violations and the \
          same situations as chinwag's engine ({}). It judged every property, also convergence. \
@@ -113,11 +113,9 @@ fn compare(
     }
     match (crate::verify::violations(model, report).first(), report.violations().next()) {
         (Some(problem), _) => (Exit::Violation, Style::Bad, problem.clone()),
-        (None, Some(_)) => (Exit::AsExpected, Style::Good, "refuted by both, as expected".into()),
-        (None, None) if is_counted => (Exit::AsExpected, Style::Good, "holds in both".into()),
-        (None, None) => {
-            (Exit::AsExpected, Style::Good, "holds in both, counts not compared".into())
-        }
+        (None, Some(_)) => (Exit::Passed, Style::Good, "refuted by both, as expected".into()),
+        (None, None) if is_counted => (Exit::Passed, Style::Good, "holds in both".into()),
+        (None, None) => (Exit::Passed, Style::Good, "holds in both, counts not compared".into()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The program `check` as its users meet it: exit codes, output, files.
+//! The program `check-all` as its users meet it: exit codes, output, files.
 
 use serde_json::Value;
 use std::{
@@ -40,12 +40,12 @@ fn directory(name: &str) -> PathBuf {
 }
 
 #[test]
-fn a_model_that_holds_is_as_expected() {
-    let output = check(&["--model", "client-messages"]);
+fn a_model_that_holds_passes() {
+    let output = check(&["--model", "monotonic-reads"]);
 
     assert_exit(&output, 0);
     assert!(stdout(&output).contains("exhaustive"), "{}", stdout(&output));
-    assert!(stdout(&output).contains("AS EXPECTED."), "{}", stdout(&output));
+    assert!(stdout(&output).contains("PASSED."), "{}", stdout(&output));
 }
 
 #[test]
@@ -259,9 +259,9 @@ fn mutants_write_their_counterexamples_when_asked() {
 #[test]
 fn json_on_standard_output_is_alone_there() {
     for (args, command) in [
-        (&["--model", "client-messages", "--json", "-"][..], "verify"),
+        (&["--model", "monotonic-reads", "--json", "-"][..], "verify"),
         (&["show", "bank-naive", "--json", "-"], "show"),
-        (&["show", "two-clients", "--json=-"], "show"),
+        (&["show", "monotonic-reads", "--json=-"], "show"),
     ] {
         let output = check(args);
         let told: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
@@ -274,7 +274,7 @@ fn json_on_standard_output_is_alone_there() {
 #[test]
 fn closed_pipe_does_not_change_the_exit_code() {
     for (args, code) in [
-        (&["--model", "two-clients"][..], 0),
+        (&["--model", "monotonic-reads"][..], 0),
         (&["--model", "two-clients", "--mutant", "answers too early"], 1),
         (&["--model", "mesh", "--timeout", "0"], 3),
     ] {
@@ -290,7 +290,7 @@ fn closed_pipe_does_not_change_the_exit_code() {
 #[test]
 fn failure_to_write_output_is_an_error() {
     for (args, code) in [
-        (&["--model", "two-clients"][..], 4),
+        (&["--model", "monotonic-reads"][..], 4),
         (&["--model", "two-clients", "--mutant", "answers too early"], 1),
     ] {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
@@ -331,12 +331,24 @@ fn unknown_name_gets_a_suggestion() {
 }
 
 #[test]
-fn everything_is_listed() {
-    let output = check(&["--list"]);
+fn list_is_short() {
+    let listed = stdout(&check(&["--list"]));
+
+    assert!(listed.contains("two-clients") && listed.lines().count() < 70, "{listed}");
+}
+
+#[test]
+fn verbose_list_has_everything() {
+    let output = check(&["--list", "--verbose"]);
 
     assert_exit(&output, 0);
     let bugs = [MUTANT, "blocks every query", "storage: never syncs"];
-    let others = ["two-clients", "updates are applied in causal order", "a query waits"];
+    let others = [
+        "two-clients",
+        "updates are applied in causal order",
+        "gossip terminates",
+        "a query waits",
+    ];
     for name in bugs.into_iter().chain(others) {
         assert!(stdout(&output).contains(name), "{name} is not listed");
     }

@@ -1,4 +1,4 @@
-//! Tests of the program `check`.
+//! Tests of the program `check-all`.
 
 mod check_cli;
 mod explorer;

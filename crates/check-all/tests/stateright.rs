@@ -1,4 +1,4 @@
-//! The three uses of stateright: its checker, its explorer, and its actors over UDP.
+//! Stateright's checker and explorer on the models of the catalogue.
 
 use super::check_cli::{assert_exit, check, stdout};
 use chinwag_models::mutants::{self, Expected, MUTANTS, Mutant};
@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-/// The program `check` in the background.
+/// The program `check-all` in the background.
 struct Process {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,

@@ -20,7 +20,7 @@ const REPLICAS: usize = 3;
 pub fn program(name: &str) -> Command {
     let test = std::env::current_exe().unwrap();
     let path = test.ancestors().nth(2).unwrap().join("examples").join(name);
-    assert!(path.exists(), "{}: `cargo build --examples` makes it", path.display());
+    assert!(path.exists(), "{}: run `cargo build --workspace --examples`", path.display());
     Command::new(path)
 }
 

@@ -17,7 +17,7 @@ use chinwag_proto::{RequestId, Sender, Serial, Timestamp};
 
 /// Returns all seeded bugs by name. The last field states why a bug has no observable effect, if it has none.
 pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
-    // `check` checks bugs that are visible in a single step. The simulator checks only the consequences of
+    // Models find bugs that are visible in a single step. The simulator checks only the consequences of
     // steps.
     let shows =
         |m: &&Mutant| !matches!(m.expected, Expected::Killed { by, .. } if is_step_property(by));

@@ -115,7 +115,7 @@ impl Explorer {
                 _ => "time",
             };
             CliError(format!(
-                "not found before the bound on {what} was met; `check show {} \"{words}\"` has none",
+                "not found before the bound on {what} was met; `check-all show {} \"{words}\"` has none",
                 place.model
             ))
         };

@@ -61,7 +61,7 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     let setting = page::PageSettings { stateright_port, start_page, model };
     page::serve(listener, setting, explorer).map_err(unusable)?;
     stateright::serve(model, mutant, reserved, threads).map_err(no_port)?;
-    Ok(Exit::AsExpected)
+    Ok(Exit::Passed)
 }
 
 /// Stateright's explorer searches on after a counterexample, and a seeded bug can make a model endless.
