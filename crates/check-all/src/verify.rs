@@ -3,7 +3,7 @@
 use crate::{
     CliError, CommandResult, Exit,
     cli::{Cli, Custom, Engine},
-    console::{Console, Style, plural},
+    console::{Console, Style},
     custom, json, names,
     runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
     show,

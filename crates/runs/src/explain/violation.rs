@@ -10,6 +10,7 @@ use super::{capitalised, describe::order};
 use chinwag_catalogue::{
     application::{TAGS_MAX, Tag, Tags, name, names},
     node::{ClientNodeState, Dependencies, ReplicaNodeState, violation},
+    properties::{fields, store},
     view::View,
 };
 
@@ -73,6 +74,10 @@ pub fn explain_violation(
             final_states::remaining_identifiers(view)
         }
         "gossip terminates" => final_states::busy_nodes(&restless()),
+        // These properties describe their violations themselves.
+        "each durable field agrees with the records" => fields::wrong_fields(view),
+        "each durable field ends within its bound" => fields::large_fields(view),
+        "nothing expires early" => store::early_expiries(view),
         _ => Vec::new(),
     };
     found.extend(failures(view));
