@@ -239,6 +239,18 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
+        name: "effect-before-cause",
+        purpose: "a small partition in which an update and its cause become stable together",
+        replicas: 3,
+        scripts: &["uuu", "u"],
+        replica_choice: ReplicaChoice::Route(&[&[2, 1, 0], &[1]]),
+        links: Links::Only(&[(0, 1), (2, 1)]),
+        eager: true,
+        pulls: false,
+        expected_size: (772, 16),
+        ..DEFAULTS
+    },
+    Model {
         name: "fragments-two-routes",
         purpose: "three replicas, with fragments that overtake each other on two routes",
         replicas: 3,

@@ -54,6 +54,7 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["crash"], &[UPDATE_WAITS, QUERY_WAITS, IDENTIFIER_DROPPED, APPLIED_EVERYWHERE]),
     (&["crash-loss"], &[RECORDED_TWICE, QUERY_WAITS, DISCARDED]),
     (&["fragments", "partition"], &[OUT_OF_ORDER, UPDATE_WAITS, IDENTIFIER_DROPPED]),
+    (&["effect-before-cause"], &[OUT_OF_ORDER, UPDATE_WAITS]),
     (&["three-replicas"], &[OWN_WRITES, QUERY_WAITS, DISCARDED]),
     (&["no-pulls"], &[QUERY_WAITS, ORDERS_DIFFER]),
     (&["forged-timestamp"], &[APPLIED_EVERYWHERE]),
