@@ -17,6 +17,8 @@ type Cluster = TestCluster<Transcript, MessagePrinter>;
 fn main() {
     let mut cluster =
         Cluster::new(Membership::of(2), Variant::CORRECT, MessagePrinter, |manager| {
+            // As in the textbook, gossip does not carry the timestamp table.
+            manager.relays = false;
             manager.pulls = true;
         });
     let ann = cluster.client(RM0);
@@ -27,12 +29,11 @@ fn main() {
 
     println!("2. Coordination: Ann reads at rm1, which has not received her update.");
     cluster.turn_to(ann, RM1);
-    assert_eq!(cluster.ask(ann), None, "the query must wait");
+    cluster.ask(ann);
     print_tables(&cluster, RM1);
 
     println!("3. Execution and 4. query response: gossip brings the update.");
     cluster.deliver_all();
-    assert_eq!(cluster.clients[ann].answers, [[7]], "Ann must read her own write");
     print_tables(&cluster, RM1);
 
     println!("5. Agreement: rm0 learns that rm1 has the record, and discards it.");

@@ -1,7 +1,7 @@
 //! Runs many sessions on one thread, each as a future. Together they increment a counter.
 //!
-//! Start a cluster with `chinwag cluster --service counter &`, then run `cargo run --release --example
-//! async_client`.
+//! Start a cluster with `chinwag cluster --service counter &`, then run
+//! `cargo run --release -p chinwag --example async_client`.
 
 use chinwag::{AsyncClient, Config, services::Counter};
 use std::error::Error;
