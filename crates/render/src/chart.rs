@@ -88,6 +88,17 @@ fn draw(area: &Area<'_>, [x_name, y_name]: [&str; 2], scale: Scale, series: &[Se
             chart.draw_series(curve)?.label(&one.name).legend(line);
         }
     }
-    chart.configure_series_labels().background_style(WHITE).border_style(BLACK).draw()?;
+
+    // Our linear charts fall towards the right, and our logarithmic ones rise.
+    let free_corner = match scale {
+        Scale::Linear => SeriesLabelPosition::UpperRight,
+        Scale::Logarithmic => SeriesLabelPosition::LowerRight,
+    };
+    chart
+        .configure_series_labels()
+        .position(free_corner)
+        .background_style(WHITE.mix(0.6))
+        .border_style(BLACK)
+        .draw()?;
     area.present()
 }
