@@ -142,6 +142,12 @@ impl Links {
             return Err("no link leads from these replicas to others. Name fewer of them".into());
         }
         self.delays().extend(selected.into_iter().map(|ends| (*ends, delay)));
+        if delay.is_none() {
+            eprintln!(
+                "Links are cut. To the replicas this is a real network failure, so they will soon warn \
+                 about silent peers and firewalls. You can ignore that until you heal the links."
+            );
+        }
         Ok(())
     }
 
