@@ -18,9 +18,8 @@ mod tests;
 
 pub use chart::{Scale, Series, chart};
 pub use diff::diff;
-pub use svg::{Cycle, CycleArrow, CycleBox, cycle_svg, svg};
+pub use svg::svg;
 pub use text::{TextStyle, text};
-pub use width::{legible, visible};
 
 use std::{
     fs, io,

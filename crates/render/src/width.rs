@@ -26,38 +26,6 @@ pub fn one_line(text: &str) -> String {
     safe.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
-/// The text with control characters, and characters that reorder text, escaped: `\u{1b}`. Line breaks are
-/// kept.
-pub fn visible(text: &str) -> String {
-    let is_hidden = |c: char| {
-        c.is_control() && c != '\n' || is_invisible_format(c) || "\u{2028}\u{2029}".contains(c)
-    };
-    let mut shown = String::new();
-    for c in text.chars() {
-        if is_hidden(c) { shown.extend(c.escape_default()) } else { shown.push(c) }
-    }
-    shown
-}
-
-/// Characters of a foreign name that an explanation shows.
-const NAME_CHARACTERS_MAX: usize = 48;
-
-/// A name from a file, made fit for a sentence: on one line, [`visible`], and not too long.
-///
-/// Long names are shortened in the middle, because generated names often differ at the end.
-pub fn legible(name: &str) -> String {
-    let length = name.chars().count();
-    let half = NAME_CHARACTERS_MAX / 2;
-    let name = if length > NAME_CHARACTERS_MAX {
-        let start = name.chars().take(half);
-        let end = name.chars().skip(length - half);
-        start.chain(['…']).chain(end).collect()
-    } else {
-        name.to_owned()
-    };
-    visible(&name).replace('\n', "\\n")
-}
-
 /// Bidirectional overrides and isolates, zero-width spaces, byte order marks.
 fn is_invisible_format(c: char) -> bool {
     matches!(c, '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')

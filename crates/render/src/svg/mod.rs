@@ -4,12 +4,9 @@
 //! every colour. The colours are those of Okabe and Ito, with a darker version behind white text.
 
 mod arrows;
-mod cycle;
 mod elements;
 mod layout;
 mod routes;
-
-pub use cycle::{Cycle, CycleArrow, CycleBox, cycle_svg};
 
 use std::fmt::Write;
 
