@@ -178,11 +178,9 @@ pub const BUGS: &[Bug] = bugs! {
     "waits for the log instead of the value", "the paper tests the replica timestamp",
         {} on Commit(CommitBug::WaitsForLog) => equivalent("a step ends with every ready record applied, and for honest timestamps the log covers the dependencies exactly if the value does (proved: replica_test_is_value_test)");
     "compares timestamps lexicographically", "timestamps have an order",
-        {} on Commit(CommitBug::ComparesLexicographically)
-            => killed("effect-before-cause", "updates are applied in causal order");
+        {} on Commit(CommitBug::ComparesLexicographically) => killed("effect-before-cause", "updates are applied in causal order");
     "applies in key order", "apply any update that is ready",
-        {} on Commit(CommitBug::AppliesInKeyOrder)
-            => killed("effect-before-cause", "updates are applied in causal order");
+        {} on Commit(CommitBug::AppliesInKeyOrder) => killed("effect-before-cause", "updates are applied in causal order");
     "applies the newest first", "the newest matters most",
         {} on Commit(CommitBug::AppliesNewestFirst) => killed("set", "replicas with equal timestamps have equal values");
     "scans blocked updates only once", "one pass finds all updates that are ready",
@@ -199,8 +197,7 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Commit(CommitBug::CountsLoggedUpdates) => killed("counter", "the value contains exactly the updates that its timestamp covers");
 
     "merges the replica timestamp on apply", "the message was processed",
-        {} on Commit(CommitBug::MergesReplicaTimestamp)
-            => killed("effect-before-cause", "timestamps are causally closed");
+        {} on Commit(CommitBug::MergesReplicaTimestamp) => killed("effect-before-cause", "timestamps are causally closed");
 
     "applies dependents of a failed record",
         {} on Commit(CommitBug::PassesFailedRecord) => test;

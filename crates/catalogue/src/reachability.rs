@@ -1,7 +1,7 @@
 //! The reachability checks that each model must fulfil.
 //!
-//! Without them, a model could pass although the situation that it should test never occurs. `check-all` fails if
-//! a complete search misses one.
+//! Without them, a model could pass although the situation that it should test never occurs. `check-all`
+//! fails if a complete search misses one.
 
 /// The witnesses that a model must show.
 pub fn required_witnesses(model: &str) -> &'static [&'static str] {

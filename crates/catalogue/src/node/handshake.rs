@@ -149,14 +149,12 @@ impl ReplicaNode {
         });
     }
 
-    /// In a scenario, an old copy gets no answers.
+    /// Returns the open handshake, or one that waits for nobody if the replica has not restarted.
     fn handshake<'a>(&self, local: &'a ReplicaNodeState) -> Cow<'a, Handshake> {
         if let Some(questions) = questions(local) {
             return Cow::Borrowed(&questions.handshake);
         }
-        let is_restored = local.member_state == MemberState::Restored;
-        let silent = if is_restored { self.peers().collect() } else { Vec::new() };
-        Cow::Owned(Handshake::new(silent))
+        Cow::Owned(Handshake::new(Vec::new()))
     }
 
     fn note_vote(
