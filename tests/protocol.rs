@@ -18,3 +18,4 @@ mod limits;
 mod messages;
 mod restoring;
 mod subscribers;
+mod takeover;

@@ -345,3 +345,21 @@ fn record_beyond_the_gossip_timestamp_is_ignored() {
     assert_eq!(state.replica.replica_ts(), &ts([1, 0]));
     assert_eq!(state.replica.value().0, ["a"]);
 }
+
+/// See `docs/corner-cases.md#c19-a-dependency-that-nobody-has`.
+#[test]
+fn lost_update_blocks_only_clients_that_saw_it() {
+    let mut cluster = Cluster::of(3);
+    let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
+    cluster.post(ann, "a");
+
+    cluster.crash(rm(0));
+    cluster.turn_to(ann, rm(1));
+    cluster.post(ann, "b");
+    cluster.post(bob, "c");
+    cluster.gossip(rm(1), rm(2));
+
+    assert_eq!(cluster.ask(ann), None);
+    assert_eq!(cluster.ask(bob), Some(vec!["c".to_owned()]));
+    assert_eq!(cluster.ran(rm(2)), ["c"]);
+}

@@ -1,0 +1,43 @@
+//! The loss of a leader. See `docs/corner-cases.md#c22-totally-ordered-updates`.
+
+use crate::common::{rm, variant};
+use chinwag_models::test_cluster::{Hook, TestCluster};
+use chinwag_proto::{Input, Membership, Timer};
+use chinwag_services::{BankAccount, BankOp};
+
+struct Unobserved;
+
+impl Hook<BankAccount> for Unobserved {
+    type Failure = ();
+}
+
+/// The leader replies, and stops before the others learn that its proposal is chosen. A voter must take over
+/// although no update waits there, because the client's next query depends on the proposal.
+#[test]
+fn voter_completes_the_proposal_of_a_lost_leader() {
+    let mut cluster = TestCluster::new(Membership::of(3), variant(), Unobserved, |_| ());
+    let ann = cluster.client(rm(0));
+    cluster.post(ann, BankOp::Deposit(10));
+    cluster.settle();
+    let withdrawal = cluster.update(ann, BankOp::Withdraw(3));
+    cluster.exchange(withdrawal);
+    // One round trip opens the view, and the second one accepts the proposal.
+    for (from, to) in [(0, 1), (1, 0), (0, 1), (1, 0)] {
+        cluster.deliver_where(|packet| packet.goes(rm(from), rm(to)));
+    }
+    cluster.exchange(withdrawal);
+    assert!(cluster.stamp(withdrawal).is_some());
+
+    cluster.crash(rm(0));
+    cluster.network.clear();
+    cluster.turn_to(ann, rm(1));
+    assert_eq!(cluster.ask(ann), None);
+    assert!(cluster.replicas[1].timers.contains(&Timer::Order));
+    // A voter can wait for several timeouts before it gives up on its leader.
+    for _ in 0..10 {
+        cluster.step_replica(rm(1), Input::Timer(Timer::Order));
+        cluster.deliver_all();
+    }
+
+    assert_eq!(cluster.clients[ann].answers, [7]);
+}
