@@ -380,13 +380,13 @@ pub const BUGS: &[Bug] = bugs! {
 
     // ---- conditions and batches ----
     "applies conditional batches without a vote", "a batch is a causal update",
-        {} on Store(StoreBug::CausalConditions) => killed("lease-competing", "a lock has one holder at each position");
+        {} on Store(StoreBug::CausalConditions) => killed("lease-release", "a lock has one holder at each position");
     "tests conditions without the rest of the proposal", "the value has all earlier updates",
         {} on Store(StoreBug::IgnoresEarlierBatches) => killed("versions", "the store acts as a plain sequential store");
     "renews the lease of another holder", "the key is still there",
         {} on Store(StoreBug::IgnoresHolder) => killed("lease-competing", "a lock has one holder at each position");
     "takes the guarded write of a waiter", "the lock has a queue",
-        {} on Store(StoreBug::GuardsAnyPlace) => killed("store-sequences", "the store acts as a plain sequential store");
+        {} on Store(StoreBug::GuardsAnyPlace) => killed("lease-release", "a lock has one holder at each position");
     "replaces values that the context lacks", "the session has seen them",
         {} on Store(StoreBug::DropsContext) => killed("store-sequences", "the store acts as a plain sequential store");
     "repeats a write with newer dependencies", "it should replace all that the client knows now",

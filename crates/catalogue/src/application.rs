@@ -165,10 +165,15 @@ pub enum ServiceKind {
     /// A value that remembers the last report of [`Service::settled`], from its first causal update on. The
     /// letters give the order of each update, as for [`ServiceKind::Bank`].
     Settling(&'static str),
-    /// The store, with a letter for each update. `e` writes a key that expires, and `p` writes it without a
-    /// duration. `A` and `B` acquire a lock for Ann and Bob, and `a` and `b` renew it. `c` creates a key, and
-    /// `v` replaces the version of the first update. `w` writes two keys, `W` does so if they are absent, and
-    /// `d` deletes them. `m` writes more keys that expire than fit into one tick.
+    /// The store, with a letter for each update:
+    ///
+    /// - `e` writes a key that expires, and `p` writes it without a duration. `m` writes more keys that
+    ///   expire than fit into one tick.
+    /// - With `A` and `B`, Ann and Bob join the queue of a lock, or keep their places in it. With `a` and
+    ///   `b`, they renew their leases as holders, with the fencing numbers 1 and 2. `r` is Ann's release, and
+    ///   `g` is Bob's guarded write.
+    /// - `c` creates a key, and `v` replaces the version of the first update.
+    /// - `w` writes two keys, `W` does so if they are absent, `P` if they are present, and `d` deletes them.
     Store(&'static str),
 }
 

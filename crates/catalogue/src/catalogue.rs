@@ -432,6 +432,7 @@ pub const CATALOGUE: &[Model] = &[
     store::LEASE,
     store::LEASE_HANDOVER,
     store::LEASE_COMPETING,
+    store::LEASE_RELEASE,
     store::LEASE_LEADER_CHANGE,
     store::LEASE_CRASH,
     store::VERSIONS,

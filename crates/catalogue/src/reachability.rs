@@ -36,7 +36,8 @@ const MEMBER_COPIED: &str = "a member takes a copy";
 const EXPIRED: &str = "the identifiers of a period expire";
 const INHERITED: &str = "a new leader completes the proposal of another one";
 const KEY_EXPIRES: &str = "a key expires";
-const DECLINED: &str = "a batch is declined";
+const DECLINED: &str = "the store declines an update";
+const WAITS_FOR_LOCK: &str = "a client waits for a lock";
 const BATCH: &str = "a batch of two changes is applied";
 
 const REQUIRED: &[(&[&str], &[&str])] = &[
@@ -145,8 +146,9 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["expiry", "expiry-concurrent", "lease-crash"], &[KEY_EXPIRES]),
     (&["lease"], &[KEY_EXPIRES, DECLINED, "a lease is renewed after a tick"]),
     (&["lease-leader-change"], &[KEY_EXPIRES, INHERITED, "a second leader makes a tick"]),
-    (&["lease-handover"], &[KEY_EXPIRES, DECLINED]),
-    (&["versions", "lease-competing"], &[DECLINED]),
+    (&["lease-handover"], &[KEY_EXPIRES, WAITS_FOR_LOCK]),
+    (&["lease-competing", "lease-release"], &[WAITS_FOR_LOCK, DECLINED]),
+    (&["versions"], &[DECLINED]),
     (&["batches"], &[BATCH, DECLINED, ORDERS_DIFFER]),
     (&["batches-sent-twice"], &[BATCH, RECORDED_TWICE]),
     (&["replacing-write"], &[RECORDED_TWICE]),

@@ -41,18 +41,25 @@ impl StoreUpdate {
     /// Returns the operation for a letter of [`ServiceKind::Store`](crate::application::ServiceKind::Store).
     pub(crate) fn of(letter: u8, tag: Tag, bug: Option<StoreBug>) -> Self {
         let ttl_ms = Some(TTL_MS.into());
-        let holder = if letter.eq_ignore_ascii_case(&b'a') { "ann" } else { "bob" };
+        let lock = |holder: &str, fence| StoreOp::Lock {
+            key: LOCK.into(),
+            holder: holder.into(),
+            ttl_ms: TTL_MS.into(),
+            fence,
+        };
         let batch = |conditions, changes| StoreOp::Batch { conditions, changes };
         let both = || PAIR.map(|key| write(key, &name(tag), None)).to_vec();
         let op = match letter {
             b'e' => write(PRESENCE, &name(tag), ttl_ms),
             b'p' => write(PRESENCE, &name(tag), None),
-            b'A' | b'B' => {
-                batch(vec![Condition::Absent(LOCK.into())], vec![write(LOCK, holder, ttl_ms)])
-            }
-            b'a' | b'b' => {
-                let is_held = Condition::Equals { key: LOCK.into(), value: holder.into() };
-                batch(vec![is_held], vec![write(LOCK, holder, ttl_ms)])
+            b'A' => lock("ann", None),
+            b'B' => lock("bob", None),
+            b'a' => lock("ann", Some(1)),
+            b'b' => lock("bob", Some(2)),
+            b'r' => StoreOp::Unlock { key: LOCK.into(), holder: "ann".into() },
+            b'g' => {
+                let is_holder = Condition::Holder { key: LOCK.into(), holder: "bob".into() };
+                write(SETTING, "on", None).only_if(is_holder)
             }
             b'c' => {
                 batch(vec![Condition::Absent(SETTING.into())], vec![write(SETTING, "on", None)])
@@ -65,6 +72,7 @@ impl StoreUpdate {
             b'm' => sequences::import(),
             b'w' => batch(Vec::new(), both()),
             b'W' => batch(vec![Condition::Absent(PAIR[0].into())], both()),
+            b'P' => batch(vec![Condition::Present(PAIR[0].into())], both()),
             b'd' => StoreOp::DeletePrefix("pair/".into()),
             _ => panic!("the store has no operation {:?}", char::from(letter)),
         };
@@ -80,6 +88,13 @@ impl StoreUpdate {
 
     /// Returns the decision of a leader with this value.
     pub(crate) fn decide(&self, store: &Store, so_far: &[StoreOp]) -> Self {
+        if self.bug == Some(StoreBug::IgnoresHolder)
+            && let StoreOp::Lock { key, fence: Some(_), .. } = &self.op
+            && !texts(store, key).is_empty()
+        {
+            return self.clone();
+        }
+
         let mut tested = self.op.clone();
         if let StoreOp::Batch { conditions, .. } = &mut tested {
             if self.bug == Some(StoreBug::TestsFirstCondition) {
@@ -87,9 +102,6 @@ impl StoreUpdate {
             }
             for condition in conditions {
                 *condition = match (self.bug, condition.clone()) {
-                    (Some(StoreBug::IgnoresHolder), Condition::Equals { key, .. }) => {
-                        Condition::Present(key)
-                    }
                     (Some(StoreBug::GuardsAnyPlace), Condition::Holder { key, .. }) => {
                         Condition::Present(key)
                     }

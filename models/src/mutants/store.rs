@@ -11,7 +11,7 @@ pub enum StoreBug {
     CausalConditions,
     /// The leader decides a batch without the earlier updates of its proposal.
     IgnoresEarlierBatches,
-    /// A condition on the holder of a lock tests only that the key is present.
+    /// The renewal of a lease tests only that the lock has a queue.
     IgnoresHolder,
     /// A guarded write tests only that the lock has a queue.
     GuardsAnyPlace,

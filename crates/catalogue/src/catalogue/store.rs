@@ -51,26 +51,36 @@ pub const LEASE: Model = Model {
     ..EXPIRY
 };
 
-/// The second acquisition can come before, between and after the ticks.
+/// The second client can join the queue before, between and after the ticks.
 pub const LEASE_HANDOVER: Model = Model {
     name: "lease-handover",
-    purpose: "a lease that ends while another client asks for the lock",
+    purpose: "a lease that ends while another client waits for the lock",
     scripts: &["u", "u"],
     service: ServiceKind::Store("AB"),
-    expected_size: (14_558, 24),
+    expected_size: (18_406, 24),
     ..LEASE
 };
 
-/// The client that renews can have lost the race for the lock. Time passes only after the last fault.
+/// A client that renews can be second in the queue. Time passes only after the last fault.
 pub const LEASE_COMPETING: Model = Model {
     name: "lease-competing",
-    purpose: "two clients that ask for one lock, of which one also tries to renew",
-    scripts: &["uu", "u"],
-    service: ServiceKind::Store("AaB"),
+    purpose: "two clients that ask for one lock, and both try to renew it",
+    scripts: &["uu", "uu"],
+    service: ServiceKind::Store("AaBb"),
     clock_steps: &[0],
     trials: Trials::OfSteps,
-    expected_size: (457, 18),
+    expected_size: (6_129, 23),
     ..LEASE
+};
+
+/// The guarded write can come before the release, after it, or in the same proposal.
+pub const LEASE_RELEASE: Model = Model {
+    name: "lease-release",
+    purpose: "a lock that is released, while a waiter keeps its place and tries a guarded write",
+    scripts: &["uu", "uuu"],
+    service: ServiceKind::Store("ArBBg"),
+    expected_size: (80_515, 30),
+    ..LEASE_COMPETING
 };
 
 /// The second leader has measured time for the lease before the key was written, and must not count it for
@@ -188,11 +198,11 @@ pub const EXPIRY_PERIODS: Model = Model {
     ..EXPIRY
 };
 
-/// The renewal is declined, and must not count for the acquisition in the same proposal.
+/// The second batch is declined, and must not count for the third one in the same proposal.
 pub const CONDITIONS: Model = Model {
     name: "conditions",
     purpose: "a condition behind a declined batch",
-    service: ServiceKind::Store("cbA"),
+    service: ServiceKind::Store("cPW"),
     expected_size: (1_027, 18),
     ..VERSIONS
 };

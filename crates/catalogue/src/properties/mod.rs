@@ -213,7 +213,8 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Node "a key expires"                                                                  => store::a_key_expires;
     Sometimes Node "a lease is renewed after a tick"                                                => store::a_lease_is_renewed;
     Sometimes Node "a second leader makes a tick"                                                   => store::a_second_leader_ticks;
-    Sometimes Node "a batch is declined"                                                            => store::a_batch_is_declined;
+    Sometimes Node "a client waits for a lock"                                                      => store::a_client_waits_for_a_lock;
+    Sometimes Node "the store declines an update"                                                   => store::an_update_is_declined;
     Sometimes Node "a batch of two changes is applied"                                              => store::a_batch_is_applied;
     Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };

@@ -110,9 +110,10 @@ const PREMISES: &[(Premise, &[&str])] = &[
             "every deadline eventually passes",
         ],
     ),
+    (Premise::Witness("a client waits for a lock"), &["a lock has one holder at each position"]),
     (
-        Premise::Witness("a batch is declined"),
-        &["a lock has one holder at each position", "the store acts as a plain sequential store"],
+        Premise::Witness("the store declines an update"),
+        &["the store acts as a plain sequential store"],
     ),
     (
         Premise::Witness("a batch of two changes is applied"),

@@ -4,7 +4,7 @@ use super::ordered::ordered;
 use crate::{
     application::{Tag, Value, name},
     node::ReplicaNodeState,
-    store::{FIRST_TICK, LOCK, PAIR, PRESENCE, TTL_MS, texts},
+    store::{FIRST_TICK, LOCK, PAIR, TTL_MS, texts},
     view::{Record, View},
 };
 use chinwag_services::{Blob, Condition, Store, StoreOp};
@@ -64,27 +64,53 @@ pub fn deadlines_pass(view: &View<'_>) -> bool {
     })
 }
 
-/// In the order of the positions, only a free lock is acquired, and only its holder renews it.
+/// Clients hold a lock in the order in which they joined its queue. A renewal keeps the client's place and
+/// fencing number, and only the guarded writes of the first client take effect.
 /// See `docs/properties.md#a-lock-has-one-holder-at-each-position`.
 pub fn locks_have_one_holder(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| {
-        let mut holder = None;
-        let is_in_turn = |record| match (operation(record), condition(record)) {
-            (Some(StoreOp::Tick(tick)), _) => {
-                if tick.expired.iter().any(|key| key == LOCK) {
-                    holder = None;
-                }
-                true
-            }
-            (_, Some(Condition::Absent(key))) if key == LOCK => {
-                let next = timed_write(record).map(|(_, text)| text);
-                std::mem::replace(&mut holder, next).is_none()
-            }
-            (_, Some(Condition::Equals { value, .. })) => holder == Some(value),
-            _ => true,
-        };
-        ordered(m).all(is_in_turn) && texts_at(m, LOCK).len() <= 1
+    view.replicas.iter().filter(|(_, m)| store(m).is_some()).all(|(_, m)| {
+        let record_of = |tag: &Tag| m.records().find(|record| record.update.op.tag == *tag);
+        let mut queue = Vec::new();
+        let are_allowed =
+            m.order().iter().filter_map(record_of).all(|record| apply_to_queue(&mut queue, record));
+
+        are_allowed && queue.iter().map(|place| place.holder).eq(texts_at(m, LOCK))
     })
+}
+
+/// A client in the queue of the lock.
+struct Place<'a> {
+    holder: &'a str,
+    fence: u64,
+    /// `None` until a tick starts the time of the lease.
+    deadline_ms: Option<u64>,
+}
+
+/// Applies a record to the queue of the lock. Returns `false` if the leader should not have decided so.
+fn apply_to_queue<'a>(queue: &mut Vec<Place<'a>>, record: &'a Record) -> bool {
+    match operation(record) {
+        Some(StoreOp::Lock { holder, fence, .. }) => {
+            match (queue.iter_mut().find(|place| place.holder == holder), fence) {
+                (None, None) => {
+                    queue.push(Place { holder, fence: record.ts.ordered(), deadline_ms: None })
+                }
+                (Some(place), Some(fence)) if place.fence == *fence => place.deadline_ms = None,
+                _ => return false,
+            }
+        }
+        Some(StoreOp::Unlock { holder, .. }) => queue.retain(|place| place.holder != holder),
+        Some(StoreOp::Tick(tick)) => queue.retain_mut(|place| {
+            let deadline_ms = *place.deadline_ms.get_or_insert(tick.now_ms + u64::from(TTL_MS));
+            tick.now_ms < deadline_ms
+        }),
+        Some(StoreOp::Batch { conditions, .. }) => {
+            if let [Condition::Holder { holder, .. }] = &conditions[..] {
+                return queue.first().is_some_and(|first| first.holder == holder);
+            }
+        }
+        _ => {}
+    }
+    true
 }
 
 /// Two keys that every update changes together always have the same texts.
@@ -104,7 +130,7 @@ pub fn a_key_expires(view: &View<'_>) -> bool {
 pub fn a_lease_is_renewed(view: &View<'_>) -> bool {
     view.replicas.iter().any(|(_, m)| {
         let mut later = applied(m).skip_while(|record| !is_tick(record));
-        later.any(|record| matches!(condition(record), Some(Condition::Equals { .. })))
+        later.any(|record| matches!(operation(record), Some(StoreOp::Lock { fence: Some(_), .. })))
     })
 }
 
@@ -116,8 +142,13 @@ pub fn a_second_leader_ticks(view: &View<'_>) -> bool {
     })
 }
 
-/// The leader has declined a batch.
-pub fn a_batch_is_declined(view: &View<'_>) -> bool {
+/// The queue of the lock has a second client.
+pub fn a_client_waits_for_a_lock(view: &View<'_>) -> bool {
+    view.replicas.iter().any(|(_, m)| texts_at(m, LOCK).len() > 1)
+}
+
+/// The leader has declined a conditional batch or a renewal.
+pub fn an_update_is_declined(view: &View<'_>) -> bool {
     let is_declined = |record| matches!(operation(record), Some(StoreOp::Unexpected(_)));
     view.replicas.iter().any(|(_, m)| applied(m).any(is_declined))
 }
@@ -141,12 +172,24 @@ pub fn timed_write(record: &Record) -> Option<(&str, &String)> {
 
 /// Returns the key and the text of a write of the presence or the lock, and whether it has a duration.
 fn write(record: &Record) -> Option<(&str, &String, bool)> {
-    let change = match operation(record)? {
-        StoreOp::Batch { changes, .. } => changes.first()?,
-        op => op,
-    };
-    let StoreOp::Write { key, value: Blob::Text(text), ttl_ms } = change else { return None };
-    [PRESENCE, LOCK].contains(&key.as_str()).then_some((key, text, ttl_ms.is_some()))
+    match operation(record)? {
+        StoreOp::Lock { key, holder, .. } => Some((key, holder, true)),
+        StoreOp::Write { key, value: Blob::Text(text), ttl_ms } => {
+            Some((key, text, ttl_ms.is_some()))
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether a record replaces a text that it has seen. In a lock, it replaces only its client's place.
+fn replaces(record: &Record, key: &str, text: &str) -> bool {
+    match operation(record) {
+        Some(op @ (StoreOp::Lock { holder, .. } | StoreOp::Unlock { holder, .. })) => {
+            op.key() == key && holder == text
+        }
+        Some(op @ StoreOp::Write { .. }) => op.key() == key,
+        _ => false,
+    }
 }
 
 /// Returns the applied writes whose texts are missing, although no write has replaced them.
@@ -155,8 +198,7 @@ fn missing_texts(m: &ReplicaNodeState) -> impl Iterator<Item = (&Record, &String
         let (key, text, has_duration) = write(record)?;
         let copies = || applied(m).filter(|copy| copy.update.id == record.update.id);
         let is_replaced = applied(m).any(|later| {
-            write(later).is_some_and(|(same, ..)| same == key)
-                && copies().any(|copy| later.update.prev.covers(&copy.ts))
+            replaces(later, key, text) && copies().any(|copy| later.update.prev.covers(&copy.ts))
         });
         (!is_replaced && !texts_at(m, key).contains(text)).then_some((record, text, has_duration))
     })
@@ -185,12 +227,6 @@ fn applied(m: &ReplicaNodeState) -> impl Iterator<Item = &Record> {
 
 pub(crate) fn operation(record: &Record) -> Option<&StoreOp> {
     record.update.op.of_store()
-}
-
-/// Returns the condition of a batch that the leader has not declined.
-fn condition(record: &Record) -> Option<&Condition> {
-    let StoreOp::Batch { conditions, .. } = operation(record)? else { return None };
-    conditions.first()
 }
 
 fn texts_at(m: &ReplicaNodeState, key: &str) -> Vec<String> {
