@@ -2,6 +2,7 @@
 
 Compiles a copy of the protocol and the store in which each condition and each step is behind a switch. Without
 options, fails unless the models take each condition both ways, apart from those in crates/catalogue/one_sided.txt.
+The store's sequences, which `cargo test` runs, count as one more model.
 """
 
 import argparse
@@ -46,19 +47,33 @@ pub fn condition(id: usize, value: bool) -> bool { value != on(id + usize::from(
 
 JUDGE = """//! Searches the models on standard input, each with its bound, up to the first violation.
 use chinwag_catalogue::{catalogue::CATALOGUE, engine::{Options, Tables}, model::{ExpectedVerdict, Tier}};
-use chinwag_catalogue::{pairs::PAIRS, system::{System, search}};
+use chinwag_catalogue::{pairs::PAIRS, store::sequences, system::{System, search}};
 use chinwag_models::{mutants::Variant};
 use chinwag_proto::mistake::{ACTIVE, REACHED};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
+const SEQUENCES: &str = "store-sequences";
+fn print_search(seconds: f64, name: &str, states: u64) {
+    let reached: Vec<_> = (0..REACHED.len()).filter(|id| REACHED[*id].swap(false, Relaxed)).collect();
+    println!("[{seconds}, {name:?}, {states}, {reached:?}]");
+}
 fn main() {
     let models: Vec<_> = CATALOGUE.iter().chain(PAIRS.iter()).collect();
     let Some(switch) = std::env::args().nth(1) else {
         let judged = models.iter().filter(|m| m.tier() == Tier::Default && m.expected == ExpectedVerdict::Holds);
+        println!("{SEQUENCES}");
         return judged.for_each(|model| println!("{}", model.name));
     };
     ACTIVE.store(switch.parse().unwrap_or(usize::MAX), Relaxed);
     for line in std::io::stdin().lines().map(Result::unwrap) {
         let (name, states) = line.split_once(' ').unwrap();
+        if name == SEQUENCES {
+            let started = std::time::Instant::now();
+            if sequences::check(None).is_err() {
+                return println!("found by {name}: the store differs from the plain store");
+            }
+            print_search(started.elapsed().as_secs_f64(), name, 0);
+            continue;
+        }
         let system = System::new(models.iter().find(|m| m.name == name).unwrap(), Variant::CORRECT);
         let rules = system.rules();
         let options = Options { threads: 1, liveness: true, states_max: states.parse().ok(), ..Options::default() };
@@ -66,8 +81,7 @@ fn main() {
         if let Some(found) = report.violations().next() {
             return println!("found by {name}: {}", found.property.name);
         }
-        let reached: Vec<_> = (0..REACHED.len()).filter(|id| REACHED[*id].swap(false, Relaxed)).collect();
-        println!("[{}, {name:?}, {}, {reached:?}]", report.seconds, report.unique);
+        print_search(report.seconds, name, report.unique);
     }
 }
 """

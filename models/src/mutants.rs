@@ -387,14 +387,10 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Store(StoreBug::IgnoresHolder) => killed("lease-competing", "a lock has one holder at each position");
     "takes the guarded write of a waiter", "the lock has a queue",
         {} on Store(StoreBug::GuardsAnyPlace) => killed("lease-release", "a lock has one holder at each position");
-    "replaces values that the context lacks", "the session has seen them",
-        {} on Store(StoreBug::DropsContext) => killed("store-sequences", "the store acts as a plain sequential store");
     "repeats a write with newer dependencies", "it should replace all that the client knows now",
         {} on Client(ClientBug::RetriesWithNewDependencies) => killed("replacing-write", "a request stays the same until it is answered");
     "compares texts in place of versions", "an equal text means that nobody has written",
         {} on Store(StoreBug::ComparesTexts) => killed("versions", "the store acts as a plain sequential store");
-    "tests only the first condition", "a batch has one condition",
-        {} on Store(StoreBug::TestsFirstCondition) => killed("store-sequences", "the store acts as a plain sequential store");
     "applies only the first change of a batch", "an update has one key",
         {} on Store(StoreBug::AppliesFirstChange) => killed("batches", "a batch takes effect whole or not at all");
     "merges a second record into one change of a batch", "the changes share their timestamps",
@@ -568,6 +564,10 @@ pub const BUGS: &[Bug] = bugs! {
     "drops identifiers of later periods", { is_recent: |period, newest| period.abs_diff(newest) <= 1 } => test;
     "drops the window of a lost member", { keeps_window: |state| state == MemberState::Active } => test;
     "orders expired updates", { may_order: |_| true } => test;
+
+    // ---- found by tests: the store ----
+    "replaces values that the context lacks", {} on Store(StoreBug::DropsContext) => test;
+    "tests only the first condition", {} on Store(StoreBug::TestsFirstCondition) => test;
 
     // ---- found by the simulator ----
     "host: starts without a grace period", { Host(HostMutation::NoGracePeriod) } => simulator;

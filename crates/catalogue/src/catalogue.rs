@@ -440,7 +440,6 @@ pub const CATALOGUE: &[Model] = &[
     store::BATCHES,
     store::BATCHES_SENT_TWICE,
     store::REPLACING_WRITE,
-    store::STORE_SEQUENCES,
     observed::SUBSCRIBERS,
     observed::SUBSCRIBERS_SENT_TWICE,
     observed::SUBSCRIBERS_SENT_THRICE,

@@ -4,7 +4,7 @@ pub use crate::application::ServiceKind;
 use crate::{
     application::{TAGS_MAX, Tag, Tags, operation},
     changes::{Changes, GroupChange},
-    node::{ChangeRole, ClientAction, ClientNode, Clock, Node, ReplicaNode, Role, Trials},
+    node::{ChangeRole, ClientAction, ClientNode, Clock, Node, ReplicaNode, Role},
     view::Constants,
 };
 use chinwag_models::mutants::{DriverMutation, Variant};
@@ -225,8 +225,8 @@ pub struct Model {
     /// Whether each single step is checked, too. With a seeded bug that violates another property, the search
     /// continues to the more serious violation.
     pub step_properties: bool,
-    /// The further inputs that are tried on a copy of a replica. They count as step properties.
-    pub trials: Trials,
+    /// Whether further inputs are tried on a copy of a replica. They count as step properties.
+    pub trials: bool,
     /// Whether the properties of nodes and pairs are also judged where a run without further faults ends.
     /// Nodes remember violated step properties, so these are judged for the whole run.
     pub final_invariants: bool,
@@ -282,7 +282,7 @@ pub const DEFAULTS: Model = Model {
     service: ServiceKind::Transcript,
     forges_dependencies: false,
     step_properties: true,
-    trials: Trials::None,
+    trials: false,
     final_invariants: true,
     states_max: None,
     histories: false,
@@ -494,7 +494,7 @@ impl Model {
             tracks_late_duplicates: self.tracks_late_duplicates,
             driver: variant.driver,
             role,
-            trials: if self.step_properties { self.trials } else { Trials::None },
+            trials: self.step_properties && self.trials,
             ack_replicas: self.ack_replicas,
             subscribers: self.subscribers,
             handshakes: self.restart != Restart::AtOnce && !is_reader,

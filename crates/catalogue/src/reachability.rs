@@ -158,7 +158,6 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["expiry-urgent"], &["an update is applied"]),
     (&["expiry-periods"], &[EXPIRED]),
     (&["conditions"], &[DECLINED]),
-    (&["store-sequences"], &[BATCH]),
     (&["bank-naive"], &[CLIENT_MESSAGE, ORDERS_DIFFER]),
     (&["mesh"], &[ORDERS_DIFFER, DISCARDED, APPLIED_EVERYWHERE]),
     (&["blocked-forever"], &[UPDATE_WAITS, DISCARDED, IDENTIFIER_DROPPED]),

@@ -2,7 +2,7 @@
 //! `node/clock.rs` lets time pass, and `properties/store.rs` judges the results.
 
 pub(crate) mod plain;
-pub(crate) mod sequences;
+pub mod sequences;
 
 use crate::application::{Tag, name};
 pub use chinwag_models::mutants::StoreBug;

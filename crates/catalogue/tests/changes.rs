@@ -6,7 +6,7 @@ use chinwag_catalogue::{
     changes::{ChangeRequest, Changes, GroupChange},
     engine::{Envelope, Evaluation, Expectation, System as _, Transition},
     model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind},
-    node::{MembershipEvent, NodeState, Trials},
+    node::{MembershipEvent, NodeState},
     properties::TERMINATION,
     system::{NodeEvent, System},
 };
@@ -181,7 +181,7 @@ impl Walk {
         }
         // Trials multiply the cost of a run.
         if seed.is_multiple_of(5) {
-            model.trials = Trials::OfSteps;
+            model.trials = true;
         }
         let system = System::new(&model, variant);
         let starts: Vec<_> = (0..system.nodes()).map(|node| system.start(node)).collect();

@@ -13,3 +13,5 @@ mod decomposition;
 mod engines;
 mod histories;
 mod reductions;
+mod sequences;
+mod trials;

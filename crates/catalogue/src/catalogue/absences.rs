@@ -6,7 +6,6 @@ use crate::{
         GroupChange::{EndPeriod, Expel, Join, Leave, Renew},
     },
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
-    node::Trials,
 };
 
 /// After the renewal, each member can have a record that the other one lacks.
@@ -16,7 +15,7 @@ pub const TRIM: Model = Model {
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     changes: Changes::of(&[Renew.at(0)]).with_trims(&[0, 1]).with_gossip(&[(0, 1)]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (2_250, 18),
     ..DEFAULTS
 };
@@ -94,7 +93,7 @@ pub const PERIODS: Model = Model {
     scripts: &["uu"],
     retries: 2,
     changes: Changes::of(&[EndPeriod.at(0), EndPeriod.at(0), EndPeriod.at(0)]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (568, 12),
     ..DEFAULTS
 };
@@ -143,7 +142,7 @@ pub const PERIODS_ABSENT: Model = Model {
     purpose: "periods that end while a member confirms none of them",
     scripts: &[],
     changes: Changes::of(&[EndPeriod.at(0); 4]).with_gossip(&[(1, 0)]).with_prompt_votes(),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (589, 15),
     ..DEFAULTS
 };
@@ -163,7 +162,7 @@ pub const PERIODS_MEMBERS: Model = Model {
     ])
     .with_gossip(&[])
     .with_prompt_votes(),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (34, 5),
     ..DEFAULTS
 };

@@ -6,7 +6,6 @@ use crate::{
         GroupChange::{Expel, HandOver, Join, Leave, Lose, Recover, Renew},
     },
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
-    node::Trials,
 };
 
 /// The founding member discards records while the new replica catches up.
@@ -68,7 +67,7 @@ pub const JOIN_FORCED: Model = Model {
     replica_choice: ReplicaChoice::Home(&[1]),
     service: ServiceKind::Bank("w"),
     changes: Changes::of(&[Join.at(0)]).with_gossip(&[]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (262, 16),
     ..DEFAULTS
 };
@@ -101,7 +100,7 @@ pub const LEAVE_AND_JOIN: Model = Model {
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     changes: Changes::of(&[Leave(0).at(0), Join.at(1)]).with_gossip(&[]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (402, 17),
     ..DEFAULTS
 };
@@ -127,7 +126,7 @@ pub const LEAVE_IMMEDIATE: Model = Model {
     service: ServiceKind::Bank("id"),
     restarts: 1,
     changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (1_396, 18),
     ..DEFAULTS
 };
@@ -156,7 +155,7 @@ pub const LEAVE_ONLY_COPY: Model = Model {
     changes: Changes::of(&[Renew.at(2), Leave(1).at(1), Expel(0).at(2).after(1)])
         .with_gossip(&[(0, 1)])
         .with_prompt_votes(),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (73, 8),
     ..DEFAULTS
 };
@@ -241,7 +240,7 @@ pub const REMOVE_IMMEDIATE: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("di"),
     changes: Changes::of(&[Expel(0).at(1)]).with_gossip(&[(0, 3), (1, 3)]).with_prompt_votes(),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (1_892, 20),
     ..DEFAULTS
 };
@@ -256,7 +255,7 @@ pub const REMOVE_TWICE: Model = Model {
     changes: Changes::of(&[Expel(0).at(2), Expel(1).at(2).after(1)])
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (10, 5),
     ..DEFAULTS
 };
@@ -270,7 +269,7 @@ pub const REPLACE: Model = Model {
     changes: Changes::of(&[Expel(0).at(1), Join.at(1).after(1)])
         .with_gossip(&[(0, 2), (1, 2)])
         .with_prompt_votes(),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (3_961, 29),
     ..DEFAULTS
 };
@@ -280,7 +279,7 @@ pub const RECOVER: Model = Model {
     name: "recover",
     purpose: "one of two members continues alone, while a session uses both",
     changes: Changes::of(&[Recover(1).at(1)]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (2_381, 25),
     ..REMOVE
 };
@@ -291,7 +290,7 @@ pub const HAND_OVER: Model = Model {
     purpose: "a member stops recording for a recovery, and a majority lets it continue",
     scripts: &["u"],
     changes: Changes::of(&[HandOver(0).at(0), Renew.at(1)]).with_gossip(&[]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (948, 19),
     ..DEFAULTS
 };
@@ -310,7 +309,7 @@ pub const RECOVER_FORCED: Model = Model {
     name: "recover-forced",
     purpose: "one of two members continues alone, during withdrawals at both",
     changes: Changes::of(&[Recover(1).at(1)]).with_gossip(&[(0, 1)]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (2_559, 22),
     ..LEAVE_FORCED
 };
@@ -324,7 +323,7 @@ pub const RECOVER_AND_JOIN: Model = Model {
     changes: Changes::of(&[Recover(1).at(1), Join.at(1).after(1), Join.at(1).after(2)])
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (993, 25),
     ..DEFAULTS
 };
@@ -335,7 +334,7 @@ pub const LEAVE_RENEW: Model = Model {
     purpose: "a leave that competes with a renewal",
     scripts: &[],
     changes: Changes::of(&[Leave(0).at(0), Renew.at(1)]).with_gossip(&[]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (81, 13),
     ..DEFAULTS
 };
@@ -346,7 +345,7 @@ pub const LEAVE_HELD: Model = Model {
     purpose: "a reply waits for a second copy while a member leaves",
     ack_replicas: 2,
     changes: Changes::of(&[Leave(2).at(2)]).with_gossip(&[(0, 2), (2, 0)]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (2_867, 20),
     ..REMOVE_THREE
 };
@@ -360,7 +359,7 @@ pub const REPLACE_EARLY: Model = Model {
     changes: Changes::of(&[Expel(0).at(1), Join.at(1).after(1)])
         .with_gossip(&[])
         .with_prompt_votes(),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (3, 2),
     ..DEFAULTS
 };
@@ -374,7 +373,7 @@ pub const RECOVER_AFTER_LEAVE: Model = Model {
     changes: Changes::of(&[Leave(0).at(0), Recover(2).at(2).after(1)])
         .with_gossip(&[])
         .with_prompt_votes(),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (3, 2),
     ..DEFAULTS
 };
@@ -386,7 +385,7 @@ pub const RECOVER_AFTER_REMOVE: Model = Model {
     replicas: 3,
     scripts: &[],
     changes: Changes::of(&[Expel(0).at(2), Recover(2).at(2).after(1)]).with_gossip(&[(1, 2)]),
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (218, 19),
     ..DEFAULTS
 };

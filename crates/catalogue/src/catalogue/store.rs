@@ -3,7 +3,6 @@
 use crate::{
     changes::{Changes, GroupChange::EndPeriod},
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
-    node::Trials,
 };
 
 /// A step of a clock is shorter than the interval of ticks, as long as it, or longer than every timeout.
@@ -31,7 +30,7 @@ pub const EXPIRY_CONCURRENT: Model = Model {
     clock_steps: &[4],
     elapsed_ms: &[60_000],
     eager: true,
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (245, 18),
     ..EXPIRY
 };
@@ -68,7 +67,7 @@ pub const LEASE_COMPETING: Model = Model {
     scripts: &["uu", "uu"],
     service: ServiceKind::Store("AaBb"),
     clock_steps: &[0],
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (6_129, 23),
     ..LEASE
 };
@@ -122,7 +121,7 @@ pub const VERSIONS: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 0, 0]),
     late_gossip: true,
     eager: true,
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (1_027, 18),
     ..DEFAULTS
 };
@@ -135,7 +134,7 @@ pub const BATCHES: Model = Model {
     service: ServiceKind::Store("wdW"),
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     eager: true,
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (9_932, 30),
     ..DEFAULTS
 };
@@ -182,7 +181,7 @@ pub const EXPIRY_URGENT: Model = Model {
     clock_steps: &[0],
     takeovers: false,
     eager: true,
-    trials: Trials::OfSteps,
+    trials: true,
     expected_size: (2, 1),
     ..EXPIRY
 };
@@ -205,16 +204,4 @@ pub const CONDITIONS: Model = Model {
     service: ServiceKind::Store("cPW"),
     expected_size: (1_027, 18),
     ..VERSIONS
-};
-
-/// The model only starts the trials in `store/sequences.rs`.
-pub const STORE_SEQUENCES: Model = Model {
-    name: "store-sequences",
-    purpose: "all short sequences of the operations of the store, compared with a plain store",
-    replicas: 1,
-    scripts: &["u"],
-    service: ServiceKind::Store("w"),
-    trials: Trials::OfStore,
-    expected_size: (3, 2),
-    ..DEFAULTS
 };

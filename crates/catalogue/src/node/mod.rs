@@ -31,7 +31,6 @@ pub use life_cycle::{MemberState, MembershipEvent, Role, describe_membership_mes
 pub use panics::is_panic_judged;
 pub use reader::ReaderState;
 pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
-pub use trials::Trials;
 
 use crate::application::Application;
 use chinwag_proto::{Destination, Input, Message};

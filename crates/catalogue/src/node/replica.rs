@@ -8,7 +8,7 @@ use super::{
     handshake::add_digests,
     panics,
     replica_step::{ReplicaStep, check_start_timers},
-    trials::{Trial, Trials},
+    trials::Trial,
     violation,
 };
 use crate::application::Application;
@@ -42,8 +42,8 @@ pub struct ReplicaNode {
     pub role: Role,
     /// Is each step checked by itself?
     pub step_properties: bool,
-    /// The further inputs that are tried after each step.
-    pub trials: Trials,
+    /// Whether further inputs are tried after each step.
+    pub trials: bool,
     /// How many replicas must have an update before its client gets the reply.
     pub ack_replicas: u16,
     /// Whether the replica keeps a feed for subscribers.
@@ -297,10 +297,9 @@ impl ReplicaNode {
             next.violations |=
                 GroupStep { node, before: local, after: &next, journal: &fx.journal }.check();
         }
-        if self.trials != Trials::None
+        if self.trials
             && next.violations == 0
-            && let Err((bit, failure)) =
-                Trial::of(self, &local.state, &input, &next).check(self.trials)
+            && let Err((bit, failure)) = Trial::of(self, &local.state, &input, &next).check()
         {
             next.violations |= bit;
             next.failure = Some(failure.into());

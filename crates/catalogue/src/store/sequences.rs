@@ -2,6 +2,7 @@
 //!
 //! A model can afford only three or four fixed updates, because it searches all of their messages. The store
 //! sees none of these messages, so the sequences here vary the operations, and what each one has seen.
+//! `tests/sequences.rs` runs them, and `scripts/mutation.py` measures their coverage.
 
 use super::{
     StoreBug, StoreUpdate,
@@ -60,8 +61,12 @@ struct Run {
     records: u16,
 }
 
-/// Returns the first difference between the two stores.
-pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
+/// Tries all sequences, with a seeded bug if one is given.
+///
+/// # Errors
+///
+/// Describes the first difference between the two stores, and the steps that lead to it.
+pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
     let seen = Timestamp::zero(1);
     let start = Run {
         store: Store::default(),
@@ -109,7 +114,11 @@ pub(crate) fn check(bug: Option<StoreBug>) -> Result<(), String> {
         &Run::check_leftovers,
     )?;
 
-    check_small_steps(&start, &causal)?;
+    let stepwise =
+        Run { store: Store::with_smallest_steps(), map: None, is_stepwise: true, ..start.clone() };
+    check_small_steps(stepwise.clone(), &causal)?;
+    check_prefixes(stepwise)?;
+
     start.search(&[&in_turn, &in_turn[..8], &steps(&causal, &[Step::WithContext])], &|_| Ok(()))?;
     let ahead = StoreOp::DeleteAll.with_context(Context::of(Timestamp::from_iter([1])));
     start.search(&[&in_turn, &[Step::Concurrent(ahead)]], &|_| Ok(()))?;
@@ -180,9 +189,7 @@ fn is_holder(holder: &str) -> Condition {
 }
 
 /// Deletes a few keys with all kinds of values, and frees or folds their rows between any later steps.
-fn check_small_steps(start: &Run, causal: &[StoreOp]) -> Result<(), String> {
-    let mut start =
-        Run { store: Store::with_smallest_steps(), map: None, is_stepwise: true, ..start.clone() };
+fn check_small_steps(mut start: Run, causal: &[StoreOp]) -> Result<(), String> {
     let add = StoreOp::Add { key: KEY.into(), amount: 1 };
     let mut counter = start.clone();
     for step in [Step::Next, Step::Concurrent, Step::RecordedTwice] {
@@ -198,6 +205,24 @@ fn check_small_steps(start: &Run, causal: &[StoreOp]) -> Result<(), String> {
     let later = [&steps(causal, &[Step::Next])[..], &first].concat();
     counter.search(&[&first, &first], &Run::check_collection)?;
     start.search(&[&first[..6], &later], &Run::check_collection)
+}
+
+/// Deletes prefixes that are nested, begin alike or are unrelated, before earlier rows are freed.
+fn check_prefixes(mut start: Run) -> Result<(), String> {
+    // The last two keys differ only in the second byte of a character.
+    let keys = ["a", "aa", "ab", "aba", "abb", "b", "bé", "bê"];
+    let writes = keys.map(|key| write(key, "x", None));
+    start.take(&Step::Next(batch(writes.to_vec())));
+
+    let prefixes = keys.map(|key| StoreOp::DeletePrefix(key.into()));
+    let mut deletions = steps(&prefixes, &[Step::Next]);
+    deletions.push(Step::Next(StoreOp::DeleteAll));
+
+    let mut any = deletions.clone();
+    any.extend(steps(&prefixes, &[Step::Concurrent]));
+    any.extend(steps(&writes, &[Step::Next]));
+    any.push(Step::Collect);
+    start.search(&[&deletions, &any, &deletions], &Run::check_collection)
 }
 
 /// Returns a batch with more keys that expire than fit into two ticks.

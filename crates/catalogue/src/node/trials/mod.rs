@@ -36,17 +36,6 @@ pub(super) const STRANGER: ReplicaId = ReplicaId(MEMBERS_MAX - 1);
 /// A client that no model has.
 const VISITOR: u64 = 99;
 
-/// The trials of a model.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trials {
-    /// The model has none, because they multiply the cost of a step.
-    None,
-    /// Each step is tried with further records and requests, and each state with polls, copies and restores.
-    OfSteps,
-    /// Short sequences of all operations are tried on an empty store.
-    OfStore,
-}
-
 /// One step of a replica: that of the model, or a variation of it.
 pub(super) struct Trial<'a> {
     node: &'a ReplicaManager,
@@ -74,11 +63,8 @@ impl<'a> Trial<'a> {
     }
 
     /// Returns the first failed trial, as a bit of [`violation`] and a description.
-    pub fn check(&self, trials: Trials) -> Result<(), (u64, String)> {
+    pub fn check(&self) -> Result<(), (u64, String)> {
         let judge = |bit, outcome: Outcome| outcome.map_err(|failure| (bit, failure));
-        if trials == Trials::OfStore {
-            return judge(violation::STORE, self.try_sequences());
-        }
         judge(violation::STORE, self.compare_with_plain_store())?;
         judge(violation::STOPWATCH, self.try_stopwatches())?;
         judge(violation::EPOCH, self.try_epochs())?;

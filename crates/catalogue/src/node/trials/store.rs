@@ -6,23 +6,14 @@ use crate::{
     application::Payload,
     node::vote_step::open,
     properties::store::{is_tick, operation, store},
-    store::{plain::PlainStore, sequences},
+    store::plain::PlainStore,
 };
-use chinwag_models::mutants::DriverMutation;
 use chinwag_proto::{
     AppliedUpdate, Input, Message, OrderedRequest, Phase, ReplicaId, Service, Stopwatch,
     TICK_INTERVAL_MS, TICK_MS_MAX, Timestamp, Update,
 };
 
 impl Trial<'_> {
-    pub(super) fn try_sequences(&self) -> Outcome {
-        if self.before.replica.value() == self.after.replica.value() {
-            return Ok(());
-        }
-        let bug = if let DriverMutation::Store(bug) = self.driver { Some(bug) } else { None };
-        sequences::check(bug).map_err(|difference| format!("has a store that {difference}"))
-    }
-
     /// The value and the decisions of the open proposal are those of the plain store.
     pub(super) fn compare_with_plain_store(&self) -> Outcome {
         let decided = self.decided();
