@@ -264,7 +264,7 @@ pub const BUGS: &[Bug] = bugs! {
     "never drops identifiers", "memory is cheap",
         {} on Commit(CommitBug::NeverForgets) => killed("counter", "the deduplication table eventually holds only unacknowledged updates");
     "drops an unacknowledged identifier", "it is acknowledged",
-        {} on Commit(CommitBug::ForgetsUnacknowledged) => killed("two-clients", "discarding a record removes the identifiers that it acknowledges");
+        {} on Commit(CommitBug::ForgetsUnacknowledged) => killed("two-clients", "each durable field agrees with the records");
     "discards records only in pairs", "one at a time is slow",
         {} on Replica(ReplicaBug::DiscardsInPairs) => killed("single-replica", "a log record is discarded once every replica is known to have it");
     "never discards records", "disk is cheap",

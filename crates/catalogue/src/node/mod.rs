@@ -145,48 +145,46 @@ pub mod violation {
     pub const REPLIED: u64 = 1 << 27;
     /// A replica waits for the vote on ordered updates without a timer.
     pub const VOTE_TIMER: u64 = 1 << 28;
-    /// The forgotten identifiers differ from those that a discarded record acknowledges.
-    pub const DEDUPLICATION: u64 = 1 << 29;
     /// A reply reports another decision or position than the record of its ordered update.
-    pub const OUTCOME: u64 = 1 << 30;
+    pub const OUTCOME: u64 = 1 << 29;
     /// A reply reports an ordered update that is not chosen yet.
-    pub const UNCHOSEN: u64 = 1 << 31;
+    pub const UNCHOSEN: u64 = 1 << 30;
     /// A voter broke a promise, or reported one that it had not made.
-    pub const PROMISE: u64 = 1 << 32;
+    pub const PROMISE: u64 = 1 << 31;
     /// A leader miscounted its votes, or an ordered update entered a log without a majority.
-    pub const MAJORITY: u64 = 1 << 33;
+    pub const MAJORITY: u64 = 1 << 32;
     /// A replica led without a majority, or made a proposal that it must not make.
-    pub const PROPOSAL: u64 = 1 << 34;
+    pub const PROPOSAL: u64 = 1 << 33;
     /// A leader miscounted the barriers, or did not wait for them.
-    pub const BARRIER: u64 = 1 << 35;
+    pub const BARRIER: u64 = 1 << 34;
     /// The reply to an immediate update left before all voters had the update.
-    pub const EVERYWHERE: u64 = 1 << 36;
+    pub const EVERYWHERE: u64 = 1 << 35;
     /// A replica omitted a step of the vote that was due.
-    pub const PROGRESS: u64 = 1 << 37;
+    pub const PROGRESS: u64 = 1 << 36;
     /// A reply left before enough replicas had its update.
-    pub const REPLICATED: u64 = 1 << 38;
+    pub const REPLICATED: u64 = 1 << 37;
     /// A starting replica served too early or too late.
-    pub const STARTING: u64 = 1 << 39;
+    pub const STARTING: u64 = 1 << 38;
     /// A replica misjudged the answer of a peer after its start.
-    pub const STATE_LOST: u64 = 1 << 40;
+    pub const STATE_LOST: u64 = 1 << 39;
     /// A handler panicked.
-    pub const PANIC: u64 = 1 << 41;
+    pub const PANIC: u64 = 1 << 40;
     /// A replica did not trim or take a copy although it may, or the copy changed its place in the group.
-    pub const COPY: u64 = 1 << 42;
+    pub const COPY: u64 = 1 << 41;
     /// A replica accepted a group record that cannot follow its own.
-    pub const GROUP: u64 = 1 << 43;
+    pub const GROUP: u64 = 1 << 42;
     /// An invalid command would have an effect, or a kept command would be displaced.
-    pub const COMMAND: u64 = 1 << 44;
+    pub const COMMAND: u64 = 1 << 43;
     /// A member kept other records for readers than its latest ones, or made a reader take a needless copy.
-    pub const READER: u64 = 1 << 45;
+    pub const READER: u64 = 1 << 44;
     /// The store differs from the plain store.
-    pub const STORE: u64 = 1 << 46;
+    pub const STORE: u64 = 1 << 45;
     /// Measured time entered no tick, or two.
-    pub const STOPWATCH: u64 = 1 << 47;
+    pub const STOPWATCH: u64 = 1 << 46;
     /// A removed member, another epoch or a lost update had an effect.
-    pub const EPOCH: u64 = 1 << 48;
+    pub const EPOCH: u64 = 1 << 47;
     /// A replica forgot an identifier too early, or took an update of the wrong period.
-    pub const PERIOD: u64 = 1 << 49;
+    pub const PERIOD: u64 = 1 << 48;
     /// A restore lost an update of its backup, or used a number again.
-    pub const RESTORE: u64 = 1 << 50;
+    pub const RESTORE: u64 = 1 << 49;
 }

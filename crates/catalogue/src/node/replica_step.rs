@@ -10,13 +10,10 @@ use super::{
 use crate::application::{Application, Value};
 use chinwag_proto::{
     AppliedUpdate, Change, Destination, Effects, Event, Gossip, Input, LogRecord, ManagerState,
-    Message, Order, RecordKey, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
-    Service, Timer, Timestamp, Update,
+    Message, Order, RecordKey, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Service,
+    Timer, Timestamp, Update,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 type State = ManagerState<Application>;
 
@@ -44,7 +41,6 @@ impl ReplicaStep<'_> {
             (self.journals_only_changes(), violation::JOURNALLED_TWICE),
             (self.gives_up_requests(), violation::REPLIED),
             (self.gossips_for_a_reason() && self.remembers_claims(), violation::GOSSIP),
-            (self.drops_acknowledged_identifiers(), violation::DEDUPLICATION),
             (self.keeps_limits(), violation::LIMIT),
             (self.gossip_is_exact(), violation::GOSSIP),
             (self.accepts_gossip(), violation::GOSSIP_ACCEPTED),
@@ -271,24 +267,6 @@ impl ReplicaStep<'_> {
             _ => &[],
         });
         self.before.replica.log().chain(came.cloned())
-    }
-
-    /// Identifiers leave the deduplication table only when a log record that acknowledges them is
-    /// discarded. Before that, a replica without this record could still record a late duplicate.
-    fn drops_acknowledged_identifiers(&self) -> bool {
-        let was = &self.before.replica;
-        let is = &self.after.replica;
-        let gone = |r: &Arc<LogRecord<_>>| is.record(r.key()).is_none();
-        let mut acknowledged = BTreeMap::new();
-        for record in self.records().filter(gone) {
-            let upto: &mut Serial = acknowledged.entry(record.update.id.client).or_default();
-            *upto = (*upto).max(record.update.acknowledged);
-        }
-        let is_over =
-            |id: &RequestId| acknowledged.get(&id.client).is_some_and(|upto| id.serial < *upto);
-        let stays = |id: &RequestId| is.has_executed(*id);
-        was.executed().map(|(id, _)| id).all(|id| stays(&id) || is_over(&id))
-            && is.executed().map(|(id, _)| id).all(|id| !is_over(&id) || is.known(id).waiting)
     }
 
     /// The value comes from the one before by the operations that ran, each with the dependencies and the

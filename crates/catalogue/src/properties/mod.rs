@@ -129,7 +129,6 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Node "a replica requests missing updates at once"                                     => step_properties::missing_updates_are_fetched;
     Always Node "a full batch goes to every partner at once"                                     => step_properties::batches_are_sent;
     Always Node "a log record is discarded once every replica is known to have it"               => step_properties::logs_are_collected;
-    Always Node "discarding a record removes the identifiers that it acknowledges"               => step_properties::acknowledged_identifiers_are_dropped;
     Always Node "a voter keeps its promises"                                                    => step_properties::promises_are_kept;
     Always Node "a majority has accepted each recorded position"                                => step_properties::majority_has_accepted;
     Always Node "a new leader completes the newest proposal of a majority"                      => step_properties::leaders_propose_correctly;

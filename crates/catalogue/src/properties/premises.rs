@@ -208,7 +208,6 @@ const PREMISES: &[(Premise, &[&str])] = &[
         Premise::Witness("an identifier leaves the deduplication table"),
         &[
             "a late duplicate is never recorded again",
-            "discarding a record removes the identifiers that it acknowledges",
             "the deduplication table eventually holds only unacknowledged updates",
         ],
     ),

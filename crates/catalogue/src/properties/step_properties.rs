@@ -1,5 +1,8 @@
 //! Properties of a single step: each is checked where the step is taken (`node/client_step.rs`,
 //! `node/replica_step.rs`, `node/vote_step.rs`), and a node remembers that it broke one.
+//!
+//! A step property restates a part of a handler, so add one only for a mistake that no other property finds.
+//! Most such mistakes cost time or memory, but the replicas still converge: for example, a missing pull.
 
 use crate::{node::violation, view::View};
 
@@ -31,10 +34,6 @@ holds_in_steps! {
     /// A request is answered at once, waits, or is refused for the reason that is true.
     /// See `docs/properties.md#each-request-gets-the-correct-reply`.
     replies_are_correct => REPLIED;
-    /// An identifier leaves the deduplication table when a record that acknowledges it is discarded, and only
-    /// then.
-    /// See `docs/properties.md#discarding-a-record-removes-the-identifiers-that-it-acknowledges`.
-    acknowledged_identifiers_are_dropped => DEDUPLICATION;
     /// Client requests never exceed a limit.
     /// See `docs/properties.md#client-requests-never-exceed-a-limit`.
     limits_are_kept => LIMIT;

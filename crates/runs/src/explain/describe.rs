@@ -179,10 +179,6 @@ fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::COLLECTED, "kept a record that everyone is known to hold"),
         (violation::MALFORMED, "has a state that no replica can have"),
         (violation::REPLIED, "did not give the correct reply to a request"),
-        (
-            violation::DEDUPLICATION,
-            "did not remove exactly the identifiers that a discarded record acknowledges",
-        ),
         (violation::OUTCOME, "told a client an outcome that differs from its log"),
         (violation::UNCHOSEN, "replied to an ordered update before a majority had accepted it"),
         (violation::PROMISE, "broke a promise of the vote, or reported one that it had not made"),
