@@ -4,15 +4,10 @@
 
 use crate::{
     application::Tag,
-    consistency::{
-        CausalConsistencyTester,
-        sessions::{self, History, SessionEvent},
-    },
+    consistency::sessions::{self, History, SessionEvent},
     node::ClientEvent,
     view::View,
 };
-use serde::Serialize;
-use stateright::semantics::{ConsistencyTester, SequentialSpec};
 use std::collections::BTreeSet;
 
 /// A message between clients, as sender and receiver. Only the first of several counts.
@@ -50,57 +45,4 @@ fn events(me: usize, client_events: &[ClientEvent]) -> Vec<SessionEvent<Tag, Cli
 /// A violated history stays violated, so this is checked only at the end.
 pub fn histories_are_causal(view: &View<'_>) -> bool {
     sessions::all(&history(view)).is_ok()
-}
-
-/// Checks a history with the exact tester, which knows nothing of transcripts. Exponential.
-pub fn is_explained(history: &History<Tag, ClientMessage>) -> bool {
-    let mut tester = CausalConsistencyTester::new(TranscriptSpec::default());
-    for (client, events) in history.iter().enumerate() {
-        for event in events {
-            let answer =
-                if let SessionEvent::Query(answer) = event { answer.clone() } else { Vec::new() };
-            // A client can receive only sent messages, so the receipt is a return value of the object.
-            let ret = SpecReturn { answer, is_possible: true };
-            // The answer of a query is its return value and not part of the question.
-            let op = if let SessionEvent::Query(_) = event {
-                SessionEvent::Query(Vec::new())
-            } else {
-                event.clone()
-            };
-            tester.on_invret(client, op, ret).expect("a client does one thing after the other");
-        }
-    }
-    tester.is_consistent()
-}
-
-/// The object that clients use: a transcript, and messages that can be received after they are sent.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
-pub struct TranscriptSpec {
-    order: Vec<Tag>,
-    sent: BTreeSet<ClientMessage>,
-}
-
-/// A return value of a [`TranscriptSpec`].
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-pub struct SpecReturn {
-    /// The order of execution, for a query.
-    pub answer: Vec<Tag>,
-    /// False where something is received that was not sent.
-    pub is_possible: bool,
-}
-
-impl SequentialSpec for TranscriptSpec {
-    type Op = SessionEvent<Tag, ClientMessage>;
-    type Ret = SpecReturn;
-
-    fn invoke(&mut self, op: &Self::Op) -> SpecReturn {
-        let mut said = SpecReturn { answer: Vec::new(), is_possible: true };
-        match op {
-            SessionEvent::Update(tag) => self.order.push(*tag),
-            SessionEvent::Query(_) => said.answer = self.order.clone(),
-            SessionEvent::Send(word) => drop(self.sent.insert(*word)),
-            SessionEvent::Receive(word) => said.is_possible = self.sent.contains(word),
-        }
-        said
-    }
 }

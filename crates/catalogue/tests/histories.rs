@@ -1,11 +1,11 @@
-//! The history checkers see only the observations of clients: they accept every history of the protocol, and
-//! each of them rejects a violated session guarantee.
+//! The history checker sees only the observations of clients. It accepts every history of the protocol, and
+//! rejects a violated session guarantee.
 
 use super::{small, unreduced::UnreducedModel};
 use chinwag_catalogue::{
     application::Tag,
-    consistency::sessions::{self, History},
-    histories::{ClientMessage, histories_are_causal, history, is_explained},
+    consistency::sessions::History,
+    histories::{ClientMessage, histories_are_causal, history},
     model::{Model, ReplicaChoice},
     view::View,
 };
@@ -22,8 +22,7 @@ const HISTORY_MODELS: &[Model] = &[
     Model { name: "retries", scripts: &["uq"], retries: 1, histories: true, ..super::small::PLAIN },
 ];
 
-/// How many different histories there are, and how many of them are refuted. Panics where the checkers
-/// differ.
+/// How many different histories there are, and how many of them are refuted.
 fn count_histories(model: &Model, name: &str) -> (usize, usize) {
     let (_, variant) = bug(name);
     let plain = UnreducedModel::new(model, variant);
@@ -33,12 +32,7 @@ fn count_histories(model: &Model, name: &str) -> (usize, usize) {
         let locals = plain.locals(state);
         let view = View::of(&setting, locals.iter().copied().enumerate());
         let history = history(&view);
-        verdicts.entry(history).or_insert_with_key(|history| {
-            let fast = histories_are_causal(&view);
-            let exact = is_explained(history);
-            assert_eq!(fast, exact, "{} / {name}: {:?}", model.name, sessions::all(history));
-            fast
-        });
+        verdicts.entry(history).or_insert_with(|| histories_are_causal(&view));
     });
     (verdicts.len(), verdicts.values().filter(|is_causal| !**is_causal).count())
 }

@@ -346,7 +346,7 @@ fn violated_guarantees_are_detected() {
     let Some(Event::Read(last)) = forgetful[0].last_mut() else { panic!("it reads at last") };
     last.pop_first();
     let said = reason(&forgetful, &answers);
-    assert!(said.contains("does not hold") && said.contains("MonotonicReads"), "{said}");
+    assert!(said.contains("is not causal") && said.contains("found no value"), "{said}");
 }
 
 /// Calls `send` as fast as possible while the scenario runs, with the number of each call.

@@ -1,7 +1,7 @@
 //! Ordered updates of real replicas, whose leader is killed again and again.
 
+use crate::common::history::{History, Outcome};
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
-use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
 use chinwag_node::{
     config::Config,
     session::{ClientError, Route},
@@ -145,7 +145,7 @@ fn withdrawals_are_linearizable_while_leaders_are_killed() {
 #[test]
 fn causal_history_is_consistent_while_leaders_are_killed() {
     let mut load = Load::<Store>::on(Cluster::start::<Store>(3, 0));
-    let history = Mutex::new(Recorder::new());
+    let history = Mutex::new(History::default());
     let get = |client: &mut Client<Store>, key: &str| {
         let answer = client.query(StoreQuery::Get(key.into())).unwrap();
         answer.texts().first().map(|text| text.to_string())
@@ -156,14 +156,10 @@ fn causal_history_is_consistent_while_leaders_are_killed() {
             let me = number.to_string();
             let value = format!("{:?}", client.connection().seen());
             client.update(StoreOp::Put { key: me.clone(), value: value.clone() }).unwrap();
-            history.lock().unwrap().begin(&me, Outcome::Committed, 0).write(&me, &value);
+            history.lock().unwrap().write(&me, &me, &value, Outcome::Committed);
             for key in (0..CLIENTS).map(|other| other.to_string()) {
                 let found = get(client, &key);
-                history
-                    .lock()
-                    .unwrap()
-                    .begin(&me, Outcome::Committed, 0)
-                    .read(&key, found.as_deref());
+                history.lock().unwrap().read(&me, &key, found.as_deref());
             }
             let expected = get(client, "count");
             let count = expected.as_ref().map_or(0, |text| text.parse().unwrap());
@@ -173,8 +169,7 @@ fn causal_history_is_consistent_while_leaders_are_killed() {
         });
     }
 
-    let judgement = check(&history.into_inner().unwrap().finish().unwrap(), &ConsistencyModel::ALL);
-    assert!(judgement.is_decided() && !judgement.is_violated(), "{:?}", judgement.answers);
+    assert_eq!(history.into_inner().unwrap().check(), Ok(()));
     load.report();
 }
 

@@ -17,9 +17,6 @@ use chinwag_services::{OrSetOp, Post, Store, StoreOp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The history checker sees at most this many updates of each answer.
-pub const SHOWN: u32 = 24;
-
 /// A set of updates.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Tags(Vec<u8>);

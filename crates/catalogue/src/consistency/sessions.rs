@@ -5,7 +5,7 @@
 //! The four guarantees are those of Terry et al., "Session guarantees for weakly consistent replicated data"
 //! (PDIS 1994), read off answers instead of servers. Causal consistency implies them. Without messages
 //! between clients it is equivalent to them and the rule that no query reflects an update of the future
-//! (Brzezinski, Sobaniec and Wawrzyniak, PDP 2004; `tests/agreement.rs`). With messages, which carry
+//! (Brzezinski, Sobaniec and Wawrzyniak, PDP 2004). With messages, which carry
 //! causality outside the service, it is stronger.
 
 use std::{
@@ -106,8 +106,7 @@ pub fn writes_follow_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<
 /// The causal order follows from the history: the order of each client's events, each update before each
 /// query that reflects it, each sent message before its receipt, and all transitive consequences. It must
 /// have no cycles, and each query must reflect exactly the updates before it, in an order that extends the
-/// causal one. This is [`super::Level::Causal`] for such services, because every other causal order
-/// contains this one and is stricter.
+/// causal one. No other causal order needs a test, because each contains this one and is stricter.
 pub fn causal<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     let updates = positions(history, as_update);
     for query in queries(history) {

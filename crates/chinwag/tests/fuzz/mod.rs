@@ -41,11 +41,6 @@ pub const TARGETS: &[Target] = &[
         seeds: text::idempotency_key_seeds,
     },
     Target { name: "import", check: text::import, seeds: text::import_seeds },
-    Target {
-        name: "history",
-        check: text::history,
-        seeds: || files("crates/history/tests/histories"),
-    },
     Target { name: "plan", check: text::plan, seeds: text::plan_seeds },
 ];
 

@@ -2,7 +2,6 @@
 
 use super::bounded;
 use chinwag::{Config, ImportProblem, RequestId, Service, services::Store};
-use chinwag_history::formats::{self, Format};
 use chinwag_node::{
     pool::parse_idempotency_key,
     protocol::ServiceTable,
@@ -100,13 +99,6 @@ pub fn import_seeds() -> Vec<Vec<u8>> {
         {"key":"b","values":[{"set":["x"]},{"map":{"f":"1"}},{"counter":"-7"}]}
         {"key":"b","values":[{"list":["x"]}],"continued":true}"#;
     vec![lines.into()]
-}
-
-/// Reads the input in every format.
-pub fn history(bytes: &[u8]) -> bool {
-    decode(bytes, Format::guess);
-    let read = |format| decode(bytes, |text| formats::read(text, format, None).ok()).is_some();
-    Format::ALL.map(|(_, format)| read(format)).contains(&true)
 }
 
 pub fn plan(bytes: &[u8]) -> bool {

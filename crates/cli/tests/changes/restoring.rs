@@ -1,7 +1,7 @@
 //! Real processes: backups of running clusters, and new clusters that start from them.
 
+use crate::common::history::{History, Outcome};
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
-use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
 use chinwag_node::{
     config::Config,
     session::{ClientError, Route},
@@ -141,7 +141,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
     text(&run(&cluster, &[&["restore", "monday", "--config"], &configs[..]].concat()));
     start_again(&mut cluster);
 
-    let mut recorder = Recorder::new();
+    let mut history = History::default();
     for (own, steps) in sessions.iter().enumerate() {
         let name = format!("session {own}");
         let mut before = None;
@@ -149,17 +149,15 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
             let key = format!("k{}", step.key);
             let value = step.value.as_deref();
             match (step.ended <= begun, step.wrote) {
-                (true, true) => {
-                    recorder.begin(&name, Outcome::Committed, 0).write(&key, value.unwrap())
-                }
-                (true, false) => recorder.begin(&name, Outcome::Committed, 0).read(&key, value),
+                (true, true) => history.write(&name, &key, value.unwrap(), Outcome::Committed),
+                (true, false) => history.read(&name, &key, value),
                 // This update may be in the backup. An update that began after the end of the backup cannot
                 // be in it.
                 (false, true) if step.begun < ended => {
-                    recorder.begin(&name, Outcome::Unknown, 0).write(&key, value.unwrap())
+                    history.write(&name, &key, value.unwrap(), Outcome::Unknown)
                 }
                 (false, _) => continue,
-            };
+            }
             before = (step.ended <= begun).then(|| step.seen.clone()).or(before);
         }
 
@@ -169,10 +167,10 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         client.merge_token(&before.expect("each client did something before")).unwrap();
         for key in 0..CLIENTS {
             let value = read(&mut client, key);
-            recorder.begin(&name, Outcome::Committed, 0).read(&format!("k{key}"), value.as_deref());
+            history.read(&name, &format!("k{key}"), value.as_deref());
         }
         write(&mut client, own, "restored");
-        recorder.begin(&name, Outcome::Committed, 0).write(&format!("k{own}"), "restored");
+        history.write(&name, &format!("k{own}"), "restored", Outcome::Committed);
 
         // The token from after the backup contains lost updates. Neither a newer token nor a catch-up hides
         // this.
@@ -196,8 +194,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         let next = client.next_notification(TIMEOUT);
         assert!(matches!(next, Err(ClientError::Refused(Refusal::Restored))), "{next:?}");
     }
-    let judgement = check(&recorder.finish().unwrap(), &ConsistencyModel::ALL);
-    assert!(judgement.is_decided() && !judgement.is_violated(), "{:?}", judgement.answers);
+    assert_eq!(history.check(), Ok(()));
     cluster.wait_until_all_agree::<Store>();
 }
 

@@ -1,4 +1,5 @@
 //! Helpers for all tests of the program.
 
+pub mod history;
 pub mod openmetrics;
 pub mod processes;

@@ -6,7 +6,7 @@ use super::{
     leases,
     workload::{BASE, Event},
 };
-use chinwag_history::{ConsistencyModel, Outcome, Recorder, Verdict, check};
+use crate::common::history::{History, Outcome};
 use chinwag_services::{StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -189,37 +189,32 @@ fn is_stale(read: &Event, events: &[Event]) -> bool {
 /// For the checker, a chain is one register. Each addition and each other text is a register of its own,
 /// which is written once.
 fn inconsistency(events: &[Event]) -> Option<String> {
-    let mut recorder = Recorder::new();
-    for (line, event) in (1..).zip(events).filter(|(_, event)| !leases::owns(&event.request)) {
+    let mut history = History::default();
+    for event in events.iter().filter(|event| !leases::owns(&event.request)) {
         if let Request::Update(op) = &event.request {
-            recorder.begin(&event.session, outcome(event), line);
-            match op {
-                StoreOp::Add { key, amount } => recorder.write(&format!("{key}+{amount}"), "1"),
-                StoreOp::Put { value, .. } => recorder.write(value, "1"),
+            let (register, value) = match op {
+                StoreOp::Add { key, amount } => (format!("{key}+{amount}"), "1"),
+                StoreOp::Put { value, .. } => (value.clone(), "1"),
                 StoreOp::CompareAndSet { key, value: Some(value), .. } => {
-                    recorder.write(key, value)
+                    (key.clone(), value.as_str())
                 }
                 _ => unreachable!("the workload has no {op:?}"),
             };
+            history.write(&event.session, &register, value, outcome(event));
         } else if let Some(answer) = own_answer(event) {
-            recorder.begin(&event.session, Outcome::Committed, line);
-            record_reads(&mut recorder, event, answer, events);
+            history.read_all(&event.session, registers_in(event, answer, events));
         }
     }
-    let history = recorder.finish().expect("each value is written once");
-    // Causal memory is left out, because its cost grows with the square of the number of sessions.
-    let questions: Vec<_> = ConsistencyModel::ALL
-        .into_iter()
-        .filter(|question| *question != ConsistencyModel::CausalMemory)
-        .collect();
-    check(&history, &questions).answers.into_iter().find_map(|(question, verdict)| match verdict {
-        Verdict::Holds => None,
-        Verdict::Violated(violation) => Some(format!("{}: {violation}", question.name())),
-        Verdict::Undecided(reason) => Some(format!("{} is undecided: {reason}", question.name())),
-    })
+    history.check().err().map(|violation| violation.to_string())
 }
 
-fn record_reads(recorder: &mut Recorder, read: &Event, answer: &StoreAnswer, events: &[Event]) {
+/// Returns the registers that an answer shows, with their values.
+fn registers_in(
+    read: &Event,
+    answer: &StoreAnswer,
+    events: &[Event],
+) -> Vec<(String, Option<String>)> {
+    let mut found = Vec::new();
     let wanted = read.request.key();
     if let StoreAnswer::Entries(entries) = answer {
         for (update, op) in updates(events) {
@@ -230,18 +225,19 @@ fn record_reads(recorder: &mut Recorder, read: &Event, answer: &StoreAnswer, eve
                 let entry = entries.iter().find(|(listed, _)| listed == key);
                 let count = entry.map_or(0, |(_, values)| digit(values, *amount));
                 let value = (count != 0).then(|| count.to_string());
-                recorder.read(&format!("{key}+{amount}"), value.as_deref());
+                found.push((format!("{key}+{amount}"), value));
             }
         }
     } else if wanted.ends_with("chain") {
         // Several texts become a value that no client wrote.
         let text = answer.texts().join(" and ");
-        recorder.read(wanted, (!text.is_empty()).then_some(&text));
+        found.push((wanted.into(), (!text.is_empty()).then_some(text)));
     } else {
         for text in answer.texts() {
-            recorder.read(text, Some("1"));
+            found.push((text.to_string(), Some("1".into())));
         }
     }
+    found
 }
 
 /// Returns the answer to a query, unless it belongs to another request.

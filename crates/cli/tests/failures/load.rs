@@ -1,16 +1,15 @@
 //! Clients that work during the faults, and the check of their observations.
 //!
 //! Clients add elements to a set, each element once, and read the whole set from random replicas. For the
-//! history checker, each element is a key that is written once, and a read is a transaction that reads all
-//! keys.
+//! history checker, each element is a key that is written once, and a read returns all keys at once.
 
 use super::{
     cluster::{CLIENTS, Cluster, REPLICAS, read_at},
     proxy::End,
     seeds::rng_of,
 };
+use crate::common::history::{History, Outcome};
 use crate::common::processes::{TIMEOUT, connect, wait_until};
-use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
 use chinwag_node::{
     config::Config,
     session::{ClientError, Route},
@@ -172,35 +171,27 @@ fn added(sessions: &Sessions, fits: fn(Outcome) -> bool) -> impl Iterator<Item =
 /// Returns the result of the history checker.
 fn judged(sessions: &Sessions) -> Result<(), String> {
     let all: BTreeSet<_> = added(sessions, |o| o != Outcome::Failed).collect();
-    let mut recorder = Recorder::new();
+    let mut history = History::default();
     for (number, session) in sessions.iter().enumerate() {
         let name = format!("client {number}");
         // A write that a session has read once stays in its dependencies, so the history lists only the
         // missing elements of each read.
         let mut met = BTreeSet::new();
-        for (line, event) in (1..).zip(session) {
+        for event in session {
             match event {
-                Event::Added(_, Outcome::Failed) => {}
-                Event::Added(element, outcome) => {
-                    recorder.begin(&name, *outcome, line).write(element, "in");
-                }
+                Event::Added(element, outcome) => history.write(&name, element, "in", *outcome),
                 Event::Read(seen) => {
-                    let transaction = recorder.begin(&name, Outcome::Committed, line);
-                    for element in all.iter().filter(|element| !seen.contains(**element)) {
-                        transaction.read(element, None);
+                    let mut found = Vec::new();
+                    for &element in all.iter().filter(|element| !seen.contains(**element)) {
+                        found.push((element.clone(), None));
                     }
                     for element in seen.iter().filter(|element| met.insert(*element)) {
-                        transaction.read(element, Some("in"));
+                        found.push((element.clone(), Some("in".into())));
                     }
+                    history.read_all(&name, found);
                 }
             }
         }
     }
-    let history = recorder.finish().map_err(|mistake| mistake.to_string())?;
-    let judgement = check(&history, &ConsistencyModel::ALL);
-    if judgement.is_decided() && !judgement.is_violated() {
-        Ok(())
-    } else {
-        Err(format!("the history does not hold: {:?}", judgement.answers))
-    }
+    history.check().map_err(|violation| format!("the history is not causal: {violation}"))
 }

@@ -3,13 +3,11 @@
 use crate::{
     checker::{Checker, HostStep, Phase, Recovery},
     driver::Driver,
-    ledger::{First, Ledger, SHOWN, Tags, entry, fingerprint},
+    ledger::{First, Ledger, Tags, entry, fingerprint},
     node::ClusterConfig,
     plan::{Action, Plan},
-    random::Random,
 };
 use chinwag_catalogue::properties::acknowledged_identifiers;
-use chinwag_history::{ConsistencyModel, Outcome, Recorder, Verdict, check};
 use chinwag_node::{
     protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable},
     storage::Durability,
@@ -18,8 +16,8 @@ use chinwag_proto::{Order, ReplicaId, Sender, Service, Timestamp};
 use std::{collections::VecDeque, rc::Rc};
 
 mod client;
+use client::Causes;
 pub use client::IncrementalClient;
-use client::{Causes, Happening};
 
 #[derive(Clone)]
 struct Known {
@@ -92,8 +90,8 @@ impl Checker for IncrementalChecker {
             own: Tags::default(),
             stamped: Tags::default(),
             seen: Tags::default(),
-            must: VecDeque::new(),
-            history: Vec::new(),
+            queries: VecDeque::new(),
+            last_answer: Tags::default(),
             broken: None,
             abandoned: Vec::new(),
         }
@@ -175,7 +173,7 @@ impl Checker for IncrementalChecker {
         // is idle.
         let checked = if moment == Phase::Converged { 2 } else { unfinished.len() };
         let broken = unfinished[..checked].iter().find(|(holds, _)| !holds);
-        broken.map(|(_, what)| (*what).to_owned()).or_else(|| self.history(workloads))
+        broken.map(|(_, what)| (*what).to_owned())
     }
 
     fn checks(&self) -> u64 {
@@ -261,48 +259,5 @@ impl IncrementalChecker {
         }
         self.must(true_of, "a replica never overestimates the data of a peer");
         self.must(everywhere, "a log record is discarded only after every replica has it");
-    }
-
-    /// Checks the observations of clients without timestamps. Where updates are independent, their session
-    /// promises no order.
-    fn history(&self, workloads: &[IncrementalClient]) -> Option<String> {
-        if self.plan.operations.iter().any(|e| e.action == Action::Independent) {
-            return None;
-        }
-        let updates = self.plan.updates() as u64;
-        let mut random = Random::of(&[self.plan.seed, 0x415]);
-        let mut recorder = Recorder::new();
-        for (client, workload) in workloads.iter().enumerate() {
-            let session = client.to_string();
-            for happening in &workload.history {
-                let key = |tag: u32| format!("u{tag}");
-                if matches!(happening, Happening::Read(None)) {
-                    continue;
-                }
-                let transaction = recorder.begin(&session, Outcome::Committed, 0);
-                match happening {
-                    Happening::Wrote(tag) => drop(transaction.write(&key(*tag), "1")),
-                    Happening::Read(Some(answer)) if updates > 0 => {
-                        (0..SHOWN).fold(transaction, |transaction, _| {
-                            let tag = random.below(updates) as u32;
-                            transaction.read(&key(tag), answer.has(tag).then_some("1"))
-                        });
-                    }
-                    Happening::Read(_) => {}
-                }
-            }
-        }
-        for tag in workloads.iter().flat_map(|workload| &workload.abandoned) {
-            let transaction = recorder.begin(&format!("abandoned {tag}"), Outcome::Committed, 0);
-            let _ = transaction.write(&format!("u{tag}"), "1");
-        }
-        let history = match recorder.finish() {
-            Ok(history) => history,
-            Err(mistake) => return Some(format!("a history can be checked: {mistake}")),
-        };
-        let checked =
-            check(&history, &[ConsistencyModel::Causal, ConsistencyModel::ReadYourWrites]);
-        let violated = checked.answers.iter().find(|(_, v)| matches!(v, Verdict::Violated(_)));
-        violated.map(|(question, _)| format!("the client history satisfies {}", question.name()))
     }
 }

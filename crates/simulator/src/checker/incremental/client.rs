@@ -33,20 +33,19 @@ pub struct IncrementalClient {
     pub(super) own: Tags,
     pub(super) stamped: Tags,
     pub(super) seen: Tags,
-    /// The updates that the answer to each outstanding query must contain, in order, with the query's place
-    /// in the history.
-    pub(super) must: VecDeque<(Tags, usize)>,
-    pub(super) history: Vec<Happening>,
+    /// The queries without an answer, oldest first.
+    pub(super) queries: VecDeque<OpenQuery>,
+    pub(super) last_answer: Tags,
     pub(super) broken: Option<&'static str>,
     /// Updates without a reply when the client's process ended. Each may or may not take effect.
     pub(super) abandoned: Vec<u32>,
 }
 
-pub(super) enum Happening {
-    Wrote(u32),
-    /// The result, or `None` while there is no answer. The entry is at the place of the query, because later
-    /// requests wait for it.
-    Read(Option<Tags>),
+pub(super) struct OpenQuery {
+    /// The updates that the client knew when it asked.
+    required: Tags,
+    /// The later updates of the client. They wait for the answer, and so depend on it.
+    followers: Vec<u32>,
 }
 
 impl IncrementalClient {
@@ -58,25 +57,34 @@ impl IncrementalClient {
                     self.stamped.add(Entry::of(op).tag);
                 }
             }
-            Event::Answered { answer, .. } => {
-                let answer = answer.into_typed::<First>().applied;
-                let Some((must, place)) = self.must.pop_front() else { return };
-                if !must.within(&answer) {
-                    self.broken = Some("a client sees all dependencies of its session");
-                }
-                self.seen.merge(&answer);
-                self.history[place] = Happening::Read(Some(answer));
-            }
+            Event::Answered { answer, .. } => self.on_answer(answer.into_typed::<First>().applied),
             Event::Told { body } => self.seen.merge(&Tags::of(&body)),
             Event::StateLost { .. } | Event::Panicked(_) => {}
         }
+    }
+
+    fn on_answer(&mut self, answer: Tags) {
+        let Some(query) = self.queries.pop_front() else { return };
+        let mut causes = self.causes.borrow_mut();
+        for follower in query.followers {
+            causes.entry(follower).or_default().merge(&answer);
+        }
+
+        let has_causes = |tag| causes.get(&tag).is_some_and(|past| past.within(&answer));
+        if !query.required.within(&answer) || !self.last_answer.within(&answer) {
+            self.broken = Some("a client sees all dependencies of its session");
+        } else if !answer.without(&self.last_answer).iter().all(has_causes) {
+            self.broken = Some("an answer contains the dependencies of its updates");
+        }
+
+        self.seen.merge(&answer);
+        self.last_answer = answer;
     }
 
     fn update(&mut self, builds_on: Tags) -> ErasedOp {
         let tag = self.tags.pop_front().expect("a tag was put away for each update");
         self.causes.borrow_mut().insert(tag, builds_on);
         self.own.add(tag);
-        self.history.push(Happening::Wrote(tag));
         entry(self.serves, tag).erased()
     }
 
@@ -106,15 +114,19 @@ impl Workload for IncrementalClient {
         let request = match action {
             Action::Update => {
                 let builds_on = self.dependencies(&self.own);
-                Request::Update(self.update(builds_on))
+                let op = self.update(builds_on);
+                if let Some(query) = self.queries.back_mut() {
+                    query.followers.push(Entry::of(&op).tag);
+                }
+                Request::Update(op)
             }
             Action::Independent => {
                 let builds_on = self.dependencies(&self.stamped);
                 Request::Independent(self.update(builds_on))
             }
             Action::Query => {
-                self.must.push_back((self.dependencies(&self.own), self.history.len()));
-                self.history.push(Happening::Read(None));
+                let required = self.dependencies(&self.own);
+                self.queries.push_back(OpenQuery { required, followers: Vec::new() });
                 Request::Query(ErasedQuery::new::<First>(0))
             }
             Action::Tell(to) => {
@@ -135,16 +147,11 @@ impl Workload for IncrementalClient {
             Request::Query(_) | Request::Tell { .. } => None,
         });
         let in_transit: Vec<_> = in_transit.collect();
-        for happening in &mut self.history {
-            if matches!(happening, Happening::Wrote(tag) if in_transit.contains(tag)) {
-                *happening = Happening::Read(None);
-            }
-        }
         for tag in in_transit.iter() {
             self.own.remove(*tag);
         }
         self.abandoned.extend(in_transit);
-        self.must.clear();
+        self.queries.clear();
         self.state = self.driver.state().clone();
     }
 
