@@ -256,7 +256,7 @@ pub trait Service: Datum + Default {
     /// building an index again. Only a service whose rows refer to each other needs this method.
     fn reindex(&mut self) {}
 
-    /// Returns the data that `doctor` compares between replicas that have applied the updates in `applied`.
+    /// Returns the data that `doctor` and `check` compare between replicas with the updates in `applied`.
     ///
     /// The default is a copy of the value after `settled(applied)`. The order in sets and maps never counts.
     /// Implement this method if correct replicas can store the same answers in different ways, for example

@@ -562,13 +562,19 @@ fn causal_fence_is_refused() {
 }
 
 #[test]
-fn difference_that_no_query_shows_is_noted() {
+fn difference_that_no_query_shows_is_a_mistake() {
     BUG.set(Bug::HiddenAssignment);
+    let samples = || samples(|_| vec![Op::SetPrice(1), Op::SetPrice(2), Op::Touch]);
 
-    let coverage =
-        samples(|_| vec![Op::SetPrice(1), Op::SetPrice(2), Op::Touch]).updates(2).check();
+    // With scripts of one update, only a random history has the two orders.
+    for samples in [samples().updates(2), samples().updates(1).random_histories(20)] {
+        let report = samples.find_mistake().unwrap_err().to_string();
 
-    assert!(coverage.notes.concat().contains("audits would raise an alarm"), "{coverage}");
+        assert!(report.starts_with(Mistake::Divergence.title()), "{report}");
+        for part in ["hidden: 1", "hidden: 2", "`Service::comparable`"] {
+            assert!(report.contains(part), "{report}");
+        }
+    }
 }
 
 #[test]

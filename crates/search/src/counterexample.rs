@@ -6,6 +6,7 @@ use super::{
     history::Record,
     properties::{Named, violation},
     replay::{Event, Path, ReplayError, Subject, changed, first_difference, is_same},
+    values::Variant,
 };
 use chinwag_proto::{Order, ServicePanic};
 use chinwag_reflect::erased::{ErasedAnswer, ErasedService};
@@ -36,6 +37,8 @@ pub enum Mistake {
     ForcedCommutativity,
     /// The answers depend on which record of a repeated update arrives first.
     Repetition,
+    /// Replicas with the same updates store different data, although no query of the samples shows it.
+    Divergence,
     /// The same updates in the same order give different values.
     Determinism,
     /// Equal values give different answers.
@@ -115,6 +118,13 @@ impl Mistake {
                  field with a type of `chinwag::data` in `chinwag::data_fields!`, and keep rows of such \
                  types in a `DataTable` instead of a `Table`. If you store `update.ts`, implement \
                  `Service::merge_duplicate`.",
+            ),
+            Self::Divergence => (
+                "replicas with the same updates store different data",
+                "Audits would raise an alarm. Name each field with a type of `chinwag::data` in \
+                 `chinwag::data_fields!`, and let concurrent updates commute in all other fields. For more \
+                 precise advice, add a query that shows the difference to the samples. If no query can ever \
+                 show it, leave these data out in `Service::comparable`.",
             ),
             Self::Determinism => (
                 "`apply` is not deterministic",
@@ -295,6 +305,24 @@ impl Counterexample {
             Mistake::Commutativity
         };
         Self::of_runs(mistake, subject, &runs)
+    }
+
+    /// Describes two values with the same records and equal answers, which an audit would find different.
+    pub(super) fn of_divergence(subject: &Subject, variants: [&Variant; 2]) -> Self {
+        let runs = variants.map(|variant| variant.path.events());
+        let values = differing_parts(variants.map(|variant| &variant.value));
+        let names = Names::of(&runs[0]);
+
+        let mut seen = Vec::new();
+        let mut steps = Vec::new();
+        for ((who, events), value) in REPLICAS.into_iter().zip(&runs).zip(values) {
+            seen.push(format!("{who} {}.", names.story(events)));
+            seen.push(format!("  its value is {value}"));
+            steps.extend(names.steps(subject, who, events));
+        }
+        seen.push("No query of the samples shows this difference.".into());
+
+        Self { steps, ..Self::new(Mistake::Divergence, &runs[0], seen) }
     }
 
     /// Repeats a run, and describes the mistake if it then has other answers.

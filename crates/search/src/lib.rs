@@ -222,7 +222,11 @@ pub fn check(samples: Samples<ErasedService>, options: Options<'_>) -> Result<Co
     watchdog::guard(options.on_hang.unwrap_or(&exit), options.deadline, || {
         let mut search =
             Search { options, settings: samples.settings.clone(), ..Search::default() };
-        search.run(&samples)?;
+        match (search.run(&samples), search.divergence.take()) {
+            (Err(Failure::Mistake(found)), _) | (_, Some(found)) => return Err(found.into()),
+            (result, None) => result?,
+        }
+
         let untried = search.untried(&samples)?;
         Ok(Coverage {
             searches: search.searches,
@@ -239,6 +243,8 @@ struct Search<'a> {
     settings: SearchSettings,
     searches: Vec<Searched>,
     notes: BTreeSet<String>,
+    /// The first example of different stored data. It fails the check unless another mistake does.
+    divergence: Option<Counterexample>,
     reached: BTreeSet<String>,
     decisions: Decisions,
     /// The operations in the runs, by the version of the service that has made them.
@@ -544,7 +550,8 @@ impl Search<'_> {
         }
         self.decisions.declined = self.decisions.declined.take().or(declined);
         self.decisions.has_accepted |= has_accepted;
-        let findings = scripts.values.findings;
+        let mut findings = scripts.values.findings;
+        self.divergence = self.divergence.take().or(findings.divergence.take());
         self.notes.extend(findings.notes.iter().map(|note| (*note).to_owned()));
         for (cause, (_, example)) in &findings.dependencies {
             self.notes.insert(format!(

@@ -17,11 +17,11 @@ use chinwag_proto::{
     reason_to_decline,
 };
 use chinwag_reflect::{
-    DigestComparison,
+    DigestComparison, ValueDigest,
     erased::{ErasedAnswer, ErasedQuery, ErasedService},
 };
 use std::{
-    cell::RefCell,
+    cell::{OnceCell, RefCell},
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     rc::Rc,
     sync::Arc,
@@ -87,7 +87,7 @@ pub enum Mode {
     Shrinking,
 }
 
-/// The knowledge from a search that is no mistake yet.
+/// The knowledge from a search that does not end it.
 #[derive(Default)]
 pub struct Findings {
     /// The number of computed sets.
@@ -101,6 +101,8 @@ pub struct Findings {
     /// The sequences of kinds of operations in the sets with the slow tests. `early` has a value for each,
     /// because the first values lack an operation that needs an earlier one.
     early_kinds: BTreeSet<Vec<String>>,
+    /// The shortest example of replicas that give equal answers, but store different data.
+    pub divergence: Option<Counterexample>,
     pub notes: BTreeSet<&'static str>,
     /// The shortest example for each needless dependency of the answers, with its length.
     pub dependencies: BTreeMap<&'static str, (usize, String)>,
@@ -114,6 +116,8 @@ pub struct Node {
     /// The values of the earlier version, if all records belong to it.
     pub old: Vec<Variant>,
     pub answers: Vec<ErasedAnswer>,
+    /// The digest of the first value, unless the service opts out of audits.
+    digest: OnceCell<Option<ValueDigest>>,
     /// The first value after a restart, if the set has got the slow tests.
     restarted: Option<Variant>,
     /// The operations of a client that sees this value, by its number.
@@ -276,7 +280,7 @@ impl Values {
             self.settle(history, set, &mut node)?;
         }
         if is_thorough {
-            self.test_thoroughly(history, set, &mut node)?;
+            self.test_thoroughly(&mut node)?;
             self.test_fence(history, set, &node)?;
         }
         let kinds = history.members(set).map(|(_, record)| record.decided.kind.clone());
@@ -389,6 +393,7 @@ impl Values {
             return Ok(());
         }
         self.compare(node, &variant)?;
+        self.audit(node, &variant);
         if is_known {
             return Ok(());
         }
@@ -433,6 +438,31 @@ impl Values {
         Err(Counterexample::of_difference(&self.subject, one, (variant.path.events(), answers)))
     }
 
+    /// Compares the stored data of a value with the first one of its set, as an audit does.
+    ///
+    /// The search continues after a difference, because a wrong answer in a longer history would tell more
+    /// about the cause.
+    fn audit(&mut self, node: &Node, variant: &Variant) {
+        let Some(first) = node.variants.first() else { return };
+        let events = variant.path.events();
+        let records = || events.iter().filter_map(Event::record);
+        let shortest = &mut self.findings.divergence;
+        if shortest.as_ref().is_some_and(|known| known.updates.len() <= records().count()) {
+            return;
+        }
+
+        let applied = records().fold(Timestamp::zero(1), |ts, record| merged(&ts, &record.ts));
+        let digest = |Variant { value, path, .. }: &Variant| {
+            watch(path, "comparable", || value.digest(&applied).ok().flatten())
+        };
+        if let Some(expected) = node.digest.get_or_init(|| digest(first))
+            && let Some(found) = digest(variant)
+            && expected.compare(&found) == DigestComparison::Different
+        {
+            *shortest = Some(Counterexample::of_divergence(&self.subject, [first, variant]));
+        }
+    }
+
     /// Adds the values after each record is settled, and after all of them are.
     fn settle(&mut self, history: &History, set: Set, node: &mut Node) -> Result<(), Failure> {
         let each = history.members(set).map(|(_, record)| record.ts.clone());
@@ -449,13 +479,8 @@ impl Values {
         Ok(())
     }
 
-    /// Tests that the value and the answers survive their encoding, and that audits would accept the values.
-    fn test_thoroughly(
-        &mut self,
-        history: &History,
-        set: Set,
-        node: &mut Node,
-    ) -> Result<(), Failure> {
+    /// Tests that the value and the answers survive their encoding.
+    fn test_thoroughly(&self, node: &mut Node) -> Result<(), Failure> {
         let first = node.variants[0].clone();
         let restarted = self.after(&first, Event::Restart, Form::Original)?;
         self.compare(node, &restarted)?;
@@ -466,19 +491,6 @@ impl Values {
             encoding::encode_checked::<ErasedService, _>(answer).map_err(unstorable)?;
         }
         node.restarted = Some(restarted);
-
-        let ts = history.timestamp_of(set);
-        let digest = |variant: &Variant| variant.value.digest(&ts).ok().flatten();
-        if let [_, .., last] = &node.variants[..]
-            && let Some((one, other)) = digest(&first).zip(digest(last))
-            && one.compare(&other) == DigestComparison::Different
-        {
-            self.findings.notes.insert(
-                "Replicas with the same updates give equal answers, but store different data, so audits \
-                 would raise an alarm. Add a query that shows the difference, or implement \
-                 `Service::comparable`.",
-            );
-        }
         Ok(())
     }
 
