@@ -1,10 +1,9 @@
 //! The proved checker accepts a recorded run. It rejects the run if one event is missing, altered, or
 //! exchanged with the next one.
 
-use super::support::{alterations, comparison};
-use alterations::ALTERATIONS;
-use chinwag_models::Transcript;
+use super::support::{alterations::alterations, comparison};
 use chinwag_models::{
+    Transcript,
     mutants::Variant,
     test_cluster::{Setting, Step},
 };
@@ -103,7 +102,7 @@ fn run_with_a_missing_or_exchanged_event_is_rejected() {
 #[test]
 fn run_with_an_altered_event_is_rejected() {
     let oracle = oracle();
-    for (what, alter) in ALTERATIONS {
+    for (what, alter) in alterations() {
         let mut trace = recorded(&oracle);
         let mut events = trace.iter_mut().flat_map(|(_, events)| events);
         assert!(events.any(alter), "{what}: there is no such event");

@@ -1,8 +1,7 @@
 //! Recordings of replicas that served clients over UDP are runs of the proved system, and altered recordings
 //! are not.
 
-use super::support::{alterations, guard::Guard};
-use alterations::ALTERATIONS;
+use super::support::{alterations::alterations, guard::Guard};
 use chinwag_node::{
     config::{ClientConfig, Config, ReplicaConfig},
     host,
@@ -271,7 +270,7 @@ fn rejects_altered_recordings(oracle: &Oracle, config: &Config, directory: &Path
         assert!(is_refused(oracle, &trace), "event {event} of rm{manager} comes later");
         trace[manager].1.swap(event, event + 1);
     }
-    for (what, alter) in ALTERATIONS {
+    for (what, alter) in alterations() {
         let mut trace = read(config, directory);
         let mut events = trace.iter_mut().flat_map(|(_, events)| events);
         assert!(events.any(alter), "{what}: there is no such event");
