@@ -17,7 +17,6 @@ mod fuzz;
 mod journal;
 mod migration;
 mod mistakes;
-mod panics;
 mod polls;
 mod reports;
 mod store;

@@ -4,11 +4,9 @@
 pub use chinwag_models::mutants::runtime::{
     ClientMutation, DiskMutation, HostMutation, Mutation, StorageMutation, WireMutation,
 };
-use chinwag_models::mutants::{DriverMutation, Variant};
-use chinwag_node::seeded::{self, Guard};
 
 use chinwag_catalogue::properties::is_step_property;
-use chinwag_models::mutants::{Expected, MUTANTS, Mutant, simulated};
+use chinwag_models::mutants::{DriverMutation, Expected, MUTANTS, Mutant, simulated};
 use chinwag_node::{
     protocol::Message,
     wire::{Codec, Packet},
@@ -50,10 +48,46 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
     from_catalogue.chain(simulated().map(|(name, mutation)| (name, mutation, None))).collect()
 }
 
-/// Puts the bug of a variant around the steps of all hosts and sessions of this thread, until the result is
+/// The error for a seeded bug that is not [available](is_available).
+pub const NEEDS_FEATURE: &str = "this build has no switches for seeded bugs in replicas and clients. \
+    Build the simulator with `--features chinwag-simulator/mutants`";
+
+/// Returns whether this build can simulate a bug. Some need a switch in the deployed code, which only the
+/// feature `mutants` adds.
+pub fn is_available(mutation: Mutation) -> bool {
+    let needs_switch = match mutation {
+        Mutation::Protocol(variant) => variant.driver != DriverMutation::None,
+        Mutation::Runtime(_) => true,
+        Mutation::Host(_)
+        | Mutation::Wire(_)
+        | Mutation::Storage(_)
+        | Mutation::Disk(_)
+        | Mutation::Client(_) => false,
+    };
+    cfg!(feature = "mutants") || !needs_switch
+}
+
+/// Sets the switch of a bug, if it has one, for all hosts and sessions of this thread until the result is
 /// dropped.
-pub fn seed_steps(variant: Variant) -> Option<Guard> {
-    (variant.driver != DriverMutation::None).then(|| seeded::use_steps(variant.driver))
+#[cfg(feature = "mutants")]
+pub fn switch_on(mutation: Mutation) -> Option<chinwag_node::seeded::Guard> {
+    use chinwag_models::mutants::runtime::RuntimeMutation;
+    use chinwag_node::seeded::{self, SeededBug};
+
+    if let Mutation::Protocol(variant) = mutation
+        && variant.driver != DriverMutation::None
+    {
+        return Some(seeded::use_steps(variant.driver));
+    }
+
+    let Mutation::Runtime(bug) = mutation else { return None };
+    let switch = match bug {
+        RuntimeMutation::CountsLoans => SeededBug::CountsLoans,
+        RuntimeMutation::KeyOmitsDependencies => SeededBug::KeyOmitsDependencies,
+        RuntimeMutation::TrustsTokens => SeededBug::TrustsTokens,
+        RuntimeMutation::ComparesOnlyCounts => SeededBug::ComparesOnlyCounts,
+    };
+    Some(switch.activate())
 }
 
 /// Returns the message as changed by the bug, or `None` if it can no longer be encoded.

@@ -73,10 +73,10 @@ struct Cli {
     /// Print the plan and each event, and for a failing run also its causes.
     #[arg(long)]
     story: bool,
-    /// Simulate this seeded bug: its name, or a unique part of the name.
+    /// Simulate this seeded bug: its name, or a unique part of the name. Many need the feature `mutants`.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
-    /// Search for each seeded bug, with at most --seeds runs each.
+    /// Search for each seeded bug, with at most --seeds runs each. Needs the feature `mutants`.
     #[arg(long, conflicts_with_all = ["mutant", "plan"])]
     mutants: bool,
     /// Do not reduce a failing run.
@@ -129,6 +129,12 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
         (2, format!("--seeds {}: too many, if the first seed is {first}", cli.seeds))
     })?;
     let seeds = first..=last;
+
+    let lacks_some_bugs = cli.mutants && !cfg!(feature = "mutants");
+    if lacks_some_bugs || mutation.is_some_and(|bug| !mutations::is_available(bug)) {
+        return Err((2, mutations::NEEDS_FEATURE.into()));
+    }
+
     if let Some(path) = &cli.plan {
         let text = std::fs::read_to_string(path).map_err(|error| {
             let remedy = match error.kind() {

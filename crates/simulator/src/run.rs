@@ -5,11 +5,9 @@ use crate::{
     checker::{Checker, Phase, full::FullChecker, incremental::IncrementalChecker},
     cluster::Cluster,
     end_to_end::EndToEnd,
-    mutations::Mutation,
+    mutations::{self, Mutation},
     plan::Plan,
 };
-use chinwag_models::mutants::{Variant, runtime::RuntimeMutation};
-use chinwag_node::seeded::SeededBug;
 use std::panic;
 
 /// The time limit for convergence after the faults, and also for one more request, in milliseconds of virtual
@@ -68,16 +66,15 @@ impl<C: Checker> Simulation for Cluster<C> {
 
 /// Runs a plan, with or without a seeded bug. If `logs_events` is set, the result contains the events as
 /// text.
+///
+/// # Panics
+///
+/// If the bug is not [available](mutations::is_available) in this build.
 pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunResult {
-    let _bug = match mutation {
-        Some(Mutation::Runtime(bug)) => Some(switch_of(bug).activate()),
-        _ => None,
-    };
-    let variant = match mutation {
-        Some(Mutation::Protocol(variant)) => variant,
-        _ => Variant::CORRECT,
-    };
-    let _steps = crate::mutations::seed_steps(variant);
+    assert!(mutation.is_none_or(mutations::is_available), "{}", mutations::NEEDS_FEATURE);
+    #[cfg(feature = "mutants")]
+    let _switch = mutation.and_then(mutations::switch_on);
+
     if plan.is_end_to_end() {
         complete(EndToEnd::new(plan, mutation, logs_events))
     } else if plan.settings.large == 1 {
@@ -171,14 +168,5 @@ fn heal(simulation: &mut impl Simulation) -> Option<u64> {
         }
         // The commands of an operator take time too.
         elapsed_ms = (simulation.cluster().now - since) / 1_000 + CHECK_INTERVAL_MS;
-    }
-}
-
-fn switch_of(bug: RuntimeMutation) -> SeededBug {
-    match bug {
-        RuntimeMutation::CountsLoans => SeededBug::CountsLoans,
-        RuntimeMutation::KeyOmitsDependencies => SeededBug::KeyOmitsDependencies,
-        RuntimeMutation::TrustsTokens => SeededBug::TrustsTokens,
-        RuntimeMutation::ComparesOnlyCounts => SeededBug::ComparesOnlyCounts,
     }
 }

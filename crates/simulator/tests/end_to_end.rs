@@ -1,8 +1,9 @@
 //! Runs in which all features meet.
 
+#[cfg(feature = "mutants")]
 use crate::support::{find_in, mutation, violation};
 use chinwag_catalogue::shard::Shard;
-use chinwag_simulator::{End, Feature, Plan, campaign, generate, run, shrink::shrink};
+use chinwag_simulator::{End, Feature, Plan, campaign, generate, run};
 
 /// Returns a plan of three replicas, two users, two gateways and one subscriber.
 fn plan(rest: &str) -> Plan {
@@ -10,6 +11,13 @@ fn plan(rest: &str) -> Plan {
         "service registers\nclients 2\ngateways 2\nsubscribers 1\ndelay_ms 5\nfaults_end_ms 7000\n{rest}"
     );
     Plan::parse(&text).unwrap()
+}
+
+#[cfg(feature = "mutants")]
+#[track_caller]
+fn assert_violates(plan: &Plan, bug: &str, property: &str) {
+    let found = violation(plan, bug);
+    assert!(found.as_ref().is_some_and(|what| what.starts_with(property)), "{bug}: {found:?}");
 }
 
 #[track_caller]
@@ -51,6 +59,7 @@ fn seeds_that_once_failed_pass() {
 }
 
 /// The bug, the seed at which the search begins, and the consequence.
+#[cfg(feature = "mutants")]
 const BUGS: &[(&str, u64, &str)] = &[
     ("pool: numbers requests by loans", 9, "a client gets the result of its own request"),
     ("pool: key omits the dependencies", 0, "the cluster accepts updates again"),
@@ -70,6 +79,7 @@ const BUGS: &[(&str, u64, &str)] = &[
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[cfg(feature = "mutants")]
 fn random_runs_find_the_seeded_bugs() {
     for (name, hint, property) in BUGS {
         find_in(generate::end_to_end, name, *hint, property);
@@ -78,6 +88,7 @@ fn random_runs_find_the_seeded_bugs() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[cfg(feature = "mutants")]
 fn failing_run_is_reduced_and_replayed_from_its_text() {
     let (name, _, property) = BUGS[2];
     // The reduction of a random plan can take many minutes.
@@ -86,7 +97,7 @@ fn failing_run_is_reduced_and_replayed_from_its_text() {
          do 2000 0 forged-update\ndo 3000 0 query\ndo 3500 1 update",
     );
 
-    let (small, _) = shrink(&plan, Some(mutation(name)));
+    let (small, _) = chinwag_simulator::shrink::shrink(&plan, Some(mutation(name)));
 
     let again = Plan::parse(&small.to_string()).unwrap();
     assert!(violation(&again, name).is_some_and(|what| what.starts_with(property)), "{small}");
@@ -101,12 +112,11 @@ fn forged_token_is_refused() {
         &plan,
         &[Feature::SessionRequired, Feature::ForgedToken, Feature::Notification],
     );
-    let lost = violation(&plan, "session: trusts every token");
-    assert!(
-        lost.as_ref().is_some_and(
-            |what| what.starts_with("only updates with false dependencies stay blocked")
-        ),
-        "{lost:?}"
+    #[cfg(feature = "mutants")]
+    assert_violates(
+        &plan,
+        "session: trusts every token",
+        "only updates with false dependencies stay blocked",
     );
 }
 
@@ -138,8 +148,12 @@ fn only_digests_reveal_an_old_copy_with_equal_counts() {
     );
 
     assert_passes_with(&plan, &[Feature::RefusedOldCopy]);
-    let found = violation(&plan, "host: compares only counts of records").unwrap();
-    assert!(found.starts_with("replicas with equal timestamps have equal data"), "{found}");
+    #[cfg(feature = "mutants")]
+    assert_violates(
+        &plan,
+        "host: compares only counts of records",
+        "replicas with equal timestamps have equal data",
+    );
 }
 
 /// This situation is rare in random runs.

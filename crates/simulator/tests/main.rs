@@ -12,6 +12,7 @@ mod large;
 mod leases;
 mod majority;
 mod ordered;
+mod panics;
 mod program;
 mod readers;
 mod recovery;

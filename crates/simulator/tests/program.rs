@@ -26,6 +26,7 @@ fn seeds_that_do_not_exist_are_rejected() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[cfg(feature = "mutants")]
 fn failing_run_is_printed_as_a_failing_plan() {
     let bug = "answers too early";
     let output = simulate(&["--seed", "0", "--seeds", "30", "--mutant", bug]);
@@ -41,6 +42,22 @@ fn failing_run_is_printed_as_a_failing_plan() {
     fs::remove_file(&file).expect("it is there");
     assert_eq!(again.status.code(), Some(1), "{}", String::from_utf8_lossy(&again.stderr));
     assert_eq!(without.status.code(), Some(0), "{}", String::from_utf8_lossy(&without.stderr));
+}
+
+#[test]
+#[cfg(not(feature = "mutants"))]
+fn bugs_without_their_switches_are_refused() {
+    for words in [
+        &["--mutants"][..],
+        &["--mutant", "answers too early"],
+        &["--mutant", "trusts every token"],
+    ] {
+        let output = simulate(words);
+
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{words:?}: {said}");
+        assert!(said.contains("--features chinwag-simulator/mutants"), "{said}");
+    }
 }
 
 #[cfg(target_os = "linux")]

@@ -1,9 +1,9 @@
 //! A run depends only on its seed, correct runs violate no property, and seeded bugs are found and reduced.
 
 use crate::support;
-use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, run, shrink::shrink};
+use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, run};
 
-use support::{find, mutation, violation};
+use support::{find, violation};
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
@@ -43,6 +43,7 @@ fn a_run_of_thousands_of_updates_is_sound() {
 /// `simulate --mutants` searches for all of them.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[cfg(feature = "mutants")]
 fn seeded_bugs_of_every_layer_are_found() {
     for (name, hint, property) in FINDS {
         find(name, *hint, property);
@@ -50,6 +51,7 @@ fn seeded_bugs_of_every_layer_are_found() {
 }
 
 /// The bug, the seed at which the search begins, and the violated property.
+#[cfg(feature = "mutants")]
 const FINDS: &[(&str, u64, &str)] = &[
     ("retries with a new request number", 1, "an update is applied at most once"),
     ("assumes that sent messages arrive", 1, "a replica never overestimates the data of a peer"),
@@ -101,7 +103,11 @@ fn each_special_fault_finds_a_bug_of_its_own() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[cfg(feature = "mutants")]
 fn a_failing_run_is_made_small() {
+    use chinwag_simulator::shrink::shrink;
+    use support::mutation;
+
     let plan = find("scans blocked updates only once", 1, "nothing stays blocked");
     let (small, _) = shrink(&plan, Some(mutation("scans blocked updates only once")));
     let what = violation(&small, "scans blocked updates only once");
@@ -173,16 +179,15 @@ fn updates_find_their_way_around_a_severed_link() {
     assert_eq!(outcome.counts.faults[&Kind::Sever], 1);
     assert!(outcome.stats.cut > 0, "nothing was lost there");
     assert!(outcome.story.iter().any(|line| line.ends_with("severed links are restored")));
-    let stuck = violation(&plan, "sends only its own records");
-    assert_eq!(
-        stuck.as_deref(),
-        Some("idle replicas are equal (within 60000 ms after the faults)")
-    );
-    let logs = violation(&plan, "never discards records");
-    assert_eq!(
-        logs.as_deref(),
-        Some("logs are eventually empty (within 60000 ms after the faults)")
-    );
+
+    #[cfg(feature = "mutants")]
+    for (bug, property) in [
+        ("sends only its own records", "idle replicas are equal"),
+        ("never discards records", "logs are eventually empty"),
+    ] {
+        let expected = format!("{property} (within 60000 ms after the faults)");
+        assert_eq!(violation(&plan, bug), Some(expected));
+    }
 }
 
 /// A regression test of the simulator, which stopped the host before it looked for the copy.

@@ -1,6 +1,9 @@
 //! Helpers of several tests.
 
 pub mod blocking;
+#[allow(dead_code, reason = "the tests of other packages use the rest")]
+#[path = "../../../node/tests/common/hosts.rs"]
+pub mod hosts;
 pub mod typed;
 pub mod world;
 

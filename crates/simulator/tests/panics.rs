@@ -1,28 +1,26 @@
 //! Services that panic or refuse an operation, on deployed hosts with real clients.
 
-use crate::common::{
+use crate::support::{
     blocking::{Shared, TestClient, first_update},
     hosts::{self, GOSSIP_INTERVAL, MS, address},
 };
-use chinwag::{
-    AppliedUpdate, ClientError, Order, ReplicaId, RequestId, Route, Service, Timestamp,
-    subscription::Since,
-};
-use chinwag_models::mutants::Variant;
 use chinwag_node::{
     host::{Host, Input},
     protocol::{ErasedOp, Message, ServiceTable},
+    session::{ClientError, Route},
     storage::Identity,
     transport::Clock,
-    wire::{Packet, PanicReport},
+    wire::{Packet, PanicReport, Since},
 };
-use chinwag_proto::{ClientId, Membership, Refusal, Sender, Update};
+use chinwag_proto::{
+    AppliedUpdate, ClientId, Membership, Order, Refusal, ReplicaId, RequestId, Sender, Service,
+    Timestamp, Update,
+};
 use chinwag_runtime::files;
-use chinwag_simulator::mutations::seed_steps;
 use proptest::{
     collection::vec,
     prelude::*,
-    test_runner::{Config, TestError, TestRunner},
+    test_runner::{Config, TestRunner},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
@@ -669,8 +667,12 @@ fn log_drains_after_a_corrected_program_applies_failed_records() {
 }
 
 #[test]
+#[cfg(feature = "mutants")]
 fn random_schedules_find_a_covered_failed_record() {
-    let _bug = seed_steps(Variant::with_bug("applies dependents of a failed record"));
+    use chinwag_simulator::mutations::switch_on;
+    use proptest::test_runner::TestError;
+
+    let _bug = switch_on(crate::support::mutation("applies dependents of a failed record"));
     let config =
         Config { failure_persistence: None, max_shrink_iters: 0, ..Config::with_cases(SCHEDULES) };
     let rng = proptest::test_runner::TestRng::deterministic_rng(config.rng_algorithm);
