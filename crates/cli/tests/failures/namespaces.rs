@@ -10,7 +10,8 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 #[test]
 fn replicas_partitioned_by_the_kernel_serve_and_converge() {
     let through = ["unshare", "--kill-child", "-rnmpf"];
-    if !may(&through, "network namespaces") {
+    let with_tools = [&through[..], &["sh", "-c", "ip -V && tc -V"]].concat();
+    if !may(&with_tools, "network namespaces with `ip` and `tc`") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
