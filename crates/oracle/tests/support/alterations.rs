@@ -2,11 +2,11 @@
 
 use chinwag_models::Transcript;
 use chinwag_oracle::{TraceEvent, TraceEventKind};
-use chinwag_proto::{Input, Message, ReplicaId, Service};
+use chinwag_proto::{Hashable, Input, Message, ReplicaId};
 use chinwag_services::{Store, StoreAnswer};
 
 /// A service of a recorded run.
-pub trait WrongAnswer: Service {
+pub trait WrongAnswer: Hashable {
     /// Returns an answer that no query of the run gets.
     fn wrong_answer() -> Self::Answer;
 }
