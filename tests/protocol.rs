@@ -8,7 +8,6 @@
 //! `assert_converged` checks that idle replicas are equal.
 
 mod absences;
-mod captures;
 mod changes;
 mod collection;
 mod copies;

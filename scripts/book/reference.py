@@ -183,8 +183,10 @@ def models(listing):
                     "`check-all --list --verbose` adds their requests and bounds. [Verification](verified.md#model-checking) states "
                     "the limits of the method.")
     yield "## Searched by stateright"
-    actors = re.findall(r"^  (\S+): (.*)", part(output("check", "--list"), "Models.*"), re.M)
-    yield table(("Model", "Situation"), [(f"`{name}`", purpose) for name, purpose in actors])
+    actors = re.findall(r"^Model (\S+): (.*)\n  replicas: (\d+).*\n((?:  fe.*\n)+)", output("check", "--list"), re.M)
+    yield table(("Model", "Situation", "Replicas", "Clients"),
+                [(*cells, ", ".join(f"`{script}`" for script in re.findall(r": (.*)", clients)))
+                 for *cells, clients in actors])
     tiers = {"": [], "--deep": [], "--all": []}
     for entry in re.split(r"\n(?=  \S)", part(listing, "Models")):
         name, purpose = re.match(r"  (\S+?)(?: \(--\w+\))?: (.*)", entry).groups()

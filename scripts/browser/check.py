@@ -176,19 +176,11 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures):
 
 
 def stateright_shows_a_counterexample(page, program, pictures):
-    explorer = Explorer(program, "actors", "--mutant", "answers too early", addresses=1)
+    explorer = Explorer(program, "--mutant", "answers too early", addresses=1)
     try:
         page.look(1280, 960)
         page.open(explorer.stateright)
         page.wait("document.body.innerText.includes('replicas eventually apply')")
-        page.click("button[type=submit]")
-        link = "[...document.querySelectorAll('a')].find((a) => a.innerText.includes('consistent service'))"
-        page.wait(link)
-        page.evaluate(link + ".click()")
-        # Stateright's path can go on after the wrong answer.
-        step = "[...document.querySelectorAll('.path-list a')].find((a) => a.innerText.includes('answer fe0#1 []'))"
-        page.wait(step)
-        page.evaluate(step + ".click()")
         page.wait("document.body.innerText.includes('answers [[]]')")
         if pictures:
             page.picture(os.path.join(pictures, "stateright.png"))

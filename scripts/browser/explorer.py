@@ -22,8 +22,7 @@ class Explorer:
             line = self.process.stdout.readline()
             if not line:
                 raise RuntimeError(f"{program} explore {args} has ended")
-            if line.startswith("http"):
-                printed.append(line.split()[0])
+            printed += [word for word in line.split() if word.startswith("http")]
         silent.cancel()
         self.stateright = printed[-1]
         self.base = printed[0].split("#")[0]

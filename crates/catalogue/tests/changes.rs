@@ -416,13 +416,13 @@ fn story_of(mix: Mix, seed: u64, variant: Variant) -> String {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn random_changes_keep_every_property() {
     assert_properties(Mix::Changes);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn random_absences_keep_every_property() {
     let seen = assert_properties(Mix::Absences);
 
@@ -436,7 +436,7 @@ fn random_absences_keep_every_property() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn random_recoveries_keep_every_property() {
     let seen = assert_properties(Mix::Recovery);
 
@@ -445,7 +445,7 @@ fn random_recoveries_keep_every_property() {
 
 /// These bugs need more steps than the search of a model can afford.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn random_changes_find_their_seeded_bugs() {
     let bugs = [
         ("discards before a lost entry is closed", "a late duplicate is never recorded again"),

@@ -8,7 +8,7 @@ use chinwag_catalogue::{
 use small::{SMALL, bug, explore};
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn checking_nodes_and_pairs_equals_checking_the_whole() {
     let names = [
         "client-messages",

@@ -38,7 +38,7 @@ where
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn engines_agree_on_counts_verdicts_and_shortest_ways() {
     let none = bug("no bug");
     for model in SMALL {
@@ -58,7 +58,7 @@ fn engines_agree_on_counts_verdicts_and_shortest_ways() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn engines_agree_on_every_bug() {
     let mut compared = 0;
     for model in SMALL {

@@ -38,7 +38,7 @@ fn count_histories(model: &Model, name: &str) -> (usize, usize) {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn all_that_clients_see_is_causal() {
     for model in HISTORY_MODELS {
         let (all, refuted) = count_histories(model, "no bug");
@@ -49,7 +49,7 @@ fn all_that_clients_see_is_causal() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn session_violations_are_detected() {
     for (name, model) in [
         ("does not wait for timestamps", "roams"),

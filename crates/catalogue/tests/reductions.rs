@@ -43,7 +43,7 @@ fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static st
 const WITHOUT_MONOTONICITY: &[&str] = &["overwrites its timestamp with a reply's"];
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn dropping_dead_or_moot_messages_hides_nothing() {
     let mut compared = 0;
     for (model, bug) in SMALL.iter().flat_map(|m| bugs_of(m).map(move |b| (m, b))) {
@@ -61,7 +61,7 @@ fn dropping_dead_or_moot_messages_hides_nothing() {
 /// Where a client waits as long as it takes, no request gets lost and no replica forgets, it makes no
 /// difference when a reply comes: nothing else can happen to its client before.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn late_replies_do_not_matter_without_timeouts() {
     let mut compared = 0;
     let patient = |m: &&Model| {

@@ -1,5 +1,5 @@
-//! The product in `cargo test`: one cluster of real processes, and a few seeds of the simulator. The gate has
-//! the other tests of both.
+//! The product in `cargo test --workspace`: one cluster of real processes, and a few seeds of the simulator.
+//! The gate has the other tests of both.
 
 #[expect(dead_code, reason = "the test program `deployed` uses the rest")]
 #[path = "common/processes.rs"]
@@ -8,6 +8,7 @@ mod processes;
 use chinwag_services::Store;
 use chinwag_simulator::{End, Plan};
 use processes::{Cluster, text};
+use std::process::Command;
 
 #[test]
 fn session_continues_in_another_process_at_another_replica() {
@@ -41,4 +42,26 @@ fn simulated_runs_keep_the_guarantees() {
             threads.spawn(move || simulate(seed));
         }
     });
+}
+
+#[test]
+fn program_has_no_models_or_seeded_bugs() {
+    // Cargo unifies features, so any package of the workspace could switch on the seeded bugs of the node.
+    let workspace = cargo_tree(&["--workspace"]);
+    assert!(workspace.contains("chinwag-node") && !workspace.contains("mutants]"), "{workspace}");
+
+    let program = cargo_tree(&["--package", "chinwag-cli", "--edges", "normal"]);
+    assert!(!program.contains("chinwag-models") && !program.contains("stateright"), "{program}");
+}
+
+/// Returns the packages of a build, each with its features in brackets.
+fn cargo_tree(selection: &[&str]) -> String {
+    let mut cargo = Command::new(env!("CARGO"));
+    text(
+        &cargo
+            .args(["tree", "--locked", "--quiet", "--format", "{p} [{f}]"])
+            .args(selection)
+            .output()
+            .unwrap(),
+    )
 }

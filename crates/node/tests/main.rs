@@ -3,6 +3,7 @@
 mod common;
 
 mod byzantine;
+mod captures;
 mod erased;
 mod leading;
 mod replication;

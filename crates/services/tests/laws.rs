@@ -134,7 +134,7 @@ impl Service for Nested {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "slow"]
 fn data_types_keep_the_law_when_they_are_nested() {
     Samples::<Nested>::new()
         .operations(|nested| {

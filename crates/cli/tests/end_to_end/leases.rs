@@ -2,7 +2,8 @@
 //!
 //! Each round has these keys, both in the public and in the secret area:
 //!
-//! - `batch/timed/lock`: a lock, which clients acquire and renew, but never release.
+//! - `batch/timed/lock`: a lock. Its holder never releases it, and other clients leave its queue again.
+//! - `batch/guarded`: a key that only the holder of this lock may write.
 //! - `batch/timed/N`: texts that expire. Each is written once.
 //! - `batch/twin/a` and `batch/twin/b`: two keys that every update changes together.
 //! - `batch/setting`: a key whose text is always the same, and which changes only with a condition on its
@@ -34,14 +35,21 @@ pub fn announce(key: &str, text: &str) -> StoreOp {
     StoreOp::Write { key: key.into(), value: Blob::Text(text.into()), ttl_ms }
 }
 
-pub fn acquire(key: &str, holder: &str) -> StoreOp {
-    let conditions = vec![Condition::Absent(key.into())];
-    StoreOp::Batch { conditions, changes: vec![announce(key, holder)] }
+/// Returns the request for a place in the queue of a lock. Sending it again renews the place.
+pub fn join(lock: &str, holder: &str) -> StoreOp {
+    StoreOp::Lock {
+        key: lock.into(),
+        holder: holder.into(),
+        ttl_ms: TTL.as_millis() as u64,
+        fence: None,
+    }
 }
 
-pub fn renew(key: &str, holder: &str) -> StoreOp {
-    let conditions = vec![Condition::Equals { key: key.into(), value: holder.into() }];
-    StoreOp::Batch { conditions, changes: vec![announce(key, holder)] }
+/// Returns a write that takes effect only while its client holds the lock.
+pub fn guarded_write(lock: &str, holder: &str) -> StoreOp {
+    let condition = Condition::Holder { key: lock.into(), holder: holder.into() };
+    let put = StoreOp::Put { key: lock.replace("timed/lock", "guarded"), value: holder.into() };
+    StoreOp::Batch { conditions: vec![condition], changes: vec![put] }
 }
 
 /// Returns the batch that writes one text to both keys with this prefix.
@@ -95,18 +103,15 @@ pub fn of_data(data: &Data) -> Violations {
     problems_of(&entries).into_iter().map(|problem| (problem, format!("{entries:?}"))).collect()
 }
 
-/// Returns whether the request is a successful acquisition or renewal of a lock.
+/// Returns whether the request shows that its client has held a lock.
 pub fn is_granted_lease(event: &Event) -> bool {
-    matches!(event.request, Request::Update(StoreOp::Batch { .. })) && timed_write(event).is_some()
+    guard(event).is_some()
 }
 
 /// Returns the problems that one state shows.
 fn problems_of(entries: &Data) -> Vec<Problem> {
     let mut found = Vec::new();
-    for (key, values) in entries {
-        if key.ends_with("/lock") && values.len() > 1 {
-            found.push(Problem::TwoHolders);
-        }
+    for key in entries.keys() {
         if let Some((prefix, _)) = key.split_once("/twin/") {
             let twin = |name| entries.get(&format!("{prefix}/twin/{name}"));
             found.extend((twin("a") != twin("b")).then_some(Problem::HalfBatch));
@@ -118,7 +123,12 @@ fn problems_of(entries: &Data) -> Vec<Problem> {
 /// Returns whether a read lacks a text that its session has written or read, before its duration can be over.
 fn misses_early(read: &Event, write: &Event, events: &[&Event]) -> bool {
     let Some((key, text)) = timed_write(write) else { return false };
-    if read.ended >= write.begun + TTL || read.begun < write.ended {
+    let is_released = |event: &&Event| match &event.request {
+        Request::Update(StoreOp::Unlock { holder, .. }) => holder == text,
+        _ => false,
+    };
+    if read.ended >= write.begun + TTL || read.begun < write.ended || events.iter().any(is_released)
+    {
         return false;
     }
     let shows = |event: &Event| {
@@ -131,34 +141,40 @@ fn misses_early(read: &Event, write: &Event, events: &[&Event]) -> bool {
             && earlier.ended <= read.begun
             && shows(earlier) == Some(true)
     };
-    let is_known =
-        write.session == read.session || !is_renewal(write) && events.iter().any(has_read);
+    let is_renewal = events
+        .iter()
+        .any(|earlier| earlier.begun < write.begun && timed_write(earlier) == Some((key, text)));
+    let is_known = write.session == read.session || !is_renewal && events.iter().any(has_read);
     is_known && key.starts_with(read.request.key()) && shows(read) == Some(false)
 }
 
-/// Returns whether two clients have acquired one lock, and neither lease can have ended before the other one
-/// began.
+/// Returns whether two clients have made guarded writes under one lock, and neither lease can have ended
+/// before the write of the other client.
 fn hold_together([one, other]: [&Event; 2], events: &[&Event]) -> bool {
-    let lock = |event| {
-        if is_granted_lease(event) && !is_renewal(event) { timed_write(event) } else { None }
-    };
-    let Some((first, second)) = lock(one).zip(lock(other)) else { return false };
+    let Some((first, second)) = guard(one).zip(guard(other)) else { return false };
+
     let lasts_beyond = |lease, time| {
         events.iter().any(|event| timed_write(event) == Some(lease) && event.begun + TTL > time)
     };
     first.0 == second.0 && lasts_beyond(first, other.ended) && lasts_beyond(second, one.ended)
 }
 
-fn is_renewal(event: &Event) -> bool {
-    matches!(granted(event), Some(([Condition::Equals { .. }], _)))
+/// Returns the lock and the holder of an acknowledged guarded write.
+fn guard(event: &Event) -> Option<(&str, &str)> {
+    let ([Condition::Holder { key, holder }], _) = granted(event)? else { return None };
+    Some((key, holder))
 }
 
-/// Returns the key and the text of an acknowledged write with a duration.
+/// Returns the key and the text of an acknowledged write with a duration, or of a place in a lock's queue.
 fn timed_write(event: &Event) -> Option<(&str, &str)> {
-    let (_, StoreOp::Write { key, value: Blob::Text(text), .. }) = granted(event)? else {
-        return None;
-    };
-    Some((key, text))
+    match granted(event)? {
+        (
+            _,
+            StoreOp::Write { key, value: Blob::Text(text), .. }
+            | StoreOp::Lock { key, holder: text, .. },
+        ) => Some((key, text)),
+        _ => None,
+    }
 }
 
 /// Returns the condition of an acknowledged write of the setting.
@@ -211,25 +227,15 @@ fn wrong_leases_and_batches_are_detected() {
             Reply::Answer(answer),
         )
     };
-    let ann = || update(0, acquire(LOCK, "ann"));
+    let ann = |second| update(second, join(LOCK, "ann"));
+    let bob = |second| update(second, join(LOCK, "bob"));
+    let write = |second, holder| update(second, guarded_write(LOCK, holder));
     let cases = [
-        (
-            vec![
-                ann(),
-                list(1, &[(LOCK, &["ann"])]),
-                list(3, &[]),
-                update(4, acquire(LOCK, "bob")),
-            ],
-            vec![],
-        ),
-        (vec![ann(), list(2, &[])], vec![EarlyExpiry]),
-        (vec![ann(), update(2, renew(LOCK, "ann")), list(4, &[])], vec![EarlyExpiry]),
-        (vec![ann(), update(2, acquire(LOCK, "bob"))], vec![TwoHolders]),
-        (
-            vec![ann(), update(2, renew(LOCK, "ann")), update(4, acquire(LOCK, "bob"))],
-            vec![TwoHolders],
-        ),
-        (vec![list(0, &[(LOCK, &["ann", "bob"])])], vec![TwoHolders]),
+        (vec![ann(0), write(1, "ann"), bob(2), write(3, "bob"), list(5, &[])], vec![]),
+        (vec![ann(0), list(2, &[])], vec![EarlyExpiry]),
+        (vec![ann(0), ann(2), list(4, &[])], vec![EarlyExpiry]),
+        (vec![ann(0), write(1, "ann"), bob(1), write(2, "bob")], vec![TwoHolders]),
+        (vec![ann(0), ann(2), write(2, "ann"), bob(3), write(4, "bob")], vec![TwoHolders]),
         (vec![list(0, &[(TWIN, &["1"])])], vec![HalfBatch]),
         (
             vec![update(0, replace(SETTING, None)), update(1, replace(SETTING, None))],

@@ -308,13 +308,19 @@ impl Worker {
             Action::Lease => {
                 let key = round.key(area, "batch/timed/lock");
                 let holder = round.new_text(&key);
-                let reply =
-                    self.send(round, Request::Update(leases::acquire(&key, &holder)), timeout);
+                let reply = self.send(round, Request::Update(leases::join(&key, &holder)), timeout);
                 if reply != Reply::Acknowledged {
                     return reply;
                 }
                 self.act(round, Action::ReadBatches, area, timeout);
-                Request::Update(leases::renew(&key, &holder))
+                self.send(round, Request::Update(leases::join(&key, &holder)), timeout);
+                let reply = self.send(
+                    round,
+                    Request::Update(leases::guarded_write(&key, &holder)),
+                    timeout,
+                );
+                let Reply::NoEffect(_) = reply else { return reply };
+                Request::Update(StoreOp::Unlock { key, holder })
             }
             Action::Announce => {
                 let key =

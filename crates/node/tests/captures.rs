@@ -1,6 +1,5 @@
 //! Replicas compute equal values at a common timestamp, whenever they have captured their values.
 
-use crate::common::{rm, ts};
 use chinwag_models::{
     mutants::{Variant, rules_of},
     test_cluster::{Hook, Numbered, Setting, Step, TestCluster, TestReplica},
@@ -186,9 +185,16 @@ fn random_runs_find_the_seeded_bugs() {
 fn record() -> LogRecord<Counter> {
     let id = RequestId { client: ClientId(1), serial: Serial::default() };
     LogRecord::new(
-        rm(0),
-        ts([1, 0]),
-        Update { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op: 1, time_ms: 0 },
+        ReplicaId(0),
+        Timestamp::from_iter([1, 0]),
+        Update {
+            id,
+            period: 0,
+            acknowledged: id.serial,
+            prev: Timestamp::from_iter([0, 0]),
+            op: 1,
+            time_ms: 0,
+        },
     )
 }
 
@@ -217,7 +223,7 @@ fn log(record: LogRecord<Counter>) -> Change<Counter> {
 fn void_record_is_not_applied() {
     let change = log(LogRecord { is_void: true, ..record() });
 
-    let value = value_after(Replica::empty(2), &change, &STANDARD, ts([1, 0]));
+    let value = value_after(Replica::empty(2), &change, &STANDARD, Timestamp::from_iter([1, 0]));
 
     assert_eq!(value, Ok(Counter::default()));
 }
@@ -229,8 +235,9 @@ fn replica_with_a_failed_record_stays_behind() {
     let failed = Some((record().key(), record().update.id));
     replica.resume(vec![Interruption { record: failed, panic }]);
 
-    let values = [&STANDARD, rules_of("compares when it has received the target")]
-        .map(|rules| value_after(replica.clone(), &log(record()), rules, ts([1, 0])));
+    let values = [&STANDARD, rules_of("compares when it has received the target")].map(|rules| {
+        value_after(replica.clone(), &log(record()), rules, Timestamp::from_iter([1, 0]))
+    });
 
     assert_eq!(values, [Err(Reach::NotYet), Ok(Counter::default())]);
 }
@@ -238,10 +245,10 @@ fn replica_with_a_failed_record_stays_behind() {
 /// A reader has reported the lost record `rm0:1`, and would compare a value that contains it.
 #[test]
 fn target_with_a_lost_update_is_refused() {
-    let change = Change::PassGap { gap: Gap { origin: rm(0), last: 0, end: 100 } };
+    let change = Change::PassGap { gap: Gap { origin: ReplicaId(0), last: 0, end: 100 } };
 
     let values = [&STANDARD, rules_of("compares at a target with a lost update")]
-        .map(|rules| value_after(Replica::empty(2), &change, rules, ts([1, 0])));
+        .map(|rules| value_after(Replica::empty(2), &change, rules, Timestamp::from_iter([1, 0])));
 
     assert_eq!(values, [Err(Reach::Never), Ok(Counter::default())]);
 }

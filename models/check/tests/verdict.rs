@@ -29,8 +29,6 @@ const BUGS_OF_OTHER_MODULES: &[&str] = &[
     "keeps its measured time after its own tick",
     "drops the position from the session",
     "never replaces a leader",
-    "settles all applied updates",
-    "never settles an update",
     "replies before its peers have the update",
     "does not report lost state",
     "sends the first fragment only",
@@ -101,7 +99,7 @@ fn model_that_misses_its_situation_fails() {
 
 #[test]
 fn infinite_model_gets_no_verdict() {
-    let text = check(&["--model", "session", "--mutant", "records known updates again"], 3);
+    let text = check(&["--model", "forged", "--mutant", "records known updates again"], 3);
 
     assert!(text.contains("given up") && !text.contains("HOLDS"), "{text}");
 }

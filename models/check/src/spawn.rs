@@ -27,7 +27,8 @@ pub struct Options {
     /// The requests of a front end, such as `write:7 read@rm2`; @rm2 names the replica to try first
     requests: Vec<String>,
     /// The number of replicas
-    #[arg(long, default_value_t = 3, value_name = "N", value_parser = value_parser!(u16).range(1..=MEMBERS_MAX as i64))]
+    #[arg(long, default_value_t = 3, value_name = "N")]
+    #[arg(value_parser = value_parser!(u16).range(1..=MEMBERS_MAX as i64))]
     replicas: u16,
     /// The addresses of all replicas, and then of all front ends
     #[arg(
@@ -98,7 +99,10 @@ impl Options {
     fn index(&self) -> Result<usize> {
         let replicas = usize::from(self.replicas);
         if self.addresses.len() <= replicas {
-            return Err(format!("--addresses needs {replicas} addresses for the replicas, and one for each front end").into());
+            return Err(format!(
+                "--addresses needs {replicas} for the replicas, and one for each front end"
+            )
+            .into());
         }
         for (place, address) in self.addresses.iter().enumerate() {
             if address.port() == 0 || self.addresses[..place].contains(address) {
