@@ -49,6 +49,10 @@ const THOROUGH_RECORDS_MAX: u32 = 3;
 /// Maximum number of sets that get these tests in one exhaustive search.
 const THOROUGH_NODES_MAX: u64 = 10_000;
 
+/// In this number of the first such sets, even equal values are audited, because `==` can ignore a stored
+/// field. Unequal values are always audited.
+const AUDITED_NODES_MAX: u64 = 300;
+
 /// One step of a random history in this number gets these tests, which cost more than all others together.
 const THOROUGH_ONE_IN: u64 = 6;
 
@@ -393,7 +397,9 @@ impl Values {
             return Ok(());
         }
         self.compare(node, &variant)?;
-        self.audit(node, &variant);
+        if !is_known || self.findings.thorough_nodes <= AUDITED_NODES_MAX {
+            self.audit(node, &variant);
+        }
         if is_known {
             return Ok(());
         }

@@ -62,8 +62,8 @@ pub fn alterations<S: WrongAnswer>() -> [(&'static str, Alteration<S>); 6] {
             TraceEventKind::Input(Input::Message(_, Message::Gossip(gossip)))
                 if gossip.complete =>
             {
-                // No message claims this many records. A claim that is only one higher could become true later in
-                // the run.
+                // No message claims this many records. A claim that is only one higher could become true
+                // later in the run.
                 gossip.ts.set(ReplicaId(0), 1_000);
                 true
             }
