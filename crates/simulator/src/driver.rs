@@ -71,7 +71,7 @@ impl Driver {
             random: Random::of(&[setup.client.0, 0xca9ce1]),
             timeout: setup.give_up_after,
             errors: 0,
-            session: Session::new(setup, zero),
+            session: open_session(setup, zero),
             waiting: VecDeque::new(),
             open: BTreeMap::new(),
             resume_at: None,
@@ -92,9 +92,9 @@ impl Driver {
         let token = self.session.token();
         let seen = self.session.seen().clone();
         if self.was_told {
-            self.session = Session::new(setup, seen);
+            self.session = open_session(setup, seen);
         } else {
-            self.session = Session::new(setup, Timestamp::zero(seen.len()));
+            self.session = open_session(setup, Timestamp::zero(seen.len()));
             self.session.merge_token(&token).expect("the token is of this cluster");
         }
         left
@@ -277,4 +277,12 @@ impl Driver {
         }
         unsent
     }
+}
+
+/// Opens a session whose updates depend only on what it has seen, because the checkers follow these
+/// dependencies.
+fn open_session(setup: ClientSetup, seen: Timestamp) -> Session {
+    let mut session = Session::new(setup, seen);
+    session.replace_only_seen();
+    session
 }

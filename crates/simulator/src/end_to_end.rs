@@ -12,6 +12,7 @@ mod operator;
 mod oracle;
 mod subscriber;
 mod user;
+mod worker;
 
 use crate::{
     checker::Unchecked,
@@ -79,7 +80,7 @@ impl EndToEnd {
         };
         let mut cluster = Cluster::new(&without_clients, mutation, logs_events);
         Self {
-            oracle: Oracle::new(plan),
+            oracle: Oracle::new(plan, mutation),
             gateways: (0..gateways as u16).map(|number| Gateway::new(number, &cluster)).collect(),
             users: (0..clients as u16).map(|number| User::new(number, plan)).collect(),
             subscribers: (0..subscribers as u16)
@@ -117,9 +118,13 @@ impl EndToEnd {
     /// Sends an update of the store to this replica. Returns whether it took effect, if that is known.
     pub fn update(&mut self, replica: ReplicaId, op: StoreOp) -> Option<bool> {
         self.oracle.now = self.cluster.now;
-        let entry = self.oracle.new_lock_update(op);
         let mut connection = Connection::open(&mut self.cluster, 0);
         connection.session.set_route(Route::Only(replica));
+        if matches!(op, StoreOp::Lock { .. }) {
+            connection.session.replace_only_seen();
+        }
+
+        let entry = self.oracle.new_lock_update(op);
         connection.submit(&mut self.cluster, session::Operation::Update(entry.clone().erased()));
         let result = loop {
             match connection.poll(&mut self.cluster) {

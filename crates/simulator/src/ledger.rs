@@ -7,6 +7,7 @@ use chinwag_catalogue::{
     model::ServiceKind,
     store::StoreUpdate,
 };
+use chinwag_models::mutants::StoreBug;
 use chinwag_node::protocol::{ErasedOp, ErasedService};
 use chinwag_proto::{
     AppliedUpdate, ClientId, Encoding, MigrateFrom, Migrations, Order, RequestId, Service,
@@ -119,8 +120,8 @@ impl Entry {
     }
 
     /// Returns an operation of the store.
-    pub fn of_store(tag: u32, op: StoreOp) -> Self {
-        Self::new(tag, Payload::Store(StoreUpdate { op, bug: None }))
+    pub fn of_store(tag: u32, op: StoreOp, bug: Option<StoreBug>) -> Self {
+        Self::new(tag, Payload::Store(StoreUpdate { op, bug }))
     }
 
     /// Returns the operation of the store, if this is one.
@@ -223,6 +224,8 @@ pub const POISON: &str = "this update needs a corrected service";
 impl<const VERSION: u32> Service for Versioned<VERSION> {
     const NAME: &str = "Ledger";
     const VERSION: u32 = VERSION;
+    /// The sessions of runs without the store turn this off.
+    const REPLACES_LATEST: bool = true;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = Entry;
     type Query = u32;

@@ -121,6 +121,26 @@ fn forged_token_is_refused() {
 }
 
 #[test]
+fn writes_replace_the_latest_values_or_those_of_their_context() {
+    let turns = (0..18).map(|turn| format!("do {} {} update\n", 1_000 + 300 * turn, turn % 3));
+    let updates: String = turns.collect();
+    let plan = plan(&format!("service store\nlease_ms 300\nclients 3\n{updates}do 2000 0 query"));
+
+    assert_passes_with(&plan, &[Feature::ReplacingWrite, Feature::ContextWrite]);
+    #[cfg(feature = "mutants")]
+    assert_violates(&plan, "replaces values that the context lacks", "a write with a context");
+}
+
+#[test]
+fn guarded_write_takes_effect_only_during_its_lease() {
+    let plan = plan("service store\nlease_ms 1000\nholders 3");
+
+    assert_passes_with(&plan, &[Feature::GuardedWrite, Feature::LateGuardedWrite]);
+    #[cfg(feature = "mutants")]
+    assert_violates(&plan, "takes the guarded write of a waiter", "every later holder sees");
+}
+
+#[test]
 fn restore_ends_the_sessions_that_saw_later_updates() {
     let plan = plan(
         "do 1000 0 update\nfault 2000 backup 1 0 0\ndo 3000 0 update\ndo 3300 0 query\n\

@@ -2,9 +2,9 @@
 //! random run.
 
 use crate::support::world::World;
-use chinwag_catalogue::store::{LOCK, texts, write};
+use chinwag_catalogue::store::{LOCK, texts};
 use chinwag_proto::ReplicaId;
-use chinwag_services::{Condition, StoreOp};
+use chinwag_services::StoreOp;
 use chinwag_simulator::{fault::Kind, ledger::Ledger};
 
 fn cluster() -> World {
@@ -12,15 +12,12 @@ fn cluster() -> World {
 }
 
 fn acquire(holder: &str, ttl_ms: u64) -> StoreOp {
-    write_if(Condition::Absent(LOCK.into()), holder, ttl_ms)
+    StoreOp::Lock { key: LOCK.into(), holder: holder.into(), ttl_ms, fence: None }
 }
 
+/// Returns the renewal of a client that has taken the lock with the first ordered update.
 fn renew(holder: &str, ttl_ms: u64) -> StoreOp {
-    write_if(Condition::Equals { key: LOCK.into(), value: holder.into() }, holder, ttl_ms)
-}
-
-fn write_if(condition: Condition, holder: &str, ttl_ms: u64) -> StoreOp {
-    StoreOp::Batch { conditions: vec![condition], changes: vec![write(LOCK, holder, Some(ttl_ms))] }
+    StoreOp::Lock { key: LOCK.into(), holder: holder.into(), ttl_ms, fence: Some(1) }
 }
 
 impl World {
@@ -36,7 +33,7 @@ impl World {
         self.0.cluster.now / 1_000
     }
 
-    /// Returns the texts of the lock at each running replica.
+    /// Returns the queue of the lock at each running replica.
     fn holders(&self) -> Vec<Vec<String>> {
         let stores = (0..3).filter_map(|id| Ledger::of(self.node(id).replica()?.value()).store());
         stores.map(|store| texts(store, LOCK)).collect()
@@ -77,7 +74,8 @@ fn paused_leader_does_not_end_a_renewed_lease() {
     }
 
     assert_eq!(world.holders(), [["ann"]; 3]);
-    assert_eq!(world.update(paused, acquire("bob", 10_000)), Some(false));
+    assert_eq!(world.update(paused, acquire("bob", 10_000)), Some(true));
+    assert!(world.pass_until(3_000, |world| world.holders() == [["ann", "bob"]; 3]));
     world.finish();
 }
 

@@ -4,7 +4,9 @@ use super::Replicas;
 use crate::{
     cluster::{clients::ClientProcess, node_address},
     node::{ClusterConfig, Node},
+    plan::STORE,
 };
+use chinwag_catalogue::model::ServiceKind;
 use chinwag_node::{
     pool::{ANSWER_TIMEOUT, Reusable},
     session::{ClientError, ClientSetup, Operation, OperationId, Output, Session},
@@ -58,6 +60,10 @@ impl Connection {
         let mut session = Session::new(setup, membership.zero());
         session.build_on_latest(true);
         session.begin_at_nearest();
+        if ![STORE, ServiceKind::Registers].contains(&cluster.plan.serves) {
+            session.replace_only_seen();
+        }
+
         let now = Duration::from_micros(cluster.now);
         Self { session, id, address, running: None, rejected: None, now }
     }

@@ -1,7 +1,7 @@
 //! A program that takes the lock again and again. The deployed holder of a lease makes every decision, and
 //! this module only waits where `Lease` blocks.
 
-use super::{Replicas, connection::Connection, oracle::Oracle};
+use super::{Replicas, connection::Connection, oracle::Oracle, worker::Worker};
 use crate::{
     ledger::{Entry, Ledger},
     outcome::Feature,
@@ -15,7 +15,7 @@ use chinwag_node::{
     session::{Acknowledged, ClientError, Operation, Output},
 };
 use chinwag_proto::Service;
-use chinwag_services::{StoreOp, StoreQuery};
+use chinwag_services::{Condition, StoreOp, StoreQuery};
 use std::{
     sync::{Arc, LazyLock},
     time::{Duration, Instant},
@@ -37,6 +37,8 @@ pub(super) struct Holder {
     number: u16,
     random: Random,
     lease: Option<Lease>,
+    /// The workers of this lease and of earlier ones.
+    workers: Vec<Worker>,
     /// The time of the next request, unless one is running.
     due: u64,
     /// The number of further programs.
@@ -83,10 +85,28 @@ pub(super) struct Grants {
     pub undone_from: u64,
 }
 
+impl Grants {
+    /// Returns whether a program still relies on the lease with this guard, and no disaster can have lost it.
+    pub fn is_held(&self, cluster: &Replicas, guard: &Condition, disasters: u64) -> bool {
+        self.held.iter().any(|(holding, past)| {
+            holding.guard() == *guard
+                && holding.is_held(instant(cluster))
+                && past.disasters == disasters
+        })
+    }
+}
+
 impl Holder {
     pub fn new(number: u16, plan: &Plan) -> Self {
         let mut random = Random::of(&[plan.seed, number.into(), 0x10cc]);
-        Self { number, lease: None, due: random.below(PAUSE_MAX), left: u64::MAX, random }
+        Self {
+            number,
+            lease: None,
+            workers: Vec::new(),
+            due: random.below(PAUSE_MAX),
+            left: u64::MAX,
+            random,
+        }
     }
 
     /// Lets only one further program start.
@@ -95,17 +115,22 @@ impl Holder {
     }
 
     pub fn is_busy(&self) -> bool {
-        self.lease.is_some() || self.left > 0
+        self.lease.is_some() || self.left > 0 || !self.workers.is_empty()
     }
 
     pub fn next_deadline(&self) -> Option<u64> {
-        match &self.lease {
+        let own = match &self.lease {
             Some(Lease { connection, request: Some(_), .. }) => connection.next_deadline(),
-            _ => self.is_busy().then_some(self.due),
-        }
+            Some(_) => Some(self.due),
+            None => (self.left > 0).then_some(self.due),
+        };
+        self.workers.iter().filter_map(Worker::next_deadline).chain(own).min()
     }
 
     pub fn poll(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
+        let workers = std::mem::take(&mut self.workers).into_iter();
+        self.workers = workers.filter_map(|worker| worker.poll(cluster, oracle)).collect();
+
         let Some(mut lease) = self.lease.take().or_else(|| self.start(cluster)) else { return };
         let mut continues = true;
         if lease.request.is_none()
@@ -145,7 +170,8 @@ impl Holder {
         let name = format!("holder {} since {}", self.number, cluster.now);
         let ttl = Duration::from_millis(cluster.plan.settings.lease_ms);
         let acquisition = Acquisition::new(instant(cluster), LOCK, name, ttl, Some(PATIENCE));
-        let connection = Connection::open(cluster, self.number % GATEWAYS_MAX);
+        let mut connection = Connection::open(cluster, self.number % GATEWAYS_MAX);
+        connection.session.replace_only_seen();
         let stage = Stage::Acquiring { acquisition, before: Past::default(), watch_until: None };
         Some(Lease { connection, stage, request: None })
     }
@@ -166,7 +192,8 @@ impl Holder {
             .replica()
             .filter(has_seen)
             .filter(|_| before.disasters == oracle.members.disasters());
-        let store = replica.and_then(|replica| Ledger::of(replica.value()).store());
+        let ledger = replica.map(|replica| Ledger::of(replica.value()));
+        let store = ledger.and_then(Ledger::store);
         let answer = store.map(|store| store.answer(&StoreQuery::Get(LOCK.into())));
         match answer.map_or(Next::Watch(until), |answer| acquisition.on_queue(now, &answer)) {
             Next::Retry => return false,
@@ -175,6 +202,12 @@ impl Holder {
                 self.due = cluster.now + 1 + self.random.below(NOTIFICATION_DELAY_MAX);
             }
             Next::Hold(holding) => {
+                let seen = ledger.expect("a replica has shown the queue").applied();
+                let turn = oracle.on_grant(holding.fence(), seen);
+                let connection = Connection::open(cluster, self.number % GATEWAYS_MAX);
+                let sends_at = cluster.now + self.random.below(2 * PAUSE_MAX);
+                self.workers.push(Worker::new(connection, holding.guard(), turn, sends_at));
+
                 cluster.counts.add(Feature::Lock);
                 check_grant(oracle, now, &holding, *before);
                 oracle.grants.held.push((Arc::clone(&holding), *before));

@@ -4,18 +4,22 @@
 //! a recovery those that no remaining member holds, and an old copy of a directory those that no peer holds.
 
 mod members;
+mod replacing;
 mod store;
 
 pub(super) use members::{unfinished_change, unfinished_work};
+pub(super) use replacing::{Before, LastRead};
 
 use super::{Replicas, holder::Grants};
 use crate::{
     ledger::{Entry, FENCE, First, Ledger, Reading, Tags, entry},
+    mutations::Mutation,
     node::Node,
     outcome::{Counts, Feature},
     plan::{Plan, STORE, Settings},
 };
 use chinwag_catalogue::{application::Payload, model::ServiceKind};
+use chinwag_models::mutants::{DriverMutation, StoreBug, Variant};
 use chinwag_node::{
     protocol::Replica,
     wire::{Notification, NotificationKind},
@@ -23,6 +27,7 @@ use chinwag_node::{
 use chinwag_proto::{Order, ReplicaId, Service};
 use chinwag_services::StoreOp;
 use members::Members;
+use replacing::ReplacingOracle;
 use store::StoreOracle;
 
 pub(super) const OWN_RESULT: &str = "a client gets the result of its own request";
@@ -32,7 +37,10 @@ pub(super) struct Oracle {
     pub now: u64,
     pub members: Members,
     pub grants: Grants,
+    turns: Vec<Turn>,
     store: StoreOracle,
+    replacing: ReplacingOracle,
+    store_bug: Option<StoreBug>,
     /// Whether the service will panic on the next update of a user.
     pub poisons_next: bool,
     serves: ServiceKind,
@@ -56,13 +64,33 @@ pub(super) struct Oracle {
     violation: Option<&'static str>,
 }
 
+/// The time in which one program holds the lock.
+struct Turn {
+    fence: u64,
+    /// The number of restores and recoveries before the grant. Each can lose grants and writes.
+    disasters: u64,
+    /// The updates of the replica that showed the program its grant.
+    seen: Tags,
+    /// The acknowledged guarded writes.
+    written: Tags,
+}
+
 impl Oracle {
-    pub fn new(plan: &Plan) -> Self {
+    pub fn new(plan: &Plan, mutation: Option<Mutation>) -> Self {
+        let store_bug = match mutation {
+            Some(Mutation::Protocol(Variant { driver: DriverMutation::Store(bug), .. })) => {
+                Some(bug)
+            }
+            _ => None,
+        };
         Self {
             now: 0,
             grants: Grants::default(),
             members: Members::default(),
+            turns: Vec::new(),
             store: StoreOracle::default(),
+            replacing: ReplacingOracle::default(),
+            store_bug,
             poisons_next: false,
             serves: plan.serves,
             settings: plan.settings,
@@ -80,16 +108,21 @@ impl Oracle {
         }
     }
 
-    /// Returns the next update of a user that knows these updates.
-    pub fn new_update(&mut self, user: u16, known: &Tags) -> Entry {
+    /// Returns the next update of a user.
+    pub fn new_update(&mut self, user: u16, before: &Before<'_>) -> Entry {
         // A user that waits for the vote makes no causal updates, so only some users do so.
         let orders = self.settings.ordered == 1 && user.is_multiple_of(3);
-        let tag = self.new_tag(known);
+        let tag = self.new_tag(before.known);
         let entry = match tag % 5 {
             1 if orders => Entry::new(tag, Payload::Ordered),
             3 if orders => Entry::new(tag, Payload::Immediate),
             _ if self.serves == STORE => {
-                Entry::of_store(tag, self.store.new_op(tag, self.settings.lease_ms))
+                let op = match tag % 4 {
+                    0 => self.replacing.plain_write(tag, before),
+                    1 => self.replacing.write_with_context(tag, before),
+                    _ => self.store.new_op(tag, self.settings.lease_ms),
+                };
+                Entry::of_store(tag, op, self.store_bug)
             }
             // Each register gets a few writes, because only then do dependencies decide its last value.
             _ if self.serves == ServiceKind::Registers => {
@@ -101,10 +134,15 @@ impl Oracle {
         Entry { tag, is_poison: std::mem::take(&mut self.poisons_next), ..entry }
     }
 
+    /// Returns the next update, which has no dependencies and changes no data of the service.
+    pub fn new_empty_update(&mut self) -> Entry {
+        Entry::new(self.new_tag(&Tags::default()), Payload::Noop)
+    }
+
     /// Returns the next update of a program that uses the lock.
     pub fn new_lock_update(&mut self, op: StoreOp) -> Entry {
         self.store.on_sent(&op);
-        Entry::of_store(self.new_tag(&Tags::default()), op)
+        Entry::of_store(self.new_tag(&Tags::default()), op, self.store_bug)
     }
 
     /// Returns the next causal update, which may stay blocked forever.
@@ -131,11 +169,42 @@ impl Oracle {
         counts.add(Feature::Acknowledgement);
         if let Some(op) = entry.store_op() {
             self.store.on_granted(counts, entry.tag, op, self.sent_at[entry.tag as usize]);
+            self.replacing.on_acknowledged(counts, entry.tag);
         }
         self.durable.add(entry.tag);
         if First::order(entry) != Order::Causal {
             self.acknowledged_ordered.add(entry.tag);
         }
+    }
+
+    /// Notes that a replica with the updates `seen` has shown a program its grant. Returns the number of the
+    /// turn.
+    pub fn on_grant(&mut self, fence: u64, seen: Tags) -> usize {
+        let disasters = self.members.disasters();
+        self.turns.push(Turn { fence, disasters, seen, written: Tags::default() });
+        self.check_turns();
+        self.turns.len() - 1
+    }
+
+    pub fn on_guarded_write(&mut self, turn: usize, tag: u32) {
+        // After a restore, an earlier holder can be first in the queue again.
+        if self.turns[turn].disasters == self.members.disasters() {
+            self.turns[turn].written.add(tag);
+            self.check_turns();
+        }
+    }
+
+    /// Checks that no guarded write has taken effect after the next turn began.
+    fn check_turns(&mut self) {
+        let is_seen_later = |turn: &Turn| {
+            let follows =
+                |other: &&Turn| other.disasters == turn.disasters && other.fence > turn.fence;
+            self.turns.iter().filter(follows).all(|later| turn.written.within(&later.seen))
+        };
+        self.expect(
+            self.turns.iter().all(is_seen_later),
+            "every later holder sees a guarded write",
+        );
     }
 
     pub fn on_refused(&mut self, tag: u32) {
@@ -160,6 +229,7 @@ impl Oracle {
             return Err("an update is applied at most once".into());
         }
         let Some(store) = ledger.store() else { return Ok(()) };
+        self.replacing.check(store, &applied, &self.excused)?;
         self.store.check(cluster.now, store, &applied.without(&self.excused))
     }
 
@@ -342,6 +412,17 @@ impl Oracle {
     pub fn take_violation(&mut self) -> Option<&'static str> {
         self.violation.take()
     }
+}
+
+/// Returns the updates that each replica has applied. There are none while a member is down, because its
+/// data are unknown.
+pub(super) fn applied_everywhere(cluster: &Replicas) -> Tags {
+    let replicas = cluster.nodes.iter().filter(|node| node.is_on || node.name.is_some());
+    let applied = |node: &Node| match node.replica() {
+        Some(replica) => Ledger::of(replica.value()).applied(),
+        None => Tags::default(),
+    };
+    replicas.map(applied).reduce(|all, more| all.meet(&more)).unwrap_or_default()
 }
 
 /// Returns the updates that a replica has applied or logged.

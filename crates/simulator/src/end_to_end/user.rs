@@ -3,19 +3,19 @@
 use super::{
     Replicas,
     gateway::{Body, Gateway, Request, Response},
-    oracle::{OWN_RESULT, Oracle},
+    oracle::{Before, LastRead, OWN_RESULT, Oracle, applied_everywhere},
 };
 use crate::{
-    ledger::{Entry, First, Tags},
+    ledger::{First, Tags},
     outcome::Feature,
     plan::{Action, Plan},
     random::Random,
 };
-use chinwag_catalogue::application::Payload;
 use chinwag_node::{
     session::{ClientError, Output},
     wire::{SessionError, SessionToken},
 };
+use chinwag_services::Context;
 use std::collections::VecDeque;
 
 /// How often a user sends an update with an idempotency key before it gives up.
@@ -32,6 +32,7 @@ const RETRY_PAUSE: u64 = 20_000;
 pub(super) struct UserSession {
     tokens: Vec<String>,
     known: Tags,
+    read: LastRead,
 }
 
 /// A user that sends one request after the other.
@@ -122,18 +123,11 @@ impl User {
         }
         while self.call.is_none() {
             if let Some(action) = self.queue.pop_front() {
-                self.call = self.prepare(action, oracle);
+                self.call = self.prepare(action, Purpose::Ordinary, cluster, oracle);
             } else if std::mem::take(&mut self.has_probe) {
                 // The session can depend on lost updates.
                 self.session = UserSession::default();
-                let mut call = self.prepare(self.probe(), oracle);
-                // A write could replace the very values in which the replicas differ.
-                if let Some(call) = &mut call
-                    && let Body::Update { entry, .. } = &mut call.request.body
-                {
-                    *entry = Entry::new(entry.tag, Payload::Noop);
-                }
-                self.call = call.map(|call| Call { purpose: Purpose::Probe, ..call });
+                self.call = self.prepare(self.probe(), Purpose::Probe, cluster, oracle);
             } else {
                 return;
             }
@@ -167,23 +161,39 @@ impl User {
         if self.number == 1 { Action::FreshQuery } else { Action::KeyedUpdate }
     }
 
-    fn prepare(&mut self, action: Action, oracle: &mut Oracle) -> Option<Call> {
+    fn prepare(
+        &mut self,
+        action: Action,
+        mut purpose: Purpose,
+        cluster: &Replicas,
+        oracle: &mut Oracle,
+    ) -> Option<Call> {
         let mut tokens = self.session.tokens.clone();
         let required = self.session.known.clone();
-        let mut purpose = Purpose::Ordinary;
+        let mut before =
+            Before { known: &required, latest: Tags::default(), read: &self.session.read };
+
         let body = match action {
             Action::Update | Action::Independent => {
-                Body::Update { entry: oracle.new_update(self.number, &required), key: None }
+                // Only an update without a key catches up, because a key fixes the dependencies.
+                before.latest = applied_everywhere(cluster);
+                Body::Update { entry: oracle.new_update(self.number, &before), key: None }
             }
             Action::KeyedUpdate | Action::ReusedKey => {
                 self.key_number += u64::from(action == Action::KeyedUpdate);
                 let key = format!("user-{};n={}", self.number, self.key_number);
-                Body::Update { entry: oracle.new_update(self.number, &required), key: Some(key) }
+                // A probe writes nothing, because it could replace the very values in which replicas differ.
+                let entry = if purpose == Purpose::Probe {
+                    oracle.new_empty_update()
+                } else {
+                    oracle.new_update(self.number, &before)
+                };
+                Body::Update { entry, key: Some(key) }
             }
             Action::ForgedUpdate => {
                 forge(tokens.first_mut()?);
                 purpose = Purpose::Forgery;
-                Body::Update { entry: oracle.new_update(self.number, &required), key: None }
+                Body::Update { entry: oracle.new_update(self.number, &before), key: None }
             }
             Action::Query => Body::Query { query: oracle.new_query(), is_fresh: false },
             Action::FreshQuery => Body::Query { query: oracle.new_query(), is_fresh: true },
@@ -258,7 +268,7 @@ impl User {
                     cluster.counts.add(Feature::RepeatedKey);
                 }
             }
-            (Body::Query { query, is_fresh }, Some(Output::Answer { answer, .. })) => {
+            (Body::Query { query, is_fresh }, Some(Output::Answer { answer, ts, .. })) => {
                 let answer = answer.into_typed::<First>();
                 oracle.check_answer(*query, &answer, &call.required);
                 if *is_fresh {
@@ -266,13 +276,18 @@ impl User {
                     cluster.counts.add(Feature::FreshRead);
                 }
                 known = answer.applied;
+                self.session.read = LastRead { context: Context::of(ts), applied: known.clone() };
             }
             (Body::Update { .. }, None) => {}
             _ => oracle.expect(false, OWN_RESULT),
         }
         if call.purpose != Purpose::Forgery {
             self.session.tokens.retain(|old| !call.request.tokens.contains(old));
-            self.join(&UserSession { tokens: vec![token.to_string()], known });
+            self.join(&UserSession {
+                tokens: vec![token.to_string()],
+                known,
+                ..UserSession::default()
+            });
         }
     }
 }

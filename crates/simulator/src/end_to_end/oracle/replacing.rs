@@ -1,0 +1,108 @@
+//! Checks which values a write to the store replaces. Each text is the tag of its write, so the check needs
+//! no timestamps.
+
+use crate::{
+    ledger::Tags,
+    outcome::{Counts, Feature},
+};
+use chinwag_catalogue::store::{texts, write};
+use chinwag_services::{Context, Store, StoreOp};
+use std::collections::BTreeMap;
+
+/// The key of plain writes, which replace all values that their replica has.
+const NOTE: &str = "note";
+
+/// The key of writes with a context, which replace only the values that an earlier read has shown.
+const DRAFT: &str = "draft";
+
+/// The last answer that a user has got.
+#[derive(Clone, Default)]
+pub struct LastRead {
+    pub context: Context,
+    pub applied: Tags,
+}
+
+/// The updates that come before a write of a user.
+pub struct Before<'a> {
+    /// The updates that the user knows.
+    pub known: &'a Tags,
+    /// The further updates that its session learns from whichever replica it asks.
+    pub latest: Tags,
+    pub read: &'a LastRead,
+}
+
+/// The writes of both keys by their tags, each with the updates that it must replace.
+#[derive(Default)]
+pub(super) struct ReplacingOracle {
+    notes: BTreeMap<u32, Tags>,
+    drafts: BTreeMap<u32, Tags>,
+    /// The writes that would have another effect if they replaced just the values that their user knows.
+    witnesses: BTreeMap<u32, Feature>,
+}
+
+impl ReplacingOracle {
+    pub fn plain_write(&mut self, tag: u32, before: &Before<'_>) -> StoreOp {
+        let unknown = before.latest.without(before.known);
+        if self.notes.keys().any(|note| unknown.has(*note)) {
+            self.witnesses.insert(tag, Feature::ReplacingWrite);
+        }
+
+        let mut replaced = unknown;
+        replaced.merge(before.known);
+        self.notes.insert(tag, replaced);
+        write(NOTE, &tag.to_string(), None)
+    }
+
+    pub fn write_with_context(&mut self, tag: u32, before: &Before<'_>) -> StoreOp {
+        let LastRead { context, applied } = before.read.clone();
+        let unread = before.known.without(&applied);
+        if self.drafts.keys().any(|draft| unread.has(*draft)) {
+            self.witnesses.insert(tag, Feature::ContextWrite);
+        }
+
+        self.drafts.insert(tag, applied);
+        write(DRAFT, &tag.to_string(), None).with_context(context)
+    }
+
+    pub fn on_acknowledged(&self, counts: &mut Counts, tag: u32) {
+        if let Some(feature) = self.witnesses.get(&tag) {
+            counts.add(*feature);
+        }
+    }
+
+    /// Checks the store of a replica that has applied these updates. The `excused` ones may have been lost
+    /// and come back, so nothing is known about their values.
+    pub fn check(&self, store: &Store, applied: &Tags, excused: &Tags) -> Result<(), &'static str> {
+        let notes = writes_in(store, NOTE);
+        let replaced = replaced_by(&self.notes, applied).without(excused);
+        if notes.iter().any(|note| replaced.has(note)) {
+            return Err("a write replaces all values that its replica had");
+        }
+
+        let drafts = writes_in(store, DRAFT);
+        let expected = applied.without(&replaced_by(&self.drafts, applied));
+        let mut judged = self.drafts.keys().filter(|draft| !excused.has(**draft));
+        if judged.any(|draft| drafts.has(*draft) != expected.has(*draft)) {
+            return Err("a write with a context replaces exactly the values of its read");
+        }
+        Ok(())
+    }
+}
+
+/// Returns the writes whose values a key has.
+fn writes_in(store: &Store, key: &str) -> Tags {
+    let mut writes = Tags::default();
+    for text in texts(store, key) {
+        writes.add(text.parse().expect("each text is a tag"));
+    }
+    writes
+}
+
+/// Returns the updates that the applied ones among these writes must replace.
+fn replaced_by(writes: &BTreeMap<u32, Tags>, applied: &Tags) -> Tags {
+    let mut all = Tags::default();
+    for (_, replaced) in writes.iter().filter(|(tag, _)| applied.has(**tag)) {
+        all.merge(replaced);
+    }
+    all
+}
