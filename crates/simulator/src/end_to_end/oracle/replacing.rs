@@ -70,20 +70,32 @@ impl ReplacingOracle {
         }
     }
 
-    /// Checks the store of a replica that has applied these updates. The `excused` ones may have been lost
-    /// and come back, so nothing is known about their values.
-    pub fn check(&self, store: &Store, applied: &Tags, excused: &Tags) -> Result<(), &'static str> {
-        let notes = writes_in(store, NOTE);
-        let replaced = replaced_by(&self.notes, applied).without(excused);
-        if notes.iter().any(|note| replaced.has(note)) {
-            return Err("a write replaces all values that its replica had");
+    /// Checks that the writes among these applied updates have removed the values that they must replace.
+    pub fn check_replaced(&self, store: &Store, applied: &Tags) -> Result<(), &'static str> {
+        for (key, writes, property) in [
+            (NOTE, &self.notes, "a write replaces all values that its replica had"),
+            (DRAFT, &self.drafts, "a write with a context replaces the values of its read"),
+        ] {
+            let replaced = replaced_by(writes, applied);
+            if writes_in(store, key).iter().any(|write| replaced.has(write)) {
+                return Err(property);
+            }
         }
+        Ok(())
+    }
 
-        let drafts = writes_in(store, DRAFT);
-        let expected = applied.without(&replaced_by(&self.drafts, applied));
-        let mut judged = self.drafts.keys().filter(|draft| !excused.has(**draft));
-        if judged.any(|draft| drafts.has(*draft) != expected.has(*draft)) {
-            return Err("a write with a context replaces exactly the values of its read");
+    /// Checks that writes with a context have removed no other values. The `excused` updates may have been
+    /// lost and come back, so nothing is known about theirs.
+    pub fn check_kept(
+        &self,
+        store: &Store,
+        applied: &Tags,
+        excused: &Tags,
+    ) -> Result<(), &'static str> {
+        let expected = applied.without(&replaced_by(&self.drafts, applied)).without(excused);
+        let missing = expected.without(&writes_in(store, DRAFT));
+        if self.drafts.keys().any(|draft| missing.has(*draft)) {
+            return Err("a write with a context keeps the values that its read has not shown");
         }
         Ok(())
     }
