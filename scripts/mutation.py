@@ -2,7 +2,7 @@
 
 Compiles a copy of the protocol and the store in which each condition and each step is behind a switch. Without
 options, fails unless the models take each condition both ways, apart from those in crates/catalogue/one_sided.txt.
-The store's sequences, which `cargo test` runs, count as one more model.
+The store's sequences, which a test runs, count as one more model.
 """
 
 import argparse

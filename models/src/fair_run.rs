@@ -23,12 +23,13 @@ impl FairRun {
     /// Continues from a state that [`is_quiet`].
     pub fn new(model: &ClusterModel, start: &State) -> Self {
         let mut run = Self { actions: Vec::new(), end: start.clone(), is_endless: false };
+        let mut visited = Vec::new();
         loop {
-            let state_before = run.end.clone();
+            visited.push(run.end.clone());
             let steps_before = run.actions.len();
             run.fire_all_timers(model);
 
-            if run.end == state_before || run.must_stop() {
+            if visited.contains(&run.end) || run.must_stop() {
                 run.is_endless = run.actions.len() > steps_before;
                 return run;
             }

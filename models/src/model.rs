@@ -22,7 +22,13 @@ use stateright::{
         Actor, ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network,
     },
 };
-use std::panic::{self, AssertUnwindSafe};
+use std::{
+    panic::{self, AssertUnwindSafe},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
 
 /// The default of [`ClusterModel::steps_max`]: several times as many as the largest model needs.
 const STEPS_MAX: usize = 600_000;
@@ -43,6 +49,8 @@ pub struct ClusterModel {
     pub system: ActorModel<GossipActor<Transcript>, (), History>,
     /// A search gives up after trying this number of steps, because a bug can make a model infinite.
     pub steps_max: usize,
+    /// Counts the steps of this model and its clones. It stands still if a handler never returns.
+    pub progress: Arc<AtomicUsize>,
 }
 
 /// The part of a state that no actor sees.
@@ -63,7 +71,7 @@ impl ClusterModel {
             .init_network(Network::new_unordered_nonduplicating([]))
             .lossy_network(LossyNetwork::Yes)
             .max_crashes(cluster.has(Feature::Crashes).into());
-        Self { cluster, system, steps_max: STEPS_MAX }
+        Self { cluster, system, steps_max: STEPS_MAX, progress: Arc::default() }
     }
 
     /// Returns the name of an actor, such as `rm0` or `fe1`.
@@ -138,6 +146,8 @@ impl Model for ClusterModel {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        self.progress.fetch_add(1, Relaxed);
+
         let step = AssertUnwindSafe(|| self.system.next_state(state, action.clone()));
         match (panic::catch_unwind(step), action) {
             (Ok(Some(mut next)), Action::Timeout(_, Timer::Retry { .. })) => {

@@ -20,49 +20,51 @@ pub const CONSISTENCY: &str =
 /// The second guarantee: the replicas converge.
 pub const CONVERGENCE: &str =
     "replicas converge: each applies every update, once and in causal order";
+/// A further promise, without which a long-running cluster would exhaust its network or its disks.
+pub const QUIESCENCE: &str = "after that, gossip ends and the logs become empty";
+/// The lines of the verdict.
+pub const PROMISES: [&str; 3] = [CONSISTENCY, CONVERGENCE, QUIESCENCE];
 
-/// One part of a guarantee.
+/// The way in which a state is wrong.
+#[derive(Debug)]
+pub struct Violation {
+    /// Those of the [`PROMISES`] that fail.
+    pub breaks: &'static [&'static str],
+    /// The mistake, in terms of the run's clients, replicas and updates.
+    pub reason: String,
+}
+
+/// A statement that stateright checks in every state.
 #[derive(Debug)]
 pub struct Property {
     /// The statement that must hold.
     pub name: &'static str,
-    /// The guarantees that fail with it.
-    pub guarantees: &'static [&'static str],
     /// Whether it judges the continuation of a run without further faults, instead of the present state.
     pub is_eventual: bool,
-    /// Judges a state. The error explains the violation.
-    pub judge: fn(&ClusterModel, &State) -> Result<(), String>,
+    /// Judges a state.
+    pub judge: fn(&ClusterModel, &State) -> Result<(), Violation>,
 }
 
 /// The properties of every model.
 pub static PROPERTIES: [Property; 5] = [
-    Property {
-        name: "no handler panics",
-        guarantees: &[CONSISTENCY, CONVERGENCE],
-        is_eventual: false,
-        judge: no_handler_panics,
-    },
+    Property { name: "no handler panics", is_eventual: false, judge: no_handler_panics },
     Property {
         name: "an answer reflects all that its client has seen",
-        guarantees: &[CONSISTENCY],
         is_eventual: false,
         judge: answers_are_consistent,
     },
     Property {
         name: "replicas apply each update once, in causal order",
-        guarantees: &[CONVERGENCE],
         is_eventual: false,
         judge: values_are_in_causal_order,
     },
     Property {
         name: "every request is eventually answered",
-        guarantees: &[CONSISTENCY],
         is_eventual: true,
         judge: requests_are_answered,
     },
     Property {
         name: "all replicas eventually apply all updates, and gossip ends",
-        guarantees: &[CONVERGENCE],
         is_eventual: true,
         judge: replicas_converge,
     },
@@ -81,23 +83,28 @@ pub(crate) fn for_stateright() -> Vec<stateright::Property<ClusterModel>> {
     all.into()
 }
 
-fn no_handler_panics(_: &ClusterModel, state: &State) -> Result<(), String> {
+fn no_handler_panics(_: &ClusterModel, state: &State) -> Result<(), Violation> {
     match &state.history.panic {
-        Some(message) => Err(format!("the last step panics: {message}")),
+        Some(message) => {
+            Err(Violation { breaks: &PROMISES, reason: format!("the last step panics: {message}") })
+        }
         None => Ok(()),
     }
 }
 
-fn answers_are_consistent(model: &ClusterModel, state: &State) -> Result<(), String> {
+fn answers_are_consistent(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     for Read { client, seen, answer } in Causality::new(model, state).reads {
         if let Some(missing) = seen.iter().find(|update| !answer.contains(update)) {
-            return Err(format!("{client:?} knows of update {missing}, but then reads {answer:?}"));
+            return Err(Violation {
+                breaks: &[CONSISTENCY],
+                reason: format!("{client:?} knows of update {missing}, but then reads {answer:?}"),
+            });
         }
     }
     Ok(())
 }
 
-fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(), String> {
+fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     let causality = Causality::new(model, state);
 
     for (id, replica) in replicas(state) {
@@ -105,18 +112,25 @@ fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(),
         for (place, update) in applied.iter().enumerate() {
             let earlier = &applied[..place];
             if earlier.contains(update) {
-                return Err(format!("{id:?} has applied update {update} twice"));
+                return Err(Violation {
+                    breaks: &[CONVERGENCE],
+                    reason: format!("{id:?} has applied update {update} twice"),
+                });
             }
 
             let Some(causes) = causality.causes.get(update) else {
-                return Err(format!(
-                    "{id:?} has applied update {update}, which nobody has written"
-                ));
+                return Err(Violation {
+                    breaks: &[CONVERGENCE],
+                    reason: format!("{id:?} has applied update {update}, which nobody has written"),
+                });
             };
             if let Some(cause) = causes.iter().find(|cause| !earlier.contains(cause)) {
-                return Err(format!(
-                    "{id:?} has applied update {update} before its cause, update {cause}"
-                ));
+                return Err(Violation {
+                    breaks: &[CONVERGENCE],
+                    reason: format!(
+                        "{id:?} has applied update {update} before its cause, update {cause}"
+                    ),
+                });
             }
         }
     }
@@ -124,7 +138,7 @@ fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(),
 }
 
 /// Without this property, a replica could keep the first guarantee by never answering.
-fn requests_are_answered(model: &ClusterModel, state: &State) -> Result<(), String> {
+fn requests_are_answered(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     if !is_quiet(state) || waiting_client(model, state).is_none() {
         return Ok(());
     }
@@ -132,12 +146,14 @@ fn requests_are_answered(model: &ClusterModel, state: &State) -> Result<(), Stri
     let FairRun { end, .. } = FairRun::new(model, state);
     no_handler_panics(model, &end)?;
     match waiting_client(model, &end) {
-        Some(client) => Err(format!("{client:?} waits forever")),
+        Some(client) => {
+            Err(Violation { breaks: &[CONSISTENCY], reason: format!("{client:?} waits forever") })
+        }
         None => Ok(()),
     }
 }
 
-fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), String> {
+fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     if !is_quiet(state) {
         return Ok(());
     }
@@ -155,15 +171,24 @@ fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), String> 
     };
     for (id, replica) in replicas(&end) {
         if let Some(missing) = updates.iter().find(|update| !replica.value().0.contains(update)) {
-            return Err(format!("{id:?} never applies update {missing}"));
+            return Err(Violation {
+                breaks: &[CONVERGENCE],
+                reason: format!("{id:?} never applies update {missing}"),
+            });
         }
     }
 
     if is_endless && clients_are_done {
-        return Err("the replicas have all updates, but never stop gossiping".into());
+        return Err(Violation {
+            breaks: &[QUIESCENCE],
+            reason: "the replicas have all updates, but never stop gossiping".into(),
+        });
     }
     match replicas(&end).find(|(_, replica)| replica.log_len() > 0) {
-        Some((id, _)) => Err(format!("the log of {id:?} never becomes empty")),
+        Some((id, _)) => Err(Violation {
+            breaks: &[QUIESCENCE],
+            reason: format!("the log of {id:?} never becomes empty"),
+        }),
         None => Ok(()),
     }
 }
@@ -222,10 +247,12 @@ impl<'a> Causality<'a> {
             let client = front_end.id;
             let mut answers = local.answers().iter();
             let mut seen = Vec::new();
+            let mut heard = Vec::new();
 
             for line in script {
                 let Line::Send { request, .. } = line else {
-                    seen.extend(&told[&client]);
+                    heard.clone_from(told.get(&client).expect("an earlier client tells this one"));
+                    seen.extend(&heard);
                     continue;
                 };
                 match request {
@@ -234,7 +261,8 @@ impl<'a> Causality<'a> {
                         seen.push(*update);
                     }
                     Request::Independent(update) => {
-                        causality.causes.insert(*update, Vec::new());
+                        // The client's own requests can all still be open.
+                        causality.causes.insert(*update, heard.clone());
                         seen.push(*update);
                     }
                     Request::Query(()) => {

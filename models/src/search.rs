@@ -3,7 +3,7 @@
 use crate::{
     fair_run::FairRun,
     model::{Action, ClusterModel, State},
-    properties::{PROPERTIES, Property},
+    properties::{PROPERTIES, Property, Violation},
 };
 use stateright::{Checker, HasDiscoveries, Model, Path, actor::Id};
 use std::{fmt, net::SocketAddr};
@@ -27,16 +27,17 @@ pub enum Outcome {
     Violated(Box<Counterexample>),
     /// All properties hold, but the situation of the witness never occurs.
     Vacuous,
-    /// The search has given up, because the model is too large or infinite.
-    Unfinished,
+    /// The search has given up, for this reason.
+    Unfinished(&'static str),
 }
 
 /// A shortest run to a violation. `Display` prints its steps, and the reason why it is wrong.
 pub struct Counterexample {
     /// The violated property.
     pub property: &'static Property,
+    /// The mistake at the end of the run.
+    pub violation: Violation,
     model: ClusterModel,
-    reason: String,
     /// The steps that stateright has found.
     actions: Vec<Action>,
     /// The steps without faults that follow them, if the property is about the future.
@@ -56,7 +57,7 @@ pub fn search(model: &ClusterModel) -> Report {
         }
         Outcome::Violated(Box::new(found))
     } else if checker.state_count() >= model.steps_max || checker.max_depth() > RUN_LENGTH_MAX {
-        Outcome::Unfinished
+        Outcome::Unfinished("the model is too large. Does a variable grow without a limit?")
     } else if checker.discovery(model.cluster.witness.name).is_none() {
         Outcome::Vacuous
     } else {
@@ -93,12 +94,18 @@ impl Counterexample {
 
     fn new(model: &ClusterModel, property: &'static Property, path: Path<State, Action>) -> Self {
         let last = path.last_state();
-        let reason =
+        let violation =
             (property.judge)(model, last).expect_err("stateright has found a violation here");
         let continuation =
             if property.is_eventual { FairRun::new(model, last).actions } else { Vec::new() };
 
-        Self { property, model: model.clone(), reason, actions: path.into_actions(), continuation }
+        Self {
+            property,
+            model: model.clone(),
+            violation,
+            actions: path.into_actions(),
+            continuation,
+        }
     }
 
     /// Returns the part of a URL that opens this run in stateright's explorer, such as `#/steps/0/2/1`. It
@@ -145,6 +152,6 @@ impl fmt::Display for Counterexample {
             state = next;
         }
 
-        write!(f, "\nWhy: {}.", self.reason)
+        write!(f, "\nWhy: {}.", self.violation.reason)
     }
 }

@@ -24,6 +24,16 @@ pub(crate) const WAITING_QUERY: Witness = Witness {
     occurs: |_, state| waiting_queries(state).next().is_some(),
 };
 
+pub(crate) const TWO_WAITING_QUERIES: Witness = Witness {
+    name: "the queries of two clients wait at one replica",
+    occurs: |_, state| waiting_queries(state).filter(|(at, _)| *at == ReplicaId(1)).count() == 2,
+};
+
+pub(crate) const REORDERED_REQUESTS: Witness = Witness {
+    name: "the updates of one client overtake each other",
+    occurs: |_, state| replicas(state).any(|(_, replica)| replica.value().0 == [2, 1]),
+};
+
 pub(crate) const TOLD_CLIENT_WAITS: Witness = Witness {
     name: "a client hears of an update before its replica does",
     occurs: |_, state| {
@@ -107,6 +117,20 @@ pub(crate) const FRAGMENT_BEYOND_GAP: Witness = Witness {
                 .log
                 .first()
                 .is_some_and(|first| first.key().seq > replica.count_of(first.origin) + 1)
+        })
+    },
+};
+
+pub(crate) const PARTLY_KNOWN_GOSSIP: Witness = Witness {
+    name: "gossip brings known records together with new ones",
+    occurs: |_, state| {
+        arriving(state).any(|(replica, message)| {
+            let Message::Gossip(gossip) = message else { return false };
+            let new = gossip
+                .log
+                .iter()
+                .filter(|record| record.key().seq > replica.count_of(record.origin));
+            (1..gossip.log.len()).contains(&new.count())
         })
     },
 };

@@ -109,7 +109,7 @@ fn seeded_bugs(console: &Console) {
                 };
                 (format!("{name}: {assumption}"), expected)
             }
-            Bug::Test(name, _) => (name.into(), "found by `cargo test`".into()),
+            Bug::Test(name, _) => (name.into(), "found by tests".into()),
             Bug::Simulator(name, _) => (name.into(), "found by `simulate`".into()),
         };
         console.print_line(&format!("  {title}"));

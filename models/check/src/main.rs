@@ -41,9 +41,6 @@ struct Cli {
     /// List the models and the seeded bugs
     #[arg(long, exclusive = true)]
     list: bool,
-    /// Verify only this model
-    #[arg(long)]
-    model: Option<String>,
     #[command(flatten)]
     options: ModelOptions,
 }
@@ -52,8 +49,6 @@ struct Cli {
 enum Command {
     /// Open the actors in stateright's explorer, at the counterexample if there is one
     Explore {
-        /// The model; by default the one that fails, or else the smallest
-        model: Option<String>,
         #[command(flatten)]
         options: ModelOptions,
         /// The port on 127.0.0.1, or 0 for any free one
@@ -66,6 +61,9 @@ enum Command {
 
 #[derive(Args)]
 struct ModelOptions {
+    /// Search only this model; may be repeated
+    #[arg(long)]
+    model: Vec<String>,
     /// Put this seeded bug into the protocol; a part of its name is enough
     #[arg(long, value_name = "BUG")]
     mutant: Option<String>,
@@ -104,12 +102,8 @@ fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<Exit> {
     match cli.command {
         None if cli.list => list(),
-        None => {
-            verify::verify(&cli.options.models(cli.model.as_deref())?, &cli.options.to_arguments())
-        }
-        Some(Command::Explore { model, options, port }) => {
-            verify::explore(&options.models(model.as_deref())?, port)
-        }
+        None => verify::verify(&cli.options.models()?, &cli.options.to_arguments()),
+        Some(Command::Explore { options, port }) => verify::explore(&options.models()?, port),
         Some(Command::Spawn(options)) => spawn::spawn(&options),
     }
 }
@@ -135,15 +129,16 @@ fn list() -> Result<Exit> {
 }
 
 impl ModelOptions {
-    /// Returns the model of this name, or else all models.
-    fn models(&self, name: Option<&str>) -> Result<Vec<ClusterModel>> {
+    /// Returns the selected models.
+    fn models(&self) -> Result<Vec<ClusterModel>> {
         let variant = match &self.mutant {
             Some(bug) => find_bug(bug)?,
             None => Variant::CORRECT,
         };
-        let clusters = match name {
-            Some(name) => vec![find_cluster(name)?],
-            None => CLUSTERS.to_vec(),
+        let clusters = if self.model.is_empty() {
+            CLUSTERS.to_vec()
+        } else {
+            self.model.iter().map(|name| find_cluster(name)).collect::<Result<_>>()?
         };
 
         let models = clusters.into_iter().map(|cluster| {
@@ -157,7 +152,7 @@ impl ModelOptions {
         Ok(models.collect())
     }
 
-    /// Returns these options as the end of a command line.
+    /// Returns the seeded bug and the bound as the end of a command line.
     fn to_arguments(&self) -> String {
         let mut arguments = String::new();
         if let Some(bug) = &self.mutant {

@@ -4,15 +4,23 @@ use crate::{Exit, Result};
 use chinwag_models::{
     clusters::CLUSTERS,
     model::ClusterModel,
-    properties::{CONSISTENCY, CONVERGENCE},
+    properties::PROMISES,
     search::{self, Outcome, Report},
 };
 use std::{
     io::{self, Write},
     net::{Ipv4Addr, TcpListener},
-    sync::{Arc, Mutex, mpsc},
+    sync::{
+        Arc, Mutex,
+        atomic::Ordering::Relaxed,
+        mpsc::{self, RecvTimeoutError},
+    },
     thread,
+    time::Duration,
 };
+
+/// A step takes microseconds. One that has not ended after this many seconds never will.
+const STEP_SECONDS_MAX: u32 = 10;
 
 /// Searches the models, and prints the verdict. `arguments` repeat the options in a suggested command.
 pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
@@ -27,7 +35,7 @@ pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
             writeln!(out, "\nThe shortest run:\n{run}")?;
             writeln!(
                 out,
-                "To see it in a browser: cargo run --bin check -- explore {}{arguments}",
+                "To see it in a browser: cargo run --bin check -- explore --model {}{arguments}",
                 cluster.name
             )?;
         }
@@ -37,28 +45,25 @@ pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
                 "\nThis model never reaches its situation, so it shows nothing:\n{cluster}"
             )?;
         }
-        Outcome::Unfinished => {
-            writeln!(
-                out,
-                "\nThe search has given up. Does a variable grow without a limit?\n{cluster}"
-            )?;
+        Outcome::Unfinished(reason) => {
+            writeln!(out, "\nThe search has given up, because {reason}\n{cluster}")?;
         }
     }
 
-    writeln!(out, "\nThe two guarantees of the gossip architecture:")?;
-    for guarantee in [CONSISTENCY, CONVERGENCE] {
+    writeln!(out, "\nThe guarantees of the gossip architecture:")?;
+    for promise in PROMISES {
         let verdict = match &outcome {
             Outcome::Holds => "HOLDS",
-            Outcome::Violated(run) if run.property.guarantees.contains(&guarantee) => "FAILS",
-            Outcome::Violated(_) | Outcome::Vacuous | Outcome::Unfinished => "UNKNOWN",
+            Outcome::Violated(run) if run.violation.breaks.contains(&promise) => "FAILS",
+            Outcome::Violated(_) | Outcome::Vacuous | Outcome::Unfinished(_) => "UNKNOWN",
         };
-        writeln!(out, "  {verdict:<7} {guarantee}")?;
+        writeln!(out, "  {verdict:<7} {promise}")?;
     }
 
     let exit = match outcome {
         Outcome::Holds => Exit::Passed,
         Outcome::Violated(_) | Outcome::Vacuous => Exit::Failed,
-        Outcome::Unfinished => Exit::Unknown,
+        Outcome::Unfinished(_) => Exit::Unknown,
     };
     if let Exit::Passed = exit {
         let searched = models.len();
@@ -87,6 +92,13 @@ pub fn explore(models: &[ClusterModel], port: u16) -> Result<Exit> {
     let address = reserved.local_addr()?;
 
     let (model, outcome) = search_all(models)?;
+    if let Outcome::Unfinished(reason) = outcome {
+        return Err(format!(
+            "the search of `{}` has given up, because {reason}",
+            model.cluster.name
+        )
+        .into());
+    }
     drop(reserved);
 
     writeln!(out, "\n{}\n", model.cluster)?;
@@ -116,9 +128,10 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
     let mut worst = (&models[0], Outcome::Holds);
     for (model, report) in models.iter().zip(start_searches(models)) {
         let cluster = &model.cluster;
-        let Report { states, outcome } = report.recv().map_err(|_| {
-            format!("FAILED, because an actor of the model `{}` panics at its start", cluster.name)
-        })?;
+        let Report { states, outcome } = match wait_for(model, &report) {
+            Ok(report) => report,
+            Err(reason) => return Ok((model, Outcome::Unfinished(reason))),
+        };
 
         let result = if let Outcome::Holds = outcome { "ok" } else { "failed" };
         writeln!(
@@ -131,10 +144,30 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
             Outcome::Holds => {}
             Outcome::Violated(_) => return Ok((model, outcome)),
             // A later model may have a counterexample, which tells more.
-            Outcome::Vacuous | Outcome::Unfinished => worst = (model, outcome),
+            Outcome::Vacuous | Outcome::Unfinished(_) => worst = (model, outcome),
         }
     }
     Ok(worst)
+}
+
+/// Waits for the report of a running search. The error is the reason why it will never come.
+fn wait_for(
+    model: &ClusterModel,
+    report: &mpsc::Receiver<Report>,
+) -> std::result::Result<Report, &'static str> {
+    let mut idle_seconds = 0;
+    while idle_seconds < STEP_SECONDS_MAX {
+        let before = model.progress.load(Relaxed);
+        match report.recv_timeout(Duration::from_secs(1)) {
+            Ok(report) => return Ok(report),
+            Err(RecvTimeoutError::Disconnected) => return Err("of the panic above."),
+            Err(RecvTimeoutError::Timeout) if model.progress.load(Relaxed) == before => {
+                idle_seconds += 1
+            }
+            Err(RecvTimeoutError::Timeout) => idle_seconds = 0,
+        }
+    }
+    Err("a handler does not return. Does it have an endless loop?")
 }
 
 /// Searches the models side by side, and returns a receiver for each report. Dropping them ends the work.

@@ -37,8 +37,9 @@ fn front_end_turns_to_a_running_replica() {
     let cluster = Cluster::new();
     let _rm2 = cluster.start("rm2");
 
-    let text = cluster.run("fe0 write:7 write:8@rm0 read", 0);
+    let text = cluster.run("fe0 write:7 write:8@rm1 read", 0);
 
+    assert!(text.starts_with("fe0: no response, trying rm1"), "{text}");
     assert!(text.ends_with("[7, 8] at [0,0,2]\n"), "{text}");
 }
 

@@ -92,9 +92,25 @@ fn failure_shows_its_shortest_run() {
 
 #[test]
 fn model_that_misses_its_situation_fails() {
-    let text = check(&["--model", "collection", "--mutant", "never drops identifiers"], 1);
+    let text =
+        check(&["--model=collection", "--model=session", "--mutant", "never drops identifiers"], 1);
 
     assert!(text.contains("never reaches its situation") && !text.contains("HOLDS"), "{text}");
+}
+
+#[test]
+fn endless_gossip_is_not_called_divergence() {
+    let text = check(&["--mutant", "never acknowledges gossip"], 1);
+
+    assert!(
+        text.contains("never stop gossiping") && text.contains("UNKNOWN replicas converge"),
+        "{text}"
+    );
+}
+
+#[test]
+fn higher_bound_searches_further_states() {
+    assert_ne!(check(&["--model=session", "--in-flight=4"], 0), check(&["--model=session"], 0));
 }
 
 #[test]
@@ -108,7 +124,7 @@ fn infinite_model_gets_no_verdict() {
 fn search_that_meets_its_limit_gets_no_verdict() {
     let model = ClusterModel { steps_max: 1, ..model_of("reply") };
 
-    assert!(matches!(search(&model).outcome, Outcome::Unfinished));
+    assert!(matches!(search(&model).outcome, Outcome::Unfinished(_)));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use Effect::{FailsIn, KeepsGuarantees};
 /// How a seeded bug affects the two guarantees.
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
-    /// A guarantee fails in the [model](crate::clusters::CLUSTERS) of this name.
+    /// A line of the verdict fails in the [model](crate::clusters::CLUSTERS) of this name.
     FailsIn(&'static str),
     /// Both guarantees survive the bug, for this reason. [`super::BUGS`] names the check that finds it.
     KeepsGuarantees(&'static str),
@@ -46,7 +46,7 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("sends only newer records", FailsIn("overtaking")),
     ("sends one record at a time", FailsIn("overtaking")),
     ("records known updates again", FailsIn("overtaking")),
-    ("overwrites its timestamp with a reply's", FailsIn("client-message")),
+    ("overwrites its timestamp with a reply's", FailsIn("concurrent")),
     ("ignores other clients' timestamps", FailsIn("client-message")),
     ("overwrites with another client's timestamp", FailsIn("client-message")),
     ("acknowledges unanswered requests", FailsIn("concurrent")),
