@@ -16,7 +16,7 @@ pages=()
 for argument; do
   [[ $argument == --* ]] || pages+=("$argument")
 done
-for selection in '--package chinwag --examples' '--example five_phases'; do
+for selection in '--workspace --examples' '--example five_phases'; do
   if grep -rqE "cargo (build|run) $selection" "${pages[@]:-docs}"; then
     # shellcheck disable=SC2086
     cargo build --locked --quiet $selection
