@@ -84,7 +84,7 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
     let small = models(|m| m.expected_size.0 <= SMALL_STATES_MAX && is_proved(m));
-    assert_eq!((small.len(), compare_all(&small)), (46, (98_199, 22_051_405)));
+    assert_eq!((small.len(), compare_all(&small)), (47, (98_486, 22_052_758)));
 }
 
 /// Run it with `cargo test --release -p chinwag-oracle --test oracle -- --ignored larger`.
