@@ -5,6 +5,7 @@
 
 use crate::{
     Transcript,
+    clusters::Feature,
     fair_run::{FairRun, is_quiet},
     model::{ClusterModel, State},
 };
@@ -160,7 +161,12 @@ fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violatio
 
     let FairRun { end, is_endless, .. } = FairRun::new(model, state);
     no_handler_panics(model, &end)?;
-    values_are_in_causal_order(model, &end)?;
+
+    // The search itself judges the order in all states within its bounds, and finds shorter runs. But the
+    // continuation can use further retries and links.
+    if model.cluster.retries > 0 || model.cluster.has(Feature::OneWayLinks) {
+        values_are_in_causal_order(model, &end)?;
+    }
 
     // A client that waits forever violates another property, and may not have sent all of its updates.
     let clients_are_done = waiting_client(model, &end).is_none();

@@ -55,6 +55,7 @@ pub fn search(model: &ClusterModel) -> Report {
         {
             found = shorter;
         }
+        found.end_at_first_mistake();
         Outcome::Violated(Box::new(found))
     } else if checker.state_count() >= model.steps_max || checker.max_depth() > RUN_LENGTH_MAX {
         Outcome::Unfinished("the model is too large. Does a variable grow without a limit?")
@@ -105,6 +106,26 @@ impl Counterexample {
             violation,
             actions: path.into_actions(),
             continuation,
+        }
+    }
+
+    /// Cuts the continuation after a step that is wrong in itself, so that no harmless gossip follows it.
+    fn end_at_first_mistake(&mut self) {
+        let mut state = self.model.init_states().remove(0);
+        for action in &self.actions {
+            state = self.after(&state, action);
+        }
+
+        for index in 0..self.continuation.len() {
+            state = self.after(&state, &self.continuation[index]);
+            for property in PROPERTIES.iter().filter(|property| !property.is_eventual) {
+                if let Err(violation) = (property.judge)(&self.model, &state) {
+                    self.property = property;
+                    self.violation = violation;
+                    self.continuation.truncate(index + 1);
+                    return;
+                }
+            }
         }
     }
 

@@ -91,6 +91,15 @@ fn failure_shows_its_shortest_run() {
 }
 
 #[test]
+fn run_ends_with_the_wrong_step() {
+    for (model, bug) in [("overtaking", "applies in key order"), ("one-way", "from a fragment")] {
+        let text = check(&["--model", model, "--mutant", bug], 1);
+
+        assert!(text.contains("Violated: replicas apply each update once"), "{text}");
+    }
+}
+
+#[test]
 fn model_that_misses_its_situation_fails() {
     let text =
         check(&["--model=collection", "--model=session", "--mutant", "never drops identifiers"], 1);
