@@ -443,6 +443,16 @@ fn serve_on_small_disk(cluster: &Cluster) -> Option<Process> {
     Some(replica)
 }
 
+/// Sends an update until the replica takes it. While a checkpoint or a compaction runs, its rows are on the
+/// disk twice, so a small disk can be full for a moment.
+fn update_when_there_is_space(client: &mut Client<Store>, op: &StoreOp) {
+    wait_until("the disk has space for an update", || match client.update(op.clone()) {
+        Ok(_) => true,
+        Err(ClientError::Refused(Refusal::DiskFull)) => false,
+        Err(other) => panic!("{other}"),
+    });
+}
+
 /// Small rows free their space only in a compaction, which needs room for the remaining ones.
 #[test]
 fn deleting_keys_frees_a_disk_that_another_program_filled() {
@@ -456,7 +466,7 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
     let mut client = client_of(&cluster, 0, TIMEOUT);
     let stored = 3_000;
     for key in 0..stored {
-        client.update(put(key)).unwrap();
+        update_when_there_is_space(&mut client, &put(key));
     }
     let tables = format!("/proc/{}/root{}", replica.id(), cluster.file("rm0").display());
     wait_until("a checkpoint has enlarged the reserve", || {
@@ -467,7 +477,7 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
     fs::write(format!("{tables}/filler"), vec![1; 32 << 20]).unwrap_err();
     wait_until("the disk counts as full", || !try_put());
     for key in 100..stored {
-        client.update(StoreOp::Delete(key.to_string())).unwrap();
+        update_when_there_is_space(&mut client, &StoreOp::Delete(key.to_string()));
     }
 
     wait_until("the space returns", try_put);
@@ -490,7 +500,7 @@ fn deleting_keys_frees_a_full_disk() {
     let mut client = client_of(&cluster, 0, TIMEOUT);
     for key in 0..stored {
         assert!(get(&mut client, key).unwrap(), "{key}");
-        client.update(StoreOp::Delete(key.to_string())).unwrap();
+        update_when_there_is_space(&mut client, &StoreOp::Delete(key.to_string()));
     }
 
     for key in stored..stored + KEYS {
