@@ -218,7 +218,7 @@ pub const CLUSTERS: &[Cluster] = &[
         name: "collection-gap",
         witness: witnesses::FRAGMENT_BEYOND_GAP,
         replicas: 2,
-        clients: &["write:1@rm0 write:2@rm0 write:3@rm1"],
+        clients: &["write:1@rm1 write:2@rm1 write:3@rm1"],
         gossip_in_flight: 1,
         retries: 1,
         features: &[Feature::Fragments],

@@ -36,6 +36,27 @@ fn a_query_waits_for_a_concurrent_update_too() {
     assert_eq!(cluster.clients[bob].answers, [["a", "b"]]);
 }
 
+/// Otherwise rm0 could discard an identifier while a duplicate from rm2 is still on its way. That run is too
+/// long for a model.
+#[test]
+fn relayed_rows_count_only_with_all_records() {
+    let mut cluster = Cluster::of(3);
+    cluster.replicas[1].node.relays = true;
+    let ann = cluster.client(rm(2));
+    cluster.post(ann, "a");
+    cluster.gossip(rm(2), rm(1));
+    cluster.tick(rm(1), rm(0));
+    let mut packet = cluster.take_where(|packet| packet.goes(rm(1), rm(0))).remove(0);
+    let Message::Gossip(gossip) = &mut packet.message else { panic!("{packet:?}") };
+    assert_eq!(gossip.table[2], ts([0, 0, 1]));
+
+    // The record was in an earlier fragment, which is lost.
+    gossip.log.clear();
+    cluster.arrive(packet);
+
+    assert_eq!(cluster.state(rm(0)).causal.timestamp_table[2], ts([0, 0, 0]));
+}
+
 /// Gossip in flight contains the records and the timestamp of the moment at which it was sent.
 /// See `docs/corner-cases.md#c28-copies-of-timestamps`.
 #[test]
