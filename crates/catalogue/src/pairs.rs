@@ -218,15 +218,3 @@ fn requests_of(a: &Feature, b: &Feature) -> Vec<&'static str> {
         _ => std::cmp::max_by_key(a, b, demand).requests.to_vec(),
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pair_has_both_features() {
-        let model = PAIRS.iter().find(|model| model.name == "immediate+outage").unwrap();
-
-        assert_eq!((model.service, model.outage), (ServiceKind::Bank("id"), &[0][..]));
-    }
-}

@@ -40,7 +40,8 @@ const DECLINED: &str = "the store declines an update";
 const WAITS_FOR_LOCK: &str = "a client waits for a lock";
 const BATCH: &str = "a batch of two changes is applied";
 
-const REQUIRED: &[(&[&str], &[&str])] = &[
+/// Groups of models, each with the witnesses that all of its models must show.
+pub const REQUIRED: &[(&[&str], &[&str])] = &[
     (
         &["two-clients", "independent-updates", "three-clients"],
         &[OWN_WRITES, QUERY_WAITS, ORDERS_DIFFER, APPLIED_EVERYWHERE],
@@ -166,29 +167,3 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["mesh-late-duplicates"], &[LATE_DUPLICATE]),
     (&["mesh-sent-twice", "mesh-sent-twice-crash"], &[RECORDED_TWICE]),
 ];
-
-#[cfg(test)]
-mod tests {
-    use super::REQUIRED;
-    use crate::{
-        catalogue::CATALOGUE,
-        properties::{Kind, PROPERTIES},
-    };
-
-    #[test]
-    fn every_model_has_one_row_of_reachability_checks() {
-        for model in CATALOGUE {
-            let rows = REQUIRED.iter().filter(|(models, _)| models.contains(&model.name)).count();
-            assert_eq!(rows, 1, "rows of {}", model.name);
-        }
-        let is_witness =
-            |name: &str| PROPERTIES.iter().any(|p| p.kind == Kind::Sometimes && p.name == name);
-        for (models, witnesses) in REQUIRED {
-            assert!(
-                models.iter().all(|name| CATALOGUE.iter().any(|m| m.name == *name)),
-                "{models:?}"
-            );
-            assert!(witnesses.iter().all(|name| is_witness(name)), "{models:?}: {witnesses:?}");
-        }
-    }
-}

@@ -11,4 +11,5 @@ mod histories;
 mod reductions;
 mod sequences;
 mod sessions;
+mod tables;
 mod trials;

@@ -5,8 +5,8 @@ use chinwag::{ReplicaId, RequestId, Timestamp};
 use chinwag_node::{
     host::{Host, HostError, Input},
     storage::{
-        Checkpoint, Disk, FRAME_BYTES_MAX, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved,
-        Storage, StorageError, with_checksum, without_checksum,
+        Checkpoint, Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved, Storage,
+        StorageError, with_checksum, without_checksum,
     },
     wire::ClusterId,
 };
@@ -415,20 +415,4 @@ fn replies_wait_for_the_common_append() {
 
     assert_eq!(output.messages.len(), 5);
     assert_eq!(host.into_storage::<MemoryStorage>().load().unwrap().batches.len(), 1);
-}
-
-/// The system provides no memory for zeros that nobody touches.
-#[test]
-fn frame_of_four_gibibytes_is_refused_without_loss() {
-    let mut disk = FaultyDisk::default();
-    let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
-    storage.load().unwrap();
-    storage.append(b"before").unwrap();
-    let huge = vec![0; FRAME_BYTES_MAX + 1];
-
-    assert!(matches!(storage.append(&huge), Err(StorageError::TooLarge { .. })));
-
-    storage.append(b"after").unwrap();
-    let saved = FileStorage::on(&mut disk, &identity(), None).unwrap().load().unwrap();
-    assert_eq!(saved.batches, [&b"before"[..], b"after"]);
 }

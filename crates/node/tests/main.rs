@@ -5,6 +5,7 @@ mod common;
 mod byzantine;
 mod captures;
 mod erased;
+mod frames;
 mod leading;
 mod replication;
 mod tables;

@@ -191,15 +191,3 @@ pub const TWO_BLOCKED_RECORDS: Model = Model {
     expected_size: (6_579, 22),
     ..DEFAULTS
 };
-
-#[cfg(test)]
-mod tests {
-    use crate::catalogue::CATALOGUE;
-
-    #[test]
-    fn only_unrepeated_requests_get_eager_replies() {
-        for model in CATALOGUE.iter().filter(|model| model.eager) {
-            assert!(model.may_be_eager(), "{}: the reduction may hide violations", model.name);
-        }
-    }
-}

@@ -12,6 +12,11 @@ use chinwag_proto::{
     ClientId, MEMBERS_MAX, Replica, ReplicaId, Timestamp, encoding, rules::STANDARD,
 };
 
+/// Returns the paths of the fields of [`Replica`] that have an invariant and a bound.
+pub fn checked_paths() -> impl Iterator<Item = &'static str> {
+    FIELDS.iter().flat_map(|field| field.paths).copied()
+}
+
 struct Field {
     /// The paths in [`Replica`].
     paths: &'static [&'static str],
@@ -241,48 +246,5 @@ impl Durable<'_> {
                 && later.key().seq <= self.replica.everywhere().get(later.origin)
         };
         !self.is_live(record) || self.applied.iter().any(is_proof)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use chinwag_proto::{RequestId, Service, Update};
-
-    #[test]
-    fn each_field_of_a_replica_has_a_row() {
-        let mut replica = Replica::<Application>::empty(1);
-        let id = RequestId::in_model(0, 0);
-        let op = Application::fence().unwrap();
-        let update = Update {
-            id,
-            period: 0,
-            time_ms: 0,
-            acknowledged: id.serial,
-            prev: Timestamp::zero(1),
-            op,
-        };
-        replica.causal.executed.note_acknowledgement(&update);
-
-        // Each field is a line `name: value`, and its indentation shows the fields around it.
-        let mut paths = Vec::new();
-        let mut around: Vec<(usize, String)> = Vec::new();
-        for line in format!("{replica:#?}").lines() {
-            let Some((name, _)) = line.trim_start().split_once(": ") else { continue };
-            if name.chars().all(|c| c.is_ascii_lowercase() || c == '_') {
-                let depth = line.len() - line.trim_start().len();
-                around.retain(|(outer, _)| *outer < depth);
-                let path = format!("{}{name}.", around.last().map_or("", |(_, path)| path));
-                around.push((depth, path.clone()));
-                paths.push(path);
-            }
-        }
-
-        let rows: Vec<_> =
-            FIELDS.iter().flat_map(|field| field.paths).map(|path| format!("{path}.")).collect();
-        assert!(rows.iter().all(|row| paths.contains(row)), "{paths:?}");
-        paths
-            .retain(|path| rows.iter().all(|row| !row.starts_with(path) && !path.starts_with(row)));
-        assert_eq!(paths, [""; 0]);
     }
 }

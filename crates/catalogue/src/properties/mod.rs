@@ -19,7 +19,7 @@ pub mod subscriptions;
 mod witnesses;
 
 pub use convergence::acknowledged_identifiers;
-pub use premises::{Premise, premise_of};
+pub use premises::{PREMISES, Premise, premise_of};
 
 use crate::view::View;
 

@@ -17,7 +17,8 @@ pub fn premise_of(invariant: &str) -> Option<Premise> {
         .map(|(premise, _)| *premise)
 }
 
-const PREMISES: &[(Premise, &[&str])] = &[
+/// Each premise, with the properties that it tests.
+pub const PREMISES: &[(Premise, &[&str])] = &[
     (
         Premise::Witness("an update is applied"),
         &[
@@ -254,34 +255,3 @@ const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
 ];
-
-#[cfg(test)]
-mod tests {
-    use super::{PREMISES, Premise};
-    use crate::properties::{Kind, PROPERTIES};
-
-    /// Every property that is not in the table, or more than once, and every premise that is no witness.
-    fn misplaced() -> Vec<&'static str> {
-        let times = |invariant: &str| {
-            PREMISES
-                .iter()
-                .flat_map(|(_, invariants)| *invariants)
-                .filter(|p| **p == invariant)
-                .count()
-        };
-        let of = |kind| PROPERTIES.iter().filter(move |p| p.kind == kind).map(|p| p.name);
-        let unplaced = of(Kind::Always).filter(|invariant| times(invariant) != 1);
-        let unknown = PREMISES.iter().filter_map(|(premise, _)| match premise {
-            Premise::Witness(witness) if of(Kind::Sometimes).all(|known| known != *witness) => {
-                Some(*witness)
-            }
-            _ => None,
-        });
-        unplaced.chain(unknown).collect()
-    }
-
-    #[test]
-    fn every_property_has_one_reachability_check_as_premise() {
-        assert_eq!(misplaced(), [""; 0]);
-    }
-}

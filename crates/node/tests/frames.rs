@@ -1,0 +1,31 @@
+//! The limit of a frame in the journal. The library's other tests of the journal count allocations, and
+//! their allocator would write all four gibibytes.
+
+use chinwag_node::{
+    storage::{FRAME_BYTES_MAX, FaultyDisk, FileStorage, Identity, Storage, StorageError},
+    wire::ClusterId,
+};
+use chinwag_proto::ReplicaId;
+
+/// The system provides no memory for zeros that nobody touches.
+#[test]
+fn frame_of_four_gibibytes_is_refused_without_loss() {
+    let identity = Identity {
+        cluster: "test".into(),
+        service: "counter".into(),
+        cluster_id: ClusterId(7),
+        replica: ReplicaId(1),
+        types: Default::default(),
+    };
+    let mut disk = FaultyDisk::default();
+    let mut storage = FileStorage::on(&mut disk, &identity, Some(9)).unwrap();
+    storage.load().unwrap();
+    storage.append(b"before").unwrap();
+    let huge = vec![0; FRAME_BYTES_MAX + 1];
+
+    assert!(matches!(storage.append(&huge), Err(StorageError::TooLarge { .. })));
+
+    storage.append(b"after").unwrap();
+    let saved = FileStorage::on(&mut disk, &identity, None).unwrap().load().unwrap();
+    assert_eq!(saved.batches, [&b"before"[..], b"after"]);
+}
