@@ -4,7 +4,7 @@
 #   docker compose -f packaging/compose.yaml run --rm rm0 init      (only the first time)
 #   docker compose -f packaging/compose.yaml up --detach
 #   docker compose -f packaging/compose.yaml run --rm client update put door open
-#   docker compose -f packaging/compose.yaml run --rm client top
+#   docker compose -f packaging/compose.yaml run --rm client status
 name: chinwag
 
 x-replica: &replica

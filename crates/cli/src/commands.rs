@@ -4,7 +4,7 @@ use crate::{
     CliError, backup, call, cluster, directory,
     error::{EXIT_CODES, LOCK_EXIT_CODES},
     gateway, generate, health, keys, lock, members, output, recover, repair, salvage, serve,
-    services, set, status, store, top,
+    services, set, status, store,
 };
 use clap::{FromArgMatches, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -54,8 +54,6 @@ commands! {
     Import(store::ImportArgs) => store::import;
     /// Show the state of each replica.
     Status(status::StatusArgs) => status::status;
-    /// Show the state of all replicas continuously.
-    Top(top::TopArgs) => top::run;
     /// Find the problems of a cluster, and print their remedies.
     Doctor(health::DoctorArgs) => health::doctor;
     /// Measure the speed of a cluster, or the limits of this machine.

@@ -34,7 +34,6 @@ mod health;
 mod keys;
 mod live;
 mod lock;
-mod log_writer;
 mod logs;
 mod members;
 mod output;
@@ -51,7 +50,6 @@ mod status;
 mod store;
 mod syntax;
 mod terminal;
-mod top;
 
 pub use syntax::Syntax;
 

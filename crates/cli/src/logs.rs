@@ -1,20 +1,29 @@
 //! Where the log of a replica goes, and how it looks.
 
-use crate::{CliError, log_writer::LogWriter};
+use crate::CliError;
 use clap::{Args, ValueEnum};
 use sd_notify::NotifyState;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     io::{self, IsTerminal},
     panic::PanicHookInfo,
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::{Mutex, PoisonError, mpsc},
+    thread,
     time::{Duration, Instant},
 };
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{
     Layer, filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt,
 };
 
-static WRITER: OnceLock<LogWriter> = OnceLock::new();
+/// The thread that writes the log, so that a full disk or a reader that hangs never delays the replica.
+static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+
+/// Maximum number of queued lines. Further lines are dropped.
+const LINES_MAX: usize = 1_024;
+
+/// How long a process waits for the last lines of its log.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The shortest time between two panics in the log.
 const PANIC_LOGGED_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,10 +56,14 @@ impl LogArgs {
             CliError::usage(format!("--log: {:?}: {error}; use {levels}", self.log))
         })?;
         let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-        let writer = LogWriter::start(io::stderr()).map_err(|error| CliError::new(1, error))?;
-        let writer = WRITER.get_or_init(|| writer);
-        let layer =
-            fmt::layer().with_writer(|| writer.clone()).with_ansi(colour).with_target(false);
+
+        let (writer, guard) = NonBlockingBuilder::default()
+            .lossy(true)
+            .buffered_lines_limit(LINES_MAX)
+            .finish(io::stderr());
+        *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some(guard);
+
+        let layer = fmt::layer().with_writer(writer).with_ansi(colour).with_target(false);
         let registry = tracing_subscriber::registry();
         match self.log_format {
             LogFormat::Text => registry.with(layer.with_filter(filter)).init(),
@@ -83,8 +96,16 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 }
 
 /// Waits until the log is written, if that is possible soon.
-pub fn finish() {
-    WRITER.get().map(LogWriter::finish);
+fn finish() {
+    let Some(guard) = WRITER.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
+
+    // If the log is blocked, the guard complains on standard output, which can be the same blocked pipe.
+    let (finished, is_finished) = mpsc::channel();
+    let _ = thread::Builder::new().spawn(move || {
+        drop(guard);
+        finished.send(())
+    });
+    let _ = is_finished.recv_timeout(FINISH_TIMEOUT);
 }
 
 /// Calls [`finish`] when it is dropped, so that the log is also written after a fatal panic.

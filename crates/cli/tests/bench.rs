@@ -1,7 +1,8 @@
 //! The output and the files of `chinwag bench`. The tests do not judge the measurements, because these depend
 //! on the machine.
 
-use crate::common::processes::{chinwag, text};
+use crate::common::processes::{Cluster, chinwag, text};
+use chinwag_services::Counter;
 use serde_json::Value;
 use std::process::Output;
 
@@ -11,10 +12,20 @@ fn bench(words: &[&str]) -> Output {
 
 #[test]
 fn each_case_appears_in_json_csv_and_plot() {
-    let directory = tempfile::tempdir().unwrap();
-    let [csv, svg] = ["a.csv", "a.svg"].map(|name| directory.path().join(name));
+    let cluster = Cluster::start::<Counter>(1, 0);
+    let config = cluster.path(0);
+    let [csv, svg] = ["a.csv", "a.svg"].map(|name| cluster.file(name));
     let files = ["--csv", csv.to_str().unwrap(), "--svg", svg.to_str().unwrap()];
-    let load = ["baseline-udp", "--clients", "1,4", "--seconds", "0.05", "--json"];
+    let load = [
+        "query",
+        "--config",
+        config.to_str().unwrap(),
+        "--clients",
+        "1,4",
+        "--seconds",
+        "1",
+        "--json",
+    ];
 
     let output = bench(&[load.as_slice(), &files].concat());
 
@@ -40,29 +51,19 @@ fn each_case_appears_in_json_csv_and_plot() {
 }
 
 #[test]
-fn a_durable_echo_leaves_no_file_behind() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().to_str().unwrap();
+fn impossible_load_is_refused() {
+    let cluster = Cluster::start::<Counter>(1, 0);
+    let config = cluster.path(0);
 
-    let output = bench(&["baseline-fsync", "--dir", path, "--seconds", "0.5"]);
+    for (option, expected) in [
+        ("--clients", "--clients: use 1 to 10000, not 0"),
+        ("--seconds", "--seconds: use up to 3600, not 0"),
+        ("--rate", "--rate: use up to 10000000, not 0"),
+    ] {
+        let output = bench(&["query", "--config", config.to_str().unwrap(), option, "0"]);
 
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
-}
-
-#[test]
-fn unknown_case_is_rejected_with_the_known_ones() {
-    let cases = [
-        (["baseline-udp", "--clients", "0"], "--clients: use 1 to 10000, not 0"),
-        (["baseline-udp", "--seconds", "0"], "--seconds: use up to 3600, not 0"),
-        (["baseline-udp", "--rate", "0"], "--rate: use up to 10000000, not 0"),
-        (["baseline-fsync", "--dir", "/nowhere"], "/nowhere: "),
-    ];
-    for (words, expected) in cases {
-        let output = bench(&words);
         let said = String::from_utf8_lossy(&output.stderr);
-        assert!(said.contains(expected), "{words:?}: {said}");
-        assert!(matches!(output.status.code(), Some(1 | 2)), "{words:?}");
+        assert!(output.status.code() == Some(2) && said.contains(expected), "{option}: {said}");
     }
 }
 

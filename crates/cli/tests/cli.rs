@@ -232,7 +232,7 @@ fn program_prints_completions_and_manual_pages() {
     assert_eq!(one.says(&["man", pages]).0, 0);
     let page = fs::read_to_string(one.0.file("chinwag.1")).unwrap();
     assert!(page.contains("Exit codes:"), "{page}");
-    for page in ["update", "cluster", "keygen", "keys-add", "bench-update", "verify", "top"] {
+    for page in ["update", "cluster", "keygen", "keys-add", "bench-update", "verify"] {
         let path = one.0.file(&format!("chinwag-{page}.1"));
         let page = fs::read_to_string(path).unwrap();
         assert!(page.contains("\\-\\-json"), "{page}");
@@ -277,7 +277,6 @@ fn every_command_prints_its_result_as_json() {
             vec!["members"],
             vec!["address", "answers", "epoch", "name", "replica", "state", "waits_for"],
         ),
-        (vec!["top", "--once", "--interval-ms", "100"], vec!["cluster", "replicas"]),
     ] {
         let found = objects(&one, &[words.as_slice(), &["--json"]].concat());
         assert_eq!(fields(&found[0]), expected, "{words:?}");

@@ -164,7 +164,6 @@ fn commands_need_only_one_address_of_a_member() {
 
     assert_eq!(fields(&run(&["status", "--json"]), "address"), [&*new.address, &second]);
     assert!(text(&run(&["status"])).contains("rm0.1 "));
-    assert!(text(&run(&["top", "--once", "--interval-ms", "100"])).contains("\nrm0.1 ready"));
     assert!(text(&run(&["doctor"])).contains("rm0.1 is healthy"));
     assert!(
         text(&run(&["backup", backup.to_str().unwrap(), "--replica", "0"])).contains("rm0.1 at [1")

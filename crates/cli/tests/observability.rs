@@ -473,30 +473,3 @@ fn dropped_datagrams_are_counted_by_reason() {
     let dropped = figures.into_iter().filter(|(name, _)| name.contains("dropped_total"));
     assert_eq!(dropped.collect::<Vec<_>>(), expected);
 }
-
-/// The program never receives datagrams that arrive at a full buffer. Only the operating system counts them.
-#[cfg(target_os = "linux")]
-#[test]
-fn metrics_report_datagrams_dropped_by_the_kernel() {
-    use chinwag_runtime::net::dropped_by_system;
-    let metrics = Metrics::default();
-    let figure =
-        || openmetrics::read(&metrics.text()).get("chinwag_dropped_by_system_total").copied();
-    assert_eq!(figure(), None, "no socket was named");
-
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let at = socket.local_addr().unwrap();
-    metrics.watch_socket(at);
-    assert_eq!(figure(), Some(0.0));
-
-    let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
-    for _ in 0..5_000 {
-        sender.send_to(&[0; 1_000], at).unwrap();
-    }
-    let dropped = dropped_by_system(at).expect("the socket is in the table") as f64;
-    assert!(dropped > 0.0, "the buffer holds 5 MB");
-    assert_eq!(figure(), Some(dropped));
-
-    drop(socket);
-    assert_eq!(figure(), None, "the socket is gone");
-}

@@ -1,4 +1,4 @@
-//! Real processes from an operator's point of view: logs, pages, `top`, signals, and pipes without a reader.
+//! Real processes from an operator's point of view: logs, pages, signals, and pipes without a reader.
 
 use crate::common::{
     openmetrics,
@@ -140,31 +140,6 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
         lines.iter().any(|line| line["message"].as_str().is_some_and(|text| text.contains(word)))
     };
     assert!(said("serving kv 6 at") && said("stopped, with") && said("arrived"), "{}", lines[0]);
-}
-
-#[test]
-fn top_shows_which_replicas_are_running() {
-    let mut site = Site::new().ready();
-    let all = site.cluster.call(&["top", "--once", "--interval-ms", "200"]);
-    assert_eq!(all.status.code(), Some(0), "{all:?}");
-    site.cluster.terminate(2);
-
-    let some = site.cluster.call(&["top", "--once", "--interval-ms", "200"]);
-    let table = String::from_utf8(some.stdout).unwrap();
-    assert_eq!(some.status.code(), Some(1), "{table}");
-    assert!(table.contains("2 of 3 replicas answer"), "{table}");
-    assert!(table.lines().any(|line| line.starts_with("rm0  ready ")), "{table}");
-    assert!(table.lines().any(|line| line.starts_with("rm2  DOWN     127.0.0.1:")), "{table}");
-    assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
-    assert!(table.lines().count() <= 24, "{table}");
-
-    let json = site.cluster.call(&["top", "--json", "--interval-ms", "200"]);
-    let value: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
-    assert_eq!(value["replicas"][1]["state"], "ready");
-    assert_eq!(value["replicas"][1]["status"]["lag"], serde_json::json!([0, 0, 0]));
-    assert_eq!(value["replicas"][2]["state"], "down");
-    let live = site.cluster.call(&["top"]);
-    assert_eq!(live.status.code(), Some(2), "there is no terminal: {live:?}");
 }
 
 #[test]

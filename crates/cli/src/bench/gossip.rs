@@ -2,7 +2,6 @@
 
 use super::{
     cluster::{Cluster, GossipSettings},
-    load::Target,
     sessions::Sessions,
 };
 use chinwag_node::{protocol::Request, session::Route, transport::Transport};

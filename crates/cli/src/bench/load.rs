@@ -1,5 +1,6 @@
 //! Load over one connection to each replica: many clients, each with one request in flight.
 
+use super::sessions::Sessions;
 use chinwag_node::transport::{Clock, Transport};
 use chinwag_runtime::net::SystemClock;
 use hdrhistogram::Histogram;
@@ -13,20 +14,6 @@ const WARM_UP: Duration = Duration::from_millis(300);
 
 /// The longest latency that the histogram distinguishes, in microseconds.
 const LATENCY_US_MAX: u64 = 60_000_000;
-
-/// The system under test.
-pub trait Target {
-    /// The next request of this client, and where it goes.
-    fn request(&mut self, client: usize) -> (SocketAddr, Vec<u8>);
-
-    /// Returns the client whose request this message answers, if any.
-    fn reply(&mut self, bytes: &[u8]) -> Option<usize>;
-
-    /// Returns a client whose request the last message has refused or prepared, with the one to send next.
-    fn take_replacement(&mut self) -> Option<(usize, Vec<u8>)> {
-        None
-    }
-}
 
 /// The load of one measurement.
 #[derive(Clone, Copy, Debug)]
@@ -73,25 +60,25 @@ struct InFlight {
     bytes: Vec<u8>,
 }
 
-/// Loads the target, and measures from the end of a warm-up on.
+/// Sends the requests of the sessions, and measures from the end of a warm-up on.
 pub fn drive(
     transport: &mut impl Transport,
-    target: &mut impl Target,
+    sessions: &mut Sessions,
     load: Load,
 ) -> io::Result<Measurement> {
     let mut run = Run::new(load);
     while run.now < run.end {
-        run.send_due(transport, target)?;
+        run.send_due(transport, sessions)?;
         transport.flush()?;
         let mut wait = run.next_at().saturating_sub(run.clock.now());
         for _ in 0..load.clients {
             let Some((_, bytes)) = transport.receive(wait)? else { break };
             run.now = run.clock.now();
-            if let Some(client) = target.reply(&bytes) {
+            if let Some(client) = sessions.reply(&bytes) {
                 run.answered(client);
-                run.send_due(transport, target)?;
+                run.send_due(transport, sessions)?;
             }
-            if let Some((client, bytes)) = target.take_replacement()
+            if let Some((client, bytes)) = sessions.take_replacement()
                 && let Some(open) = &mut run.open[client]
             {
                 open.bytes.clone_from(&bytes);
@@ -147,7 +134,7 @@ impl Run {
     fn send_due(
         &mut self,
         transport: &mut impl Transport,
-        target: &mut impl Target,
+        sessions: &mut Sessions,
     ) -> io::Result<()> {
         while let Some(client) = self.idle.front().copied() {
             let due = self.due_at().unwrap_or(self.now);
@@ -156,7 +143,7 @@ impl Run {
             }
             self.idle.pop_front();
             self.issued += 1;
-            let (to, bytes) = target.request(client);
+            let (to, bytes) = sessions.request(client);
             transport.send(to.into(), bytes.clone())?;
             self.open[client] = Some(InFlight { due, sent: self.now, to, bytes });
         }
@@ -210,30 +197,16 @@ impl Run {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::UdpSocket;
 
-    struct Silent(SocketAddr);
-
-    impl Target for Silent {
-        fn request(&mut self, _: usize) -> (SocketAddr, Vec<u8>) {
-            (self.0, vec![1])
-        }
-
-        fn reply(&mut self, _: &[u8]) -> Option<usize> {
-            None
-        }
-    }
-
-    /// If latency counted from the actual send time, this would show one long wait and omit 499 requests.
+    /// If latency counted from the actual send time, it would omit the requests that were never sent.
     #[test]
     fn latencies_include_requests_delayed_by_a_stall() {
-        let server = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let mut target = Silent(server.local_addr().unwrap());
-        let mut transport = super::super::baseline::PlainUdp::bind().unwrap();
         let time = Duration::from_millis(200);
         let load = Load { clients: 1, rate: Some(1_000.0), time };
+        let mut run = Run::new(load);
 
-        let measured = drive(&mut transport, &mut target, load).unwrap();
+        run.now = run.end;
+        let measured = run.finish();
 
         assert_eq!((measured.answered, measured.open), (0, 500));
         assert_eq!(measured.latency.len(), 500);

@@ -1,6 +1,5 @@
-//! `chinwag bench`: measures a cluster, the limits of the machine, and the cost of gossip.
+//! `chinwag bench`: measures a cluster and the cost of gossip.
 
-mod baseline;
 mod cluster;
 mod gossip;
 mod load;
@@ -44,17 +43,6 @@ pub enum BenchCommand {
     Update(ClusterLoad),
     /// Load a running cluster with queries.
     Query(ClusterLoad),
-    /// Measure the limit of this machine: a server that returns each datagram.
-    BaselineUdp(LoadArgs),
-    /// Measure the limit of this machine: a server that writes each datagram to disk, syncs it, and returns
-    /// it
-    BaselineFsync {
-        /// The directory for the temporary file.
-        #[arg(long, default_value = ".")]
-        dir: PathBuf,
-        #[command(flatten)]
-        load: LoadArgs,
-    },
     /// Measure the cost of gossip, and how soon all replicas have an update, in a cluster within this
     /// process
     Gossip(GossipArgs),
@@ -136,17 +124,9 @@ pub struct LoadArgs {
 
 /// Runs a benchmark and prints its results.
 pub fn run(bench: &BenchCommand) -> Result<(), CliError> {
-    let io = |error| CliError::new(1, error);
     match bench {
         BenchCommand::Update(args) => cluster(args, true),
         BenchCommand::Query(args) => cluster(args, false),
-        BenchCommand::BaselineUdp(args) => {
-            cases(args, "udp echo", |load| baseline::udp(load).map_err(io))
-        }
-        BenchCommand::BaselineFsync { dir, load } => cases(load, "durable echo", |load| {
-            baseline::durable(load, dir)
-                .map_err(|error| CliError::new(1, format!("{}: {error}", dir.display())))
-        }),
         BenchCommand::Gossip(args) => gossip(args),
     }
 }

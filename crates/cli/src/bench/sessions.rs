@@ -1,6 +1,5 @@
 //! Sessions under load: front ends of the protocol, as many as there are clients.
 
-use super::load::Target;
 use chinwag_node::{
     protocol::{Effects, Event, FrontEndState, Input, Message, Request},
     wire::{Codec, Packet},
@@ -66,10 +65,9 @@ impl Sessions {
         let sender = Sender::FrontEnd(self.clients[client].0.id);
         self.codec.encode(sender, packet).expect("the first request was admitted")
     }
-}
 
-impl Target for Sessions {
-    fn request(&mut self, client: usize) -> (SocketAddr, Vec<u8>) {
+    /// Returns the next message of a client, and where it goes.
+    pub fn request(&mut self, client: usize) -> (SocketAddr, Vec<u8>) {
         let (front_end, state, work) = &mut self.clients[client];
         if self.is_short_lived {
             self.places.remove(&front_end.id);
@@ -88,7 +86,8 @@ impl Target for Sessions {
         (self.addresses[client % self.addresses.len()], self.encode(client, &packet))
     }
 
-    fn reply(&mut self, bytes: &[u8]) -> Option<usize> {
+    /// Returns the client whose request this message answers, if any.
+    pub fn reply(&mut self, bytes: &[u8]) -> Option<usize> {
         let (sender, packet) = self.codec.decode(bytes).ok()?;
         if let Packet::Status(round, status) = &packet {
             let client = self.rounds.remove(round)?;
@@ -120,7 +119,8 @@ impl Target for Sessions {
         done.then_some(client)
     }
 
-    fn take_replacement(&mut self) -> Option<(usize, Vec<u8>)> {
+    /// Returns a client whose request the last message has refused or prepared, with the one to send next.
+    pub fn take_replacement(&mut self) -> Option<(usize, Vec<u8>)> {
         self.replacement.take()
     }
 }

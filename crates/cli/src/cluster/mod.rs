@@ -142,7 +142,6 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         println!("  export CHINWAG_CONFIG={}", main.display());
         let program = program_name();
         println!("  {program} status");
-        println!("  {program} top");
         // In the cluster's directory, so that both are deleted together.
         let session = main.with_file_name("me");
         let (update, query) = example_requests(&read_config(&main)?.service);

@@ -10,7 +10,6 @@ mod process;
 mod quic;
 mod resolve;
 mod socket;
-mod system_drops;
 
 pub use clock::{STOP_POLL, SystemClock};
 pub use keys::{Key, KeyFile, KeyRing, NamedKey, Role};
@@ -24,5 +23,3 @@ pub use resolve::lookup;
 pub(crate) use resolve::{AddressBook, Found, LOOKUP_POLL, Lookups, ProbeLookups};
 #[cfg(feature = "http")]
 pub(crate) use socket::listen;
-pub(crate) use system_drops::SystemDrops;
-pub use system_drops::dropped_by_system;

@@ -1,9 +1,6 @@
 //! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/metrics.md.
 
-use crate::{
-    net::{ReplicaTransport, SystemDrops},
-    telemetry::ApiMetrics,
-};
+use crate::{net::ReplicaTransport, telemetry::ApiMetrics};
 use chinwag_node::{
     host::lags,
     protocol::ManagerState,
@@ -97,7 +94,6 @@ pub struct Metrics {
     pub(crate) panics: Counter,
     pub(crate) disk: DiskMetrics,
     gauges: Gauges,
-    system_drops: SystemDrops,
     engine: EngineMetrics,
 }
 
@@ -185,8 +181,6 @@ impl Default for Metrics {
         r.register("torn_bytes", help, torn_bytes.clone());
         let panics = Counter::default();
         r.register("service_panics", "Panics in methods of the service", panics.clone());
-        let system_drops = SystemDrops::default();
-        r.register_collector(Box::new(system_drops.clone()));
         let engine = EngineMetrics::default();
         r.register_collector(Box::new(engine.clone()));
         let api = ApiMetrics::default();
@@ -211,7 +205,6 @@ impl Default for Metrics {
             panics,
             disk,
             gauges,
-            system_drops,
             engine,
         }
     }
@@ -286,18 +279,11 @@ impl Metrics {
     pub fn watch_transport(&self, transport: &mut ReplicaTransport) {
         let mut dropped = self.dropped.clone();
         transport.on_drop(move |cause| dropped.add(cause.reason(), 1));
-        self.watch_socket(transport.address());
     }
 
     /// Reports the figures of the replica's storage engine.
     pub fn watch_engine(&self, stats: Arc<EngineStats>) {
         self.engine.0.get_or_init(|| stats);
-    }
-
-    /// Reports the datagrams that the system drops at the socket with this address.
-    pub fn watch_socket(&self, at: std::net::SocketAddr) {
-        // There is one socket; a second one would be reported under the first one's name.
-        let _ = self.system_drops.0.set(at);
     }
 
     /// Returns all metrics in the OpenMetrics text format.
