@@ -290,8 +290,7 @@ class CommandLine(Native):
         words = [self._site.program, command, f"--config={self._site.config}", *flags, *map(str, args)]
         return await self._site.spawn(self.doors, *words, stderr=stderr, env=self._env)
 
-    async def _end(self, process, input=b"", errors={}):
-        process.stdin.write(input)
+    async def _end(self, process, errors={}):
         process.stdin.close()
         output, message = (text.decode() for text in await process.communicate())
         if process.returncode:
@@ -308,12 +307,6 @@ class CommandLine(Native):
 
     async def query(self, query, fresh=False):
         return await self._ask("query", json.dumps(query), *["--fresh"] * fresh)
-
-    async def export_lines(self, prefix):
-        return re.findall(".*\n", await self._end(await self._start("export", prefix=prefix)))
-
-    async def import_lines(self, lines):
-        await self._end(await self._start("import", "-"), "".join(lines).encode())
 
     async def lock(self, key, **times):
         script = 'echo "$CHINWAG_FENCE"; printf "%s\\n" "$CHINWAG_GUARDS"; exec cat'

@@ -8,7 +8,7 @@ import asyncio
 import json
 import sys
 
-from rig import VALUE_BYTES_MAX, fails, main, until
+from rig import fails, main, until
 
 SCENARIOS = []
 
@@ -173,30 +173,6 @@ async def empty_prefix_deletes_nothing(site, key):
     assert await client.get(key) == []
 
 
-@scenario()
-async def import_restores_an_export_with_concurrent_values(site, key):
-    client = await site.client(0)
-    contents = {
-        "bytes": {"values": [{"bytes": "AP8="}], "ttl_ms": "3600000"},
-        "counter": {"values": [{"counter": str(-(2**65))}]},
-        "list": {"values": [{"list": [str(number) for number in range(120)]}]},
-        "map": {"values": [{"map": {"a": "1"}}]},
-        "set": {"values": [{"set": [f"{number:04}" for number in range(1001)]}]},
-    }
-    lines = [{"key": key + name, **content} for name, content in contents.items()]
-    await client.import_lines([json.dumps(line) + "\n" for line in lines])
-    for value in ("one\n\u2028", "two"):
-        await client.put(key + "texts", value, context="0")
-    exported = await client.export_lines(key)
-
-    await client.put(key + "texts", "replaced")
-    await client.import_lines(exported)
-
-    assert [json.loads(line) for line in exported[:-1]] == lines and len(exported[-1].splitlines()) == 1
-    assert sorted(await client.get(key + "texts")) == ["one\n\u2028", "two"]
-    assert (await client.export_lines(key))[:-1] == exported[:-1]
-
-
 # ---- connections ----
 
 
@@ -356,38 +332,6 @@ async def expired_token_ends_an_update_in_doubt(site, key):
         await client.add(key, 1)
 
     assert await client.get(key) == []
-
-
-@http_scenario
-async def import_and_export_exceed_the_limit_of_a_body(site, key):
-    client = await site.client(0)
-    large = [digit * (VALUE_BYTES_MAX * 9 // 10) for digit in "01234"]
-    escapes = {"key": key + "text", "values": [{"text": "\x01" * (VALUE_BYTES_MAX * 4 // 10)}]}
-    line = json.dumps({"key": key + "list", "values": [{"list": large}]})
-
-    await client.import_lines([line, json.dumps(escapes, indent=1)])
-    exported = await client.export_lines(key)
-    assert await client.import_lines(exported) == 2
-
-    assert [json.loads(line).get("continued") for line in exported[:-1]] == [None, True, True, True, True]
-    assert json.loads(exported[-1]) == escapes
-    assert [text for _, text in await client.get_list(key + "list")] == large
-    await client.delete_prefix(key)
-
-
-@http_scenario
-async def import_is_not_repeated_but_continues_at_a_line(site, key):
-    client = await site.client(0)
-    lines = [json.dumps({"key": f"{key}{n}", "values": [{"text": 7 if n == 2 else "ok"}]}) for n in (1, 2, 3)]
-
-    client.doors[0].responses["import"] = [(502, "<html>")]
-    with fails("ImportFailed"):
-        await client.import_lines(lines[:1])
-    with fails("ImportFailed"):
-        await client.import_lines(lines)
-    assert await client.import_lines(lines, start_line=3) == 1
-
-    assert [item["key"] for item in await client.scan(key)] == [key + "1", key + "3"]
 
 
 @http_scenario

@@ -102,20 +102,17 @@ export class ChinwagError extends Error {
     /**
      * @param {string} code The kind of the error, such as `forbidden`.
      * @param {string} message
-     * @param {{ status?: number, mayTakeEffect?: boolean, line?: number }} [details]
+     * @param {{ status?: number, mayTakeEffect?: boolean }} [details]
      */
-    constructor(code: string, message: string, { status, mayTakeEffect, line }?: {
+    constructor(code: string, message: string, { status, mayTakeEffect }?: {
         status?: number;
         mayTakeEffect?: boolean;
-        line?: number;
     });
     code: string;
     /** The HTTP status, or 0 if the error is not the response of a server. */
     status: number;
     /** Whether the update of this request can be in effect, now or later. */
     mayTakeEffect: boolean;
-    /** The `startLine` that continues an import. Other errors have 0. */
-    line: number;
 }
 /** A condition was false, so the update has no effect. */
 export class DeclinedError extends ChinwagError {
@@ -137,9 +134,6 @@ export class LockLostError extends ChinwagError {
 }
 /** No majority confirmed the release of a lock, so the next holder can miss writes without a guard. */
 export class ReleaseUnconfirmedError extends ChinwagError {
-}
-/** An import stopped. The lines before `line` are stored. */
-export class ImportFailedError extends ChinwagError {
 }
 /**
  * A session: at every replica, it reads its own writes and never goes back in time.
@@ -402,27 +396,6 @@ export class Client {
         since?: string;
         signal?: AbortSignal;
     }): Events<Notification | Contact>;
-    /**
-     * Yields the keys that begin with `prefix` as lines of JSON. A pause of 30 seconds can end the export.
-     * @param {string} prefix
-     * @param {{ signal?: AbortSignal }} [options]
-     * @returns {AsyncGenerator<string, void>}
-     */
-    exportLines(prefix: string, options?: {
-        signal?: AbortSignal;
-    }): AsyncGenerator<string, void>;
-    /**
-     * Replaces the keys in the lines of an export, and returns their number. It is not repeated, and only
-     * `signal` limits its time. `ImportFailedError` has the `line` at which to continue.
-     * After an error of `lines` or an abort, the earlier lines can be stored.
-     * @param {Iterable<string> | AsyncIterable<string>} lines
-     * @param {{ startLine?: number, signal?: AbortSignal }} [options]
-     * @returns {Promise<number>}
-     */
-    importLines(lines: Iterable<string> | AsyncIterable<string>, options?: {
-        startLine?: number;
-        signal?: AbortSignal;
-    }): Promise<number>;
     /**
      * Tells which replicas have everything that this session has seen.
      * @returns {Promise<{ replica: number, answers: boolean, has_session: boolean }[]>}

@@ -166,9 +166,9 @@ export class ChinwagError extends Error {
   /**
    * @param {string} code The kind of the error, such as `forbidden`.
    * @param {string} message
-   * @param {{ status?: number, mayTakeEffect?: boolean, line?: number }} [details]
+   * @param {{ status?: number, mayTakeEffect?: boolean }} [details]
    */
-  constructor(code, message, { status = 0, mayTakeEffect = false, line = 0 } = {}) {
+  constructor(code, message, { status = 0, mayTakeEffect = false } = {}) {
     super(message);
     this.name = new.target.name;
     this.code = code;
@@ -176,8 +176,6 @@ export class ChinwagError extends Error {
     this.status = status;
     /** Whether the update of this request can be in effect, now or later. */
     this.mayTakeEffect = mayTakeEffect;
-    /** The `startLine` that continues an import. Other errors have 0. */
-    this.line = line;
   }
 }
 
@@ -201,9 +199,6 @@ export class LockLostError extends ChinwagError {}
 
 /** No majority confirmed the release of a lock, so the next holder can miss writes without a guard. */
 export class ReleaseUnconfirmedError extends ChinwagError {}
-
-/** An import stopped. The lines before `line` are stored. */
-export class ImportFailedError extends ChinwagError {}
 
 /**
  * A session: at every replica, it reads its own writes and never goes back in time.
@@ -618,82 +613,6 @@ export class Client {
   }
 
   /**
-   * Yields the keys that begin with `prefix` as lines of JSON. A pause of 30 seconds can end the export.
-   * @param {string} prefix
-   * @param {{ signal?: AbortSignal }} [options]
-   * @returns {AsyncGenerator<string, void>}
-   */
-  async *exportLines(prefix, options = {}) {
-    const { signal } = only(options, "signal");
-    const path = `/v1/export?${new URLSearchParams(texts({ prefix }))}`;
-    const session = this.#session;
-    const limit = new Limit(signal);
-    try {
-      const open = async (/** @type {Attempt} */ attempt) =>
-        session.open(attempt, path, await session.tokens(attempt));
-      const response = await session.repeat(open, { signal });
-      for await (const line of linesOf(response, limit, session.timeoutMs)) {
-        if (line.startsWith('{"status":')) throw errorOf(JSON.parse(line));
-        yield `${line}\n`;
-      }
-      // The token of the response covers only the first page.
-      await session.repeat((attempt) => session.catchUp(attempt), { signal });
-    } finally {
-      limit.abort();
-      signal?.throwIfAborted();
-    }
-  }
-
-  /**
-   * Replaces the keys in the lines of an export, and returns their number. It is not repeated, and only
-   * `signal` limits its time. `ImportFailedError` has the `line` at which to continue.
-   * After an error of `lines` or an abort, the earlier lines can be stored.
-   * @param {Iterable<string> | AsyncIterable<string>} lines
-   * @param {{ startLine?: number, signal?: AbortSignal }} [options]
-   * @returns {Promise<number>}
-   */
-  async importLines(lines, options = {}) {
-    const { startLine = 1, signal } = only(options, "startLine", "signal");
-    const isIterable = Symbol.iterator in Object(lines) || Symbol.asyncIterator in Object(lines);
-    expect(isIterable && typeof lines !== "string", "lines", "an array or a stream of texts", lines);
-    if (Array.isArray(lines)) for (const line of lines) text(line, "line");
-    const session = this.#session;
-    // The query finds a server that answers, because an import without a response cannot be repeated.
-    await session.query(EMPTY_READ, { signal });
-    const attempt = { url: session.url, signal, mayTakeEffect: false };
-    /** An error of the source, which `fetch` would report as one of the connection. @type {unknown} */
-    let cause;
-    async function* encoded() {
-      try {
-        for await (const line of lines) {
-          // JSON treats both characters alike, and the server counts only the first as the end of a line.
-          yield new TextEncoder().encode(text(line, "line").trimEnd().replaceAll("\n", "\r") + "\n");
-        }
-      } catch (error) {
-        throw (cause = error);
-      }
-    }
-    // Browsers cannot stream a request over HTTP/1.1.
-    const body = "process" in globalThis ? encoded() : new Blob(await collected(encoded()));
-    // Node.js keeps a copy of the whole body unless redirections are errors.
-    const request = { body, duplex: "half", redirect: "error", isUpdate: true };
-    const path = `/v1/import?from_line=${startLine}`;
-    try {
-      return Number((await session.send(attempt, path, await session.tokens(attempt), request)).keys);
-    } catch (problem) {
-      if (cause) throw cause;
-      signal?.throwIfAborted();
-      const error = /** @type {ChinwagError} */ (problem);
-      const line = error.line || startLine;
-      let message = `${error.message}. Continue with startLine: ${line}`;
-      if (error.mayTakeEffect && isPassing(error)) {
-        message += " when all replicas answer, because otherwise a key can get its content twice";
-      }
-      throw new ImportFailedError(error.code, message, { ...error, line });
-    }
-  }
-
-  /**
    * Tells which replicas have everything that this session has seen.
    * @returns {Promise<{ replica: number, answers: boolean, has_session: boolean }[]>}
    */
@@ -874,14 +793,6 @@ class Session {
   }
 
   /**
-   * Adds everything that a server has to the session.
-   * @param {Attempt} attempt
-   */
-  async catchUp(attempt) {
-    await this.send(attempt, "/v1/session", await this.tokens(attempt));
-  }
-
-  /**
    * Sends a request once, and returns the JSON of its response, whose token replaces the tokens `sent`.
    * @param {Attempt} attempt @param {string} path @param {string[]} sent @param {any} [request]
    */
@@ -989,7 +900,7 @@ class Session {
       // A replica that lacks updates of the session sends only comments, and never the first event.
       let firstEventBy = selection.since ? Infinity : now() + share;
       let name = "message";
-      for await (const line of linesOf(response, limit, SILENCE)) {
+      for await (const line of linesOf(response, limit)) {
         if (line.startsWith("event: ")) name = line.slice(7);
         if (line.startsWith(":") && now() > firstEventBy) break;
         if (line.startsWith(":")) yield [""];
@@ -1430,16 +1341,16 @@ function closable(start, signal) {
 }
 
 /**
- * Yields the lines of a response. It fails if the limit aborts, or if no data comes for the time `silence`.
- * @param {Response} response @param {Limit} limit @param {number} silence
+ * Yields the lines of a response. It fails if the limit aborts, or if no data comes for the time `SILENCE`.
+ * @param {Response} response @param {Limit} limit
  */
-async function* linesOf(response, limit, silence) {
+async function* linesOf(response, limit) {
   const reader = /** @type {ReadableStream<Uint8Array>} */ (response.body).getReader();
   aborted(limit.signal).then(() => reader.cancel()).catch(() => {});
   const attempt = { url: response.url.split("/v1/")[0], signal: limit.signal, mayTakeEffect: false };
   const decoder = new TextDecoder();
   for (let rest = ""; ; ) {
-    limit.after(silence);
+    limit.after(SILENCE);
     const { done, value } = await reader.read().catch((error) => Promise.reject(noAnswer(attempt, error)));
     limit.after(Infinity);
     if (limit.signal.aborted || (done && rest)) throw noAnswer(attempt, new Error("incomplete response"));
@@ -1491,13 +1402,13 @@ function foreignProblem({ url, status }, may_take_effect) {
 }
 
 /** @param {any} problem An error in the JSON of the API. */
-function errorOf({ code, message, status, may_take_effect: mayTakeEffect, line = 0 }) {
+function errorOf({ code, message, status, may_take_effect: mayTakeEffect }) {
   let Class = ChinwagError;
   if (PASSING.includes(code)) Class = UnavailableError;
   if (code === "declined") Class = DeclinedError;
   if (code === "session_lost") Class = SessionLostError;
   if (mayTakeEffect) Class = OutcomeUnknownError;
-  return new Class(code, message, { status, mayTakeEffect, line: Number(line) });
+  return new Class(code, message, { status, mayTakeEffect });
 }
 
 /** @param {unknown} error */
@@ -1585,7 +1496,6 @@ const OPTIONS = {
   session: ["the property session of a client", (value) => value === "" || WORD[1](value)],
   signal: ["an AbortSignal", (value) => value instanceof AbortSignal],
   since: WORD,
-  startLine: COUNT,
   timeoutMs: COUNT,
   token: WORD,
   ttlMs: COUNT,

@@ -18,8 +18,7 @@ for (const [method, ...rest] of [
   ["compareAndSet", "k", "old"], ["add", "k", 2 ** 53], ["insert", "k", "a", "b"], ["batch", "changes"],
   ["batch", [{ put: { key: "k", value: bytes } }]], ["batch", [], { conditions: undefined }],
   ["update", { compare_and_set: { key: "k", value: undefined } }], ["update", { put: new Map() }],
-  ["watch", { prefix: undefined }], ["watch", { keys: "ab" }], ["importLines", "text"],
-  ["lock", "k", { wait: 1 }],
+  ["watch", { prefix: undefined }], ["watch", { keys: "ab" }], ["lock", "k", { wait: 1 }],
 ] as [string, ...unknown[]][]) {
   await assert.rejects(async () => loose[method](...rest), { name: "TypeError", message: /must be/ }, method);
 }

@@ -14,7 +14,6 @@ from ._client import AsyncClient as AsyncClient
 from ._errors import (
     Declined as Declined,
     Error as Error,
-    ImportFailed as ImportFailed,
     LockHeld as LockHeld,
     LockLost as LockLost,
     OutcomeUnknown as OutcomeUnknown,

@@ -113,8 +113,6 @@ class Client(_Writes):
     resolve = _blocking(AsyncClient.resolve)
     modify = _blocking(AsyncClient.modify)
     watch = _direct(AsyncClient.watch)
-    export_lines = _iterating(AsyncClient.export_lines)
-    import_lines = _blocking(AsyncClient.import_lines)
     close = _blocking(AsyncClient.close)
 
     @property

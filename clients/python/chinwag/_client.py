@@ -3,23 +3,19 @@
 import asyncio
 import os
 import random
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from time import monotonic
 from typing import Any, Self, TypeVar
-from urllib.parse import urlencode
 
-from ._errors import Declined, Error, ImportFailed, classified
+from ._errors import Declined, Error
 from ._lock import AsyncLock
-from ._session import EMPTY_QUERY, PAUSE, Session, failure
+from ._session import PAUSE, Session
 from ._types import Entry, Item, Receipt, Replica, TooLarge
-from ._types import checked, item_of, list_of, several, texts, to_json, values_of
-from ._watch import Subscription, Watch, pull
+from ._types import checked, item_of, list_of, texts, to_json, values_of
+from ._watch import Subscription, Watch
 from ._writes import UNSET, AsyncWrites, operation
 
 V = TypeVar("V", bound=str | bytes)
-
-#: An import collects lines up to this number of bytes, or for this many seconds, before it sends them.
-_PART_BYTES, _PART_SECONDS = 64 << 10, 1.0
 
 
 class AsyncClient(AsyncWrites):
@@ -213,58 +209,6 @@ class AsyncClient(AsyncWrites):
         query = {"read": [checked("key", key, str)] if keys is None else list_of("keys", keys, str)}
         return Watch(self._session, {"query": to_json(query).decode()}, on_isolated)
 
-    async def export_lines(self, prefix: str = "") -> AsyncIterator[str]:
-        """Yields the keys that begin with `prefix` as lines of JSON. A pause of 30 seconds ends this."""
-        source = self._session.download("export?" + urlencode(texts(prefix=prefix)))
-        while lines := await self._session.run(pull(source)):
-            for line in lines:
-                if line.startswith(b'{"status":'):
-                    raise classified(failure("the server", 500, line), False)
-                yield line.decode() + "\n"
-
-    async def import_lines(
-        self, lines: Iterable[str | bytes] | AsyncIterable[str | bytes], *, start_line: int = 1
-    ) -> int:
-        """Replaces the keys in the lines of an export, from `start_line` on, and returns the number of keys.
-
-        `ImportFailed` has the line at which to continue. A pause of 10 seconds ends the import.
-        """
-        path = f"import?from_line={checked('start_line', start_line, int)}"
-        source = _parts_of(several("lines", lines))
-        parts: asyncio.Queue[bytes] = asyncio.Queue(1)
-
-        async def body() -> AsyncIterator[bytes]:
-            while part := await parts.get():
-                yield part
-
-        async def send(part: bytes) -> None:
-            """Waits until the connection takes the part, or for the response. The empty part is the end."""
-            put, response = asyncio.create_task(parts.put(part)), asyncio.wrap_future(upload)
-            response.add_done_callback(lambda _: response.cancelled() or response.exception())
-            waits: list[asyncio.Future[Any]] = [response, put] if part else [response]
-            done, _ = await asyncio.wait(waits, timeout=self._session.timeout, return_when="FIRST_COMPLETED")
-            put.cancel()
-            if not done:
-                raise Error("timeout", "the server has not continued the import in time", 0, True)
-
-        # The query finds a server that answers, because an import cannot be repeated at another one.
-        await self._session.run(self._session.query(EMPTY_QUERY))
-        upload = self._session.start(self._session.upload(path, body()))
-        try:
-            async for part in source:
-                await self._session.run(send(part))
-                if upload.done():
-                    break
-            return int(upload.result()["keys"])
-        except Error as error:
-            line = error.line or start_line
-            message = f"{error}. Continue with start_line={line}"
-            if error.may_take_effect and error.code in ("no_answer", "outcome_unknown", "timeout"):
-                message += " when all replicas answer, because otherwise a key can get its content twice"
-            raise ImportFailed(error.code, message, error.status, error.may_take_effect, line) from None
-        finally:
-            upload.cancel()
-
     async def close(self) -> None:
         """Does nothing, because idle connections belong to the process and expire by themselves."""
 
@@ -292,23 +236,3 @@ class AsyncClient(AsyncWrites):
             found = type(values[0]).__name__
             raise Error("wrong_type", f"key {key!r} has `{found}`, not `{kind.__name__}`: read it with `get`")
         return parts
-
-
-async def _parts_of(lines: Iterable[str | bytes] | AsyncIterable[str | bytes]) -> AsyncIterator[bytes]:
-    """Yields the body of an import in parts, and then an empty one."""
-
-    async def each(lines: Iterable[str | bytes]) -> AsyncIterator[str | bytes]:
-        for line in lines:
-            yield line
-
-    part, sent_at = bytearray(), monotonic()
-    async for line in lines if isinstance(lines, AsyncIterable) else each(lines):
-        text = line.encode() if isinstance(line, str) else checked("a line", line, bytes, str)
-        # JSON treats both characters alike, and the server counts only the first as the end of a line.
-        part += text.rstrip().replace(b"\n", b"\r") + b"\n"
-        if len(part) >= _PART_BYTES or monotonic() > sent_at + _PART_SECONDS:
-            yield bytes(part)
-            part, sent_at = bytearray(), monotonic()
-    if part:
-        yield bytes(part)
-    yield b""

@@ -10,9 +10,7 @@ PASSING |= {"dependency_unavailable"}
 class Error(Exception):
     """A request failed."""
 
-    def __init__(
-        self, code: str, message: str, status: int = 0, may_take_effect: bool = False, line: int = 0
-    ) -> None:
+    def __init__(self, code: str, message: str, status: int = 0, may_take_effect: bool = False) -> None:
         super().__init__(message)
         #: The kind of the error, such as `forbidden`.
         self.code = code
@@ -20,8 +18,6 @@ class Error(Exception):
         self.status = status
         #: Can the update of this request be in effect, now or later?
         self.may_take_effect = may_take_effect
-        #: The `start_line` that continues an import. Other errors have 0.
-        self.line = line
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.code, str(self)), self.__dict__
@@ -55,12 +51,8 @@ class ReleaseUnconfirmed(Error):
     """No majority confirmed the release of a lock, so the next holder can miss the writes of this one."""
 
 
-class ImportFailed(Error):
-    """An import stopped. The lines before `line` are stored."""
-
-
 def classified(error: Error, may_take_effect: bool) -> Error:
     """Returns the error with the class that tells a caller how to continue."""
     kind = {"declined": Declined, "session_lost": SessionLost}.get(error.code, Error)
     kind = OutcomeUnknown if may_take_effect else Unavailable if error.code in PASSING else kind
-    return kind(error.code, str(error), error.status, may_take_effect, error.line)
+    return kind(error.code, str(error), error.status, may_take_effect)

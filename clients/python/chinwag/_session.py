@@ -167,25 +167,6 @@ class Session:
         position = reply.get("position")
         return Receipt(reply["id"], None if position is None else int(position), reply.get("outcome"))
 
-    async def download(self, path: str) -> AsyncGenerator[list[bytes], None]:
-        """Yields the lines of a response, as many at a time as have arrived."""
-
-        async def attempt(url: str) -> tuple[str, aiohttp.ClientResponse]:
-            return url, await self._open(url, path, await self._tokens())
-
-        url, response = await self._repeat(attempt)
-        async with response:
-            try:
-                async for lines in _lines(url, response, self.timeout):
-                    yield lines
-            except Error as error:
-                raise classified(error, False) from None
-
-    async def upload(self, path: str, body: AsyncIterator[bytes]) -> Any:
-        """Sends a request that is not safe to repeat, to the server that has answered last."""
-        url = self.urls[self._current]
-        return await self._ask(url, path, body)
-
     async def follow(self, selection: dict[str, str], since: str | None) -> AsyncGenerator[Any, None]:
         """Yields the notifications of a watch, and the events `disconnected` and `connected`.
 
@@ -237,7 +218,7 @@ class Session:
                 # A replica that lacks updates of the session sends only comments, and never the first event.
                 first_event_by = math.inf if since else monotonic() + share
                 name = "message"
-                async for lines in _lines(url, response, _SILENCE):
+                async for lines in _lines(url, response):
                     for field, colon, value in (line.partition(b":") for line in lines):
                         if field == b"event":
                             name = value.decode().strip()
@@ -404,8 +385,8 @@ def failure(url: str, status: int, content: bytes) -> Error:
     """Returns the error in a response of the API, or of a proxy before it."""
     with suppress(ValueError, AttributeError, KeyError):
         problem = json.loads(content)
-        status, line = problem.get("status", status), int(problem.get("line", 0))
-        return Error(problem["code"], problem["message"], status, problem["may_take_effect"], line)
+        status = problem.get("status", status)
+        return Error(problem["code"], problem["message"], status, problem["may_take_effect"])
     message = f"{url} answers with status {status}, but not as chinwag does: check the URL and the proxy"
     if status >= 500 or status in (408, 429):
         return Error("no_answer", message, status, True)
@@ -432,11 +413,11 @@ async def _json(url: str, response: aiohttp.ClientResponse) -> Any:
         return json.loads(await response.read())
 
 
-async def _lines(url: str, response: aiohttp.ClientResponse, silence: float) -> AsyncIterator[list[bytes]]:
+async def _lines(url: str, response: aiohttp.ClientResponse) -> AsyncIterator[list[bytes]]:
     rest = bytearray()
     while True:
         with _translated(url):
-            async with asyncio.timeout(silence):
+            async with asyncio.timeout(_SILENCE):
                 part = await response.content.readany()
         if not part:
             return

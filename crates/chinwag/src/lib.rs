@@ -65,10 +65,7 @@ pub use chinwag_reflect::erased::migrations_from;
 #[cfg(feature = "tokio")]
 pub use chinwag_runtime::client::{AsyncClient, AsyncLease};
 pub use chinwag_runtime::{
-    client::{
-        Client, ClientBuilder, ConnectError, ExportError, ImportError, ImportProblem, Lease,
-        LeaseError,
-    },
+    client::{Client, ClientBuilder, ConnectError, Lease, LeaseError},
     server::{Server, ServerError, ServerOptions},
     settings::fetch_config,
 };

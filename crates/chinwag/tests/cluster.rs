@@ -216,18 +216,6 @@ fn posted_updates_outlast_an_outage_in_the_same_way_in_each_run() {
 }
 
 #[test]
-fn export_of_one_cluster_is_imported_into_another() {
-    let [mut from, mut to] = [1, 2].map(|replicas| Cluster::<Store>::new(replicas).client());
-    set(&mut from, "on");
-    let mut lines = Vec::new();
-
-    from.export("", &mut lines).unwrap();
-    to.import(&lines[..], 1).unwrap();
-
-    assert_eq!(flag(&mut to), Some("on".into()));
-}
-
-#[test]
 fn lease_lasts_in_virtual_time_until_the_majority_is_lost() {
     let cluster = Cluster::<Store>::new(3);
     let mut client = cluster.client();

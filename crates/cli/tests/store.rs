@@ -6,7 +6,7 @@ use chinwag_proto::ReplicaId;
 use chinwag_runtime::client::{AsyncClient, AsyncLease, Client, Lease, LeaseError};
 use chinwag_services::{Store, StoreOp, StoreQuery};
 use rustix::process::Signal;
-use serde::Deserialize;
+use serde_json::json;
 use std::{
     fs,
     io::Write,
@@ -257,27 +257,6 @@ fn async_lease_is_renewed_until_it_is_lost() {
 }
 
 #[test]
-fn imports_replace_values_that_their_session_has_not_seen() {
-    let cluster = Cluster::start::<Store>(1, 0);
-    let line = "{\"key\":\"a\",\"values\":[{\"counter\":\"1\"}]}\n";
-    let mut blocking = cluster.client::<Store>(TIMEOUT);
-    block_on(async {
-        let client = AsyncClient::<Store>::connect(&cluster.config).await.unwrap();
-        let mut output = Vec::new();
-
-        client.import(line.as_bytes(), 1).await.unwrap();
-        blocking.import(line.as_bytes(), 1).unwrap();
-        let error = client.import(format!("{line}bad").as_bytes(), 1).await.unwrap_err();
-        let after_async = text(&run(&cluster, "export"));
-        blocking.import(line.as_bytes(), 1).unwrap();
-        let keys = client.export("", &mut output).await.unwrap();
-
-        assert_eq!((error.line, keys), (2, 1));
-        assert_eq!([after_async + "\n", String::from_utf8(output).unwrap()], [line; 2]);
-    });
-}
-
-#[test]
 fn update_takes_a_time_to_live_a_version_and_a_batch() {
     let cluster = Cluster::start::<Store>(1, 0);
     text(&run(&cluster, "update batch create a and and put b 2 --ttl 1h"));
@@ -312,80 +291,107 @@ fn bytes_of_a_file_come_back_unchanged() {
     assert_eq!(run(&cluster, "query get logo --raw").stdout, bytes);
 }
 
+/// Starts a replica with the smallest limit for values, so that short lines exceed updates and answers.
+fn cluster_with_small_values() -> Cluster {
+    let mut cluster = Cluster::of::<Store>(1);
+    cluster.config.value_bytes_max = Some(16 << 10);
+    cluster.launch::<Store>(|_| {})
+}
+
+fn import(cluster: &Cluster, lines: &str) -> Output {
+    fs::write(cluster.file("lines"), lines).unwrap();
+    cluster.command(&["import"]).arg(cluster.file("lines")).output().unwrap()
+}
+
 #[test]
-fn import_continues_after_a_bad_line_and_equals_the_export() {
-    let cluster = Cluster::start::<Store>(1, 0);
+fn repeated_import_equals_the_export() {
+    let cluster = cluster_with_small_values();
     let lines = [
-        r#"{"key":"a","values":[{"text":"x"}],"ttl_ms":"3600000"}"#,
-        r#"{"key":"b","values":[{"bytes":"AP8="}]}"#,
-        r#"{"key":"c","values":[{"counter":"-18446744073709551616"}]}"#,
-        r#"{"key":"l","values":[{"list":["z","a","z"]}]}"#,
-        r#"{"key":"m","values":[{"map":{"f":"1"}}]}"#,
+        r#"{"key":"a","values":[{"counter":"2"},{"set":["e"]},{"text":"b"}],"ttl_ms":"3600000"}"#,
+        r#"{"key":"a","values":[{"text":"a\u2028"},{"bytes":"AP8="}],"continued":true}"#,
+        r#"{"key":"c","values":[{"counter":"-10000000000000000000000"}]}"#,
+        r#"{"key":"l","values":[{"map":{"f":"1"}},{"list":["z","a","z"]}]}"#,
         r#"{"key":"s","values":[{"set":["p","q"]}]}"#,
-    ];
-    let import = |lines: String, from: &str| {
-        fs::write(cluster.file("lines"), lines).unwrap();
-        cluster
-            .command(&["import", "--from-line", from])
-            .arg(cluster.file("lines"))
-            .output()
-            .unwrap()
-    };
+    ]
+    .join("\n");
     text(&run(&cluster, "update insert s old"));
 
-    let (code, reason) = error(&import(lines.join("\n").replace("counter", "count"), "1"));
+    let (code, reason) = error(&import(&cluster, &lines.replace("map", "mop")));
     let before = text(&run(&cluster, "query keys"));
-    let rest = import(lines.join("\n").replace(r#""x""#, "skipped"), "3");
+    let repeated = import(&cluster, &lines);
 
-    assert!(code == Some(2) && reason.contains("line 3: unknown variant `count`"), "{reason}");
-    assert_eq!([before, text(&rest)], ["a\nb\ns", "imported 4 keys"]);
-    assert_eq!(text(&run(&cluster, "export")), lines.join("\n"));
+    assert!(code == Some(2) && reason.contains("line 4: unknown variant `mop`"), "{reason}");
+    assert_eq!([before, text(&repeated)], ["a\nc\ns", "imported 4 keys"]);
+    assert_eq!(text(&run(&cluster, "export")), lines);
+}
+
+#[test]
+fn bad_line_of_an_import_changes_nothing() {
+    let cluster = cluster_with_small_values();
+    let line = |value| json!({ "key": "k", "values": [value] }).to_string();
+    let good = line(json!({ "text": "ok" }));
+
+    for bad in [
+        line(json!({ "set": ["a", "x".repeat(17_000)] })),
+        line(json!({ "list": ["a", "x".repeat(30_000)] })),
+        line(json!({ "counter": i128::MAX.to_string() })),
+        r#"{"key":"k","values":[{"counter":1}],"ttl_ms":5}"#.into(),
+        r#"{"key":"k","values":[{"text":""}],"ttl_ms":-5}"#.into(),
+        " ".repeat(700_000),
+    ] {
+        let (code, reason) = error(&import(&cluster, &format!("{good}\n\n{bad}")));
+
+        assert!(code == Some(2) && reason.contains("line 3: "), "{reason}");
+        assert_eq!(text(&run(&cluster, "export")), good);
+    }
 }
 
 #[test]
 fn collection_beyond_one_answer_is_exported_in_several_lines() {
-    let mut cluster = Cluster::of::<Store>(1);
-    cluster.config.value_bytes_max = Some(32 << 10);
-    let cluster = cluster.launch::<Store>(|_| {});
-    let mut client = cluster.client::<Store>(TIMEOUT);
+    let cluster = cluster_with_small_values();
     let items: Vec<_> = (0..200).map(|number| format!("{number:01000}")).collect();
-    let line = serde_json::json!({ "key": "l", "values": [{ "list": items }] }).to_string();
-    let mut export_of = |input: &[u8]| {
-        let mut output = Vec::new();
-        assert_eq!(
-            (client.import(input, 1).unwrap(), client.export("", &mut output).unwrap()),
-            (1, 1)
-        );
-        String::from_utf8(output).unwrap()
-    };
+    let large =
+        json!({ "key": "l", "values": [{ "set": ["e"] }, { "list": items }, { "text": "t" }] });
+    let later = r#"{"key":"m","values":[{"text":"u"}]}"#;
+    let mut lines = format!("{large}\n{later}");
 
-    let exported = export_of(line.as_bytes());
-    let again = export_of(exported.as_bytes());
+    for _ in 0..2 {
+        assert_eq!(text(&import(&cluster, &lines)), "imported 2 keys");
+        lines = text(&run(&cluster, "export"));
 
-    let elements = |export: &str| -> Vec<String> {
-        let lines = export.lines().map(|line| line.parse::<serde_json::Value>().unwrap());
-        lines
-            .flat_map(|line| Vec::<String>::deserialize(&line["values"][0]["list"]).unwrap())
-            .collect()
-    };
-    assert!(exported.lines().count() > 1);
-    assert_eq!([elements(&exported), elements(&again)], [items.clone(), items]);
+        let exported: Vec<_> = lines.split('"').filter(|text| text.len() == 1_000).collect();
+        assert!(exported == items && lines.lines().count() > 3);
+        for rest in [r#"{"set":["e"]}"#, r#"{"text":"t"}"#, later] {
+            assert_eq!(lines.matches(rest).count(), 1, "{rest}");
+        }
+    }
 }
 
-/// Each line fills an update. The second one is stored, but no second replica confirms it.
+#[test]
+fn export_names_a_key_with_too_many_values() {
+    let cluster = cluster_with_small_values();
+    let values: Vec<_> =
+        (0..9).map(|digit| json!({ "text": digit.to_string().repeat(16_000) })).collect();
+    text(&import(&cluster, &json!({ "key": "b", "values": values }).to_string()));
+
+    let (code, reason) = error(&run(&cluster, "export"));
+
+    assert!(code == Some(1) && reason.contains("values of key \"b\""), "{reason}");
+}
+
+/// Each line fills an update. The second one is sent when the input ends, but no second replica confirms it.
 #[test]
 fn import_with_an_unknown_outcome_warns_of_duplicates() {
     let mut cluster = Cluster::start::<Store>(2, 0);
     text(&run(&cluster, "set ack_replicas 2"));
-    let line = serde_json::json!({ "key": "a", "values": [{ "text": "x".repeat(40_000) }] });
+    let line = json!({ "key": "a", "values": [{ "text": "x".repeat(40_000) }] });
     let mut command = cluster.command(&["import", "-"]);
     let import = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut input = import.stdin.as_ref().unwrap();
-    writeln!(input, "{line}").unwrap();
+    writeln!(input, "{line}\n{line}").unwrap();
     wait_until("the first line is stored", || text(&run(&cluster, "query keys")) == "a");
 
     cluster.kill(0);
-    writeln!(input, "{line}").unwrap();
 
     let (code, reason) = error(&import.wait_with_output().unwrap());
     assert!(code == Some(3) && reason.contains("until all replicas answer"), "{reason}");

@@ -40,7 +40,6 @@ pub const TARGETS: &[Target] = &[
         check: text::idempotency_key,
         seeds: text::idempotency_key_seeds,
     },
-    Target { name: "import", check: text::import, seeds: text::import_seeds },
     Target { name: "plan", check: text::plan, seeds: text::plan_seeds },
 ];
 

@@ -1,19 +1,9 @@
 //! Text files that operators and the users of the tools supply.
 
 use super::bounded;
-use chinwag::{Config, ImportProblem, RequestId, Service, services::Store};
-use chinwag_node::{
-    pool::parse_idempotency_key,
-    protocol::ServiceTable,
-    transport::KeyRole,
-    wire::{ClusterId, Codec},
-};
-use chinwag_proto::Membership;
-use chinwag_runtime::{
-    client::import::{Import, Step},
-    http::Tokens,
-    net::KeyRing,
-};
+use chinwag::{Config, RequestId, services::Store};
+use chinwag_node::{pool::parse_idempotency_key, protocol::ServiceTable, transport::KeyRole};
+use chinwag_runtime::{http::Tokens, net::KeyRing};
 use chinwag_simulator::{Plan, generate};
 use std::{fs, path::Path};
 use tempfile::NamedTempFile;
@@ -73,32 +63,6 @@ pub fn idempotency_key(bytes: &[u8]) -> bool {
 
 pub fn idempotency_key_seeds() -> Vec<Vec<u8>> {
     vec!["order-7".into(), "till;n=12".into()]
-}
-
-/// An import sends only valid updates.
-pub fn import(bytes: &[u8]) -> bool {
-    let mut import = Import::<ImportProblem>::new(
-        Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<Store>()),
-        1,
-    );
-    let mut rest = bytes;
-    bounded(bytes, || {
-        loop {
-            match import.step(|_| Ok(())) {
-                Step::Read => rest = &rest[import.on_input(Ok(rest))..],
-                Step::Send { op, .. } => Store::validate(&op).unwrap(),
-                Step::Done { .. } => return true,
-                Step::Failed { .. } => return false,
-            }
-        }
-    })
-}
-
-pub fn import_seeds() -> Vec<Vec<u8>> {
-    let lines = r#"{"key":"a","values":[{"text":"x"},{"bytes":"AP8="}],"ttl_ms":"9"}
-        {"key":"b","values":[{"set":["x"]},{"map":{"f":"1"}},{"counter":"-7"}]}
-        {"key":"b","values":[{"list":["x"]}],"continued":true}"#;
-    vec![lines.into()]
 }
 
 pub fn plan(bytes: &[u8]) -> bool {

@@ -5,7 +5,7 @@ use chinwag_node::{
     config::Config,
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
     session::{Acknowledged, ClientError, Operation, Route},
-    wire::{Codec, Notification, SessionError, SessionToken, Since, SubscribeError},
+    wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use chinwag_proto::{Order, RequestId, Service};
 use chinwag_services::{Context, Store, StoreAnswer, StoreQuery};
@@ -196,10 +196,6 @@ impl<S: Service> AsyncClient<S> {
     /// Sets the total time after which all clones give up each further request.
     pub fn set_timeout(&self, timeout: Duration) {
         self.connection.set_timeout(timeout);
-    }
-
-    pub(super) fn codec(&self) -> Codec {
-        self.connection.with_session(|session| session.setup().codec)
     }
 
     /// Returns the result. If it reports a failed post, this clone does not report it again.

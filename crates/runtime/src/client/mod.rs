@@ -16,8 +16,6 @@ mod background;
 mod builder;
 mod connection;
 mod environment;
-pub(crate) mod export;
-pub mod import;
 mod lease;
 mod session_file;
 mod tools;
@@ -32,8 +30,6 @@ pub use background::POSTED_MAX;
 pub use builder::{ClientBuilder, ConnectError, random_client_id};
 pub use connection::Connection;
 pub use environment::{AnyTransport, ClientClock};
-pub use export::ExportError;
-pub use import::{ImportError, ImportProblem};
 pub use lease::{Lease, LeaseError};
 pub use session_file::{SessionFile, SessionFileError};
 

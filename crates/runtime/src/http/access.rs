@@ -188,11 +188,6 @@ impl Rights {
         keys.iter().try_for_each(|keys| check(&token.read, keys.prefix(), "read"))
     }
 
-    /// Checks that the client may change this key.
-    pub fn check_write(&self, key: &str) -> Result<(), Problem> {
-        self.token.as_ref().map_or(Ok(()), |token| check(&token.write, key, "write"))
-    }
-
     /// Checks that the client may send this update. A condition needs the right to read, because the outcome
     /// reveals whether it holds.
     pub fn check_update(&self, op: &ErasedOp) -> Result<(), Problem> {

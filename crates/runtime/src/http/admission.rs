@@ -127,7 +127,7 @@ impl Admission {
     }
 
     /// Refuses a long response without room, because it would hold its memory while it waits. The response to
-    /// an update that may take effect is always short. Watches and exports lease each of their parts.
+    /// an update that may take effect is always short. Watches lease each of their parts.
     async fn leased(&self, client: &Client, response: Response) -> Response {
         if response.body().size_hint().lower() <= BODY_BYTES_FREE as u64 {
             return response;

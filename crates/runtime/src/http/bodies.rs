@@ -25,12 +25,6 @@ pub struct Answered<Answer> {
     pub context: Option<String>,
 }
 
-/// The response to an import.
-#[derive(Serialize, Deserialize)]
-pub struct Imported {
-    pub keys: u64,
-}
-
 /// The response of `/v1/session`, and the data of the events `isolated` and `connected`.
 #[derive(Serialize, Deserialize)]
 pub struct Empty {}

@@ -1,14 +1,11 @@
 //! `GET /v1/openapi.json`: the paths of `openapi.json`, with the schemas of the Rust types. `strict.rs`
 //! refuses input that the description does not list.
 
-use crate::{
-    client::export::Line,
-    http::{
-        bodies::{Answered, Empty, Imported, Notification, PrefixEvent, Recorded, Replicas},
-        problem::Problem,
-        strict::DESCRIPTION,
-        versions,
-    },
+use crate::http::{
+    bodies::{Answered, Empty, Notification, PrefixEvent, Recorded, Replicas},
+    problem::Problem,
+    strict::DESCRIPTION,
+    versions,
 };
 use chinwag_node::wire::Schema;
 use chinwag_reflect::{
@@ -20,7 +17,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 /// The beginnings of the paths that only the store has.
-const STORE_PATHS: [&str; 4] = ["/v1/kv", "/v1/elements", "/v1/export", "/v1/import"];
+const STORE_PATHS: [&str; 2] = ["/v1/kv", "/v1/elements"];
 
 /// Stands for the operation of the service in a body. The schema of the service replaces its own.
 #[derive(Deserialize)]
@@ -64,8 +61,6 @@ pub fn of(service: &ServiceTable) -> String {
 }
 
 fn add_store_schemas(schemas: &mut Map<String, Value>) {
-    schemas.extend(body_schemas::<Imported>());
-    schemas.extend(body_schemas::<Line<i128>>());
     schemas.extend(body_schemas::<PrefixEvent>());
     // Each path that reads keys responds with one variant of the answer.
     let answer = schemas.get("service.StoreAnswer").cloned().unwrap_or_default();

@@ -28,7 +28,6 @@ mod sessions;
 mod socket;
 mod store;
 mod strict;
-mod transfer;
 mod versions;
 mod watch;
 

@@ -1,6 +1,5 @@
 //! Errors as clients of the API get them.
 
-use crate::client::ImportProblem;
 use axum::{
     http::{StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse, Response},
@@ -10,10 +9,6 @@ use chinwag_proto::Refusal;
 use chinwag_reflect::json;
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, time::Duration};
-
-/// Maximum size of the message of a failed import, in bytes. It can quote a long line, and the server may
-/// have no memory for a long response.
-const IMPORT_MESSAGE_BYTES_MAX: usize = 500;
 
 /// An error: `{"status":504,"code":"outcome_unknown","message":"…","may_take_effect":true}`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,9 +21,6 @@ pub struct Problem {
     message: String,
     /// Whether the update of this request may take effect, now or later.
     may_take_effect: bool,
-    /// The line from which an import can continue.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    line: Option<u64>,
 }
 
 impl Problem {
@@ -39,7 +31,6 @@ impl Problem {
             code: code.into(),
             message: message.into(),
             may_take_effect: false,
-            line: None,
         }
     }
 
@@ -61,19 +52,6 @@ impl Problem {
         let reason = "this client has used up its share of the server's memory. Read the open responses, or \
                    send fewer large requests at a time";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", reason)
-    }
-
-    /// Adds the line from which an import can continue, and whether its earlier updates have taken effect.
-    pub fn in_import(mut self, line: u64, has_stored: bool) -> Self {
-        self.message.truncate(self.message.floor_char_boundary(IMPORT_MESSAGE_BYTES_MAX));
-        Self { line: Some(line), may_take_effect: self.may_take_effect || has_stored, ..self }
-    }
-
-    /// Returns the JSON with a final line break.
-    pub fn to_line(&self) -> Vec<u8> {
-        let mut text = json::write(self).expect("text and numbers can be written");
-        text.push(b'\n');
-        text
     }
 
     /// Adds the header, parameter or key that caused the error.
@@ -143,17 +121,6 @@ impl From<ClientError> for Problem {
     }
 }
 
-impl From<ImportProblem> for Problem {
-    fn from(problem: ImportProblem) -> Self {
-        match problem {
-            ImportProblem::BadLine(reason) => {
-                Self::new(StatusCode::BAD_REQUEST, "invalid_line", reason)
-            }
-            ImportProblem::Request(error) => error.into(),
-        }
-    }
-}
-
 impl From<SessionError> for Problem {
     fn from(error: SessionError) -> Self {
         let reason = error.to_string();
@@ -174,7 +141,9 @@ impl From<SessionError> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).expect("it was made from a status code");
-        (status, [(CONTENT_TYPE, "application/json")], self.to_line()).into_response()
+        let mut text = json::write(&self).expect("text and numbers can be written");
+        text.push(b'\n');
+        (status, [(CONTENT_TYPE, "application/json")], text).into_response()
     }
 }
 

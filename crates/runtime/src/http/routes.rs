@@ -7,7 +7,7 @@ use crate::http::{
     problem::Problem,
     seen::{self, Seen},
     sessions::{Api, Session, Sessions},
-    store, strict, transfer,
+    store, strict,
     versions::{self, ClientVersion},
     watch::{Local, watch},
 };
@@ -69,8 +69,6 @@ pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> 
         .route("/v1/kv", get(store::entries).delete(store::delete_prefix))
         .route("/v1/kv/{*key}", get(store::read).put(store::write).delete(store::delete))
         .route("/v1/elements/{*key}", get(store::elements))
-        .route("/v1/export", get(transfer::export))
-        .route("/v1/import", post(transfer::import))
         .route("/v1/watch", get(watch).layer(Extension(subscriptions.map(Local::new))))
         // The paths below have no data of the service.
         .route_layer(from_fn_with_state(service, versions::check))

@@ -98,13 +98,6 @@ impl Seen {
         Self { token: Some(token), ..self }
     }
 
-    /// Returns the headers with which a further request continues the session.
-    pub fn next_headers(&self) -> HeaderMap {
-        let value =
-            |token: &SessionToken| token.to_string().try_into().expect("a token is plain text");
-        self.token.iter().map(|token| (SESSION, value(token))).collect()
-    }
-
     /// Makes a response with this JSON.
     pub fn respond(self, body: impl Into<Vec<u8>>) -> Response {
         let mut body = body.into();

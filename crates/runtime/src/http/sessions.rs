@@ -21,7 +21,7 @@ use chinwag_node::{
     pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
     protocol::ServiceTable,
     session::{ClientError, KnownGroup, Operation, Output},
-    wire::{Codec, VALUE_BYTES_DEFAULT},
+    wire::VALUE_BYTES_DEFAULT,
 };
 use chinwag_proto::{Order, Refusal, ReplicaId};
 use std::{
@@ -138,11 +138,6 @@ impl Sessions {
     /// The name of the cluster.
     pub fn cluster(&self) -> &str {
         &self.config.cluster
-    }
-
-    /// The codec of the cluster, which has the limits of updates and answers.
-    pub fn codec(&self) -> Codec {
-        self.config.codec(self.service)
     }
 
     /// Maximum size of the body of a request, in bytes. It leaves room for the syntax of JSON.

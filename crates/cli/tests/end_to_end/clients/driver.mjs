@@ -32,10 +32,10 @@ async function resultOf({ on, call, args, options }) {
   const object = objects.get(on);
   const member = object[camel(call)];
   const result = await (typeof member === "function" ? member.apply(object, args) : member);
-  if (!["export_lines", "scan"].includes(call)) return call === "next" ? result.value : result;
-  const lines = [];
-  for await (const line of result) lines.push(line);
-  return lines;
+  if (call !== "scan") return call === "next" ? result.value : result;
+  const items = [];
+  for await (const item of result) items.push(item);
+  return items;
 }
 
 async function answer(order) {

@@ -66,8 +66,8 @@ def serve_calls(is_async):
             args.append(lambda values: "+".join(sorted(values)))
         result = getattr(objects[on], name)
         result = result(*args, **options) if callable(result) else result
-        if name in ("export_lines", "scan"):
-            return [line async for line in result] if is_async else list(result)
+        if name == "scan":
+            return [item async for item in result] if is_async else list(result)
         return await result if inspect.isawaitable(result) else result
 
     def plain(data):

@@ -95,15 +95,6 @@ async fn call(users: &Users, order: &Value) -> Result<Value, Failure> {
             json!({"kind": news.kind, "answer": news.answer})
         }
         ("items", None) => json!(*copy.borrow()),
-        ("export_lines", None) => {
-            let mut lines = Vec::new();
-            client.export(text, &mut lines).await?;
-            json!(String::from_utf8(lines)?.split_inclusive('\n').collect::<Vec<_>>())
-        }
-        ("import_lines", None) => {
-            let lines = from_value::<Vec<String>>(first)?.concat();
-            json!(client.import(lines.as_bytes(), 1).await?)
-        }
         (name, _) => return Err(format!("this object has no call {name}").into()),
     })
 }

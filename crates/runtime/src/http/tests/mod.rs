@@ -12,7 +12,6 @@ mod panics;
 mod rights;
 mod service;
 mod store;
-mod transfer;
 mod types;
 mod values;
 mod versions;

@@ -83,7 +83,6 @@ fn reads_and_conditions_need_rights_for_every_key() {
         ("POST query", "Accept", r#"{"read":["own/1","write/1","read/1"]}"#, 403),
         ("POST query", "Accept", r#"{"scan":{"prefix":"own"}}"#, 403),
         ("GET watch?key=own/1&key=write/1", "Accept", "", 403),
-        ("GET export?prefix=own", "Accept", "", 403),
         ("GET watch?prefix=own", "Accept", "", 403),
         ("GET kv/write/1?raw=true", "Accept", "", 403),
         ("GET kv/write/1", "If-None-Match", "", 403),
@@ -96,17 +95,6 @@ fn reads_and_conditions_need_rights_for_every_key() {
         let reply = cluster.ask(0, what, &[("Authorization", SHOP), (header, "*")], body);
         assert_eq!(reply.status, status, "{what} {header} {body}");
     }
-}
-
-#[test]
-fn import_stops_at_the_first_forbidden_key() {
-    let cluster = cluster();
-    let lines = ["write/1", "read/1", "own/1"].map(|key| super::transfer::line(key, ""));
-
-    let reply = cluster.ask(1, "POST import", &[("Authorization", SHOP)], &lines.concat());
-
-    assert_eq!((reply.status, &reply.body["line"]), (403, &json!("2")));
-    assert_eq!(cluster.ask(1, "GET export", &[("Authorization", OPERATOR)], "").text(), lines[0]);
 }
 
 #[test]

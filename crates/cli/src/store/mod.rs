@@ -1,15 +1,20 @@
 //! `chinwag export` and `import`. Like `lock`, they are only for the store.
 
+mod export;
+mod import;
+mod line;
+
 use crate::{CliError, call::to_cli_error, config_with, progress::Bar};
-use chinwag_node::{config::Config, session::ClientError};
+use chinwag_node::{config::Config, protocol::ServiceTable, session::ClientError};
 use chinwag_proto::Service;
-use chinwag_runtime::client::{Client, ExportError, ImportProblem};
+use chinwag_runtime::client::Client;
 use chinwag_services::Store;
 use clap::Args;
+use export::ExportError;
+use import::ImportError;
 use std::{
     fs::File,
     io::{self, BufReader, BufWriter, Read},
-    num::NonZeroU64,
     path::{Path, PathBuf},
 };
 
@@ -39,9 +44,6 @@ pub struct ExportArgs {
 pub struct ImportArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Skip the lines before this one, to continue after an error.
-    #[arg(long, value_name = "NUMBER", default_value = "1")]
-    from_line: NonZeroU64,
     /// The output of `export`, or `-` for standard input.
     file: PathBuf,
 }
@@ -50,11 +52,13 @@ pub struct ImportArgs {
 pub fn export(args: &ExportArgs) -> Result<(), CliError> {
     let (_, mut client) = args.cluster.connect()?;
     client.catch_up().map_err(|error| to_cli_error(&error))?;
+
     let bar = Bar::new();
     bar.begin_without_end("exporting");
-    let result =
-        client.export(&args.prefix, BufWriter::new(bar.counting_writes(io::stdout().lock())));
+    let output = BufWriter::new(bar.counting_writes(io::stdout().lock()));
+    let result = export::export(&args.prefix, |query| client.query(query), output);
     bar.clear();
+
     match result {
         Ok(keys) => eprintln!("exported {}", count(keys)),
         Err(ExportError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {}
@@ -65,27 +69,29 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
 
 /// Writes the keys of an export.
 pub fn import(args: &ImportArgs) -> Result<(), CliError> {
-    let (_, mut client) = args.cluster.connect()?;
+    let (config, mut client) = args.cluster.connect()?;
     let name = args.file.display();
     let bar = Bar::new();
     let input =
         open(&args.file, &bar).map_err(|error| CliError::usage(format!("{name}: {error}")))?;
-    let result = client.import(BufReader::new(bar.counting_reads(input)), args.from_line.get());
+    let input = BufReader::new(bar.counting_reads(input));
+
+    // An update replaces only the values that its session has seen.
+    client.catch_up().map_err(|error| to_cli_error(&error))?;
+    let codec = config.codec(ServiceTable::of::<Store>());
+    let result = import::import(input, codec, &mut |op| client.update(op).map(drop));
     bar.clear();
+
     let keys = result.map_err(|error| {
-        let (code, remedy) = match &error.problem {
-            ImportProblem::Request(cause @ ClientError::OutcomeUnknown { .. }) => (
+        let (code, remedy) = match &error {
+            ImportError::Request(cause @ ClientError::OutcomeUnknown { .. }) => (
                 to_cli_error(cause).code,
-                "A key could get its content twice, so wait until all replicas answer. Then continue",
+                "A key could get its content twice, so wait until all replicas answer. Then repeat it",
             ),
-            ImportProblem::Request(cause) => (to_cli_error(cause).code, "Continue"),
-            _ => (2, "Correct the line, and continue"),
+            ImportError::Request(cause) => (to_cli_error(cause).code, "Repeat it"),
+            ImportError::BadLine { .. } => (2, "Correct the line, and repeat it"),
         };
-        let line = error.line;
-        let reason = format!(
-            "{name}: {error}. The earlier lines are imported. {remedy} with --from-line {line}"
-        );
-        CliError::new(code, reason)
+        CliError::new(code, format!("{name}: {error}. The import is incomplete. {remedy}"))
     })?;
     println!("imported {}", count(keys));
     Ok(())

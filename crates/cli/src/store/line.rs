@@ -1,0 +1,70 @@
+//! The format of an export: lines of JSON, each with values of one key.
+
+use chinwag_services::StoreValue;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use std::collections::BTreeMap;
+
+/// A line of an export.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Line {
+    pub key: String,
+    pub values: Vec<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<Number>,
+    /// Whether the line adds to the earlier lines of its key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub continued: bool,
+}
+
+/// A [`StoreValue`] without the places of a list, which an import makes anew.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Value {
+    Text(String),
+    Bytes(#[serde(with = "chinwag_services::binary")] Vec<u8>),
+    Counter(Number),
+    Set(Vec<String>),
+    Map(BTreeMap<String, String>),
+    List(Vec<String>),
+}
+
+/// An integer that is written as text, as in the HTTP API, and is read from text or from a number.
+pub struct Number(pub i128);
+
+impl Value {
+    pub fn can_expire(&self) -> bool {
+        matches!(self, Self::Text(_) | Self::Bytes(_))
+    }
+
+    /// Returns `None` for the mark of a value that is too large for its answer.
+    pub fn from_stored(value: StoreValue) -> Option<Self> {
+        Some(match value {
+            StoreValue::Text(text) => Self::Text(text),
+            StoreValue::Bytes(bytes) => Self::Bytes(bytes),
+            StoreValue::Counter(sum) => Self::Counter(Number(sum)),
+            StoreValue::Set(elements) => Self::Set(elements),
+            StoreValue::Map(fields) => Self::Map(fields),
+            StoreValue::List(items) => {
+                Self::List(items.into_iter().map(|(_, text)| text).collect())
+            }
+            StoreValue::TooLarge(_) => return None,
+        })
+    }
+}
+
+impl Serialize for Number {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Number {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let json = serde_json::Value::deserialize(deserializer)?;
+        let text = json.as_str().map_or_else(|| json.to_string(), str::to_owned);
+        text.parse()
+            .map(Self)
+            .map_err(|_| de::Error::custom(format!("{json} is not a whole number")))
+    }
+}

@@ -1,2 +1,0 @@
-#![no_main]
-chinwag_fuzz::target!();
