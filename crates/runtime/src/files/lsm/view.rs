@@ -217,10 +217,14 @@ impl Iterator for Scan {
                 let (mut items, next) = front.take().unwrap_or_else(|| view.first_part(keys));
                 Ok((items.find(is_row).transpose()?, items, next))
             });
-            if began.elapsed() > SLOW_SEARCH {
+
+            // Rows divide an empty range. Once they are removed, each piece is fast, but their sum is not.
+            let has_reached_empty_range = item.is_none() && next != keys.end;
+            if has_reached_empty_range || began.elapsed() > SLOW_SEARCH {
                 let end = item.as_ref().map_or(&next[..], |item| &item.key.user_key);
                 view.empty_ranges.add(keys.start.clone(), end.to_vec());
             }
+
             let Some(item) = item else {
                 keys.start = next;
                 continue;
@@ -294,5 +298,31 @@ impl Rows for Snapshot {
         let repaired = view.files.repair_each(view.listed());
         repaired.unwrap_or_else(|error| ReadFailure::transient(error.to_string()).unwind());
         Some(remains::of(&view.files, &view.runs, Some(Arc::clone(&view))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::lsm::Shared;
+
+    #[test]
+    fn search_joins_the_pieces_of_an_empty_range() {
+        let directory = tempfile::tempdir().unwrap();
+        let shared = Shared::create(TreeFiles::new(directory.path(), Arc::default())).unwrap();
+        let write_all = |row: Option<Vec<u8>>| {
+            shared.ingest(Box::new(move |_, out| {
+                (1..50).try_for_each(|key| out(vec![key], row.clone()))
+            }))
+        };
+        write_all(None).unwrap().view().empty_ranges.add(vec![0], vec![50]);
+        write_all(Some(Vec::new())).unwrap();
+        let snapshot = write_all(None).unwrap();
+
+        assert_eq!(snapshot.keys(vec![0]..vec![99]).next(), None);
+
+        let jump =
+            snapshot.view().empty_ranges.first_in((Bound::Unbounded, Bound::Unbounded)).unwrap();
+        assert!(jump.to >= vec![50], "{jump:?}");
     }
 }
