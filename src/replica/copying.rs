@@ -5,7 +5,7 @@
 //! to the copy as if it were gossip, so each update that it has acknowledged takes effect once.
 
 use super::{Change, Replica};
-use crate::{Digests, MemberName, ReplicaId, Rules, Service};
+use crate::{MemberName, ReplicaId, Rules, Service};
 
 /// The reason why a member cannot continue with a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,15 +52,6 @@ impl<S: Service> Replica<S> {
             self.enter(rules, &group, true);
         }
         Ok(replay)
-    }
-
-    /// Adds the records that only another replica of this timeline has, if its log still has all of them.
-    /// The runtime needs this to combine the rows of two damaged replicas.
-    pub fn catch_up_with(&mut self, rules: &Rules, other: &Self) {
-        if self.has_gaps_of(other) && rules.may_install(self.replica_ts(), other.discarded()) {
-            let replay = self.add_records_of(rules, other);
-            Digests::add(self, &[replay]);
-        }
     }
 
     fn has_gaps_of(&self, other: &Self) -> bool {

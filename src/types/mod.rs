@@ -27,7 +27,6 @@ pub use table::{
     keys_with,
 };
 pub use table::{
-    EncodedKeys, EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Remains, Rows, Table, Tables,
-    TupleKey,
+    EncodedKeys, EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Rows, Table, Tables, TupleKey,
 };
 pub use timestamp::{ReplicaId, Timestamp};

@@ -1,9 +1,13 @@
 //! The contract of a storage engine, for the deployed one and for that of the simulator, and the deployed one
 //! with damaged files.
 
-use chinwag_node::storage::{Disk, Engine, FaultyDisk, StorageError, catch_read_failure};
-use chinwag_proto::{Remains, Rows};
-use chinwag_runtime::files::DirectoryDisk;
+use crate::journal::identity;
+use chinwag_node::storage::{
+    Disk, Engine, FaultyDisk, FileStorage, StorageError, catch_read_failure, no_progress,
+    remains::Remains,
+};
+use chinwag_proto::Rows;
+use chinwag_runtime::files::{DirectoryDisk, read_remains};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
     collections::BTreeMap,
@@ -247,8 +251,12 @@ fn transient_read_error_stops_no_writes() {
 /// A damaged block can have had a newer row or a removal, so the older rows in its range count as lost too.
 #[test]
 fn remains_name_each_row_that_can_be_wrong() {
-    let (_directory, mut disk) = directory_with(rows(0..200, 3_000));
+    let directory = tempfile::tempdir().unwrap();
+    let open = || DirectoryDisk::open(directory.path(), true).unwrap();
+    FileStorage::on(open(), &identity(), Some(9)).unwrap();
+    let mut disk = open();
     let mut engine = disk.engine(false).unwrap();
+    ingest(&mut *engine, &mut disk, rows(0..200, 3_000), false);
     let mut newer: Changes =
         rows(20..180, 2_000).into_iter().chain(rows(180..200, LARGE)).collect();
     newer.extend([(vec![1, 30], None), (vec![1, 90], None)]);
@@ -261,11 +269,11 @@ fn remains_name_each_row_that_can_be_wrong() {
         bytes[part].fill(0);
         fs::write(disk.path(name), bytes).unwrap();
     }
-    let engine = disk.engine(false).unwrap();
-    assert!(catch_read_failure(|| content(&*engine.rows())).is_err());
+    drop(disk);
 
-    let Remains { rows, lost } = engine.rows().remains().unwrap();
+    let (remains, _guard) = read_remains(directory.path(), &no_progress()).unwrap();
 
+    let Remains { rows, lost } = remains.tables;
     let is_lost = |key: &Vec<u8>| lost.iter().any(|range| range.contains(key));
     let [found, expected] = [content(&*rows), expected].map(|mut rows| {
         rows.retain(|key, _| !is_lost(key));

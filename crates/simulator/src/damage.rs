@@ -1,8 +1,8 @@
 //! Rows that a host cannot read any more. The checks still see them, so they know what must not be lost.
 
 use crate::{disk::SharedCell, random::Random};
-use chinwag_node::storage::{Disk, Engine, Ingestion, StorageError, engine::MemoryRows};
-use chinwag_proto::{EncodedRows, ReadFailure, Remains, Rows};
+use chinwag_node::storage::{Disk, Engine, Ingestion, StorageError};
+use chinwag_proto::{EncodedRows, ReadFailure, Rows};
 use std::{cell::Cell, ops::Range, sync::Arc};
 
 thread_local! {
@@ -113,17 +113,6 @@ impl Rows for DamagedRows {
 
     fn bytes(&self) -> u64 {
         self.rows.bytes()
-    }
-
-    fn remains(&self) -> Option<Remains> {
-        let damage = Some(*self.damage.lock()).filter(|damage| damage.is_found)?;
-        let hits = self.rows.keys(vec![0]..vec![u8::MAX]).filter(|key| damage.hits(key));
-        let lost: Vec<_> = hits.map(|key| key.clone()..[key, vec![0]].concat()).collect();
-        let keys: Vec<_> = lost.iter().map(|range| range.start.clone()).collect();
-        let remove: Ingestion =
-            Box::new(|_, out| keys.into_iter().try_for_each(|key| out(key, None)));
-        let rows = MemoryRows::after(&self.rows, remove).expect("it only removes rows");
-        Some(Remains { rows: Arc::new(rows), lost })
     }
 }
 

@@ -216,7 +216,7 @@ impl Members {
 
     /// Returns whether a member gives the first chunk of a copy to a reader, and of a backup to a client.
     fn gives_chunks(&mut self, at: u16) -> [bool; 2] {
-        let request = ChunkRequest { transfer: [1; 16], offset: 0, length: 8, allows_holes: false };
+        let request = ChunkRequest { transfer: [1; 16], offset: 0, length: 8 };
         self.cluster.send(
             Sender::Replica(ReplicaId::READER),
             at,

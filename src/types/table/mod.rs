@@ -12,7 +12,7 @@ mod stored;
 pub use empty_ranges::{EmptyRanges, Jump};
 pub use key::{KEY_BYTES_MAX, Key, TupleKey};
 pub use merge::Merge;
-pub use stored::{EncodedKeys, EncodedRows, ReadFailure, Remains, Rows};
+pub use stored::{EncodedKeys, EncodedRows, ReadFailure, Rows};
 pub use stored::{Stored, keys_with};
 
 use super::Encoding;

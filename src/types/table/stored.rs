@@ -35,26 +35,12 @@ pub trait Rows: Send + Sync {
 
     /// Returns an estimate of the size of all keys and rows, in bytes.
     fn bytes(&self) -> u64;
-
-    /// Returns the readable rows, if some are known to be damaged. This can read all of them.
-    fn remains(&self) -> Option<Remains> {
-        None
-    }
 }
 
 impl fmt::Debug for dyn Rows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "about {} bytes of rows", self.bytes())
     }
-}
-
-/// The readable part of damaged rows.
-#[derive(Clone, Debug)]
-pub struct Remains {
-    /// The rows. No read of them fails because of the known damage.
-    pub rows: Arc<dyn Rows>,
-    /// The ranges in which rows can be missing or out of date, in ascending order and without overlaps.
-    pub lost: Vec<Range<Vec<u8>>>,
 }
 
 /// The payload with which a read of a table unwinds.

@@ -70,7 +70,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
     let transfer = [3; TRANSFER_ID_BYTES];
     let bytes = vec![7; 40];
     let copy = Chunk { transfer, total: 1_000, offset: 900, bytes };
-    let wanted = ChunkRequest { transfer, offset: 900, length: 40, allows_holes: false };
+    let wanted = ChunkRequest { transfer, offset: 900, length: 40 };
     let timeline = Timeline { start: 1 << 51, random: 7 };
     let to = InstanceId { directory: 7, process: 1 };
     let timelines = Timelines { current: timeline, earlier: vec![(Timeline::FIRST, ts.clone())] };

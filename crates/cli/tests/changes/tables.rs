@@ -236,11 +236,7 @@ fn cluster_survives_damage_to_each_kind_of_file() {
 #[test]
 #[ignore = "slow: it restarts real processes after each of many faults"]
 fn cluster_survives_many_damages() {
-    survive_damages(damages_to_try());
-}
-
-fn damages_to_try() -> usize {
-    std::env::var("CHINWAG_DAMAGES").map_or(42, |count| count.parse().unwrap())
+    survive_damages(std::env::var("CHINWAG_DAMAGES").map_or(42, |count| count.parse().unwrap()));
 }
 
 /// Returns three members whose tables have this number of keys, and all keys with their values.
@@ -289,40 +285,6 @@ fn read_small_rows(cluster: &Cluster, id: u16) -> Option<Vec<(String, Vec<StoreV
         all.extend(entries);
     }
     Some(all)
-}
-
-/// In each round, every member loses other rows, while updates of further keys continue.
-fn heal_each_other(rounds: usize) {
-    let mut random = Xoshiro256PlusPlus::seed_from_u64(46);
-    let (mut cluster, rows) = with_small_rows(900);
-    let mut client = cluster.client::<Store>(TIMEOUT);
-    for round in 0..rounds {
-        cluster.wait_until_all_agree::<Store>();
-        for id in 0..3 {
-            assert!(cluster.terminate(id).success());
-            let key = (usize::from(id) + round) % 3 * 270 + random.random_range(20..140);
-            destroy_rows(&cluster, id, &rows[key].1[0]);
-        }
-        (0..3).for_each(|id| cluster.run(id));
-
-        wait_until("all members have all rows again", || {
-            client.update(StoreOp::Add { key: "other".into(), amount: 1 }).unwrap();
-            let found = [0, 1, 2].map(|id| read_small_rows(&cluster, id));
-            assert!(found.iter().flatten().all(|found| *found == rows));
-            found.iter().all(Option::is_some)
-        });
-    }
-}
-
-#[test]
-fn members_that_are_all_damaged_heal_each_other() {
-    heal_each_other(1);
-}
-
-#[test]
-#[ignore = "slow: it restarts real processes after each of many faults"]
-fn members_heal_many_damages() {
-    heal_each_other(damages_to_try() / 30);
 }
 
 #[test]

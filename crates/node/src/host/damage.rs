@@ -91,7 +91,7 @@ impl Host {
             let manager = self.cx.machine.manager();
             let mut peers: Vec<_> = manager.membership.members().collect();
             peers.retain(|peer| *peer != manager.id && self.peers.answers(*peer, now));
-            self.installer.on_damage(now, &peers, !self.lifecycle.awaits_data());
+            self.installer.on_damage(now, &peers);
         }
         Ok(())
     }

@@ -221,15 +221,6 @@ impl Journal {
         Ok(())
     }
 
-    /// Returns the rows on which the tables of the replica rest.
-    pub fn rows(&self) -> &Arc<dyn Rows> {
-        &self.rows
-    }
-
-    pub fn background(&self) -> Background {
-        self.background
-    }
-
     /// Returns whether changed rows that no batch causes have room in memory, and delay no update.
     pub fn has_room_for_garbage(&self) -> bool {
         self.running.is_none() && !self.has_many_changes()

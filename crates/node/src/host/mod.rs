@@ -1711,7 +1711,6 @@ impl Host {
         let now = self.cx.now;
         let is_busy = self.cx.journal.is_checkpoint_running()
             || self.snapshots.is_busy()
-            || self.installer.is_combining()
             || self.audits.is_busy();
         let deadlines = [
             is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),

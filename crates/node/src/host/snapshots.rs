@@ -79,7 +79,6 @@ impl Snapshots {
     ) -> Option<DropReason> {
         let now = cx.now;
         self.expire(now);
-        let allows_holes = request.allows_holes && matches!(to, Receiver::Member(_));
         let place = match (to, self.backup.as_ref().map(|transfer| transfer.to)) {
             (Receiver::Client(client, _), Some(Receiver::Client(owner, _))) if owner != client => {
                 return Some(DropReason::BackupInProgress);
@@ -111,16 +110,13 @@ impl Snapshots {
                 transfer.on_request(now, to, request)
             }
             _ if request.length == 0 => {}
-            _ if request.offset > 0 || self.is_unreadable && !allows_holes => {
+            _ if request.offset > 0 || self.is_unreadable => {
                 send(to, Chunk::gone(request), &mut cx.outbox)
             }
             _ => {
-                let Some(mut writer) = cx.journal.stream(now, cx.machine.replica_mut()) else {
+                let Some(writer) = cx.journal.stream(now, cx.machine.replica_mut()) else {
                     return Some(DropReason::Unencodable);
                 };
-                if allows_holes {
-                    writer.allow_holes();
-                }
                 *place = Some(Transfer::new(now, to, request, writer));
             }
         }
@@ -301,8 +297,7 @@ mod tests {
             offset: u64,
         ) -> Result<Option<Vec<u8>>, DropReason> {
             let Self(snapshots, parts) = self;
-            let request =
-                ChunkRequest { transfer: [client; 16], offset, length: 8, allows_holes: false };
+            let request = ChunkRequest { transfer: [client; 16], offset, length: 8 };
             let to = Receiver::Client(ClientId(client.into()), address(9).into());
             parts.now = now;
             let dropped = snapshots.on_request(parts, to, request);

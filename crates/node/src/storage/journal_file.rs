@@ -8,8 +8,9 @@ use crate::storage::{
     checkpoint::POSITION,
     frames::{Frame, intact_frames, read_frames},
     journal_parity::Parity,
+    remains::Remains,
 };
-use chinwag_proto::{Remains, Rows};
+use chinwag_proto::Rows;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

@@ -1,27 +1,20 @@
-//! The rows that are left of a damaged replica, and how those of several replicas make a whole one.
-//! `host/installer` does this while the replicas run, and `salvage.rs` with their directories.
+//! The rows that are left of a damaged replica, and the ranges of keys that it has lost. `salvage.rs` makes a
+//! whole replica from them.
 
-use crate::{
-    protocol::{Replica, ServiceTable},
-    storage::{
-        Checkpoint, StorageError,
-        checkpoint::{service_keys, table_keys, verify_tables},
-        engine::{LostRows, Overlay},
-        migration::recover_rows,
-    },
-    wire::{Schema, StateError},
-};
-use chinwag_proto::{EncodedRows, ReadFailure, Remains, Rows};
+use crate::storage::{checkpoint::service_keys, engine::LostRows};
+use chinwag_proto::{EncodedRows, ReadFailure, Rows};
 use std::{ops::Range, sync::Arc};
 
 /// Ranges of encoded keys, in ascending order and without overlaps.
 pub type KeyRanges = Vec<Range<Vec<u8>>>;
 
-/// A replica at one moment, whose rows any thread can read.
-pub(crate) struct Image {
-    checkpoint: Checkpoint,
-    /// The rows on which its tables rest.
-    base: Arc<dyn Rows>,
+/// The readable part of damaged rows.
+#[derive(Clone, Debug)]
+pub struct Remains {
+    /// The rows. No read of them fails because of the known damage.
+    pub rows: Arc<dyn Rows>,
+    /// The ranges in which rows can be missing or out of date.
+    pub lost: KeyRanges,
 }
 
 /// Rows of which some ranges come from another place.
@@ -31,43 +24,10 @@ struct Patched {
     other: Arc<dyn Rows>,
 }
 
-/// Rows with holes. A read of a hole fails, as it would at the replica that they come from.
-struct Strict {
-    rows: Patched,
-}
-
-impl Image {
-    /// Encodes the root of a replica whose tables rest on these rows, and copies its recent changes.
-    pub fn of(replica: &mut Replica, base: &Arc<dyn Rows>) -> Result<Self, StateError> {
-        Ok(Self { checkpoint: Checkpoint::of(replica)?, base: Arc::clone(base) })
-    }
-
-    /// Returns all rows. A read of damaged ones fails.
-    pub fn into_rows(self) -> Result<Arc<dyn Rows>, StorageError> {
-        Ok(Arc::new(Overlay::new(&self.base, self.checkpoint.into_ingestion())?))
-    }
-
-    /// Returns the readable rows. After damage, this reads all files.
-    pub fn into_remains(self) -> Result<Remains, StorageError> {
-        let overlay = Overlay::new(&self.base, self.checkpoint.into_ingestion())?;
-        let Some(Remains { rows, lost }) = self.base.remains() else {
-            return Ok(Remains { rows: Arc::new(overlay), lost: Vec::new() });
-        };
-        // The catalogue and the root are new.
-        let lost = intersection(&lost, &[table_keys()]);
-        Ok(Remains { rows: Arc::new(overlay.with_base(rows)), lost })
-    }
-}
-
 /// Returns rows in which each read of a lost range fails.
 pub(crate) fn strict(Remains { rows, lost }: Remains) -> Arc<dyn Rows> {
-    if lost.is_empty() {
-        return rows;
-    }
-    let failure = ReadFailure::new("these rows are damaged at the other replica too");
-    Arc::new(Strict {
-        rows: Patched { own: rows, patches: lost, other: Arc::new(LostRows(failure)) },
-    })
+    let failure = ReadFailure::new("these rows are damaged");
+    Arc::new(Patched { own: rows, patches: lost, other: Arc::new(LostRows(failure)) })
 }
 
 /// Returns `own` with the rows of `other` in the lost ranges of the service's tables. The tables of the
@@ -77,29 +37,6 @@ pub(crate) fn patched(own: &Remains, other: &Remains) -> Remains {
     let lost = difference(&own.lost, &patches);
     let rows = Patched { own: Arc::clone(&own.rows), patches, other: Arc::clone(&other.rows) };
     Remains { rows: Arc::new(rows), lost }
-}
-
-/// Returns the first replica, with the rows of the second one in its holes. Both have applied the same
-/// updates, and have no garbage.
-///
-/// A service can store the same value in different rows, which must not be mixed. So this fails unless the
-/// two replicas agree in all rows that both have, as an audit would find.
-pub(crate) fn combine(
-    service: &'static ServiceTable,
-    [first, second]: [Image; 2],
-) -> Result<Replica, StorageError> {
-    let [first, second] = [first.into_remains()?, second.into_remains()?];
-    let types = Schema::of_table(service);
-    let whole = |own, other| recover_rows(service, &types, strict(patched(own, other)));
-    let [mut combined, mirrored] = [whole(&first, &second)?, whole(&second, &first)?];
-    let [digest, other] = [&combined, &mirrored]
-        .map(|replica| replica.value().digest(replica.value_ts()).ok().flatten());
-    if digest.is_none() || digest != other {
-        return Err(ReadFailure::new("the two replicas store their values differently").into());
-    }
-    // A hole in a table of the protocol would otherwise look like own damage to the next checkpoint.
-    verify_tables(&mut combined)?;
-    Ok(combined)
 }
 
 /// Returns the union of ranges in any order.
@@ -157,20 +94,6 @@ impl Rows for Patched {
 
     fn bytes(&self) -> u64 {
         self.own.bytes()
-    }
-}
-
-impl Rows for Strict {
-    fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
-        self.rows.range(keys)
-    }
-
-    fn bytes(&self) -> u64 {
-        self.rows.bytes()
-    }
-
-    fn remains(&self) -> Option<Remains> {
-        Some(Remains { rows: Arc::clone(&self.rows.own), lost: self.rows.patches.clone() })
     }
 }
 

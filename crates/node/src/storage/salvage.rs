@@ -8,20 +8,21 @@
 use crate::{
     protocol::{Change, ErasedService, Replica, ServiceTable, empty_replica},
     storage::{
-        Identity, StorageError, StreamWriter,
+        Checkpoint, Identity, StorageError, StreamWriter,
         background::catch_panic,
         catch_read_failure,
         checkpoint::{attach_remains, describe_key, root_keys, root_of, service_keys},
+        engine::Overlay,
         journal::read_batch,
         migration::{conversion, recover_rows},
-        remains::{Image, intersection, patched, strict},
+        remains::{Remains, intersection, patched, strict},
         snapshot,
     },
     wire::{Schema, StateError},
 };
 use chinwag_proto::{
-    Digests, Gap, Group, LogRecord, Membership, RecordKey, Remains, ReplicaId, Service, Timeline,
-    Timestamp, rules::STANDARD,
+    Digests, Gap, Group, LogRecord, Membership, RecordKey, ReplicaId, Service, Timeline, Timestamp,
+    rules::STANDARD,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -325,7 +326,9 @@ impl Source {
         let describe =
             |gap: &Gap| format!("the updates {} to {} of {:?}", gap.last + 1, gap.end, gap.origin);
         losses.extend(gaps.iter().map(describe));
-        let Remains { rows, .. } = Image::of(&mut replica, &base)?.into_remains()?;
+
+        let changes = Overlay::new(&base, Checkpoint::of(&mut replica)?.into_ingestion())?;
+        let rows = Arc::new(changes.with_base(Arc::clone(&tables.rows)));
         Ok(Candidate { path, identity, rows: Remains { rows, ..tables }, losses, is_doubtful })
     }
 }

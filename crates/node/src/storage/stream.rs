@@ -7,14 +7,10 @@
 
 use crate::{
     protocol::Replica,
-    storage::{
-        StorageError,
-        checkpoint::POSITION,
-        remains::{Image, KeyRanges, strict, union},
-    },
+    storage::{Checkpoint, StorageError, checkpoint::POSITION, engine::Overlay},
     wire::{Schema, StateError},
 };
-use chinwag_proto::{EncodedRows, ReadFailure, Remains, Rows, Timestamp};
+use chinwag_proto::{EncodedRows, ReadFailure, Rows, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{fs::File, io, iter, mem, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
@@ -31,8 +27,6 @@ pub(crate) struct Preamble {
     schema: String,
     /// The records that the replica has received.
     pub holds: Timestamp,
-    /// The ranges in which its rows are damaged.
-    pub lost: KeyRanges,
 }
 
 impl Preamble {
@@ -45,8 +39,7 @@ impl Preamble {
 /// Produces the stream of a replica, a part at a time. Any thread can use it.
 pub struct StreamWriter {
     /// The beginning of the stream, and the changes that `rows` lacks, until the first part is made.
-    first: Option<(Preamble, Image)>,
-    allows_holes: bool,
+    first: Option<(Preamble, Checkpoint)>,
     rows: Arc<dyn Rows>,
     /// The next key, or `None` after the last block.
     next: Option<Vec<u8>>,
@@ -58,25 +51,10 @@ impl StreamWriter {
     pub fn new(replica: &mut Replica, rows: &Arc<dyn Rows>) -> Result<Self, StateError> {
         let service = replica.value().service();
         let schema = Schema::of_table(service).to_string();
-        let preamble = Preamble {
-            version: service.version,
-            schema,
-            holds: replica.replica_ts().clone(),
-            lost: Vec::new(),
-        };
-        let first = Some((preamble, Image::of(replica, rows)?));
-        Ok(Self {
-            first,
-            allows_holes: false,
-            rows: Arc::clone(rows),
-            next: Some(vec![0]),
-            checksum: 0,
-        })
-    }
-
-    /// Lets the stream name the ranges with known damage, instead of failing there.
-    pub(crate) fn allow_holes(&mut self) {
-        self.allows_holes = true;
+        let preamble =
+            Preamble { version: service.version, schema, holds: replica.replica_ts().clone() };
+        let first = Some((preamble, Checkpoint::of(replica)?));
+        Ok(Self { first, rows: Arc::clone(rows), next: Some(vec![0]), checksum: 0 })
     }
 
     /// Returns an estimate of the size of the stream, in bytes.
@@ -92,12 +70,8 @@ impl StreamWriter {
     /// Returns the next whole blocks. They have at least this number of bytes, unless the stream ends.
     pub fn read(&mut self, bytes_min: usize) -> Result<Vec<u8>, StorageError> {
         let mut out = Vec::new();
-        if let Some((mut preamble, image)) = self.first.take() {
-            if self.allows_holes {
-                Remains { rows: self.rows, lost: preamble.lost } = image.into_remains()?;
-            } else {
-                self.rows = image.into_rows()?;
-            }
+        if let Some((preamble, checkpoint)) = self.first.take() {
+            self.rows = Arc::new(Overlay::new(&self.rows, checkpoint.into_ingestion())?);
             self.put_block(&mut encode(&preamble, Vec::new()), &mut out)?;
         }
         let Some(next) = self.next.take() else { return Ok(out) };
@@ -205,7 +179,7 @@ impl StreamReader {
         assert!(self.is_complete, "the stream is complete");
         let preamble = self.preamble.expect("a complete stream has a preamble");
         let rows = Arc::new(StreamRows { file, start, path, blocks: self.blocks });
-        (preamble.types(), strict(Remains { rows, lost: union(preamble.lost) }))
+        (preamble.types(), rows)
     }
 
     fn take_block(&mut self, block: &[u8]) -> Option<()> {

@@ -66,8 +66,6 @@ pub struct ChunkRequest {
     pub offset: u64,
     /// The size of the part at most, in bytes. Zero says that the receiver needs no further part.
     pub length: u32,
-    /// Whether a damaged sender should send its readable rows, because no peer has an intact snapshot.
-    pub allows_holes: bool,
 }
 
 /// Decides which chunk of a snapshot to ask for, and when. The caller stores and verifies the bytes.
@@ -109,22 +107,12 @@ impl IncomingSnapshot {
         }
         self.asked = Some((self.asked.map_or(now, |(since, _)| since), now + self.wait));
         self.wait = (self.wait * 2).min(WAIT_MAX);
-        Some(ChunkRequest {
-            transfer: self.transfer,
-            offset: self.offset,
-            length: self.length,
-            allows_holes: false,
-        })
+        Some(ChunkRequest { transfer: self.transfer, offset: self.offset, length: self.length })
     }
 
     /// Returns the request that lets the sender free the snapshot. If it is lost, a timeout does that.
     pub fn end(&self) -> ChunkRequest {
-        ChunkRequest {
-            transfer: self.transfer,
-            offset: self.offset,
-            length: 0,
-            allows_holes: false,
-        }
+        ChunkRequest { transfer: self.transfer, offset: self.offset, length: 0 }
     }
 
     /// Returns whether the sender has left a request unanswered for too long.

@@ -328,14 +328,8 @@ fn instance() -> impl Strategy<Value = InstanceId> {
 }
 
 fn wanted() -> impl Strategy<Value = ChunkRequest> {
-    any::<([u8; TRANSFER_ID_BYTES], u64, u32, bool)>().prop_map(
-        |(transfer, offset, length, allows_holes)| ChunkRequest {
-            transfer,
-            offset,
-            length,
-            allows_holes,
-        },
-    )
+    any::<([u8; TRANSFER_ID_BYTES], u64, u32)>()
+        .prop_map(|(transfer, offset, length)| ChunkRequest { transfer, offset, length })
 }
 
 pub fn copy_part() -> impl Strategy<Value = Chunk> {

@@ -9,7 +9,7 @@ use crate::{
     },
     wire::{Chunk, ChunkRequest, IncomingSnapshot, StateError},
 };
-use chinwag_proto::{ReplicaId, Rows};
+use chinwag_proto::ReplicaId;
 use std::{mem, sync::Arc, time::Duration};
 
 /// How long to wait after an invalid snapshot before the next member is asked.
@@ -29,8 +29,6 @@ pub(super) struct Download {
     reader: StreamReader,
     /// The received bytes, if the storage has no place for them.
     in_memory: Vec<u8>,
-    /// The rows of the complete snapshot, if it has holes.
-    pub with_holes: Option<Arc<dyn Rows>>,
 }
 
 impl Download {
@@ -43,7 +41,6 @@ impl Download {
             chunks: IncomingSnapshot::new(process, 0),
             reader: StreamReader::default(),
             in_memory: Vec::new(),
-            with_holes: None,
         }
     }
 
@@ -103,7 +100,6 @@ impl Download {
         let copy = self.store(chunk, journal.storage_mut().scratch()).and_then(|file| {
             let Some(file) = file else { return Ok(None) };
             let (types, rows) = mem::take(&mut self.reader).into_rows(file, 0, COPY.into());
-            self.with_holes = rows.remains().map(|_| Arc::clone(&rows));
             recover_rows(service, &types, rows).map(Some)
         });
         journal.set_disk_full(matches!(copy, Err(StorageError::NoSpace { .. })));

@@ -4,9 +4,6 @@
 //! A replica serves from its old state during the transfer. At a member, `ReplicaManager::continue_with_copy`
 //! then adds the own log. While the result is written to disk, the member answers only queries, because any
 //! change of the old state would be lost.
-//!
-//! If all members are damaged, one takes a snapshot with holes. It brings this snapshot and a clone of its
-//! own state to the same updates, and fills the holes with its own rows. The others then copy it.
 
 mod download;
 
@@ -15,21 +12,14 @@ use super::{
 };
 use crate::{
     protocol::Replica,
-    storage::{
-        StorageError,
-        background::Task,
-        catch_read_failure,
-        recovery::catch_interruption,
-        remains::{Image, combine},
-    },
-    wire::{Chunk, ChunkRequest, Packet, RepairProgress, StateError},
+    storage::recovery::catch_interruption,
+    wire::{Chunk, Packet, RepairProgress, StateError},
 };
 use chinwag_proto::{
-    Digests, GOSSIP_LOG_MAX, GroupReport, Interruption, ReadFailure, ReplicaId, Rows, Timer,
-    Timestamp,
+    Digests, GOSSIP_LOG_MAX, GroupReport, Interruption, ReplicaId, Timer, Timestamp,
 };
 use download::Download;
-use std::{mem, sync::Arc, time::Duration};
+use std::{mem, time::Duration};
 use tracing::{error, info, warn};
 
 /// How long a member waits for trimmed records from any other peer, beside four round trips. It is also the
@@ -48,8 +38,6 @@ pub(super) struct SnapshotInstaller {
     failed: Option<(ReplicaId, Duration)>,
     /// The further pause of a damaged member after a complete copy that it could not use.
     rest: Duration,
-    /// The number of snapshots that a damaged member has begun since it last had intact data.
-    attempts: usize,
     /// The panics of the service on own records in earlier snapshots, which the next one does not repeat.
     failures: Vec<Interruption>,
     /// The ticket and the progress of the last repair of this member.
@@ -88,7 +76,6 @@ struct Incoming {
     reason: Reason,
     source: ReplicaId,
     began_at: Duration,
-    allows_holes: bool,
     download: Download,
     stage: Stage,
 }
@@ -98,8 +85,6 @@ enum Stage {
     Receiving,
     /// The snapshot for a member is complete, and waits until the journal has all changes of the old state.
     Received(Replica),
-    /// The holes of the snapshot are being filled. It then counts as received again.
-    Combining(Task<Replica>),
     /// The checkpoint of the snapshot is being written.
     Installing(Replica),
 }
@@ -120,7 +105,6 @@ impl SnapshotInstaller {
             stalled: None,
             failed: None,
             rest: Duration::ZERO,
-            attempts: 0,
             failures: Vec::new(),
             last_repair: None,
             next_download: u64::from(process_id) << 32,
@@ -135,11 +119,6 @@ impl SnapshotInstaller {
     /// Returns whether the running checkpoint is that of a snapshot, which has not replaced the state yet.
     pub fn is_installing(&self) -> bool {
         self.incoming.as_ref().is_some_and(|incoming| incoming.is_installing())
-    }
-
-    /// Returns whether another thread is filling the holes of a snapshot.
-    pub fn is_combining(&self) -> bool {
-        matches!(self.incoming.as_deref(), Some(Incoming { stage: Stage::Combining(_), .. }))
     }
 
     pub fn is_repairing(&self) -> bool {
@@ -166,7 +145,7 @@ impl SnapshotInstaller {
     /// Returns when the next request for a chunk is due.
     pub fn deadline(&self) -> Option<Duration> {
         let incoming = self.incoming.as_ref()?;
-        (!incoming.is_installing() && !self.is_combining()).then(|| incoming.download.deadline())
+        (!incoming.is_installing()).then(|| incoming.download.deadline())
     }
 
     /// Begins to fetch a snapshot.
@@ -177,7 +156,6 @@ impl SnapshotInstaller {
             reason,
             source,
             began_at: now,
-            allows_holes: false,
             download,
             stage: Stage::Receiving,
         }));
@@ -236,8 +214,7 @@ impl SnapshotInstaller {
     }
 
     /// Begins a snapshot for a damaged member. After a failure and a pause, it asks the next of these peers.
-    /// After all have failed, it accepts holes, if it still has a value to fill them.
-    pub fn on_damage(&mut self, now: Duration, peers: &[ReplicaId], has_value: bool) {
+    pub fn on_damage(&mut self, now: Duration, peers: &[ReplicaId]) {
         if self.is_active() || self.failed.is_some_and(|(_, until)| now < until + self.rest) {
             return;
         }
@@ -245,9 +222,6 @@ impl SnapshotInstaller {
         let next = peers.iter().find(|peer| self.failed.is_none_or(|(last, _)| **peer > last));
         if let Some(source) = next.or(peers.first()) {
             self.begin(now, *source, Reason::Damaged);
-            self.attempts += 1;
-            let incoming = self.incoming.as_mut().expect("it has just begun");
-            incoming.allows_holes = has_value && self.attempts > peers.len();
         }
     }
 
@@ -255,10 +229,7 @@ impl SnapshotInstaller {
     pub fn next_request(&mut self, now: Duration) -> Option<Packet> {
         let incoming = self.incoming.as_mut().filter(|incoming| incoming.is_receiving())?;
         let request = incoming.download.ask(now, &[incoming.source])?;
-        Some(Packet::SnapshotRequest(ChunkRequest {
-            allows_holes: incoming.allows_holes,
-            ..request
-        }))
+        Some(Packet::SnapshotRequest(request))
     }
 
     /// Returns whether the source has failed to deliver a snapshot that can be installed.
@@ -334,13 +305,6 @@ impl SnapshotInstaller {
         let Some(incoming) = &mut self.incoming else { return Ok(SnapshotProgress::Pending) };
         let me = cx.machine.name();
         let Incoming { reason, .. } = **incoming;
-        if let Stage::Combining(task) = &mut incoming.stage {
-            match task.poll() {
-                None => return Ok(SnapshotProgress::Pending),
-                Some(Ok(replica)) => incoming.stage = Stage::Received(replica),
-                Some(Err(error)) => return Ok(self.drop_useless(cx, &error)),
-            }
-        }
         let mut end = None;
         if let Stage::Installing(replica) = &mut incoming.stage {
             end = cx.journal.finish_checkpoint(replica, false, &mut cx.observer)?;
@@ -353,7 +317,6 @@ impl SnapshotInstaller {
                 let timers = cx.machine.restart(replica);
                 let replica_ts = cx.machine.replica().replica_ts();
                 info!("{me:?}: has its copy, with timestamp {replica_ts:?}");
-                self.attempts = 0;
                 self.end(RepairProgress::Installed);
                 return Ok(SnapshotProgress::Installed { reason, timers });
             }
@@ -366,25 +329,13 @@ impl SnapshotInstaller {
                     replica.resume(failures);
                     manager.continue_with_copy(&mut replica, own)
                 };
-                let holes = incoming.download.with_holes.take();
-                let continued = match catch_read_failure(|| catch_interruption(continued)) {
-                    // The failure can be in the own log, unless the snapshot has holes.
-                    Err(error) if holes.is_some() => return Ok(self.drop_useless(cx, &error)),
-                    continued => continued??,
-                };
-                match continued {
+                match catch_interruption(continued)? {
                     Ok(Ok(replay)) => {
                         if reason == Reason::Damaged {
                             replica.inherit_barrier(manager.rules());
                         }
                         Digests::add(&mut replica, &[replay]);
-                        let Some(rows) = holes else {
-                            return incoming.begin_checkpoint(cx, replica);
-                        };
-                        match begin_combining(cx, replica, &rows) {
-                            Ok(task) => incoming.stage = Stage::Combining(task),
-                            Err(error) => return Ok(self.drop_useless(cx, &error)),
-                        }
+                        return incoming.begin_checkpoint(cx, replica);
                     }
                     Ok(Err(error)) => return Ok(self.drop_useless(cx, &error)),
                     Err(interruption) => {
@@ -394,7 +345,7 @@ impl SnapshotInstaller {
                     }
                 }
             }
-            (Stage::Receiving | Stage::Combining(_) | Stage::Installing(_), None) => {}
+            (Stage::Receiving | Stage::Installing(_), None) => {}
         }
         Ok(SnapshotProgress::Pending)
     }
@@ -461,43 +412,10 @@ impl Incoming {
     }
 }
 
-/// Begins to fill the holes of a snapshot, which rests on `rows` and has all records of this member.
-fn begin_combining(
-    cx: &mut Context,
-    mut copy: Replica,
-    rows: &Arc<dyn Rows>,
-) -> Result<Task<Replica>, StorageError> {
-    let mut own = cx.machine.replica().clone();
-    // Replicas free their garbage at different times, so their rows differ until both have none.
-    let is_alike = catch_read_failure(|| {
-        catch_interruption(|| {
-            own.catch_up_with(cx.machine.manager().rules(), &copy);
-            own.replica_ts() == copy.replica_ts()
-                && own.value_ts() == copy.value_ts()
-                && own.failures().is_empty()
-                && !own.causal.value.collect_garbage()
-                && !copy.causal.value.collect_garbage()
-        })
-    })??;
-    if is_alike != Ok(true) {
-        return Err(ReadFailure::new("it has holes, and other updates than this replica").into());
-    }
-    info!("{:?}: fills the holes of a damaged copy with its own rows", cx.machine.name());
-    let images = [Image::of(&mut copy, rows)?, Image::of(&mut own, cx.journal.rows())?];
-    let service = cx.machine.service();
-    Ok(cx.journal.background().start("combine", move || service.scope(|| combine(service, images))))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        host::fixtures::{MEMBERS, PEER, Parts, STORE, config, store_change},
-        protocol::{ErasedService, empty_replica},
-        storage::engine::MemoryRows,
-    };
-    use chinwag_proto::rules::STANDARD;
-    use chinwag_services::{Store, StoreOp};
+    use crate::host::fixtures::{MEMBERS, PEER, Parts, config};
 
     /// The first source can refuse for good, because it is outvoted.
     #[test]
@@ -521,30 +439,5 @@ mod tests {
         }
 
         assert_eq!(installer.incoming.map(|incoming| incoming.source), Some(other));
-    }
-
-    #[test]
-    fn replicas_with_garbage_are_not_combined() {
-        let [clean, marked] = [Store::default(), Store::with_smallest_steps()].map(|store| {
-            let mut replica = empty_replica(STORE, 2);
-            replica.causal.value.data = ErasedService::new::<Store>(store);
-            let put = StoreOp::Put { key: "key".into(), value: "value".into() };
-            for change in [store_change(1, put), store_change(2, StoreOp::DeletePrefix("k".into()))]
-            {
-                STORE.scope(|| replica.commit(&STANDARD, &change));
-            }
-            replica
-        });
-
-        let have_begun =
-            [[&clean, &clean], [&clean, &marked], [&marked, &clean]].map(|[own, copy]| {
-                let mut parts = Parts::new(&config());
-                STORE.scope(|| {
-                    parts.machine.restart(own.clone());
-                    begin_combining(&mut parts, copy.clone(), &MemoryRows::none()).is_ok()
-                })
-            });
-
-        assert_eq!(have_begun, [true, false, false]);
     }
 }

@@ -1,42 +1,25 @@
-//! Tests of `combine`, `salvage` and queries with stores that have each lost one row. `crates/cli/tests`
+//! Tests of `salvage` and queries with stores that have each lost one row. `crates/cli/tests`
 //! damages real files.
 
 use super::*;
 use crate::{
     host::fixtures::{MEMBERS, PEER, STORE, config, store_change, update},
-    protocol::{Change, Effects, ErasedOp, ErasedQuery, Input, Message, Update, empty_replica},
+    protocol::{
+        Change, Effects, ErasedOp, ErasedQuery, Input, Message, Replica, Update, empty_replica,
+    },
     storage::{
-        Identity, StreamReader,
-        background::catch_panic,
-        encode_changes,
+        Checkpoint, Identity, StreamReader, encode_changes,
         engine::MemoryRows,
+        migration::recover_rows,
         salvage::{DirectoryRemains, salvage},
     },
-    wire::ClusterId,
+    wire::{ClusterId, Schema},
 };
 use chinwag_proto::{ClusterSecret, Group, Refusal, Sender, Service, rules::STANDARD};
 use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery};
 
 /// The rows of [`with_sets`]: its two keys, and then their elements.
 const ROWS: Range<usize> = 0..4;
-
-#[test]
-fn combination_is_intact_unless_both_lack_a_row() {
-    for (own, other) in pairs_of_rows() {
-        let result =
-            combined([without_row(with_sets("x"), own), without_row(with_sets("x"), other)]);
-
-        let intact = entries(&with_sets("x"));
-        assert_eq!(result.ok(), (own != other).then_some(intact), "rows {own} and {other}");
-    }
-}
-
-#[test]
-fn replicas_with_different_rows_are_not_combined() {
-    let result = combined([without_row(with_sets("x"), 0), without_row(with_sets("y"), 1)]);
-
-    assert!(result.unwrap_err().to_string().contains("differently"));
-}
 
 /// The elements of a set restore the row of its key, and the deletion in the journal needs that row.
 #[test]
@@ -120,7 +103,8 @@ fn after(mut replica: Replica, changes: impl IntoIterator<Item = Change>) -> Rep
 
 /// Returns the checkpoint of a replica, with a hole in the place of one of the store's rows.
 fn without_row(mut replica: Replica, row: usize) -> Remains {
-    let rows = Image::of(&mut replica, &MemoryRows::none()).unwrap().into_rows().unwrap();
+    let ingestion = Checkpoint::of(&mut replica).unwrap().into_ingestion();
+    let rows = Arc::new(MemoryRows::after(&MemoryRows::none(), ingestion).unwrap());
     let key = rows.keys(service_keys()).nth(row).unwrap();
     let hole = key.clone()..[key, vec![0]].concat();
     let rows = Patched { own: rows, patches: vec![hole], other: MemoryRows::none() };
@@ -133,12 +117,6 @@ fn recovered(rows: Arc<dyn Rows>) -> Replica {
 
 fn entries(replica: &Replica) -> StoreAnswer {
     replica.value().get::<Store>().answer(&StoreQuery::Entries(Default::default()))
-}
-
-fn combined(remains: [Remains; 2]) -> Result<StoreAnswer, StorageError> {
-    let image = |rows| Image::of(&mut recovered(Arc::clone(&rows)), &rows).unwrap();
-    let images = remains.map(strict).map(image);
-    catch_panic(|| STORE.scope(|| combine(STORE, images))).map(|replica| entries(&replica))
 }
 
 fn directory(tables: Remains) -> DirectoryRemains {

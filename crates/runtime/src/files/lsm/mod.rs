@@ -14,8 +14,9 @@ use chinwag_node::storage::{
     background::{Task, catch_panic},
     disk::io_error,
     engine::{LostRows, MemoryRows},
+    remains::Remains,
 };
-use chinwag_proto::{EmptyRanges, EncodedRows, ReadFailure, Remains, Rows};
+use chinwag_proto::{EmptyRanges, EncodedRows, ReadFailure, Rows};
 use compactor::{Compactor, MergeHooks};
 use files::{BLOB_FOLDER, CURRENT, INDEX_FOLDER, List, TreeFiles, sync_folder};
 use lsm_tree::{
@@ -477,7 +478,7 @@ pub(super) fn read_remains(
 ) -> Result<(Remains, tempfile::TempDir), StorageError> {
     let links = temporary_directory()?;
     let remains = match link_and_repair(directory, links.path(), progress) {
-        Ok((files, list)) => catch_panic(|| Ok(remains::of(&files, &list.runs, None))),
+        Ok((files, list)) => catch_panic(|| Ok(remains::of(&files, &list.runs))),
         // Without the list, nobody knows the order of the files.
         Err(StorageError::Unreadable(_)) => {
             Ok(Remains { rows: MemoryRows::none(), lost: vec![vec![0]..vec![u8::MAX]] })

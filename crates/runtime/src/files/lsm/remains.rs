@@ -3,13 +3,13 @@
 
 use super::{
     files::{Listed, TreeFiles},
-    view::{View, place_of, read_blob},
+    view::{place_of, read_blob},
 };
 use chinwag_node::storage::{
     checkpoint::table_keys,
-    remains::{KeyRanges, intersection, union},
+    remains::{KeyRanges, Remains, intersection, union},
 };
-use chinwag_proto::{EncodedRows, Merge, ReadFailure, Remains, Rows};
+use chinwag_proto::{EncodedRows, Merge, ReadFailure, Rows};
 use lsm_tree::{
     CompressionType, InternalValue,
     file::MAGIC_BYTES,
@@ -33,8 +33,6 @@ struct IntactBlocks {
     runs: Vec<Vec<Span>>,
     /// The keys of the large rows that are damaged.
     lost_blobs: KeyRanges,
-    /// Keeps the files on disk.
-    _view: Option<Arc<View>>,
 }
 
 /// Adjacent blocks of a file.
@@ -48,13 +46,9 @@ type Items<'a> = Box<dyn DoubleEndedIterator<Item = (Vec<u8>, InternalValue)> + 
 
 /// Reads the files of these runs, of which the first is the newest. A *run* is a list of files in the order
 /// of their keys. Unwinds after an error that is no damage.
-pub fn of(files: &Arc<TreeFiles>, runs: &[Vec<Listed>], view: Option<Arc<View>>) -> Remains {
-    let mut blocks = IntactBlocks {
-        files: Arc::clone(files),
-        runs: Vec::new(),
-        lost_blobs: Vec::new(),
-        _view: view,
-    };
+pub fn of(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> Remains {
+    let mut blocks =
+        IntactBlocks { files: Arc::clone(files), runs: Vec::new(), lost_blobs: Vec::new() };
     let mut lost = Vec::new();
     for (age, run) in runs.iter().enumerate() {
         let (spans, gaps) = blocks.find_spans(run);
@@ -190,7 +184,6 @@ impl IntactBlocks {
     }
 
     fn unless_damaged<T>(&self, read: io::Result<T>) -> Option<T> {
-        self.files.check_current().unwrap_or_else(|failure| failure.unwind());
         match read {
             Err(error) if !super::files::is_damage(&error) => ReadFailure::transient(format!(
                 "{}: read it: {error}",

@@ -2,10 +2,10 @@
 
 use super::{
     files::{BLOB_FOLDER, INDEX_FOLDER, Listed, TreeFiles},
-    lock, remains, system_error,
+    lock, system_error,
 };
 use chinwag_node::storage::StorageError;
-use chinwag_proto::{EmptyRanges, EncodedKeys, EncodedRows, Jump, ReadFailure, Remains, Rows};
+use chinwag_proto::{EmptyRanges, EncodedKeys, EncodedRows, Jump, ReadFailure, Rows};
 use lsm_tree::{
     AbstractTree, AnyTree, InternalValue, KeyRange, SeqNo, Table, Tree, ValueType,
     table::filter::standard_bloom,
@@ -45,8 +45,6 @@ pub struct View {
     files: Arc<TreeFiles>,
     /// The files with the keys and the small rows, in the order of their first keys.
     index: Vec<(KeyRange, Listed)>,
-    /// The same files as in a [`List`](super::files::List).
-    runs: Vec<Vec<Listed>>,
     blobs: BTreeMap<u64, Listed>,
     pub index_bytes: u64,
     pub blob_bytes: u64,
@@ -80,8 +78,6 @@ impl View {
         };
         let listed =
             |file: &Table| Listed::new(INDEX_FOLDER, file.id(), file.checksum().into_u128());
-        let runs = version.iter_levels().flat_map(|level| level.iter());
-        let runs = runs.map(|run| run.iter().map(listed).collect()).collect();
         let mut index: Vec<_> = version
             .iter_tables()
             .map(|file| (file.metadata.key_range.clone(), listed(file)))
@@ -93,7 +89,6 @@ impl View {
         Arc::new(Self {
             files: Arc::clone(files),
             index,
-            runs,
             blobs: blobs.collect(),
             index_bytes: version.iter_tables().map(|table| table.metadata.file_size).sum(),
             blob_bytes: version.blob_files.on_disk_size(),
@@ -290,14 +285,6 @@ impl Rows for Snapshot {
     fn bytes(&self) -> u64 {
         let view = self.view();
         view.index_bytes + view.blob_bytes
-    }
-
-    fn remains(&self) -> Option<Remains> {
-        let view = self.view();
-        view.files.damage()?;
-        let repaired = view.files.repair_each(view.listed());
-        repaired.unwrap_or_else(|error| ReadFailure::transient(error.to_string()).unwind());
-        Some(remains::of(&view.files, &view.runs, Some(Arc::clone(&view))))
     }
 }
 
