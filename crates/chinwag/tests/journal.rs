@@ -244,9 +244,9 @@ fn any_flipped_bit_of_the_identity_is_repaired_or_reported() {
 }
 
 #[test]
-fn any_flipped_bit_of_a_closed_journal_is_repaired() {
+fn any_flipped_bit_of_a_closed_journal_is_noticed() {
     let mut intact = FaultyDisk::default();
-    FileStorage::on(&mut intact, &identity(), Some(9)).unwrap();
+    FileStorage::on(&mut intact, &identity(), Some(9)).unwrap().checkpoint(b"root".into()).unwrap();
     for batch in [b"1", b"2"] {
         let mut storage = FileStorage::on(&mut intact, &identity(), None).unwrap().with_extent(64);
         storage.load().and_then(|_| storage.append(batch)).unwrap();
@@ -256,10 +256,10 @@ fn any_flipped_bit_of_a_closed_journal_is_repaired() {
         let mut disk = intact.clone();
         disk.damage("journal.1", at, 1);
 
-        let saved = FileStorage::on(&mut disk, &identity(), None).unwrap().load().unwrap();
+        let mut storage = FileStorage::on(disk, &identity(), None).unwrap();
 
-        assert_eq!(saved.batches, [b"1", b"2"]);
-        assert_eq!(disk.read("journal.1").unwrap(), intact.read("journal.1").unwrap());
+        assert!(matches!(storage.load(), Err(StorageError::Corrupt { .. })), "{at}");
+        assert_eq!(storage.load_remains().unwrap().unwrap().snapshot.unwrap(), b"summary", "{at}");
     }
 }
 
@@ -270,15 +270,13 @@ fn lost_end_is_damage_only_directly_after_a_clean_stop() {
         let mut disk = FaultyDisk::default();
         let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
         storage.checkpoint(b"root".into()).unwrap();
-        storage.append(&[7; 20_000]).and_then(|()| storage.sync()).unwrap();
+        storage.append(b"batch").and_then(|()| storage.sync()).unwrap();
         storage.close(b"summary").unwrap();
         if starts_again {
             FileStorage::on(&mut disk, &identity(), None).unwrap().load().unwrap();
         }
         let mut disk = disk.lose_power(1, || false);
-        // The parity cannot repair two places.
         disk.damage("journal.1", FIRST, 1);
-        disk.damage("journal.1", FIRST + 10_000, 1);
 
         let mut storage = FileStorage::on(disk, &identity(), None).unwrap();
         (storage.load().is_ok(), storage.load_remains().unwrap().unwrap().snapshot.unwrap())

@@ -132,12 +132,13 @@ fn single_replica_refuses_only_the_queries_for_lost_rows() {
     }
 }
 
-/// The kinds of files in a data directory, by the beginnings of their paths.
+/// The kinds of files in a data directory, by the beginnings of their paths. The journal has no parity, so it
+/// needs an odd index: [`survive_damages`] gives rm2 only the even ones.
 const KINDS: [&str; 10] = [
     "tables/tables/",
     "tables/blobs/",
-    "journal.",
     "tables/current",
+    "journal.",
     "tables/v",
     "tables/parity/",
     "summary",
@@ -321,7 +322,7 @@ fn salvage_takes_each_update_from_a_journal_that_has_it() {
     }
     for id in [0, 1] {
         cluster.kill(id);
-        // As after a crash under load, the journal has no parity.
+        // As after a crash under load, the end of the journal is not marked.
         let _ = fs::remove_file(cluster.file(&format!("rm{id}/stopped")));
         let journal = cluster.file(&format!("rm{id}/journal.1"));
         let mut bytes = fs::read(&journal).unwrap();

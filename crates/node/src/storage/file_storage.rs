@@ -8,7 +8,7 @@
 //! | `tables` | the last checkpoint and its journal position | by the [`Engine`], in the background |
 //! | `journal.N` | batches, summaries, and zeros | appended to; a checkpoint begins the next one |
 //! | `summary` | the votes and timestamps of the checkpoint, once more | after each checkpoint |
-//! | `stopped` | the same for the end of the journal, and its parity | at a clean stop, and in a pause |
+//! | `stopped` | the same for the end of the journal | at a clean stop, and in a pause |
 //! | `reserve` | zeros; see [`RESERVE`] | before an update, if it is missing |
 //!
 //! A checkpoint becomes durable in one step, together with its position. Only then are the earlier files of
@@ -26,9 +26,7 @@ use crate::{
         disk::{io_error, replace_on},
         frames::{IS_SUMMARY, frame_length},
         journal_file::{Journal, JournalFile, Mark, Owner, Position, STOPPED, SUMMARY, corrupt},
-        journal_name, journal_number,
-        journal_parity::Parity,
-        read_either,
+        journal_name, journal_number, read_either,
     },
     wire::Schema,
 };
@@ -80,8 +78,6 @@ pub struct FileStorage<D> {
     /// Whether the file [`STOPPED`] exists.
     is_stopped: bool,
     chain: Chain,
-    /// Invariant: it covers the last file up to `end`.
-    parity: Parity,
     /// The last frame that is known to be synced.
     synced: u64,
     /// Where the next frame goes.
@@ -167,7 +163,6 @@ impl<D: Disk> FileStorage<D> {
             running: None,
             is_stopped: false,
             chain: Chain::new(0, 0),
-            parity: Parity::default(),
             synced: 0,
             end: HEADER_BYTES,
             capacity: 0,
@@ -264,7 +259,6 @@ impl<D: Disk> FileStorage<D> {
         self.file = number;
         self.name = journal_name(number);
         self.chain = Chain::new(header.seed(), header.base);
-        self.parity = Parity::of(&header.bytes());
         self.synced = header.base;
         self.end = HEADER_BYTES;
         self.capacity = HEADER_BYTES + room;
@@ -290,7 +284,6 @@ impl<D: Disk> FileStorage<D> {
         let at = self.end as u64;
         self.on_journal("append to it", |disk, name| disk.write_at(name, at, &frame))?;
         self.end += frame.len();
-        self.parity.extend(&frame);
         Ok(())
     }
 
@@ -362,10 +355,7 @@ impl<D: Disk> FileStorage<D> {
         }
         self.capacity = 0;
         for file in &journal.files {
-            self.resume(file, journal.repaired.is_some())?;
-        }
-        if let Some(path) = &journal.repaired {
-            warn_of_repair(path);
+            self.resume(file)?;
         }
         self.remove_stop_mark()?;
         Ok(Saved {
@@ -426,15 +416,13 @@ impl<D: Disk> FileStorage<D> {
 
     /// Continues after the last frame of a file. All read data is written again, because the system may
     /// return data that never reached the disk, for example after a failed sync. The incomplete end is
-    /// erased. The header was synced before the file got its name, so only a repair writes it.
-    fn resume(&mut self, file: &JournalFile, is_repaired: bool) -> Result<(), StorageError> {
+    /// erased. The header was synced before the file got its name.
+    fn resume(&mut self, file: &JournalFile) -> Result<(), StorageError> {
         self.continue_in(file.number, &file.header, file.bytes.len() - HEADER_BYTES);
         self.chain = file.chain;
         self.end = file.end;
-        self.parity.extend(&file.bytes[HEADER_BYTES..file.end]);
-        let start = if is_repaired { 0 } else { HEADER_BYTES };
         self.on_journal("write it", |disk, name| {
-            disk.write_at(name, start as u64, &file.bytes[start..file.end])
+            disk.write_at(name, HEADER_BYTES as u64, &file.bytes[HEADER_BYTES..file.end])
         })?;
         self.on_journal("erase its torn end", |disk, name| {
             disk.write_at(name, file.end as u64, &vec![0; file.bytes.len() - file.end])
@@ -508,8 +496,7 @@ impl<D: Disk> Storage for FileStorage<D> {
             self.sync()?;
         }
         let mark = self.mark(summary.into()).encode();
-        let parity = postcard::to_allocvec(&self.parity).expect("it has only numbers");
-        self.replace(STOPPED, &[&mark, &parity])?;
+        self.replace(STOPPED, &[&mark])?;
         self.is_stopped = true;
         Ok(())
     }
@@ -596,16 +583,14 @@ fn store_twice(disk: &mut dyn Disk, name: &str, content: &[u8]) -> Result<(), St
             continue;
         }
         match replace_on(disk, &file, &[content]) {
-            Ok(()) if file == name => warn_of_repair(&disk.path(name)),
+            Ok(()) if file == name => {
+                warn!("{}: was damaged, and is repaired. Check the disk", disk.path(name).display())
+            }
             Ok(()) | Err(StorageError::NoSpace { .. }) => {}
             Err(error) => return Err(error),
         }
     }
     Ok(())
-}
-
-fn warn_of_repair(path: &Path) {
-    warn!("{}: was damaged, and is repaired. Check the disk", path.display());
 }
 
 /// Completes or abandons a change of the identity that was interrupted.

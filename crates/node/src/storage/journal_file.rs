@@ -7,7 +7,6 @@ use crate::storage::{
     Chain, Frames, HEADER_BYTES, Header, StorageError,
     checkpoint::POSITION,
     frames::{Frame, intact_frames, read_frames},
-    journal_parity::Parity,
     remains::Remains,
 };
 use chinwag_proto::Rows;
@@ -55,8 +54,8 @@ impl Position {
 /// The file with the [`Mark`] of the last checkpoint, which outlasts any damage of the tables.
 pub const SUMMARY: &str = "summary";
 
-/// The file with the [`Mark`] of a clean stop or of a pause, and then the parity of the journal's last file.
-/// It exists only until the next change. Without it, the loss of the last batches looks like a power failure.
+/// The file with the [`Mark`] of a clean stop or of a pause. It exists only until the next change.
+/// Without it, the loss of the last batches looks like a power failure.
 pub const STOPPED: &str = "stopped";
 
 /// A place in the journal, and the encoded summary of the replica there.
@@ -125,8 +124,6 @@ pub struct Journal {
     pub files: Vec<JournalFile>,
     /// The batches in these files, oldest first.
     pub batches: Vec<FoundBatch>,
-    /// The file that is damaged on the disk, and was read through its parity.
-    pub repaired: Option<PathBuf>,
 }
 
 /// The readable part of a journal with damage.
@@ -155,12 +152,7 @@ impl Journal {
         read: &mut ReadFile<'_>,
     ) -> Result<(), StorageError> {
         for number in self.files.last().map_or(position.file, |last| last.number + 1).. {
-            let (path, mut bytes) = read(&journal_name(number))?;
-            if let Some(bytes) = &mut bytes
-                && repair(bytes, number, read)?
-            {
-                self.repaired = Some(path.clone());
-            }
+            let (path, bytes) = read(&journal_name(number))?;
             let before = self.files.last();
             if before.is_some_and(|before| !before.is_sealed) {
                 // A power failure can leave an empty successor, which the next checkpoint replaces.
@@ -261,8 +253,7 @@ impl Journal {
         let mut batches = Vec::new();
         for number in [position.file, position.file + 1] {
             let (file, bytes) = read(&journal_name(number))?;
-            let mut bytes = bytes.unwrap_or_default();
-            repair(&mut bytes, number, read)?;
+            let bytes = bytes.unwrap_or_default();
             let frames = salvage_file(owner, position, &bytes).1;
             let last = frames.last().map_or(0, |frame| (HEADER_BYTES + frame.offset) as u64);
             if let Some(StorageError::Corrupt { path, offset, .. }) = &damage
@@ -317,16 +308,6 @@ impl Journal {
         }
         Ok(JournalFile { number, header, bytes, end, chain, torn_bytes: torn, is_sealed })
     }
-}
-
-/// Repairs the content of a file, if [`STOPPED`] has its parity. Returns whether this has changed it.
-fn repair(bytes: &mut [u8], number: u64, read: &mut ReadFile<'_>) -> Result<bool, StorageError> {
-    let stop = read(STOPPED)?.1.unwrap_or_default();
-    let Some(mark) = Mark::decode_any(&stop).filter(|mark| mark.position.file == number) else {
-        return Ok(false);
-    };
-    let parity = postcard::from_bytes::<Parity>(&stop[mark.encode().len()..]);
-    Ok(parity.is_ok_and(|parity| parity.repair(bytes)))
 }
 
 /// Returns the header of a damaged file, and its intact frames after a position.

@@ -16,7 +16,6 @@ pub(crate) mod identity;
 mod interface;
 pub mod journal;
 pub mod journal_file;
-mod journal_parity;
 pub mod migration;
 pub mod progress;
 pub(crate) mod recovery;

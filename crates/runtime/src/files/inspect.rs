@@ -155,7 +155,6 @@ impl Inspection {
         let mut journal = Journal::default();
         let result = journal.read(&self.identity.header(number), position, &mut read);
         self.batches = journal.batches;
-        self.repairable.extend(journal.repaired);
         self.torn_bytes = journal.files.last().map_or(0, |file| file.torn_bytes as u64);
         result
     }
