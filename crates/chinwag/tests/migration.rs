@@ -126,7 +126,7 @@ fn session_of<S: Service>() -> Session {
         replicas: vec![Some(([127, 0, 0, 1], 9).into())],
         retry_after: Duration::from_secs(1),
         give_up_after: Duration::from_secs(1),
-        sending: Default::default(),
+        update_copies: 1,
     };
     Session::new(setup, Membership::of(1).zero())
 }

@@ -2,11 +2,9 @@
 
 use crate::support::blocking::{Shared, TestClient};
 use chinwag_node::{
-    config::{Hedge, MissingDependencies, RequestPolicy},
+    config::MissingDependencies,
     host::SILENT_AFTER,
-    session::{
-        ClientError, HEDGE_ONE_IN, HEDGES_AT_ONCE, MissingUpdates, PROBE_INTERVAL, Route, Session,
-    },
+    session::{ClientError, MissingUpdates, PROBE_INTERVAL, Route, Session},
     transport::Clock,
     wire::{ClusterId, SessionError, SessionToken},
 };
@@ -17,7 +15,6 @@ use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
-const PLAIN: RequestPolicy = RequestPolicy { query_copies: 1, update_copies: 1, hedge: Hedge::Off };
 
 fn cluster(replicas: u16) -> Shared<Counter> {
     Shared::new(replicas)
@@ -27,7 +24,7 @@ fn cluster(replicas: u16) -> Shared<Counter> {
 fn client_prefers_the_fastest_replica() {
     let cluster = cluster(3);
     cluster.delays([40, 2, 20]);
-    let mut client = cluster.client(0, TIMEOUT, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT);
 
     for _ in 0..10 {
         assert_eq!(client.query(()).unwrap(), 0);
@@ -44,7 +41,7 @@ fn client_prefers_the_fastest_replica() {
 #[test]
 fn session_with_one_request_contacts_one_replica() {
     let cluster = cluster(3);
-    let mut client = cluster.client(1, TIMEOUT, RequestPolicy::default());
+    let mut client = cluster.client(1, TIMEOUT);
     client.query(()).unwrap();
     assert_eq!(cluster.sent(), [vec![0; 3], vec![0, 1, 0], vec![0; 3]]);
 }
@@ -53,7 +50,7 @@ fn session_with_one_request_contacts_one_replica() {
 fn client_notices_a_replica_that_becomes_fast_or_returns() {
     let cluster = cluster(2);
     cluster.delays([2, 20]);
-    let mut client = cluster.client(0, TIMEOUT, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT);
     for _ in 0..10 {
         assert_eq!(client.query(()).unwrap(), 0);
     }
@@ -81,7 +78,7 @@ fn client_notices_a_replica_that_becomes_fast_or_returns() {
 fn waiting_messages_do_not_change_measured_delays() {
     let cluster = cluster(2);
     cluster.delays([2, 4]);
-    let mut client = cluster.client(0, TIMEOUT, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT);
     for _ in 0..4 {
         client.query(()).unwrap();
         cluster.pass(Duration::from_secs(60));
@@ -97,94 +94,45 @@ fn waiting_messages_do_not_change_measured_delays() {
 }
 
 #[test]
-fn late_query_is_repeated_at_a_second_replica() {
-    let cluster = cluster(2);
-    cluster.delays([2, 4]);
-    let mut client = cluster.client(0, TIMEOUT, RequestPolicy::default());
-    for _ in 0..40 {
-        assert_eq!(client.query(()).unwrap(), 0);
-    }
-    cluster.sent();
-
-    cluster.delays([90, 4]);
-    let start = cluster.now();
-    client.query(()).unwrap();
-    let took = cluster.now() - start;
-    assert_eq!(cluster.sent()[1], [1, 1]);
-    assert!(took < 30 * MS, "{took:?}");
-    for _ in 0..40 {
-        assert_eq!(client.query(()).unwrap(), 0);
-    }
-    let [_, queries, _] = cluster.sent();
-    assert!(queries[0] < 20, "and the slow one is left, {queries:?}");
-}
-
-#[test]
-fn few_queries_are_repeated_early() {
-    let cluster = cluster(2);
-    cluster.delays([2, 2]);
-    let mut client = cluster.client(0, TIMEOUT, RequestPolicy::default());
-    for _ in 0..40 {
-        assert_eq!(client.query(()).unwrap(), 0);
-    }
-    cluster.sent();
-
-    let mut asked = 0;
-    for round in 0..700 {
-        // In one round of seven, both replicas are slow.
-        cluster.delays(if round % 7 == 6 { [95; 2] } else { [2; 2] });
-        client.query(()).unwrap();
-        asked += 1;
-    }
-    let [_, queries, _] = cluster.sent();
-    let copies = queries.iter().sum::<u64>() - asked;
-    let allowed = u64::from(HEDGES_AT_ONCE) + asked / u64::from(HEDGE_ONE_IN);
-    assert!(
-        copies > 0 && copies <= allowed,
-        "{copies} of {asked} were sent twice, {allowed} may be"
-    );
-}
-
-#[test]
-fn late_and_copied_updates_are_applied_once() {
-    for sending in [
-        RequestPolicy { hedge: Hedge::All, ..PLAIN },
-        RequestPolicy { update_copies: 2, ..PLAIN },
-        RequestPolicy { update_copies: 3, query_copies: 3, hedge: Hedge::All },
-    ] {
+fn copied_updates_are_applied_once() {
+    for copies in [2, 3] {
         let cluster = cluster(3);
-        let mut client = cluster.client(0, TIMEOUT, sending);
+        cluster.cluster().plan.settings.copies = copies;
+        let mut client = cluster.client(0, TIMEOUT);
         for total in 1..=60 {
             // Sometimes, all replicas but one are slow.
             let late = |id| if total % 6 == 0 && total / 6 % 3 != id { 60 } else { 2 };
             cluster.delays([late(0), late(1), late(2)]);
             client.update(1).unwrap();
             cluster.delays([2; 3]);
-            assert_eq!(client.query(()).unwrap(), total.into(), "{sending:?}");
+            assert_eq!(client.query(()).unwrap(), total.into(), "with {copies} copies");
         }
         let [updates, ..] = cluster.sent();
-        assert!(updates.iter().sum::<u64>() > 63, "some were sent twice: {updates:?} {sending:?}");
+        assert!(
+            updates.iter().sum::<u64>() > 63,
+            "some were sent twice: {updates:?} with {copies} copies"
+        );
         cluster.delays([1, 1, 1]);
         cluster.pass(2_000 * MS);
         let records = cluster.host(0).state().replica.replica_ts().weight();
-        assert!(records > 60, "some were recorded twice: {records} {sending:?}");
+        assert!(records > 60, "some were recorded twice: {records} with {copies} copies");
         for replica in 0..3 {
-            assert_eq!(cluster.value(replica).answer(&()), 60, "{sending:?}");
+            assert_eq!(cluster.value(replica).answer(&()), 60, "with {copies} copies");
         }
     }
 }
 
 #[test]
-fn updates_are_sent_once_by_default() {
+fn requests_are_sent_once_by_default() {
     let cluster = cluster(3);
     cluster.delays([2, 4, 4]);
-    let mut client = cluster.client(0, TIMEOUT, RequestPolicy::default());
+    let mut client = cluster.client(0, TIMEOUT);
     for round in 0..60 {
         cluster.delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
         client.update(1).unwrap();
     }
-    assert_eq!(cluster.sent()[0].iter().sum::<u64>(), 60, "updates are not, by default");
-    let mut client = cluster.client(0, TIMEOUT, PLAIN);
+    assert_eq!(cluster.sent()[0].iter().sum::<u64>(), 60);
+    let mut client = cluster.client(0, TIMEOUT);
     for round in 0..60 {
         cluster.delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
         client.query(()).unwrap();
@@ -192,21 +140,9 @@ fn updates_are_sent_once_by_default() {
     assert_eq!(cluster.sent()[1].iter().sum::<u64>(), 60);
 }
 
-#[test]
-fn nearest_available_replica_answers_a_copied_query() {
-    let cluster = cluster(3);
-    cluster.delays([50, 4, 2]);
-    cluster.cut_off(2);
-    let mut client = cluster.client(0, TIMEOUT, RequestPolicy { query_copies: 3, ..PLAIN });
-    let start = cluster.now();
-    client.query(()).unwrap();
-    assert_eq!(cluster.now() - start, 8 * MS);
-    assert_eq!(cluster.sent()[1], [1, 1, 1]);
-}
-
 /// Sends two updates to rm0 that no other replica receives. Returns the token of their session.
 fn phantom(cluster: &Shared<Counter>) -> SessionToken {
-    let mut client = cluster.client(0, TIMEOUT, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
     client.update(1).unwrap();
     client.update(1).unwrap();
@@ -221,7 +157,7 @@ fn query_with_lost_dependencies_ends_with_their_names() {
     let cluster = cluster(3);
     let token = phantom(&cluster);
     for wait in [50 * MS, RETRY_AFTER, 1_000 * MS, TIMEOUT] {
-        let mut client = cluster.client(1, wait, RequestPolicy::default());
+        let mut client = cluster.client(1, wait);
         client.merge_token(&token).unwrap();
         let start = cluster.now();
         let error = client.query(()).unwrap_err();
@@ -241,7 +177,7 @@ fn dependencies_on_some_replica_are_not_reported_as_lost() {
     cluster.delays([1, 1, 1]);
     cluster.cut_off(1);
     cluster.sever(0, 2);
-    let mut client = cluster.client(2, TIMEOUT, PLAIN);
+    let mut client = cluster.client(2, TIMEOUT);
     client.merge_token(&token).unwrap();
     client.set_route(Route::Only(ReplicaId(1)));
     assert!(matches!(client.query(()), Err(ClientError::TimedOut)), "rm0 holds it, rm1 is silent");
@@ -273,7 +209,7 @@ fn blocked_query_names_the_replica_that_waits() {
 fn timeout_without_evidence_reports_no_lost_updates() {
     let cluster = cluster(2);
     let token = phantom(&cluster);
-    let mut client = cluster.client(1, TIMEOUT, PLAIN);
+    let mut client = cluster.client(1, TIMEOUT);
     assert_eq!(client.query(()).unwrap(), 0);
     client.merge_token(&token).unwrap();
     cluster.cut_off(1);
@@ -285,7 +221,7 @@ fn update_with_lost_dependencies_names_them() {
     let refusing = cluster(3);
     refusing.restart_with(|config| config.missing_dependencies = MissingDependencies::Reject);
     let token = phantom(&refusing);
-    let mut client = refusing.client(1, TIMEOUT, PLAIN);
+    let mut client = refusing.client(1, TIMEOUT);
     client.merge_token(&token).unwrap();
     let error = client.update(1).unwrap_err();
     assert!(!error.had_no_effect(), "a copy may be on its way: {error}");
@@ -294,7 +230,7 @@ fn update_with_lost_dependencies_names_them() {
     assert_eq!(missing.unwrap().missing, PHANTOM);
 
     let accepting = cluster(3);
-    let mut client = accepting.client(1, TIMEOUT, PLAIN);
+    let mut client = accepting.client(1, TIMEOUT);
     client.merge_token(&phantom(&accepting)).unwrap();
     client.update(1).unwrap();
     assert!(
@@ -307,7 +243,7 @@ fn update_with_lost_dependencies_names_them() {
 fn without_rm2() -> Shared<Counter> {
     let cluster = cluster(3);
     cluster.cut_off(2);
-    cluster.client(0, TIMEOUT, PLAIN).update(1).unwrap();
+    cluster.client(0, TIMEOUT).update(1).unwrap();
     cluster.pass(SILENT_AFTER + 1_000 * MS);
     cluster
 }
@@ -318,7 +254,7 @@ fn full_log_refuses_updates_until_absent_replica_returns() {
     for replica in 0..3 {
         cluster.host(replica).set_log_records_max(30);
     }
-    let mut client = cluster.client(0, TIMEOUT, PLAIN);
+    let mut client = cluster.client(0, TIMEOUT);
 
     let error = (0..100).find_map(|_| client.update(1).err()).unwrap();
     let log = cluster.host(0).status().log;
@@ -338,7 +274,7 @@ fn update_fails_over_to_a_replica_with_log_space() {
     cluster.host(0).set_log_records_max(1);
     cluster.pass(100 * MS);
 
-    cluster.client(0, TIMEOUT, PLAIN).update(1).unwrap();
+    cluster.client(0, TIMEOUT).update(1).unwrap();
 
     assert_eq!(cluster.sent()[0], [2, 1, 0], "the absent one gets no copy");
 }
@@ -348,12 +284,12 @@ fn update_fails_over_to_a_replica_with_log_space() {
 fn first_update_of_a_session_builds_on_all_updates() {
     let cluster = Shared::<Store>::new(3);
     for number in 0..300 {
-        let mut client = cluster.client(number % 3, TIMEOUT, PLAIN);
+        let mut client = cluster.client(number % 3, TIMEOUT);
         client.build_on_latest(true);
         client.update(put(&number.to_string())).unwrap();
     }
 
-    let mut reader = cluster.client(0, TIMEOUT, PLAIN);
+    let mut reader = cluster.client(0, TIMEOUT);
     reader.catch_up().unwrap();
     assert_eq!(reader.query(get()).unwrap(), StoreAnswer::Values(vec!["299".into()]));
 }
@@ -362,7 +298,7 @@ fn first_update_of_a_session_builds_on_all_updates() {
 fn first_update_needs_one_reachable_replica_and_none_else() {
     let cluster = Shared::<Store>::new(3);
     let client = |first| {
-        let mut client = cluster.client(first, TIMEOUT, PLAIN);
+        let mut client = cluster.client(first, TIMEOUT);
         client.build_on_latest(true);
         client
     };
@@ -391,7 +327,7 @@ fn get() -> StoreQuery {
 #[test]
 fn token_is_valid_only_in_its_cluster() {
     let cluster = cluster(2);
-    let mut writer = cluster.client(0, TIMEOUT, PLAIN);
+    let mut writer = cluster.client(0, TIMEOUT);
     writer.update(5).unwrap();
     let word = writer.token().to_string();
     assert!(word.chars().all(char::is_alphanumeric), "{word}");
@@ -400,7 +336,7 @@ fn token_is_valid_only_in_its_cluster() {
 
     let token: SessionToken = serde_json::from_str(&as_json).unwrap();
     assert_eq!(token, word.parse().unwrap());
-    let mut reader = cluster.client(1, TIMEOUT, PLAIN);
+    let mut reader = cluster.client(1, TIMEOUT);
     reader.merge_token(&token).unwrap();
     assert_eq!(reader.query(()).unwrap(), 5, "it waits for gossip if it must");
 
@@ -416,9 +352,9 @@ fn token_is_valid_only_in_its_cluster() {
 #[test]
 fn fresh_read_without_a_fence_needs_all_replicas() {
     let cluster = cluster(3);
-    cluster.client(0, TIMEOUT, PLAIN).synchronize().unwrap();
+    cluster.client(0, TIMEOUT).synchronize().unwrap();
 
     cluster.cut_off(2);
 
-    assert!(matches!(cluster.client(1, TIMEOUT, PLAIN).synchronize(), Err(ClientError::NoFence)));
+    assert!(matches!(cluster.client(1, TIMEOUT).synchronize(), Err(ClientError::NoFence)));
 }

@@ -2,7 +2,6 @@
 
 use crate::support::blocking::{Shared, TestClient};
 use chinwag_node::{
-    config::RequestPolicy,
     session::{ClientError, Route},
     wire::VALUE_BYTES_DEFAULT,
 };
@@ -133,7 +132,7 @@ fn slow_transfer_does_not_replace_the_leader() {
 fn slow_update_goes_to_one_replica() {
     let cluster = Shared::<Texts>::connected(100, 2);
     cluster.delays([40, 40, 40]);
-    let mut client = cluster.client(0, 30 * SECOND, RequestPolicy::default());
+    let mut client = cluster.client(0, 30 * SECOND);
 
     client.update("a".repeat(300_000)).unwrap();
 

@@ -134,7 +134,7 @@ impl Cluster {
     }
 
     fn any_client(&self) -> TestClient<Faulty> {
-        self.client(0, TIMEOUT, Default::default())
+        self.client(0, TIMEOUT)
     }
 
     /// Lets the replicas exchange their updates.

@@ -2,7 +2,6 @@
 
 use crate::support::blocking::{Shared, TestClient};
 use chinwag_node::{
-    config::RequestPolicy,
     session::ClientError,
     wire::{Position, SessionToken, Since},
 };
@@ -13,7 +12,7 @@ use std::{str::FromStr, time::Duration};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn client(cluster: &Shared<Counter>) -> TestClient<Counter> {
-    cluster.client(0, TIMEOUT, RequestPolicy::default())
+    cluster.client(0, TIMEOUT)
 }
 
 /// Returns a client that has made one update at this replica.

@@ -2,7 +2,6 @@
 
 use crate::{large::Texts, support::blocking::Shared};
 use chinwag_node::{
-    config::RequestPolicy,
     protocol::ErasedOp,
     session::{Operation, Session},
     transport::{Clock, Transport},
@@ -248,7 +247,7 @@ fn catch_up_sees_a_distant_write() {
         cluster.network().loses_gossip.insert((distant, 0));
     }
     cluster.client_of(2, TIMEOUT).update(7).unwrap();
-    let mut reader = cluster.client(0, TIMEOUT, RequestPolicy::default());
+    let mut reader = cluster.client(0, TIMEOUT);
 
     reader.catch_up().unwrap();
 

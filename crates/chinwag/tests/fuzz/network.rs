@@ -170,7 +170,7 @@ fn session() -> Session {
         replicas: GROUP.members().map(|id| Some(address(id.0))).collect(),
         retry_after: Duration::from_secs(1),
         give_up_after: Duration::from_secs(1),
-        sending: Default::default(),
+        update_copies: 1,
     };
     Session::new(setup, GROUP.zero())
 }

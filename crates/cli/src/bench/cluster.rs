@@ -1,7 +1,6 @@
 //! A cluster in this process, whose messages between replicas are counted.
 
 use chinwag_node::{
-    config::RequestPolicy,
     host::{Counters, Host, HostConfig},
     protocol::ServiceTable,
     session::ClientSetup,
@@ -150,7 +149,7 @@ impl Cluster {
             replicas: self.addresses.iter().copied().map(Some).collect(),
             retry_after: Duration::from_millis(200),
             give_up_after: TIMEOUT,
-            sending: RequestPolicy::default(),
+            update_copies: 1,
         };
         let transport = ClientTransport::open(ClientOptions::default())?;
         Ok(QuicConnection::new(setup, AnyTransport::Quic(transport), ClientClock::default()))

@@ -13,7 +13,7 @@ mod origin;
 mod toml_reader;
 
 use crate::{protocol::ServiceTable, wire::limits::request_bytes_max};
-pub use client::{COPIES_MAX, ClientConfig, Hedge, RequestPolicy};
+pub use client::{COPIES_MAX, ClientConfig};
 pub use interval::INTERVAL_MS_MAX;
 pub use origin::Origin;
 pub use toml_reader::{from_secret_toml, from_toml, secret_file_name};

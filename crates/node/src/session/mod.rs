@@ -29,7 +29,6 @@ pub use operation::{
     Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
 };
 pub use replicas::{PROBE_INTERVAL, Route};
-pub use requests::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 
 use self::{
     directory::{Contact, ReplicaDirectory, SenderInfo},
@@ -39,7 +38,6 @@ use self::{
     trust::{Issuer, Trust, Verdict},
 };
 use crate::{
-    config::RequestPolicy,
     protocol::{FrontEndState, Message, Request},
     transport::Link,
     wire::{
@@ -76,8 +74,8 @@ pub struct ClientSetup {
     pub retry_after: Duration,
     /// The total time after which the client gives up a request.
     pub give_up_after: Duration,
-    /// How many replicas to ask.
-    pub sending: RequestPolicy,
+    /// How many replicas get each update at once, unless the session is bound to one.
+    pub update_copies: u16,
 }
 
 /// A message to send. A message that cannot be sent counts as lost, because timers repeat it.
@@ -111,7 +109,7 @@ pub struct Transmit {
 ///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
 ///     retry_after: Duration::from_millis(200),
 ///     give_up_after: Duration::from_secs(10),
-///     sending: Default::default(),
+///     update_copies: 1,
 /// };
 /// let mut session = Session::new(setup, membership.zero());
 /// session.submit(Duration::ZERO, Operation::Update(ErasedOp::new::<Counter>(5))).unwrap();

@@ -31,9 +31,6 @@ const UNKNOWN_RESPONSE_TIME: Duration = Duration::from_millis(500);
 /// has a cost, because the session's own updates may not have arrived there yet.
 const STICKINESS: u32 = 2;
 
-/// The minimum delay before a second copy, because shorter delays are noise on a busy machine.
-const HEDGE_AFTER_MIN: Duration = Duration::from_millis(5);
-
 /// The replicas that a client uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
@@ -76,8 +73,8 @@ pub(super) struct Replicas {
 
 #[derive(Default)]
 struct Replica {
-    /// The smoothed response time and its smoothed deviation.
-    response_time: Option<(Duration, Duration)>,
+    /// The smoothed response time.
+    response_time: Option<Duration>,
     /// Added to the response time while the replica does not answer.
     penalty: Duration,
     /// The status since [`Replicas::forget_statuses`].
@@ -327,7 +324,7 @@ impl Replicas {
         if self.preferred == Some(replica) {
             return penalty;
         }
-        let time = response_time.map_or(UNKNOWN_RESPONSE_TIME, |(time, _)| time);
+        let time = response_time.unwrap_or(UNKNOWN_RESPONSE_TIME);
         penalty + if self.current == Some(replica) { time / STICKINESS } else { time }
     }
 
@@ -367,7 +364,7 @@ impl Replicas {
     /// Records that a replica had not answered after this time, while another one had.
     pub fn on_outrun(&mut self, replica: Contact, after: Duration) {
         let replica = &mut self.replicas[replica.index()];
-        if replica.penalty.is_zero() && replica.response_time.is_none_or(|(time, _)| time < after) {
+        if replica.penalty.is_zero() && replica.response_time.is_none_or(|time| time < after) {
             replica.measure(after);
         }
     }
@@ -401,11 +398,9 @@ impl Replicas {
         }
     }
 
-    /// Returns the time after which an answer counts as late, by the estimate that TCP uses. `None` if the
-    /// response time of the replica is unknown.
-    pub fn late_after(&self, replica: Contact) -> Option<Duration> {
-        let (time, deviation) = self.replicas[replica.index()].response_time?;
-        Some((time + deviation * 4).max(HEDGE_AFTER_MIN))
+    /// Returns whether the response time of a replica is known.
+    pub fn is_measured(&self, replica: Contact) -> bool {
+        self.replicas[replica.index()].response_time.is_some()
     }
 
     // ---- status and probes ----
@@ -576,10 +571,8 @@ impl Replica {
             self.response_time = None;
         }
         self.response_time = Some(match self.response_time {
-            None => (sample, sample / 2),
-            Some((time, deviation)) => {
-                ((time * 7 + sample) / 8, (deviation * 3 + time.abs_diff(sample)) / 4)
-            }
+            None => sample,
+            Some(time) => (time * 7 + sample) / 8,
         });
     }
 }

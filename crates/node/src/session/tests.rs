@@ -29,7 +29,7 @@ pub(crate) fn setup(port: Option<u16>) -> ClientSetup {
         replicas: vec![port.map(address)],
         retry_after: Duration::from_millis(200),
         give_up_after: TIMEOUT,
-        sending: RequestPolicy::default(),
+        update_copies: 1,
     }
 }
 

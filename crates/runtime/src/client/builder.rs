@@ -200,7 +200,7 @@ impl<C> ClientBuilder<C> {
             replicas: vec![None; config.addresses().len()],
             retry_after: config.retry_after(),
             give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),
-            sending: config.client.sending(),
+            update_copies: config.client.update_copies,
         };
         let mut session = Session::new(setup, seen);
         if timeout.is_none() {

@@ -469,10 +469,7 @@ pub(super) fn answer(output: Output) -> (ErasedAnswer, Timestamp) {
 mod tests {
     use super::*;
     use crate::net::{ClientOptions, ClientTransport, SystemClock};
-    use chinwag_node::{
-        config::RequestPolicy,
-        wire::{ClusterId, Codec},
-    };
+    use chinwag_node::wire::{ClusterId, Codec};
     use chinwag_proto::{ClientId, Membership};
     use chinwag_services::Counter;
 
@@ -488,7 +485,7 @@ mod tests {
             replicas: vec![Some(address)],
             retry_after: Duration::from_millis(200),
             give_up_after: Duration::from_secs(1),
-            sending: RequestPolicy::default(),
+            update_copies: 1,
         };
         let mut client = Connection::new(setup, transport, SystemClock::default());
         client.process = Process::OTHER;

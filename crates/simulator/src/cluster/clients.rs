@@ -2,10 +2,7 @@
 
 use super::*;
 use crate::mutations::ClientMutation;
-use chinwag_node::{
-    config::{Hedge, RequestPolicy},
-    session::{ClientSetup, Route},
-};
+use chinwag_node::session::{ClientSetup, Route};
 
 /// How long a client waits for an answer before it asks another replica.
 pub const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -55,7 +52,6 @@ impl ClientProcess {
     pub fn setup(&self, plan: &Plan, config: &ClusterConfig) -> ClientSetup {
         let membership = config.membership;
         let address = |id| membership.is_member(id).then(|| node_address(id));
-        let hedge = [Hedge::Queries, Hedge::All, Hedge::Off][usize::from(self.client) % 3];
         ClientSetup {
             client: ClientId(self.client.into()),
             incarnation: self.incarnation,
@@ -63,11 +59,7 @@ impl ClientProcess {
             replicas: membership.places().map(address).collect(),
             retry_after: RETRY_AFTER,
             give_up_after: TIMEOUTS[usize::from(self.client) % TIMEOUTS.len()],
-            sending: RequestPolicy {
-                update_copies: plan.settings.copies as u16,
-                hedge,
-                ..RequestPolicy::default()
-            },
+            update_copies: plan.settings.copies as u16,
         }
     }
 

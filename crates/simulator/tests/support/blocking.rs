@@ -3,7 +3,6 @@
 use super::typed::TypedConnection;
 use chinwag_catalogue::model::ServiceKind;
 use chinwag_node::{
-    config::RequestPolicy,
     host::{Host, HostConfig},
     protocol::{ErasedOp, Message},
     session::{ClientSetup, Route},
@@ -199,7 +198,7 @@ impl<S: Service> Shared<S> {
 
     /// A client that uses this replica only.
     pub fn client_of(&self, replica: u16, give_up_after: Duration) -> TestClient<S> {
-        let mut client = self.client(replica, give_up_after, RequestPolicy::default());
+        let mut client = self.client(replica, give_up_after);
         client.set_route(Route::Only(ReplicaId(replica)));
         client
     }
@@ -240,14 +239,9 @@ impl<S: Service> Shared<S> {
     }
 
     /// A client that tries `first` first, because the first choice follows from the client's number.
-    pub fn client(
-        &self,
-        first: u16,
-        give_up_after: Duration,
-        sending: RequestPolicy,
-    ) -> TestClient<S> {
+    pub fn client(&self, first: u16, give_up_after: Duration) -> TestClient<S> {
         let (setup, socket) = self.socket(first);
-        TypedConnection::new(ClientSetup { give_up_after, sending, ..setup }, socket, self.clone())
+        TypedConnection::new(ClientSetup { give_up_after, ..setup }, socket, self.clone())
     }
 
     /// The settings and the socket of a new client whose number selects the replica `first`.

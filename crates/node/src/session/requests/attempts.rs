@@ -43,8 +43,6 @@ pub(super) struct Attempts {
     retry_at: Option<Duration>,
     /// The time for round trips that `retry_at` includes.
     allowance: Duration,
-    /// When to send the request to one more replica.
-    hedge_at: Option<Duration>,
     /// When to check next whether a replica has the dependencies of the request.
     check_at: Duration,
 }
@@ -86,7 +84,6 @@ impl Attempts {
             first_sent_at: now,
             retry_at: None,
             allowance: Duration::ZERO,
-            hedge_at: None,
             check_at,
         }
     }
@@ -108,11 +105,6 @@ impl Attempts {
         copies.sent += 1;
         copies.may_record |= !is_reader;
         self.bytes.clone()
-    }
-
-    /// Returns the replicas that got the request.
-    pub fn receivers(&self) -> Vec<Contact> {
-        self.sent.keys().copied().collect()
     }
 
     pub fn addresses(&self) -> Vec<SocketAddr> {
@@ -189,32 +181,22 @@ impl Attempts {
             SpaceSearch::Until(deadline) => Some(deadline),
             SpaceSearch::None | SpaceSearch::Failed => None,
         };
-        let timers = [self.retry_at, self.hedge_at, search_until];
+        let timers = [self.retry_at, search_until];
         timers.into_iter().flatten().fold(self.check_at, Duration::min)
     }
 
-    /// Starts the timer for the next repetition. Returns whether this is the first round.
-    pub fn start_round(&mut self, now: Duration, retry_after: Duration) -> bool {
+    /// Starts the timer for the next repetition.
+    pub fn start_round(&mut self, now: Duration, retry_after: Duration) {
         let factor = 1u32.checked_shl(self.rounds).unwrap_or(BACK_OFF_MAX);
         self.retry_at = Some(now + retry_after * factor.min(BACK_OFF_MAX));
         self.allowance = Duration::ZERO;
         self.rounds += 1;
-        self.rounds == 1
     }
 
     /// Ends the round if its time is over, and returns the replicas that were silent in it.
     pub fn poll_retry(&mut self, now: Duration) -> Option<Vec<Contact>> {
         self.retry_at.take_if(|at| *at <= now)?;
         Some(std::mem::take(&mut self.round))
-    }
-
-    pub fn schedule_hedge(&mut self, at: Duration) {
-        self.hedge_at = Some(at);
-    }
-
-    /// Returns whether the request has just become late.
-    pub fn poll_hedge(&mut self, now: Duration) -> bool {
-        self.hedge_at.take_if(|at| *at <= now).is_some()
     }
 
     /// Returns whether it is time to look for the dependencies. The intervals double.
@@ -236,7 +218,6 @@ impl Attempts {
             links().map(|link| link.round_trip * 2).max().unwrap_or_default() + for_vote;
         let mut retry_at = self.retry_at.map(|at| at + allowance.saturating_sub(self.allowance));
         if links().any(|link| link.is_busy()) {
-            self.hedge_at = None;
             self.is_long = true;
             retry_at = retry_at.map(|at| at.max(cx.now + cx.setup.retry_after * 2 + allowance));
         }
@@ -258,7 +239,7 @@ impl Attempts {
             let elapsed = now.saturating_sub(copies.last_sent_at);
             if replica == sender {
                 // The reply to a repeated request may belong to either copy (Karn's algorithm).
-                let is_usable = copies.sent == 1 || replicas.late_after(sender).is_none();
+                let is_usable = copies.sent == 1 || !replicas.is_measured(sender);
                 replicas.on_answer(sender, is_usable.then_some(elapsed));
             } else {
                 replicas.on_outrun(replica, elapsed);

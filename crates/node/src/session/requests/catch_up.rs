@@ -137,7 +137,7 @@ impl CatchUp {
         let able = replicas.directory().in_use().filter(is_able);
         let fastest = replicas.first_choice().filter(is_able).or_else(|| replicas.fastest(able));
         let is_known = |replica: &Contact| {
-            replicas.late_after(*replica).is_some() || replicas.preferred() == Some(*replica)
+            replicas.is_measured(*replica) || replicas.preferred() == Some(*replica)
         };
         fastest.filter(is_known).or(replicas.preferred())
     }
@@ -147,7 +147,7 @@ impl CatchUp {
     fn is_asked(&self, replicas: &Replicas, replica: Contact) -> bool {
         let is_near = || {
             let all = replicas.directory().in_use();
-            replicas.late_after(replica).is_none() || replicas.fastest(all) == Some(replica)
+            !replicas.is_measured(replica) || replicas.fastest(all) == Some(replica)
         };
         // The reader in this process knows the group, also after all listed members have left.
         let is_own =

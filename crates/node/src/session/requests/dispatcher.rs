@@ -1,10 +1,10 @@
-//! Runs the protocol's client: sends its requests to replicas, repeats and hedges them, and handles replies.
+//! Runs the protocol's client: sends its requests to replicas, repeats them, and handles replies.
 //!
 //! Only the handlers of [`FrontEnd`] change the protocol's state. Deadlines belong to `requests/mod.rs`.
 
 use super::attempts::Attempts;
 use crate::{
-    config::{COPIES_MAX, Hedge},
+    config::COPIES_MAX,
     protocol::{
         Effects, ErasedOp, ErasedService, Event, FrontEndState, Input, Message, Request,
         reason_to_decline,
@@ -24,12 +24,6 @@ use std::{
     time::Duration,
 };
 
-/// At most one request in this number is sent to a second replica because its answer is late.
-pub const HEDGE_ONE_IN: u32 = 10;
-
-/// Maximum number of such requests in a row.
-pub const HEDGES_AT_ONCE: u32 = 10;
-
 /// The round trips between replicas that an ordered update can need without any failure: it is forwarded, and
 /// waits for the open proposal and for its own one. An immediate one needs two more.
 const VOTE_ROUND_TRIPS: u32 = 5;
@@ -47,8 +41,6 @@ pub(in crate::session) struct Dispatcher {
     /// abandoned with an unknown outcome, and is still repeated.
     owners: BTreeMap<u64, OperationId>,
     attempts: BTreeMap<u64, Attempts>,
-    /// Budget for additional copies of late requests. Each request adds one.
-    hedge_budget: u32,
     /// The number of requests so far.
     submitted: u64,
     /// The last update that has expired with an unknown outcome, until a flush reports it.
@@ -61,14 +53,13 @@ impl Dispatcher {
         let membership = setup.codec.membership;
         let mut front_end =
             FrontEnd::new(setup.client, setup.incarnation.into(), membership, Routing::Any);
-        front_end.copies = setup.sending.update_copies.clamp(1, COPIES_MAX);
+        front_end.copies = setup.update_copies.clamp(1, COPIES_MAX);
         Self {
             state: front_end.start(seen),
             front_end,
             unsent: VecDeque::new(),
             owners: BTreeMap::new(),
             attempts: BTreeMap::new(),
-            hedge_budget: HEDGES_AT_ONCE * HEDGE_ONE_IN,
             submitted: 0,
             expired: None,
             completions: VecDeque::new(),
@@ -303,7 +294,7 @@ impl Dispatcher {
         self.attempts.values().map(Attempts::deadline).min()
     }
 
-    /// Repeats and hedges late requests, and looks for the dependencies of slow ones.
+    /// Repeats late requests, and looks for the dependencies of slow ones.
     pub fn on_timeout(&mut self, cx: &mut Context<'_>) {
         let due = self.attempts.iter().filter(|(_, attempts)| attempts.deadline() <= cx.now);
         let due: Vec<_> = due.map(|(number, _)| *number).collect();
@@ -312,7 +303,6 @@ impl Dispatcher {
             let Some(attempts) = self.attempts.get_mut(&number) else { continue };
             attempts.allow_for_network(cx, cx.replicas.longest_round_trip() * round_trips);
             attempts.expire_space_search(cx.now);
-            let is_late = attempts.poll_hedge(cx.now);
             let must_check = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
             if let Some(silent) = attempts.poll_retry(cx.now) {
                 cx.replicas.request_lookup();
@@ -320,9 +310,6 @@ impl Dispatcher {
                     cx.replicas.penalise(replica);
                 }
                 self.step(cx, Input::Timer(Timer::Retry { number }));
-            }
-            if is_late {
-                self.hedge(cx, number);
             }
             let in_flight = self.state.in_flight.get(&number);
             if must_check && in_flight.is_some_and(|in_flight| in_flight.prev.weight() > 0) {
@@ -540,8 +527,10 @@ impl Dispatcher {
             self.send(cx, to, &message, &mut receivers);
         }
         for timer in fx.start_timers {
-            if let Timer::Retry { number } = timer {
-                self.start_timer(cx, number, &receivers);
+            if let Timer::Retry { number } = timer
+                && let Some(attempts) = self.attempts.get_mut(&number)
+            {
+                attempts.start_round(cx.now, cx.setup.retry_after);
             }
         }
         for timer in fx.cancel_timers {
@@ -563,9 +552,9 @@ impl Dispatcher {
         message: &Message,
         receivers: &mut Vec<(u64, Contact)>,
     ) {
-        let (id, copies, period) = match message {
-            Message::Update(update) => (update.id, 1, Some(update.period)),
-            Message::Query { id, .. } => (*id, cx.setup.sending.query_copies, None),
+        let (id, period) = match message {
+            Message::Update(update) => (update.id, Some(update.period)),
+            Message::Query { id, .. } => (*id, None),
             _ => return,
         };
         let number = id.serial.number;
@@ -578,48 +567,8 @@ impl Dispatcher {
             let attempts = Attempts::new(bytes, period, cx.now, cx.now + check_after);
             if id.same_key().is_some() { attempts.with_key() } else { attempts }
         });
-        for _ in 0..copies.clamp(1, COPIES_MAX) {
-            let Some(replica) = cx.replicas.select(to, &receivers_of(number, receivers)) else {
-                return;
-            };
+        if let Some(replica) = cx.replicas.select(to, &receivers_of(number, receivers)) {
             receivers.push((number, replica));
-            send_copy(cx, attempts, replica);
-        }
-    }
-
-    /// Starts the timer for the next repetition, and after the first copy also that for a hedge.
-    fn start_timer(&mut self, cx: &Context<'_>, number: u64, receivers: &[(u64, Contact)]) {
-        let may_hedge = match cx.setup.sending.hedge {
-            Hedge::Off => false,
-            Hedge::Queries => self.is_query(number),
-            Hedge::All => true,
-        };
-        let Some(attempts) = self.attempts.get_mut(&number) else { return };
-        if !attempts.start_round(cx.now, cx.setup.retry_after) {
-            return;
-        }
-        self.hedge_budget = (self.hedge_budget + 1).min(HEDGES_AT_ONCE * HEDGE_ONE_IN);
-        if may_hedge
-            && cx.replicas.route() == Route::Fastest
-            && let [replica] = receivers_of(number, receivers)[..]
-            && let Some(late_after) = cx.replicas.late_after(replica)
-            && late_after < cx.setup.retry_after
-        {
-            attempts.schedule_hedge(cx.now + late_after);
-        }
-    }
-
-    /// Sends a late request to one more replica. To the protocol, this is an early retry. The first replica
-    /// can still answer.
-    fn hedge(&mut self, cx: &mut Context<'_>, number: u64) {
-        let to =
-            if self.is_query(number) { Destination::AnyReplica } else { Destination::AnyMember };
-        if self.hedge_budget >= HEDGE_ONE_IN
-            && cx.replicas.route() == Route::Fastest
-            && let Some(attempts) = self.attempts.get_mut(&number)
-            && let Some(replica) = cx.replicas.select(to, &attempts.receivers())
-        {
-            self.hedge_budget -= HEDGE_ONE_IN;
             send_copy(cx, attempts, replica);
         }
     }

@@ -11,7 +11,6 @@ use crate::protocol::{
     ErasedOp, ErasedQuery, ErasedService, ServiceTable, check_request, validate,
 };
 pub(super) use catch_up::Scope;
-pub use dispatcher::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 
 use self::{
     catch_up::{CatchUp, StatusRound},
