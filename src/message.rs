@@ -89,14 +89,12 @@ pub enum Refusal {
     /// The request depends on an update of this replica that it does not have. Either the client is wrong, or
     /// the replica has lost data.
     MissingDependency,
-    /// The request would have to wait, but too many are waiting here, or the configuration forbids it. Try
-    /// again later, or at another replica.
+    /// The request would have to wait, but too many are waiting here. Try again later, or at another replica.
     Overloaded,
     /// There is no room in the journal. Try again later, or at another replica.
     DiskFull,
-    /// The log has reached its limit, because it keeps records for a member that is slow, or that is absent
-    /// while no majority answers. Try again later.
-    LogFull,
+    /// The query needs rows that are damaged at this replica. Another replica can answer it.
+    Damaged,
     /// The request builds on updates that are lost: the cluster was restored from an older backup, or the
     /// only member that had them was removed. No replica will ever accept the request.
     Restored,
@@ -131,8 +129,6 @@ pub enum Refusal {
     },
     /// The key of the client is unknown or revoked, or its role does not permit the request.
     NotPermitted,
-    /// The query needs rows that are damaged at this replica. Another replica can answer it.
-    Damaged,
 }
 
 impl Refusal {

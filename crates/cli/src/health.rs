@@ -8,7 +8,7 @@ use crate::{
 };
 use chinwag_node::{
     config::Config,
-    host::{Verdict, lagging_replicas},
+    host::Verdict,
     operator::Survey,
     session::KnownReplica,
     transport::CongestionControl,
@@ -224,25 +224,6 @@ impl Probe<'_> {
                  from it. Start the peers that do not run"
                     .into(),
             );
-        }
-        if status.log_full {
-            let lags: Vec<_> = status.lag.iter().copied().map(u64::from).collect();
-            found.extend(lagging_replicas(&lags).into_iter().map(|absent| {
-                let log = status.log;
-                let member = all.iter().find(|one| one.replica == absent).map(|one| one.member);
-                let absent = self.names.get(absent);
-let remedy = match member {
-                    Some(name) => format!(
-                        "Start {name}; if its data directory is lost, remove it with \
-                         `chinwag remove {name}`"
-                    ),
-                    None => "`chinwag members` shows for whom its removal waits".into(),
-                };
-                format!(
-                    "it takes no updates, because its log is full: it keeps {log} updates that {absent:?} \
-                     lacks. {remedy}"
-                )
-            }));
         }
         // The silence of a replica that does not answer here either is reported once, by `silence`.
         let answers = |lost: &&LostPeer| {

@@ -91,7 +91,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
             Some(s) => println!(
                 "{name} {address}{reader} received {:?} applied {:?} on all replicas {:?} \
                  log {} blocked updates {} blocked queries {} known requests {} dropped {} \
-                 acknowledges at {}{}{}{}{}{}{}{}{}",
+                 acknowledges at {}{}{}{}{}{}{}{}",
                 s.replica_ts,
                 s.value_ts,
                 s.discarded,
@@ -104,7 +104,6 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                 if s.leads { " LEADER" } else { "" },
                 if s.recovering { " RECOVERING" } else { "" },
                 if s.full { " DISK FULL" } else { "" },
-                if s.log_full { " LOG FULL" } else { "" },
                 if s.divergence.is_some() { " VALUES DIFFER (see `chinwag doctor`)" } else { "" },
                 if s.conflicts.is_empty() {
                     ""

@@ -219,29 +219,6 @@ fn cluster_without_replicas_reports_cause_and_remedy() {
 }
 
 #[test]
-fn operator_is_told_which_absent_replica_fills_the_log() {
-    let mut site = Site::with(|replica| replica.log_records_max = 30.try_into().ok()).ready();
-    site.cluster.kill(1);
-    site.cluster.kill(2);
-
-    let mut said = String::new();
-    wait_until("an update is refused", || {
-        let update = site.cluster.call(&["update", "put", "a", "1"]);
-        said = String::from_utf8(update.stderr).unwrap();
-        update.status.code() == Some(1)
-    });
-    let doctor = String::from_utf8(site.cluster.call(&["doctor"]).stdout).unwrap();
-    let status = String::from_utf8(site.cluster.call(&["status"]).stdout).unwrap();
-    let log = fs::read_to_string(site.path("rm0.log")).unwrap();
-
-    assert!(said.contains("refused, without effect: its log is full"), "{said}");
-    assert!(doctor.contains("updates that rm2 lacks. Start rm2"), "{doctor}");
-    assert!(status.contains("LOG FULL"), "{status}");
-    assert!(log.contains("are kept for rm1, rm2"), "{log}");
-    site.wait_for_page(0, "/readyz", "503");
-}
-
-#[test]
 fn replica_continues_with_an_unwritable_log() {
     let mut site = Site::new();
     let ring = site.path("ring");

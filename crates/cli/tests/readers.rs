@@ -112,9 +112,7 @@ fn reader_needs_only_an_address_and_the_key_ring() {
 
 #[test]
 fn lost_reader_stops_nobody_and_returns_without_its_data() {
-    let cluster = Cluster::of::<Store>(3);
-    let site =
-        Site::new(cluster.launch::<Store>(|replica| replica.log_records_max = 50.try_into().ok()));
+    let site = Site::new(Cluster::start::<Store>(3, 0));
     let reader = site.follow(&["--data-dir", "copy"]);
     site.assert_reader_shows_update_of(0, "a");
 

@@ -2,8 +2,7 @@
 
 use crate::common::hosts::{self, config, open};
 use chinwag_node::{
-    config::MissingDependencies,
-    host::{Counters, DropReason, Host, HostConfig, Input, WAITING_UPDATES_MAX},
+    host::{Counters, DropReason, Host, Input, WAITING_UPDATES_MAX},
     protocol::{ErasedOp, ErasedQuery, Message, Update},
     storage::MemoryStorage,
     transport::{Address, KeyRole, SenderKey},
@@ -24,12 +23,7 @@ fn codec() -> Codec {
 
 /// The first replica.
 fn host() -> Host {
-    host_with(MissingDependencies::Wait)
-}
-
-fn host_with(missing_dependencies: MissingDependencies) -> Host {
-    let config = HostConfig { missing_dependencies, ..config(0, GROUP) };
-    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+    let mut host = open(config(0, GROUP), MemoryStorage::default(), Duration::ZERO);
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host
 }
@@ -83,28 +77,6 @@ fn client_with_false_dependencies_fills_only_its_quota() {
 }
 
 #[test]
-fn replica_can_reject_updates_with_missing_dependencies() {
-    let mut host = host_with(MissingDependencies::Reject);
-    let (sender, message) = update(1, 0, [0, 1]);
-    let said = give(&mut host, sender, message.clone());
-    let asks = |packet: &Packet| matches!(packet, Packet::Message(Message::Pull { .. }));
-    assert!(is_refused(&said) && said.iter().any(asks), "{said:?}");
-    assert_eq!(host.status().pending, 0);
-
-    let mut peer = open(config(1, GROUP), MemoryStorage::default(), Duration::ZERO);
-    let (other, first) = update(2, 0, [0, 0]);
-    give(&mut peer, other, first);
-    let pull = Message::Pull { replica_ts: GROUP.zero() };
-    for packet in give(&mut peer, Sender::Replica(ReplicaId(0)), pull) {
-        if let Packet::Message(message @ Message::Gossip(_)) = packet {
-            give(&mut host, Sender::Replica(ReplicaId(1)), message);
-        }
-    }
-    assert!(!is_refused(&give(&mut host, sender, message)));
-    assert_eq!(host.status().value_ts, Timestamp::from_iter([1, 1]));
-}
-
-#[test]
 fn pull_with_nonexistent_updates_changes_nothing() {
     let mut host = host();
     let before = host.state().clone();
@@ -116,8 +88,13 @@ fn pull_with_nonexistent_updates_changes_nothing() {
 
 #[test]
 fn refusal_for_a_missing_ordered_update_does_not_panic() {
-    let mut host = host_with(MissingDependencies::Reject);
-    let (sender, Message::Update(update)) = update(1, 0, [0, 0]) else { unreachable!() };
+    let mut host = host();
+    let limit = WAITING_UPDATES_MAX as u64;
+    for number in 0..limit {
+        let (sender, message) = update(1, number, [0, 1]);
+        give(&mut host, sender, message);
+    }
+    let (sender, Message::Update(update)) = update(1, limit, [0, 0]) else { unreachable!() };
     let update = Update { prev: GROUP.zero().with(ReplicaId::SEQUENCER, 1), ..update };
 
     assert!(is_refused(&give(&mut host, sender, Message::Update(update))));

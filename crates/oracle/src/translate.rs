@@ -292,7 +292,6 @@ impl<S: Hashable> Names<S> {
                     }
                     Refusal::Overloaded => Out::Refusal { id, reason: Reason::Overloaded },
                     Refusal::DiskFull
-                    | Refusal::LogFull
                     | Refusal::Restored
                     | Refusal::Encoding
                     | Refusal::NotPermitted

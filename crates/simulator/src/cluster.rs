@@ -14,7 +14,6 @@ use crate::{
     random::Random,
 };
 use chinwag_node::{
-    config::MissingDependencies,
     host::{BATCH_INPUTS_MAX, HostError, Input},
     protocol::{Change, Message},
     storage::{Durability, StorageError},
@@ -137,12 +136,6 @@ impl<C: Checker> Cluster<C> {
             batch,
             fragment,
             mutation,
-            missing_dependencies: if plan.settings.reject_missing == 1 {
-                MissingDependencies::Reject
-            } else {
-                MissingDependencies::default()
-            },
-            log_records_max: NonZeroU64::new(plan.settings.log_records_max),
             maintenance: plan.is_end_to_end().then_some(Maintenance {
                 audit_s: plan.settings.audit_s as u32,
                 backlog: NonZeroU64::new(plan.settings.backlog),

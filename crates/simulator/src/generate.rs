@@ -81,10 +81,6 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     let mut random = Random::of(&[seed, u64::from(large), 0x5cea]);
     let length = if large { LARGE_MS } else { SMALL_MS };
     let replicas = random.between(1, u64::from(REPLICAS_MAX));
-    // The tests name seeds that were found with these numbers drawn.
-    if random.chance(300) {
-        random.below(replicas);
-    }
     let clients = random.between(1, if large { u64::from(CLIENTS_MAX) } else { 5 });
     let settings = Settings {
         replicas,
@@ -102,10 +98,9 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
         delay_ms: random.pick(&[1, 1, 5, 5, 20, 20, 100, 100, 400, 1_000]),
         fragment: 0,
         large: u64::from(large),
-        reject_missing: random.chance(100).into(),
         ..Settings::default()
     };
-    let mut settings = with_fragments(seed, settings);
+    let settings = with_fragments(seed, settings);
     let serves = [
         ServiceKind::Transcript,
         ServiceKind::Counter,
@@ -137,9 +132,6 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
         // The vote needs a majority that can communicate, and its promises are not recovered from old copies.
         let ends_vote = [Kind::Sever, Kind::SwapDisk, Kind::Wipe, Kind::Lie];
         faults.retain(|fault| !ends_vote.contains(&fault.kind));
-    }
-    if random.chance(250) && faults.iter().all(|fault| fault.kind != Kind::Sever) {
-        settings.log_records_max = log_limit(&mut random, &settings);
     }
     let mut plan = Plan { seed, settings, serves, level, operations, faults };
     if !large && settings.replicas >= 3 && settings.clients >= 2 && random.chance(300) {
@@ -203,13 +195,6 @@ fn add_burst(random: &mut Random, plan: &mut Plan) {
     for amount in 0..plan.settings.replicas {
         plan.faults.push(Fault { at_ms, kind: Kind::Clog, target, amount, duration_ms: 2_000 });
     }
-}
-
-/// Returns a limit that the logs of a run often reach. Each replica accepts at least one blocked update, and
-/// these may fill only half of a log.
-fn log_limit(random: &mut Random, settings: &Settings) -> u64 {
-    let factors = if settings.large == 1 { [8, 64] } else { [1, 2] };
-    2 * settings.machines() * random.pick(&factors)
 }
 
 /// In some runs, a fragment of gossip carries few records. So even a few updates need several fragments, and

@@ -9,7 +9,7 @@ use crate::{
     random::Random,
 };
 use chinwag_node::{
-    config::{Config, MissingDependencies, ReplicaConfig},
+    config::{Config, ReplicaConfig},
     host::{Applicant, DropReason, Host, HostConfig, HostError, Observer, conversion},
     protocol::{Event, Message, Replica, ServiceTable},
     storage::{Durability, DurabilityConfig, FileStorage, Identity, create_on},
@@ -80,10 +80,8 @@ impl Observer for MessageObserver {
     }
 
     fn dropped(&mut self, reason: DropReason) {
-        match reason {
-            DropReason::Undecodable(_) => self.0.lock().unreadable += 1,
-            DropReason::LogFull => self.0.lock().features.push(Feature::FullLog),
-            _ => {}
+        if let DropReason::Undecodable(_) = reason {
+            self.0.lock().unreadable += 1;
         }
     }
 
@@ -120,10 +118,6 @@ pub struct ClusterConfig {
     pub batch: u32,
     /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     pub fragment: usize,
-    /// How to handle updates with missing dependencies.
-    pub missing_dependencies: MissingDependencies,
-    /// The limit of the log, if any.
-    pub log_records_max: Option<NonZeroU64>,
     /// The seeded bug, if any.
     pub mutation: Option<Mutation>,
     /// `None` turns audits, trimming and periods off, for the checkers that know no group records.
@@ -209,8 +203,6 @@ impl ClusterConfig {
             replica.retry_window_s = NonZeroU64::new(1);
             replica.period_updates_min = NonZeroU64::new(2);
         }
-        replica.log_records_max = self.log_records_max;
-        replica.missing_dependencies = self.missing_dependencies;
         replica.durability = durability;
         Config {
             readers: Vec::new(),

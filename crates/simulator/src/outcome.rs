@@ -33,7 +33,6 @@ macro_rules! features {
 features! {
     Heartbeat: "heartbeats that replicas received",
     LostPeer: "reports of peers that heartbeats do not reach",
-    FullLog: "updates refused at the log limit",
     LongDelay: "ordinary delays above half a second",
     Connection: "messages on connections",
     LongRoundTrip: "of these, at a round trip above 0.5 s",

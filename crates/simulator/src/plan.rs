@@ -102,10 +102,6 @@ settings! {
     fragment: 0..=64;
     /// 1: thousands of updates, checked incrementally; 0: a few, checked by every property.
     large: 0..=1;
-    /// The number of log records at which replicas refuse updates. If zero, there is no limit.
-    log_records_max: 0..=100_000;
-    /// 1: replicas refuse updates with missing dependencies; 0: they record them.
-    reject_missing: 0..=1;
     /// The interval of audits in an end-to-end run, in seconds. If zero, there are none.
     audit_s: 0..=3_600;
     /// The number of HTTP servers. If it is not zero, the run is end-to-end, and its clients use the HTTP
@@ -247,16 +243,13 @@ impl Plan {
 
     /// Checks that the run has only faults and operations whose consequences its checks can tell.
     fn fits_its_checks(&self) -> Result<(), String> {
-        let Settings { large, corrupt, subscribers, log_records_max, .. } = self.settings;
+        let Settings { large, corrupt, subscribers, .. } = self.settings;
         let mut kinds = self.faults.iter().map(|fault| fault.kind);
         let Settings { spares, backlog, audit_s, lease_ms, holders, ordered, .. } = self.settings;
         if (self.serves == STORE) != (lease_ms > 0) || holders > 0 && lease_ms == 0 {
             return Err(
                 "`service store` and `lease_ms` need each other, and `holders` needs both".into()
             );
-        }
-        if log_records_max > 0 && kinds.clone().any(|kind| kind == Kind::Sever) {
-            return Err("a severed link fills the logs: set log_records_max to 0".into());
         }
         if !self.is_end_to_end() {
             let has_http = self.operations.iter().any(|operation| operation.action.is_end_to_end());

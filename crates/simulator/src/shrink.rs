@@ -86,7 +86,7 @@ impl Shrinker {
     }
 
     fn settings(&mut self) {
-        const SIMPLER: [(&str, u64); 20] = [
+        const SIMPLER: [(&str, u64); 18] = [
             ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
@@ -99,8 +99,6 @@ impl Shrinker {
             ("fragment", 0),
             ("ack_replicas", 1),
             ("large", 0),
-            ("log_records_max", 0),
-            ("reject_missing", 0),
             ("subscribers", 0),
             ("holders", 0),
             ("ordered", 0),

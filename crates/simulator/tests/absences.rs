@@ -68,22 +68,8 @@ fn one_copy_suffices_on_a_distant_link() {
 }
 
 #[test]
-fn limited_log_does_not_stop_a_majority() {
-    let mut world = cluster("backlog 0\nlog_records_max 60");
-    world.act(Kind::Off, 2);
-
-    for _ in 0..4 {
-        let acknowledged = world.count(Feature::Acknowledgement);
-        world.wait(|world| world.count(Feature::Acknowledgement) > acknowledged + 30);
-    }
-
-    world.act(Kind::On, 2);
-    world.finish();
-}
-
-#[test]
 fn member_without_room_for_its_copy_stops_nobody() {
-    let mut world = cluster("log_records_max 36");
+    let mut world = cluster("");
     world.fault(Kind::Isolate, 2, 0, MONTH_MS);
     wait_until_trimmed(&mut world, 2);
 

@@ -10,15 +10,12 @@ use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
-const LOG_RECORDS_MAX: u64 = 60;
+const BLOCKED_MAX: usize = 7;
 
-/// Four replicas with short logs.
+/// Four replicas that accept few blocked updates.
 fn cluster() -> Shared<Counter> {
     let cluster = Shared::starting(4);
-    cluster.pass(1_000 * MS);
-    for replica in 0..4 {
-        cluster.host(replica).set_log_records_max(LOG_RECORDS_MAX);
-    }
+    cluster.restart_with(|config| config.manager.limits.pending_updates = BLOCKED_MAX);
     cluster
 }
 
@@ -35,10 +32,10 @@ fn after_rm0(client: u64, count: u64) -> Update<Counter> {
     }
 }
 
-/// Adds 1 at rm1, five times as often as the log has room.
+/// Adds 1 at rm1, 300 times.
 fn write_many(cluster: &Shared<Counter>) {
     let mut client = cluster.client_of(1, TIMEOUT);
-    for _ in 0..5 * LOG_RECORDS_MAX {
+    for _ in 0..300 {
         client.update(1).unwrap();
         cluster.pass(30 * MS);
     }
@@ -107,7 +104,7 @@ fn blocked_record_survives_restarts_and_is_applied_once() {
 #[test]
 fn blocked_records_leave_room_for_other_updates() {
     let cluster = cluster();
-    for client in 0..3 * LOG_RECORDS_MAX {
+    for client in 0..180 {
         cluster.send_update(
             (client % 4) as u16,
             Update {
@@ -122,10 +119,10 @@ fn blocked_records_leave_room_for_other_updates() {
     roaming.update(1).unwrap();
     roaming.set_route(Route::Only(ReplicaId(2)));
     let too_early = roaming.update(1).unwrap_err();
-    cluster.pass(10 * MS);
+    cluster.pass(200 * MS);
     roaming.update(1).unwrap();
     cluster.pass(2_000 * MS);
 
     assert!(matches!(too_early, ClientError::Refused(Refusal::Overloaded)), "{too_early}");
-    assert_eq!(contents(&cluster), [(302, 28, 2); 4], "each replica blocks an eighth of the log");
+    assert_eq!(contents(&cluster), [(302, 4 * BLOCKED_MAX, 2); 4]);
 }

@@ -2,8 +2,6 @@
 
 use crate::support::blocking::{Shared, TestClient};
 use chinwag_node::{
-    config::MissingDependencies,
-    host::SILENT_AFTER,
     session::{ClientError, MissingUpdates, PROBE_INTERVAL, Route, Session},
     transport::Clock,
     wire::{ClusterId, SessionError, SessionToken},
@@ -219,7 +217,7 @@ fn timeout_without_evidence_reports_no_lost_updates() {
 #[test]
 fn update_with_lost_dependencies_names_them() {
     let refusing = cluster(3);
-    refusing.restart_with(|config| config.missing_dependencies = MissingDependencies::Reject);
+    refusing.restart_with(|config| config.manager.limits.pending_updates = 0);
     let token = phantom(&refusing);
     let mut client = refusing.client(1, TIMEOUT);
     client.merge_token(&token).unwrap();
@@ -237,46 +235,6 @@ fn update_with_lost_dependencies_names_them() {
         matches!(client.query(()), Err(ClientError::DependencyUnavailable(_))),
         "nor is it shown"
     );
-}
-
-/// A cluster in which rm2 has been absent for some time.
-fn without_rm2() -> Shared<Counter> {
-    let cluster = cluster(3);
-    cluster.cut_off(2);
-    cluster.client(0, TIMEOUT).update(1).unwrap();
-    cluster.pass(SILENT_AFTER + 1_000 * MS);
-    cluster
-}
-
-#[test]
-fn full_log_refuses_updates_until_absent_replica_returns() {
-    let cluster = without_rm2();
-    for replica in 0..3 {
-        cluster.host(replica).set_log_records_max(30);
-    }
-    let mut client = cluster.client(0, TIMEOUT);
-
-    let error = (0..100).find_map(|_| client.update(1).err()).unwrap();
-    let log = cluster.host(0).status().log;
-    let value = client.query(()).unwrap();
-    cluster.delays([1, 1, 1]);
-    cluster.pass(2_000 * MS);
-    client.update(1).unwrap();
-
-    assert!(matches!(error, ClientError::Refused(Refusal::LogFull)), "{error}");
-    assert!((20..25).contains(&log), "{log} records; the share of the two that are there is 20");
-    assert_eq!(client.query(()).unwrap(), value + 1, "a refused update has no effect");
-}
-
-#[test]
-fn update_fails_over_to_a_replica_with_log_space() {
-    let cluster = without_rm2();
-    cluster.host(0).set_log_records_max(1);
-    cluster.pass(100 * MS);
-
-    cluster.client(0, TIMEOUT).update(1).unwrap();
-
-    assert_eq!(cluster.sent()[0], [2, 1, 0], "the absent one gets no copy");
 }
 
 /// Three replicas that gossip rarely, so each update of another session is at first on one replica only.

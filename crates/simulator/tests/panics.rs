@@ -466,22 +466,18 @@ fn request_behind_a_failed_update_is_refused() {
 }
 
 #[test]
-fn updates_behind_a_failed_one_fill_only_the_log() {
+fn updates_behind_a_failed_one_need_bounded_memory() {
     let cluster = Cluster::with_panics(2);
+    cluster.restart_with(|config| config.manager.limits.pending_updates = 1);
     let [mut ann, _] = cluster.overflow();
-    for id in cluster.ids() {
-        cluster.host(id).set_log_records_max(20);
+
+    for _ in 0..30 {
+        ann.update(Op::Add(1)).unwrap();
+        cluster.settle();
     }
 
-    let accepted = (0..50).take_while(|_| {
-        cluster.settle();
-        ann.update(Op::Add(1)).is_ok()
-    });
-    let accepted = accepted.count() as i32;
-
-    assert!((20..50).contains(&accepted), "the peer discards until this log is full: {accepted}");
-    assert_eq!(cluster.host(1).status().log, 20);
-    assert_eq!(cluster.correct(), [300 + accepted; 2]);
+    assert_eq!(cluster.host(1).status().pending, 20);
+    assert_eq!(cluster.correct(), [330; 2]);
 }
 
 #[test]

@@ -201,7 +201,6 @@ fn status(ts: &Timestamp) -> Status {
         durability: DurabilityLevel::Fsync,
         ack_replicas: 2,
         full: true,
-        log_full: true,
         was_full: true,
         needs_copy: false,
         cannot_acknowledge: false,

@@ -149,12 +149,8 @@ pub struct ReplicaConfig {
     /// The origins of the web pages that may use the HTTP API, such as `https://app.example`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub api_origins: Vec<Origin>,
-    /// Maximum number of log records. While peers are silent, the replica refuses updates at a share of this
-    /// number. By default, only the disk limits the log.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub log_records_max: Option<NonZeroU64>,
     /// The number of log records that the replica keeps for an absent member, which otherwise returns by a
-    /// copy. Default: 500,000, or half of the room that `log_records_max` leaves.
+    /// copy. Default: 500,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog_records_max: Option<NonZeroU64>,
     /// For how many seconds an update can be repeated at least. Default: 60.
@@ -164,25 +160,9 @@ pub struct ReplicaConfig {
     /// 100,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub period_updates_min: Option<NonZeroU64>,
-    /// How to handle updates with missing dependencies.
-    #[serde(default)]
-    pub missing_dependencies: MissingDependencies,
     /// The meaning of an acknowledgement.
     #[serde(default)]
     pub durability: DurabilityConfig,
-}
-
-/// How to handle an update whose dependencies have not arrived.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum MissingDependencies {
-    /// Accept it, and apply it when the dependencies arrive. A client that claims false dependencies can
-    /// block it forever, so [`WAITING_UPDATES_MAX`](crate::host::WAITING_UPDATES_MAX) limits such updates.
-    #[default]
-    Wait,
-    /// Refuse it until the dependencies have arrived. A client can then change to another replica only
-    /// after its own updates have arrived there.
-    Reject,
 }
 
 fn no_id() -> u16 {
@@ -413,11 +393,9 @@ impl ReplicaConfig {
             api_certificate: None,
             api_private_key: None,
             api_origins: Vec::new(),
-            log_records_max: None,
             backlog_records_max: None,
             retry_window_s: None,
             period_updates_min: None,
-            missing_dependencies: MissingDependencies::default(),
             durability: DurabilityConfig::default(),
         }
     }

@@ -2,13 +2,13 @@
 
 use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX};
 use crate::{
-    config::{Config, MissingDependencies, ReplicaConfig, advertise_problem},
+    config::{Config, ReplicaConfig, advertise_problem},
     protocol::ServiceTable,
     storage::{Background, Durability},
     wire::Codec,
 };
 use chinwag_proto::{Group, KeyId, ReplicaId, ReplicaManager};
-use std::{num::NonZeroU64, time::Duration};
+use std::time::Duration;
 
 /// How long a replica takes no updates after its start: some round trips on any network.
 pub const START_GRACE: Duration = Duration::from_millis(300);
@@ -33,14 +33,6 @@ pub struct HostConfig {
     pub address: Option<String>,
     /// The key of this replica, if it has one of its own.
     pub key: Option<KeyId>,
-    /// How to handle updates with missing dependencies.
-    pub missing_dependencies: MissingDependencies,
-    /// How many records the log may have while updates are accepted. With `None`, only the disk limits it.
-    ///
-    /// While members are silent, only the share of the others counts: with three members and one of them
-    /// silent, two thirds. A silent member may be taking updates too, and the log must hold those of all when
-    /// it is heard again.
-    pub log_records_max: Option<u64>,
     /// Whether the replica trims its log and ends periods.
     pub has_retention: bool,
     /// A random number, with which peers tell this process from another one with a copy of its directory.
@@ -73,8 +65,6 @@ impl HostConfig {
             durability: Durability::Fsync,
             address: None,
             key: None,
-            missing_dependencies: MissingDependencies::default(),
-            log_records_max: None,
             has_retention: false,
             process_id: 0,
             checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
@@ -104,8 +94,6 @@ impl HostConfig {
                 .address(config)
                 .filter(|own| advertise_problem(own).is_none())
                 .map(String::from),
-            missing_dependencies: replica.missing_dependencies,
-            log_records_max: replica.log_records_max.map(NonZeroU64::get),
             has_retention: true,
             process_id,
             first_source: config.followed_member().unwrap_or(ReplicaId(0)),

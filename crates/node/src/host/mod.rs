@@ -74,7 +74,7 @@ pub use readers::{
     RECENT_BYTES_MAX, SOURCE_TIMEOUT,
 };
 pub use retention::BACKLOG_BYTES_MAX;
-pub use status::{lagging_replicas, lags, recorded_by};
+pub use status::{lags, recorded_by};
 use std::any::Any;
 pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
 pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
@@ -108,7 +108,7 @@ use lifecycle::Lifecycle;
 use linger::Linger;
 use outbox::Outbox;
 use peers::Peers;
-use retention::{LogRetention, RetentionInputs};
+use retention::LogRetention;
 use role::{ReaderOutcome, Role};
 use snapshots::{Receiver, Snapshots};
 use state_machine::{InterruptedStep, StateMachine};
@@ -267,7 +267,7 @@ impl Host {
             group,
             settings: config.description.clone(),
             clients: Clients::new(config.manager.id, machine.settings().ack_replicas(), now),
-            admission: Admission::new(&config),
+            admission: Admission::default(),
             deferred: Deferred::default(),
             timers: Timers::new(config.manager.id, config.gossip_interval),
             linger: None,
@@ -376,7 +376,6 @@ impl Host {
                 &mut self.cx.observer,
             )?;
         }
-        self.admission.measure_log(&self.cx.machine, |peer| self.peers.is_silent(peer, now));
         self.peers.report_lost(now, &mut self.cx.observer);
         let readiness = self.readiness();
         self.cx.observer.committed(self.cx.machine.state(), readiness);
@@ -467,11 +466,6 @@ impl Host {
         }
     }
 
-    /// Changes [`HostConfig::log_records_max`], for tests.
-    pub fn set_log_records_max(&mut self, records: u64) {
-        self.admission.set_log_records_max(records);
-    }
-
     /// Sets how many datagrams the transport has dropped by itself, for the status.
     pub fn set_transport_drops(&mut self, count: u64) {
         self.cx.observer.statistics.set_transport_drops(count);
@@ -518,7 +512,6 @@ impl Host {
             ack_replicas: self.cx.machine.settings().ack_replicas(),
             full: self.cx.journal.is_disk_full(),
             was_full: self.cx.journal.was_disk_full(),
-            log_full: self.admission.is_log_full(),
             recovering: !self.lifecycle.is_serving() || self.role.is_joining(),
             needs_copy: self.needs_copy(),
             cannot_acknowledge: self.cannot_acknowledge(),
@@ -1033,8 +1026,7 @@ impl Host {
     fn keep_up(&mut self) -> Result<(), HostError> {
         let now = self.cx.now;
         let is_present = |peer| self.peers.answers(peer, now) && !self.peers.is_silent(peer, now);
-        let inputs = RetentionInputs { log_room: self.admission.log_room(), is_present };
-        let trim = self.retention.next_trim(now, &self.cx.machine, &inputs);
+        let trim = self.retention.next_trim(now, &self.cx.machine, &is_present);
         let discard = self.retention.next_discard(now, &self.cx.machine);
         let command = match &mut self.role {
             Role::Member(member) => member
@@ -1043,7 +1035,7 @@ impl Host {
                 .or_else(|| {
                     member.relocation.next_request(now, &self.cx.machine, &self.group, is_present)
                 })
-                .or_else(|| self.retention.next_renewal(now, &self.cx.machine, &inputs)),
+                .or_else(|| self.retention.next_renewal(now, &self.cx.machine, &is_present)),
             Role::Reader(_) => None,
         };
         if trim.is_none() && discard.is_none() && command.is_none() {
@@ -1306,9 +1298,7 @@ impl Host {
         let mut fx = Effects::default();
         fx.sends.push((Destination::FrontEnd(id.client), Message::Refused { id, reason }));
         // With its dependencies here, a repetition of the update can be accepted.
-        if let (Some(Message::Update(update)), Refusal::Overloaded | Refusal::LogFull) =
-            (request, reason)
-        {
+        if let (Some(Message::Update(update)), Refusal::Overloaded) = (request, reason) {
             self.cx.machine.manager().pull_for(self.cx.machine.state(), &update.prev, &mut fx);
         }
         self.cx.outbox.messages_mut().append(&mut fx.sends);
@@ -1700,7 +1690,6 @@ impl Host {
             (!self.lifecycle.is_serving() || self.role.is_joining(), Readiness::Recovering),
             (self.audits.is_outvoted(), Readiness::Diverged),
             (self.cx.journal.is_disk_full(), Readiness::Full),
-            (self.admission.is_log_full(), Readiness::LogFull),
             (self.needs_copy(), Readiness::Behind),
             (self.cannot_acknowledge(), Readiness::ReadOnly),
         ])
@@ -1736,7 +1725,6 @@ impl Host {
 mod tests {
     use super::*;
     use crate::{
-        config::MissingDependencies,
         host::fixtures::total,
         storage::Durability,
         wire::{InstanceId, Pace, ReaderPoll, Rejection, Since},
@@ -1747,11 +1735,11 @@ mod tests {
 
     #[test]
     fn refusal_has_a_reply_and_a_metric() {
-        let config = HostConfig { missing_dependencies: MissingDependencies::Reject, ..config() };
-        let codec = config.codec;
+        let codec = config().codec;
         let observer = Counters::default();
         let mut host: Host =
-            Host::open(config, TestStorage::default(), observer, Duration::ZERO).unwrap();
+            Host::open(config(), TestStorage::default(), observer, Duration::ZERO).unwrap();
+        host.storage_mut::<TestStorage>().is_full = true;
         let id = update(1, 1).id;
         let bytes = codec
             .encode(Sender::FrontEnd(id.client), &Packet::Message(Message::Update(update(1, 1))));
@@ -1760,9 +1748,9 @@ mod tests {
             .handle(MS, Input::Message { from: address(9).into(), bytes: &bytes.unwrap() })
             .unwrap();
 
-        let reply = Packet::Message(Message::Refused { id, reason: Refusal::Overloaded });
+        let reply = Packet::Message(Message::Refused { id, reason: Refusal::DiskFull });
         assert_eq!(codec.decode(&output.messages[0].1).unwrap().1, reply);
-        assert_eq!(host.observer::<Counters>().dropped[&DropReason::MissingDependency], 1);
+        assert_eq!(host.observer::<Counters>().dropped[&DropReason::DiskFull], 1);
     }
 
     fn open(config: HostConfig, storage: TestStorage) -> Host {

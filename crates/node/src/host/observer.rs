@@ -257,18 +257,16 @@ pub enum DropReason {
     /// A message of a peer arrived while a repair replaces the value of this replica.
     Repairing,
     /// A request would exceed the share of its address, or its client must pause after a panic of the
-    /// service.
+    /// service, or too many records wait behind a failed one.
     Overloaded,
     /// A request was refused for its content or its session, and its client got the reason.
     Refused,
     /// A peer claims that this replica has made more updates than it has.
     Impossible,
-    /// Dependencies of an update are missing, and such updates are refused or have reached their limit.
+    /// Dependencies of an update are missing, and such updates have reached their limit.
     MissingDependency,
     /// An update or gossip came that would have to be journalled, and the disk is full.
     DiskFull,
-    /// An update came, and the log is full of records that an absent peer lacks.
-    LogFull,
     /// The system reported an error when the replica tried to receive a datagram.
     NotReceived,
     /// Two processes claim to be the same replica, and it is not known yet whether the first has ended.
@@ -297,7 +295,6 @@ impl DropReason {
             Self::Unencodable => "cannot be encoded",
             Self::Starting => "recovering",
             Self::DiskFull => "disk full",
-            Self::LogFull => "log full",
             Self::NotReceived => "receive failed",
             Self::Unconfirmed => "unconfirmed_peer",
             Self::Conflict(conflict) => conflict.reason(),
@@ -313,7 +310,6 @@ impl From<Refusal> for DropReason {
             Refusal::MissingDependency => Self::MissingDependency,
             Refusal::DiskFull => Self::DiskFull,
             Refusal::NotPermitted => Self::NotPermitted,
-            Refusal::LogFull => Self::LogFull,
             Refusal::Encoding => Self::Undecodable(DecodeError::Data),
             Refusal::OtherVersion { .. } => Self::Undecodable(DecodeError::ServiceVersion),
             Refusal::ReadOnly

@@ -64,14 +64,6 @@ struct SentCopy {
     asked_at: Duration,
 }
 
-/// The facts about a replica that other parts of the host know.
-pub(super) struct RetentionInputs<F> {
-    /// The length of the log at which updates are refused now.
-    pub log_room: u64,
-    /// Tells whether a peer answers.
-    pub is_present: F,
-}
-
 impl LogRetention {
     pub fn new(is_on: bool, period: Period, now: Duration) -> Self {
         Self {
@@ -156,15 +148,15 @@ impl LogRetention {
         self.is_discarding = false;
     }
 
-    /// Returns the records to trim in the next step.
+    /// Returns the records to trim in the next step. `is_present` tells whether a peer answers.
     pub fn next_trim(
         &mut self,
         now: Duration,
         machine: &StateMachine,
-        inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
+        is_present: &impl Fn(ReplicaId) -> bool,
     ) -> Option<Timestamp> {
         let replica = machine.replica();
-        let target = self.target.take().or_else(|| self.needless(now, machine, inputs))?;
+        let target = self.target.take().or_else(|| self.needless(now, machine, is_present))?;
         let target = machine.manager().trimmable(replica, &target);
         self.target = (!replica.discarded().covers(&target)).then_some(target);
         if !self.is_rested(now) {
@@ -180,7 +172,7 @@ impl LogRetention {
         &mut self,
         now: Duration,
         machine: &StateMachine,
-        inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
+        is_present: &impl Fn(ReplicaId) -> bool,
     ) -> Option<GroupCommand> {
         let manager = machine.manager();
         let replica = machine.replica();
@@ -200,7 +192,7 @@ impl LogRetention {
         let ends_period = now >= self.period.1.saturating_add(retry_window)
             && replica.recently_executed_count() as u64 >= settings.get(Setting::PeriodUpdatesMin);
         let needs_cut = self.target.is_none()
-            && self.needless(now, machine, inputs).is_some_and(|needless| {
+            && self.needless(now, machine, is_present).is_some_and(|needless| {
                 let all = replica.count_beyond(replica.discarded());
                 all.saturating_sub(replica.count_beyond(&needless)) * WORTH_A_CUT_ONE_IN > all
             });
@@ -210,7 +202,7 @@ impl LogRetention {
         self.asked = Some((progress, now));
         let group = manager.group(replica);
         let action = GroupAction::Renew { epoch, ends_period };
-        let risk = group.risk(&action, |id| id == manager.id || (inputs.is_present)(id));
+        let risk = group.risk(&action, |id| id == manager.id || is_present(id));
         risk.is_none().then_some(GroupCommand { changes: group.changes, action })
     }
 
@@ -219,7 +211,7 @@ impl LogRetention {
         &mut self,
         now: Duration,
         machine: &StateMachine,
-        inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
+        is_present: &impl Fn(ReplicaId) -> bool,
     ) -> Option<Timestamp> {
         // An outvoted member gives no copy. After the loss of the others, an absent one could never return.
         if !machine.replica().history.outvoted_by.is_empty() {
@@ -234,19 +226,14 @@ impl LogRetention {
             records >= backlog_max.saturating_mul(factor)
                 || bytes >= BACKLOG_BYTES_MAX as u64 * factor
         };
-        if !self.is_on || !exceeds(1) && records < inputs.log_room / 2 {
+        if !self.is_on || !exceeds(1) {
             return None;
         }
         let mut needless = replica.replica_ts().clone();
         if !exceeds(SLOW_FACTOR) && !manager.is_reader() {
             let peers = manager.membership.members().filter(|peer| *peer != manager.id);
-            let is_nearly_full = records >= inputs.log_room - inputs.log_room / 4;
-            for peer in peers.filter(|peer| (inputs.is_present)(*peer)) {
-                let known = &machine.state().causal.timestamp_table[peer.index()];
-                // A member that needs a copy anyway must not stop the others, for example by its full disk.
-                if known.covers(replica.discarded()) || !is_nearly_full {
-                    needless.meet(known);
-                }
+            for peer in peers.filter(|peer| is_present(*peer)) {
+                needless.meet(&machine.state().causal.timestamp_table[peer.index()]);
             }
         }
         self.copies.retain(|_, copy| {
@@ -281,8 +268,8 @@ mod tests {
         (LogRetention::new(true, 0, Duration::ZERO), parts.machine)
     }
 
-    fn among(present: &[ReplicaId]) -> RetentionInputs<impl Fn(ReplicaId) -> bool> {
-        RetentionInputs { log_room: u64::MAX, is_present: move |peer| present.contains(&peer) }
+    fn among(present: &[ReplicaId]) -> impl Fn(ReplicaId) -> bool {
+        move |peer| present.contains(&peer)
     }
 
     #[test]

@@ -81,7 +81,6 @@ impl Statistics {
             was_full: false,
             needs_copy: false,
             cannot_acknowledge: false,
-            log_full: false,
             recovering: false,
             data_problem: None,
             conflicts: Vec::new(),
@@ -142,14 +141,6 @@ pub fn recorded_by(me: ReplicaId, changes: &[Change]) -> u64 {
         _ => 0,
     });
     own.sum::<usize>() as u64
-}
-
-/// Returns the replicas that keep the log long. These are the ones that lack at least half as many updates
-/// as the replica that lacks most.
-pub fn lagging_replicas(lags: &[u64]) -> Vec<ReplicaId> {
-    let most = lags.iter().copied().max().unwrap_or_default();
-    let lacks = |(lag, replica): (&u64, u16)| (*lag > most / 2).then_some(ReplicaId(replica));
-    lags.iter().zip(0..).filter_map(lacks).collect()
 }
 
 /// Returns for each replica how many updates it is not known to hold, of those that `me` holds. Zero for `me`

@@ -259,8 +259,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
              the session belongs to another cluster"
         }
         Refusal::Overloaded => {
-            "the request would have to wait, but too many are waiting at the replica, or it has \
-             `missing_dependencies = \"reject\"`; or updates of this client made the service panic. Try again"
+            "the request would have to wait, but too many are waiting at the replica, or updates of this \
+             client made the service panic. Try again"
         }
         Refusal::OutsideWindow { .. } => {
             "the update or its session token is too old for the replica, or the replica has been cut off \
@@ -268,10 +268,6 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::Damaged => "its rows for this query are damaged; see `chinwag doctor`",
         Refusal::DiskFull => "its disk is full",
-        Refusal::LogFull => {
-            "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \
-             start it, so that a majority of the members answers"
-        }
         Refusal::UnknownSession => {
             "this cluster has not issued the session token or position: it was edited, or its cluster was \
              deleted. Start a new session: on the command line, with another file for `--session`"

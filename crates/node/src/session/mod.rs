@@ -41,8 +41,8 @@ use crate::{
     protocol::{FrontEndState, Message, Request},
     transport::Link,
     wire::{
-        Codec, HeaderExtensions, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness,
-        SessionError, SessionToken, Since, Status, SubscribeError, Unreadable, description,
+        Codec, HeaderExtensions, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, SessionError,
+        SessionToken, Since, Status, SubscribeError, Unreadable, description,
     },
 };
 use chinwag_proto::{
@@ -699,10 +699,6 @@ impl Session {
         // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
         let is_prompt = requests.count() + subscription.waiter_count() > 0;
         let dispatcher = requests.dispatcher_mut();
-        let takes_updates = cx.replicas.directory().takes_updates(replica);
-        if takes_updates && status.readiness() == Readiness::Ready {
-            dispatcher.on_replica_ready(&mut cx, replica);
-        }
         cx.replicas.on_status(is_prompt.then_some(now), replica, round, status);
         if cx.trust.is_verified() {
             dispatcher.release_held(&mut cx, replica);

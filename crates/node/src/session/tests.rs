@@ -135,24 +135,6 @@ fn request_fails_at_once_without_any_address() {
     assert!(matches!(error(&mut session), ClientError::NoAddress(names) if names == ["rm0:7400"]));
 }
 
-/// Otherwise, a program that posts updates would use a whole processor, and never read its socket.
-#[test]
-fn session_sleeps_after_no_replica_had_room() {
-    let mut session = session(Some(1));
-    session.submit(START, Operation::Persistent(add(1))).unwrap();
-    let id = sent_updates(&mut session)[0].id;
-
-    reply(&mut session, Message::Refused { id, reason: Refusal::LogFull });
-    // This copy makes the outcome unknown, so the update stays in progress.
-    session.handle_lookup(START, 0, "rm0:7400".into(), Some(address(2)));
-
-    for _ in 0..10 {
-        let now = session.next_deadline().unwrap();
-        session.handle_timeout(now);
-        assert!(session.next_deadline().unwrap() > now, "{now:?}");
-    }
-}
-
 #[test]
 fn cancelled_update_in_the_queue_is_never_sent() {
     let mut session = session(Some(1));

@@ -35,8 +35,6 @@ pub struct Status {
     pub ack_replicas: u16,
     /// Whether the replica refuses updates because its disk is full.
     pub full: bool,
-    /// Whether the replica refuses updates because its log is full of records that an absent replica lacks.
-    pub log_full: bool,
     /// Whether the replica has refused an update within the last minute because its disk was full.
     pub was_full: bool,
     /// Whether the replica refuses updates until its peers have answered after a start.
@@ -129,7 +127,6 @@ impl Status {
             (self.recovering, Readiness::Recovering),
             (is_outvoted, Readiness::Diverged),
             (self.full, Readiness::Full),
-            (self.log_full, Readiness::LogFull),
             (self.needs_copy, Readiness::Behind),
             (self.cannot_acknowledge, Readiness::ReadOnly),
         ])
@@ -213,8 +210,6 @@ pub enum Readiness {
     Diverged,
     /// The disk is full.
     Full,
-    /// The log is full, because a member is absent.
-    LogFull,
     /// The member needs a copy. It still serves from its old data.
     Behind,
     /// The member cannot acknowledge updates. It still answers queries.
@@ -225,18 +220,11 @@ pub enum Readiness {
 
 impl Readiness {
     /// All states.
-    pub const ALL: [Self; 7] = [
-        Self::Recovering,
-        Self::Diverged,
-        Self::Full,
-        Self::LogFull,
-        Self::Behind,
-        Self::ReadOnly,
-        Self::Ready,
-    ];
+    pub const ALL: [Self; 6] =
+        [Self::Recovering, Self::Diverged, Self::Full, Self::Behind, Self::ReadOnly, Self::Ready];
 
     /// Returns the first state whose condition holds, or else [`Readiness::Ready`].
-    pub(crate) fn first_of(conditions: [(bool, Self); 6]) -> Self {
+    pub(crate) fn first_of(conditions: [(bool, Self); 5]) -> Self {
         conditions.into_iter().find(|(holds, _)| *holds).map_or(Self::Ready, |(_, state)| state)
     }
 
@@ -246,7 +234,6 @@ impl Readiness {
             Self::Recovering => "recovering",
             Self::Diverged => "diverged",
             Self::Full => "full",
-            Self::LogFull => "log full",
             Self::Behind => "behind",
             Self::ReadOnly => "read only",
             Self::Ready => "ready",
@@ -262,9 +249,6 @@ impl fmt::Display for Readiness {
             }
             Self::Diverged => "its value differs from that of a majority: see `chinwag doctor`",
             Self::Full => "its disk is full: updates are refused",
-            Self::LogFull => {
-                "its log is full of updates that an absent replica lacks: updates are refused"
-            }
             Self::Behind => {
                 "it needs a copy, because it lacks trimmed updates or has damaged data: see its log"
             }

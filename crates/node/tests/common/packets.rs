@@ -236,7 +236,6 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     ][dropped as usize % 3],
                     ack_replicas: pending as u16,
                     full: waiting % 2 == 1,
-                    log_full: true,
                     was_full: true,
                     needs_copy: false,
                     cannot_acknowledge: false,

@@ -89,7 +89,6 @@ impl From<ClientError> for Problem {
                 Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
                 Refusal::Overloaded => (unavailable, "overloaded"),
                 Refusal::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
-                Refusal::LogFull => (StatusCode::INSUFFICIENT_STORAGE, "log_full"),
                 Refusal::Restored | Refusal::UnknownSession => (StatusCode::GONE, "session_lost"),
                 Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key_reused"),
                 Refusal::OutsideWindow { .. } => {

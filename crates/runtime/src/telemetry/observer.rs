@@ -5,7 +5,7 @@ use crate::telemetry::{
     live::{self, GossipCounts, Live},
 };
 use chinwag_node::{
-    host::{DropReason, Observer, lagging_replicas, lags, recorded_by},
+    host::{DropReason, Observer, recorded_by},
     protocol::{Change, Event, ManagerState, Message},
     storage::Saved,
     transport::Clock,
@@ -121,19 +121,9 @@ impl<C: Clock> Telemetry<C> {
         }
     }
 
-    fn changed(&mut self, state: &ManagerState, readiness: Readiness) {
+    fn changed(&mut self, readiness: Readiness) {
         let me = self.names.get(self.me);
         match readiness {
-            Readiness::LogFull => {
-                let lags: Vec<_> = lags(me.id, self.membership, state).collect();
-                let absent = self.names.list(&lagging_replicas(&lags));
-                let records = state.replica.log_len();
-                warn!(
-                    records,
-                    "{me:?}: {readiness}: {records} are kept for {absent}. Start it, or remove it with \
-                     `chinwag remove`"
-                );
-            }
             Readiness::Diverged | Readiness::Full | Readiness::Behind | Readiness::ReadOnly => {
                 warn!("{me:?}: {readiness}")
             }
@@ -334,7 +324,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         self.health.committed(now, readiness);
         let changed = self.readiness != Some(readiness);
         if changed {
-            self.changed(state, readiness);
+            self.changed(readiness);
         }
         if changed || now >= self.sample_at {
             self.sample(now, state, readiness);

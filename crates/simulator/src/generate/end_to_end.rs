@@ -1,6 +1,6 @@
 //! Generates the plans of end-to-end runs.
 
-use super::{BANK, SMALL_MS, faults, late_ms, log_limit, operator::Schedule};
+use super::{BANK, SMALL_MS, faults, late_ms, operator::Schedule};
 use crate::{
     fault::{Fault, Kind},
     plan::{Action, GATEWAYS_MAX, Operation, Plan, STORE, Settings},
@@ -29,7 +29,6 @@ pub(super) fn plan(seed: u64) -> Plan {
         late_ms: late_ms(random),
         outlier: random.pick(&[0, 0, 20, 200]),
         delay_ms: random.pick(&[1, 5, 20, 20, 100, 100, 400, 1_000]),
-        reject_missing: random.chance(100).into(),
         gateways: random.between(1, GATEWAYS_MAX.into()),
         subscribers: random.below(3),
         fragment: random.pick(&[0, 0, 0, 0, 1, 3]),
@@ -43,9 +42,6 @@ pub(super) fn plan(seed: u64) -> Plan {
         settings.late = 20;
     }
     let of_operator = Schedule::generate(random, &mut settings);
-    if random.chance(300) {
-        settings.log_records_max = log_limit(random, &settings);
-    }
     // The values of registers and sets depend on the dependencies of their updates.
     let serves = random.pick(&[
         ServiceKind::Registers,

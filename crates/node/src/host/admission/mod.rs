@@ -6,7 +6,7 @@
 //! it.
 //!
 //! The log grows while a member is slow, or while no majority answers: see `retention.rs`.
-//! Beyond a limit, updates are refused. Gossip is not, because only gossip can shorten the log.
+//! Only the disk limits it, because its records are in a table.
 
 mod penalties;
 mod waiting;
@@ -15,17 +15,14 @@ use crate::protocol::ErasedService;
 pub use penalties::Penalties;
 
 use super::{
-    Context, DropReason, Envelope, HostConfig, HostError, Observer, lifecycle::Lifecycle,
+    Context, DropReason, Envelope, HostError, Observer, lifecycle::Lifecycle,
     state_machine::StateMachine,
 };
 use crate::{
-    config::MissingDependencies,
     protocol::{Message, Replica, Update},
     transport::Address,
 };
-use chinwag_proto::{
-    Order, Refusal, ReplicaId, RequestId, Sender, Service, ServicePanic, UpdateClass,
-};
+use chinwag_proto::{Order, Refusal, RequestId, Sender, Service, ServicePanic, UpdateClass};
 use penalties::ReloadPenalties;
 use std::time::Duration;
 use waiting::WaitingRequests;
@@ -37,22 +34,13 @@ use waiting::WaitingRequests;
 /// client could use up [`PENDING_UPDATES_MAX`](chinwag_proto::PENDING_UPDATES_MAX).
 pub const WAITING_UPDATES_MAX: usize = 64;
 
-/// Maximum number of blocked records behind a failed one. The index of blocked records is in memory, although
-/// the log is not.
-const BLOCKED_RECORDS_MAX: u64 = 200_000;
-
-/// A full log accepts updates again when an eighth of its limit is free.
-const LOG_FREE_ONE_IN: u128 = 8;
+/// After a record has failed, gossip may block this multiple of the updates that the own clients may block.
+/// The index of blocked records is in memory, although the log is not.
+const BLOCKED_RECORDS_FACTOR: usize = 20;
 
 /// The limits of a replica, and how much of them is in use.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Admission {
-    missing_dependencies: MissingDependencies,
-    log_records_max: u64,
-    /// Whether updates are refused because of this limit, as of the last commit.
-    is_log_full: bool,
-    /// The share of the limit that the members which answer may use, as of the last commit.
-    log_room: u64,
     waiting: WaitingRequests,
     penalties: ReloadPenalties,
 }
@@ -99,17 +87,6 @@ impl From<Refusal> for Denial {
 }
 
 impl Admission {
-    pub fn new(config: &HostConfig) -> Self {
-        Self {
-            missing_dependencies: config.missing_dependencies,
-            log_records_max: config.log_records_max.unwrap_or(u64::MAX),
-            is_log_full: false,
-            log_room: u64::MAX,
-            waiting: WaitingRequests::default(),
-            penalties: ReloadPenalties::default(),
-        }
-    }
-
     /// Decides about a message, and reserves memory and disk space for an accepted one.
     pub fn check(
         &mut self,
@@ -161,9 +138,7 @@ impl Admission {
                 self.check_update(envelope, update, class, &cx.machine)
             }
             Message::Query { prev, .. } => is_lost(prev).then(|| Refusal::Restored.into()),
-            _ => self
-                .is_full_after_failure(message, cx.machine.replica())
-                .then(|| Refusal::LogFull.into()),
+            _ => is_full_after_failure(message, &cx.machine).then(|| Refusal::Overloaded.into()),
         };
         if let Some(denial) = denial {
             return refuse(denial);
@@ -217,84 +192,11 @@ impl Admission {
         if is_duplicate {
             return None;
         }
-        if self.is_log_full {
-            return Some(Refusal::LogFull.into());
-        }
-        if !replica.value_ts().covers(&update.prev) && !self.may_block(update, order, machine) {
+        if !replica.value_ts().covers(&update.prev) && !may_block(update, replica) {
             return Some(Denial::BLOCKED);
         }
         None
     }
-
-    /// Returns whether an update may wait for its dependencies.
-    fn may_block(&self, update: &Update, order: Order, machine: &StateMachine) -> bool {
-        let replica = machine.replica();
-        if self.missing_dependencies == MissingDependencies::Reject
-            && !replica.replica_ts().covers(&update.prev)
-        {
-            return false;
-        }
-        if replica.waiting_of(update.id.client).take(WAITING_UPDATES_MAX).count()
-            == WAITING_UPDATES_MAX
-        {
-            return false;
-        }
-        // A causal update can stay blocked forever, and then never leaves the log. All replicas together
-        // accept only half a log of them, so that other updates always have room.
-        let members = machine.manager().membership.members().count();
-        let blocked_max = self.blocked_max() / (2 * members.max(1) as u64);
-        order != Order::Causal || (replica.pending_count() as u64) < blocked_max.max(1)
-    }
-
-    /// Returns whether the records behind a failed one have filled the log, so that this message must not add
-    /// any. They cannot leave the log, and no peer knows that it must pause. To its peers, the replica then
-    /// lags as an absent one does.
-    fn is_full_after_failure(&self, message: &Message, replica: &Replica) -> bool {
-        let adds_records = match message {
-            Message::Gossip(gossip) => !gossip.log.is_empty(),
-            other => matches!(other, Message::Sequencing(_)),
-        };
-        adds_records
-            && replica.failed_records().next().is_some()
-            && replica.pending_count() as u64 >= self.blocked_max()
-    }
-
-    // ---- the log ----
-
-    pub fn set_log_records_max(&mut self, records: u64) {
-        self.log_records_max = records;
-    }
-
-    pub fn is_log_full(&self) -> bool {
-        self.is_log_full
-    }
-
-    /// Returns the length of the log at which updates are refused.
-    pub fn log_room(&self) -> u64 {
-        self.log_room
-    }
-
-    /// Compares the length of the log with its limit, of which the shares of silent members stay free. The
-    /// result decides about updates until the next call.
-    pub fn measure_log(&mut self, machine: &StateMachine, is_silent: impl Fn(ReplicaId) -> bool) {
-        let membership = machine.manager().membership;
-        let mut members = 0;
-        let mut heard = 0;
-        for member in membership.members() {
-            members += 1;
-            heard += u128::from(!is_silent(member));
-        }
-        let share = u128::from(self.log_records_max) * heard / u128::max(members, 1);
-        self.log_room = u64::try_from(share).unwrap_or(u64::MAX);
-        let free = if self.is_log_full { share / LOG_FREE_ONE_IN } else { 0 };
-        self.is_log_full = machine.replica().log_len() as u128 >= (share - free).max(1);
-    }
-
-    fn blocked_max(&self) -> u64 {
-        self.log_records_max.min(BLOCKED_RECORDS_MAX)
-    }
-
-    // ---- penalties ----
 
     /// Records that an update from this address has made the replica reload its value, beginning at `since`.
     pub fn on_reload(&mut self, since: Duration, client: Address) {
@@ -305,6 +207,26 @@ impl Admission {
     pub fn on_time(&mut self, now: Duration) {
         self.penalties.on_time(now);
     }
+}
+
+/// Returns whether an update may wait for its dependencies. The protocol limits the total of all clients.
+fn may_block(update: &Update, replica: &Replica) -> bool {
+    replica.waiting_of(update.id.client).take(WAITING_UPDATES_MAX).count() < WAITING_UPDATES_MAX
+}
+
+/// Returns whether so many records wait behind a failed one that this message must not add any. No peer knows
+/// that it must pause. To its peers, the replica then lags as an absent one does.
+fn is_full_after_failure(message: &Message, machine: &StateMachine) -> bool {
+    let adds_records = match message {
+        Message::Gossip(gossip) => !gossip.log.is_empty(),
+        other => matches!(other, Message::Sequencing(_)),
+    };
+    let replica = machine.replica();
+    let blocked_max = machine.manager().limits.pending_updates * BLOCKED_RECORDS_FACTOR;
+
+    adds_records
+        && replica.failed_records().next().is_some()
+        && replica.pending_count() >= blocked_max
 }
 
 /// Returns whether the message contains a false claim about the updates of this replica.
@@ -333,8 +255,11 @@ fn reuses_key(update: RequestId, replica: &Replica) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::fixtures::{MEMBERS, MS, Parts, SECOND, address, config, from_client, update};
-    use chinwag_proto::{ClientId, ReplicaManager};
+    use crate::host::{
+        HostConfig,
+        fixtures::{MEMBERS, MS, Parts, SECOND, address, config, from_client, update},
+    };
+    use chinwag_proto::{ClientId, ReplicaId};
 
     struct Fixture {
         admission: Admission,
@@ -346,7 +271,7 @@ mod tests {
         fn new(config: &HostConfig) -> Self {
             let parts = Parts::new(config);
             let lifecycle = Lifecycle::start(config, Duration::ZERO, &parts.machine);
-            Self { admission: Admission::new(config), lifecycle, parts }
+            Self { admission: Admission::default(), lifecycle, parts }
         }
 
         /// Returns the denial of an update after one second, or `None` if it is accepted.
@@ -370,12 +295,8 @@ mod tests {
     #[test]
     fn limits_refuse_new_updates_but_no_duplicates() {
         type ReachLimit = fn(&mut Fixture);
-        let limits: [(Refusal, ReachLimit); 3] = [
+        let limits: [(Refusal, ReachLimit); 2] = [
             (Refusal::DiskFull, |host| host.parts.storage().is_full = true),
-            (Refusal::LogFull, |host| {
-                host.admission.set_log_records_max(1);
-                host.admission.measure_log(&host.parts.machine, |_| false);
-            }),
             (Refusal::Overloaded, |host| {
                 host.admission.on_reload(Duration::ZERO, address(9).into());
                 host.admission.on_time(500 * MS);
@@ -390,18 +311,6 @@ mod tests {
             assert_eq!(host.denial(update(2, 0)), Some(reason.into()));
             assert_eq!(host.denial(update(1, 0)), None, "{reason:?}");
         }
-    }
-
-    #[test]
-    fn share_of_a_silent_member_stays_free() {
-        let mut host = Fixture::new(&HostConfig { log_records_max: Some(2), ..config() });
-        host.parts.record(update(1, 0));
-
-        host.admission.measure_log(&host.parts.machine, |_| false);
-        assert!(!host.admission.is_log_full());
-
-        host.admission.measure_log(&host.parts.machine, |member| member != ReplicaId(0));
-        assert!(host.admission.is_log_full(), "half of the log is for the silent peer");
     }
 
     #[test]
@@ -420,15 +329,16 @@ mod tests {
 
     #[test]
     fn protocol_gives_its_own_reasons() {
-        let rejecting =
-            HostConfig { missing_dependencies: MissingDependencies::Reject, ..config() };
-        let manager = ReplicaManager::new(ReplicaId::READER, MEMBERS);
-        let mut reader = Fixture::new(&HostConfig { manager, ..rejecting.clone() });
-        reader.lifecycle.on_data();
-        let implausible = Update { prev: MEMBERS.zero().with(ReplicaId(0), 1), ..update(1, 0) };
+        let mut host = Fixture::new(&config());
+        let blocked = |number| Update { id: RequestId::in_model(1, number), ..update(1, 1) };
+        let limit = WAITING_UPDATES_MAX as u64;
+        for number in 0..limit {
+            host.parts.record(blocked(number));
+        }
+        let implausible =
+            Update { prev: MEMBERS.zero().with(ReplicaId(0), 1_000), ..blocked(limit) };
 
-        assert_eq!(Fixture::new(&rejecting).denial(update(1, 1)), Some(Denial::BLOCKED));
-        assert_eq!(Fixture::new(&rejecting).denial(implausible), None);
-        assert_eq!(reader.denial(update(1, 1)), None);
+        assert_eq!(host.denial(blocked(limit)), Some(Denial::BLOCKED));
+        assert_eq!(host.denial(implausible), None);
     }
 }

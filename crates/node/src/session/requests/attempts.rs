@@ -33,7 +33,6 @@ pub(super) struct Attempts {
     last_refusal: Option<Refusal>,
     /// Why the caller cannot get the reply: it is too large, or does not fit the types of this program.
     bad_reply: Option<ClientError>,
-    space: SpaceSearch,
     /// The caller has given up. Later replies say nothing about response times, because they may have
     /// waited in the socket.
     is_abandoned: bool,
@@ -57,14 +56,6 @@ struct Copies {
     may_record: bool,
 }
 
-/// The search for a replica that accepts updates, after a refusal because of a full log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SpaceSearch {
-    None,
-    Until(Duration),
-    Failed,
-}
-
 impl Attempts {
     pub fn new(bytes: Vec<u8>, period: Option<Period>, now: Duration, check_at: Duration) -> Self {
         Self {
@@ -78,7 +69,6 @@ impl Attempts {
             refusals: 0,
             last_refusal: None,
             bad_reply: None,
-            space: SpaceSearch::None,
             is_abandoned: false,
             is_long: false,
             first_sent_at: now,
@@ -177,12 +167,7 @@ impl Attempts {
     // ---- timers ----
 
     pub fn deadline(&self) -> Duration {
-        let search_until = match self.space {
-            SpaceSearch::Until(deadline) => Some(deadline),
-            SpaceSearch::None | SpaceSearch::Failed => None,
-        };
-        let timers = [self.retry_at, search_until];
-        timers.into_iter().flatten().fold(self.check_at, Duration::min)
+        self.retry_at.map_or(self.check_at, |at| at.min(self.check_at))
     }
 
     /// Starts the timer for the next repetition.
@@ -278,43 +263,11 @@ impl Attempts {
         self.last_refusal
     }
 
-    // ---- full logs ----
-
-    /// Begins to wait for a replica that reports that it accepts updates.
-    pub fn begin_space_search(&mut self, now: Duration, retry_after: Duration) {
-        self.space = SpaceSearch::Until(now + retry_after);
-        self.retry_at = Some(now + retry_after * 2);
-    }
-
-    /// Handles the report that a replica accepts updates. Returns whether the request has waited for it.
-    pub fn on_space(&mut self, replica: Contact) -> bool {
-        let ends_search =
-            matches!(self.space, SpaceSearch::Until(_)) && !self.sent.contains_key(&replica);
-        if ends_search {
-            self.space = SpaceSearch::None;
-        }
-        ends_search
-    }
-
-    pub fn expire_space_search(&mut self, now: Duration) {
-        if self.has_found_no_space(now) {
-            self.space = SpaceSearch::Failed;
-        }
-    }
-
-    fn has_found_no_space(&self, now: Duration) -> bool {
-        match self.space {
-            SpaceSearch::None => false,
-            SpaceSearch::Until(deadline) => deadline <= now,
-            SpaceSearch::Failed => true,
-        }
-    }
-
     // ---- errors ----
 
-    /// Returns whether waiting is useless: the session or the service refuses for good, the answer is
-    /// unobtainable, or all logs are full.
-    pub fn has_timed_out(&self, now: Duration, directory: &ReplicaDirectory) -> bool {
+    /// Returns whether waiting is useless: the session or the service refuses for good, or the answer is
+    /// unobtainable.
+    pub fn is_hopeless(&self, directory: &ReplicaDirectory) -> bool {
         let has_refused =
             |replica| self.sent.get(&replica).is_some_and(|copies| copies.refused > 0);
         let all_refuse = || directory.members().all(has_refused);
@@ -334,9 +287,7 @@ impl Attempts {
             }
             _ => self.is_refused_for_good(),
         };
-        is_refused
-            || self.bad_reply.is_some()
-            || self.has_found_no_space(now) && !self.may_be_recorded()
+        is_refused || self.bad_reply.is_some()
     }
 
     /// Returns whether repetitions would fail forever, and block all later requests of the session.

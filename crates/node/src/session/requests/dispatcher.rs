@@ -228,11 +228,11 @@ impl Dispatcher {
     /// Returns the operations for which waiting is useless.
     pub(super) fn hopeless(&self, cx: &Context<'_>) -> impl Iterator<Item = OperationId> {
         let has_no_alternative = cx.replicas.route() != Route::Fastest;
-        let has_timed_out = move |attempts: &Attempts| {
-            attempts.has_timed_out(cx.now, cx.replicas.directory())
+        let is_hopeless = move |attempts: &Attempts| {
+            attempts.is_hopeless(cx.replicas.directory())
                 || has_no_alternative && attempts.refusals() > 0
         };
-        let hopeless = self.attempts.iter().filter(move |(_, attempts)| has_timed_out(attempts));
+        let hopeless = self.attempts.iter().filter(move |(_, attempts)| is_hopeless(attempts));
         hopeless.filter_map(|(number, _)| self.owners.get(number).copied())
     }
 
@@ -302,7 +302,6 @@ impl Dispatcher {
             let round_trips = if self.is_ordered(number) { VOTE_ROUND_TRIPS } else { 0 };
             let Some(attempts) = self.attempts.get_mut(&number) else { continue };
             attempts.allow_for_network(cx, cx.replicas.longest_round_trip() * round_trips);
-            attempts.expire_space_search(cx.now);
             let must_check = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
             if let Some(silent) = attempts.poll_retry(cx.now) {
                 cx.replicas.request_lookup();
@@ -417,19 +416,8 @@ impl Dispatcher {
         }
         // Trying the next replica at once is a busy loop if all replicas refuse. The timer repeats the
         // request instead.
-        if attempts.refusals() as usize > cx.replicas.directory().in_use().count()
-            || cx.replicas.route() != Route::Fastest
-        {
-            return false;
-        }
-        // The logs of other replicas are probably full too, and the absent replica must not get a copy,
-        // because then the outcome would be unknown. So the session first asks who accepts updates.
-        if reason == Refusal::LogFull && !attempts.may_be_recorded() {
-            attempts.begin_space_search(cx.now, cx.setup.retry_after);
-            cx.replicas.request_all_statuses();
-            return false;
-        }
-        true
+        attempts.refusals() as usize <= cx.replicas.directory().in_use().count()
+            && cx.replicas.route() == Route::Fastest
     }
 
     pub fn on_unreadable_reply(&mut self, id: RequestId, problem: DataError) {
@@ -441,15 +429,6 @@ impl Dispatcher {
     pub fn on_oversized_reply(&mut self, id: RequestId, bytes: u64) {
         if let Some(attempts) = self.attempts_mut(id) {
             attempts.on_oversized_reply(bytes);
-        }
-    }
-
-    /// Sends the updates that a full log has refused to this replica, which accepts updates.
-    pub fn on_replica_ready(&mut self, cx: &mut Context<'_>, replica: Contact) {
-        for attempts in self.attempts.values_mut() {
-            if attempts.on_space(replica) {
-                send_copy(cx, attempts, replica);
-            }
         }
     }
 
