@@ -131,14 +131,13 @@ def commands():
 
 
 def settings(config):
-    source = text_of("crates/node/src/config/*.rs", "crates/node/src/storage/durability.rs")
+    source = text_of("crates/node/src/config/*.rs")
     numbers = {name: f"{int(number):,}" for name, number in re.findall(r"const (\w+): \w+ = ([\d_]+);", source)}
-    variants = text_of("crates/node/src/config/*.rs", "crates/node/src/wire/status.rs")
     yield "# Settings"
     yield paragraph("Replicas and clients read the same TOML format. [Deployment](operations.md#create-a-cluster) has an "
                     "example. Unknown keys are errors. All processes need the same `cluster`, `service` and "
                     "`value_bytes_max`. For the [shared settings](members.md#shared-settings), the file gives only "
-                    "the first value. [Durability](operations.md#durability) explains the levels.")
+                    "the first value.")
     for section, structure in SECTIONS.items():
         defaults = config
         for name in filter(None, section.split(".")):
@@ -149,10 +148,6 @@ def settings(config):
             if "serde(skip)" in attributes or isinstance(defaults.get(key), dict):
                 continue
             text = re.sub(r"`([A-Z][A-Z_]+)`", lambda name: numbers[name[1]], first_paragraph(comment))
-            text = re.sub(r"`\w+::(\w+)`", lambda name: f'`"{name[1].lower()}"`', text)
-            if choices := re.search(rf"pub enum {kind} \{{\n(.*?)\n\}}", variants, re.S):
-                names = re.findall(r"^ +(\w+),", choices[1], re.M)
-                text += " One of " + ", ".join(f'`"{name.lower()}"`' for name in names) + "."
             if key in defaults and key not in CHOSEN:
                 text += f" Default: `{json.dumps(defaults[key])}`."
             items.append(textwrap.fill(f"- **`{key}`**: {text}", 120, subsequent_indent="  ", break_on_hyphens=False))

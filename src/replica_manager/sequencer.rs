@@ -197,7 +197,7 @@ impl ReplicaManager {
             return send(from, Sequencing::NewView { view: mine }, fx);
         }
         if view.leader == self.id {
-            // With a weak level of durability, power loss can erase a view that this replica has led. A peer
+            // After a start from an old copy of its data, a replica can lack a view that it has led. A peer
             // can also have named this replica as its deputy.
             if view > mine {
                 self.commit(state, Change::Join { view }, fx);

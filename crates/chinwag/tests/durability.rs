@@ -1,4 +1,4 @@
-//! The meaning of an acknowledgement at each durability level, and full and failing disks.
+//! The meaning of an acknowledgement, and full and failing disks.
 
 mod socket;
 mod space;
@@ -8,9 +8,9 @@ use chinwag::{ReplicaId, Timestamp, services::Counter};
 use chinwag_node::{
     host::{Host, HostConfig, HostError, Input, Output},
     protocol::{ErasedQuery, Message},
-    storage::{Durability, FaultyDisk, FileStorage, Identity, MemoryStorage, StorageError},
+    storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, StorageError},
     transport::Address,
-    wire::{ClusterId, Codec, DurabilityLevel, Packet},
+    wire::{ClusterId, Codec, Packet},
 };
 use chinwag_proto::{Membership, Sender, Setting};
 use std::{net::SocketAddr, time::Duration};
@@ -35,10 +35,9 @@ fn identity() -> Identity {
     Identity { cluster, service, cluster_id, replica, types: Default::default() }
 }
 
-fn on_disk(durability: Durability) -> Host {
+fn on_disk() -> Host {
     let storage = FileStorage::on(FaultyDisk::default(), &identity(), Some(1)).unwrap();
-    let config = HostConfig { durability, ..config(0) };
-    let mut host = open(config, storage.with_extent(4_096), Duration::ZERO);
+    let mut host = open(config(0), storage.with_extent(4_096), Duration::ZERO);
     // The first messages of the host to its peers.
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host
@@ -96,47 +95,31 @@ fn claimed(packet: &Packet) -> Option<&Timestamp> {
 }
 
 #[test]
-fn acknowledged_updates_have_the_configured_durability() {
-    let interval = 10 * MS;
-    let cases = [
-        (Durability::Fsync, DurabilityLevel::Fsync, [1, 1]),
-        (Durability::Interval(interval), DurabilityLevel::Interval, [0, 1]),
-        (Durability::Os, DurabilityLevel::Os, [0, 0]),
-    ];
-    for (durability, level, expected) in cases {
-        let mut host = on_disk(durability);
-        let replies = send(&mut host, MS, &update(1)).unwrap();
-        assert!(is_reply(&replies[0].1), "{level}: no acknowledgement");
-        let at_once = durable(&mut host).get(ReplicaId(0));
-        let output = host.handle(MS, Input::Tick).unwrap();
-        assert!(durability != Durability::Interval(interval) || output.wake_at <= MS + interval);
-        tick(&mut host, MS + interval);
-        let later = durable(&mut host).get(ReplicaId(0));
-        assert_eq!([at_once, later], expected, "{level}");
-        assert_eq!(host.status().durability, level);
-        host.sync().unwrap();
-        assert_eq!(durable(&mut host).get(ReplicaId(0)), 1, "{level}: a clean stop forgets");
-    }
+fn acknowledged_update_survives_a_power_failure() {
+    let mut host = on_disk();
+
+    let replies = send(&mut host, MS, &update(1)).unwrap();
+
+    assert!(is_reply(&replies[0].1));
+    assert_eq!(durable(&mut host).get(ReplicaId(0)), 1);
 }
 
 /// Otherwise, peers would know an update that its sender can lose, and the sender would give its number to
 /// another update.
 #[test]
 fn peers_learn_only_of_synced_updates() {
-    for durability in [Durability::Fsync, Durability::Interval(9_000 * MS), Durability::Os] {
-        let mut host = on_disk(durability);
-        let mut heard = 0;
-        for number in 1..20u32 {
-            let now = number * 30 * MS;
-            let mut sent = send(&mut host, now, &update(number.into())).unwrap();
-            sent.extend(tick(&mut host, now));
-            for ts in sent.iter().filter_map(|(_, packet)| claimed(packet)) {
-                assert!(durable(&mut host).covers(ts), "{durability:?}");
-                heard += 1;
-            }
+    let mut host = on_disk();
+    let mut heard = 0;
+    for number in 1..20u32 {
+        let now = number * 30 * MS;
+        let mut sent = send(&mut host, now, &update(number.into())).unwrap();
+        sent.extend(tick(&mut host, now));
+        for ts in sent.iter().filter_map(|(_, packet)| claimed(packet)) {
+            assert!(durable(&mut host).covers(ts));
+            heard += 1;
         }
-        assert!(heard >= 6, "{durability:?}: {heard} times is not often enough to tell");
     }
+    assert!(heard >= 6, "{heard} times is not often enough to tell");
 }
 
 #[test]
@@ -169,7 +152,7 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
 
 #[test]
 fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
-    let mut host = on_disk(Durability::Fsync);
+    let mut host = on_disk();
     assert!(is_reply(&send(&mut host, MS, &update(1)).unwrap()[0].1));
     host.storage_mut::<OnDisk>().disk().sync_fails = true;
     let failed = send(&mut host, MS, &update(2));
@@ -178,19 +161,4 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
         let failed = send(&mut host, MS, &update(number));
         assert!(matches!(failed, Err(HostError::Storage(StorageError::FailedBefore { .. }))));
     }
-}
-
-#[test]
-fn digest_of_a_value_covers_only_durable_updates() {
-    let mut host = on_disk(Durability::Os);
-    let from = address(9);
-    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &update(1) }).unwrap();
-    let applied = host.status().value_ts;
-    assert_ne!(durable(&mut host), applied);
-
-    let packet = Packet::ValueRequest { round: 0, at: Some(applied.clone()) };
-    let bytes = &codec().encode(Sender::FrontEnd(request(1).client), &packet).unwrap();
-    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes }).unwrap();
-
-    assert_eq!(durable(&mut host), applied);
 }

@@ -3,8 +3,8 @@
 use crate::common::hosts::{MS, address, codec, config, open, request, update};
 use chinwag::testing::Cluster;
 use chinwag_node::{
-    host::{Host, HostConfig, Input, POLLS_MAX},
-    storage::{Durability, MemoryStorage},
+    host::{Host, Input, POLLS_MAX},
+    storage::MemoryStorage,
     wire::{Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, Since},
 };
 use chinwag_proto::{Membership, Refusal, Sender, Service, ServiceTypes};
@@ -14,8 +14,8 @@ use std::{net::SocketAddr, time::Duration};
 
 const GROUP: Membership = Membership::of(1);
 
-fn host(durability: Durability) -> Host {
-    open(HostConfig { durability, ..config(0, GROUP) }, MemoryStorage::default(), Duration::ZERO)
+fn host() -> Host {
+    open(config(0, GROUP), MemoryStorage::default(), Duration::ZERO)
 }
 
 fn give(host: &mut Host, bytes: &[u8]) {
@@ -58,7 +58,7 @@ fn replies(host: &mut Host, now: Duration) -> Vec<Result<NotificationKind, Refus
 
 #[test]
 fn each_address_gets_a_share_of_the_polls() {
-    let mut host = host(Durability::Fsync);
+    let mut host = host();
     let mut clients = 0..;
     let mut held = |count: usize, ip: u8, ports: usize| {
         for client in clients.by_ref().take(count) {
@@ -85,7 +85,7 @@ fn each_address_gets_a_share_of_the_polls() {
 
 #[test]
 fn quiet_replica_replies_after_holding_the_poll() {
-    let mut host = host(Durability::Fsync);
+    let mut host = host();
 
     give(&mut host, &poll(1, Counter::VERSION));
 
@@ -95,19 +95,8 @@ fn quiet_replica_replies_after_holding_the_poll() {
 }
 
 #[test]
-fn subscriber_gets_updates_that_were_not_synced() {
-    let mut host = host(Durability::Os);
-    give(&mut host, &update(GROUP, request(1), GROUP.zero(), 5));
-    replies(&mut host, MS);
-
-    give(&mut host, &poll(1, Counter::VERSION));
-
-    assert_eq!(replies(&mut host, MS), [Ok(NotificationKind::Changed)]);
-}
-
-#[test]
 fn subscriber_of_another_version_is_refused() {
-    let mut host = host(Durability::Fsync);
+    let mut host = host();
 
     give(&mut host, &poll(1, Counter::VERSION + 1));
 

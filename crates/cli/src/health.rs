@@ -99,7 +99,6 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
             survey.second_clusters().into_iter().chain(missed_revocations(&config, &survey));
         problems.extend(found.map(|problem| (None, problem)));
     }
-    problems.extend(mismatch(&statuses).map(|problem| (None, problem)));
     problems
         .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));
     for (replica, problem) in &problems {
@@ -317,18 +316,6 @@ fn missed_revocations(config: &Config, survey: &Survey) -> Vec<String> {
         format!("a revoked key still works. Run `chinwag keys revoke RING {}` again", key.name)
     };
     missed.iter().map(report).collect()
-}
-
-/// Finds differences between the replicas.
-fn mismatch(all: &[(ReplicaId, &Status)]) -> Option<String> {
-    let levels = |(_, status): &(_, &Status)| (status.durability, status.ack_replicas);
-    let first = all.first().map(levels)?;
-    let differs = all.iter().any(|status| levels(status) != first);
-    differs.then(|| {
-        "the replicas have different durability levels; give each the same `level`, and use `chinwag set` \
-         for `ack_replicas`"
-            .into()
-    })
 }
 
 /// Finds replicas that were not upgraded.

@@ -91,7 +91,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
             Some(s) => println!(
                 "{name} {address}{reader} received {:?} applied {:?} on all replicas {:?} \
                  log {} blocked updates {} blocked queries {} known requests {} dropped {} \
-                 acknowledges at {}{}{}{}{}{}{}{}",
+                 ack_replicas {}{}{}{}{}{}{}{}",
                 s.replica_ts,
                 s.value_ts,
                 s.discarded,
@@ -100,7 +100,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                 s.waiting,
                 s.dedup_entries,
                 s.dropped,
-                describe_durability(s),
+                s.ack_replicas,
                 if s.leads { " LEADER" } else { "" },
                 if s.recovering { " RECOVERING" } else { "" },
                 if s.full { " DISK FULL" } else { "" },
@@ -162,12 +162,4 @@ pub fn data_client(
         .timeout(wait)
         .connect()
         .map_err(|error| CliError::new(1, error))
-}
-
-/// Describes the durability of acknowledged updates in a few words.
-pub fn describe_durability(status: &Status) -> String {
-    match status.ack_replicas {
-        1 => status.durability.to_string(),
-        count => format!("{} of {count}", status.durability),
-    }
 }

@@ -4,7 +4,7 @@
 use crate::common::processes::{
     Cluster, Process, TIMEOUT, chinwag, copy_directory, text, toml_of, wait_until,
 };
-use chinwag_node::storage::DurabilityConfig;
+use chinwag_node::config::DurabilityConfig;
 use chinwag_proto::Group;
 use chinwag_runtime::{net, server::Server, settings};
 use chinwag_services::{OrSet, Store};
@@ -121,7 +121,7 @@ fn new_member_starts_again_without_its_peers() {
 
 #[test]
 fn all_members_obey_a_shared_setting_or_refuse_their_file() {
-    let durability = DurabilityConfig { ack_replicas: Some(2), ..DurabilityConfig::default() };
+    let durability = DurabilityConfig { ack_replicas: Some(2) };
     let mut cluster = Cluster::start_at::<OrSet>(2, 0, durability);
     let address = free_address();
     let _new = spawn(&mut joining(&cluster, 0, &address));

@@ -2,10 +2,10 @@
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, wait_until};
 use chinwag_node::{
+    config::DurabilityConfig,
     protocol::ServiceTable,
     session::{ClientError, Route},
-    storage::DurabilityConfig,
-    wire::{ClusterId, Codec, Conflict, DurabilityLevel, SessionError},
+    wire::{ClusterId, Codec, Conflict, SessionError},
 };
 use chinwag_proto::{Membership, ReplicaId, Service};
 use chinwag_runtime::{
@@ -351,31 +351,8 @@ fn address_of_another_cluster_harms_neither() {
 }
 
 #[test]
-fn at_the_weaker_levels_killing_every_process_loses_nothing() {
-    for level in [DurabilityLevel::Interval, DurabilityLevel::Os] {
-        let durability =
-            DurabilityConfig { level, interval_ms: 3_600_000, ..DurabilityConfig::default() };
-        let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
-        let mut client = cluster.client::<Counter>(TIMEOUT);
-        for _ in 0..20 {
-            client.update(1).unwrap();
-        }
-        for id in 0..2 {
-            cluster.kill(id);
-        }
-        for id in 0..2 {
-            cluster.run(id);
-        }
-        assert_eq!(client.query(()).unwrap(), 20, "{level}");
-        wait_until("it reports its level", || {
-            cluster.status::<Counter>(0).is_some_and(|status| status.durability == level)
-        });
-    }
-}
-
-#[test]
 fn update_waits_for_its_second_replica() {
-    let durability = DurabilityConfig { ack_replicas: Some(2), ..DurabilityConfig::default() };
+    let durability = DurabilityConfig { ack_replicas: Some(2) };
     let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
     let mut client = cluster.client::<Counter>(TIMEOUT);
     client.update(1).unwrap();

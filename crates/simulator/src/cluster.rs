@@ -16,9 +16,9 @@ use crate::{
 use chinwag_node::{
     host::{BATCH_INPUTS_MAX, HostError, Input},
     protocol::{Change, Message},
-    storage::{Durability, StorageError},
+    storage::StorageError,
     transport::{Address, KeyRole, SenderKey},
-    wire::{Codec, DurabilityLevel, Packet, StateError, Status},
+    wire::{Codec, Packet, StateError, Status},
 };
 use chinwag_proto::{ClientId, Group, Member, MemberName, Membership, ReplicaId, Sender};
 use std::{
@@ -120,18 +120,12 @@ impl<C: Checker> Cluster<C> {
     pub fn new(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> Self {
         let Settings { replicas, ack_replicas, batch, clients, fragment, .. } = plan.settings;
         let membership = Membership::of(replicas as u16);
-        let durability = match plan.level {
-            DurabilityLevel::Fsync => Durability::Fsync,
-            DurabilityLevel::Interval => Durability::Interval(Duration::from_millis(50)),
-            DurabilityLevel::Os => Durability::Os,
-        };
         let ack_replicas = ack_replicas as u16;
         let batch = batch as u32;
         let fragment = fragment as usize;
         let config = ClusterConfig {
             service: C::SERVICE,
             membership,
-            durability,
             ack_replicas,
             batch,
             fragment,

@@ -11,7 +11,6 @@ use crate::{
     random::Random,
 };
 use chinwag_catalogue::{application::TAGS_MAX, model::ServiceKind};
-use chinwag_node::wire::DurabilityLevel;
 
 /// Duration of faults and requests in a run of few updates.
 const SMALL_MS: u64 = 12_000;
@@ -108,11 +107,6 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
         ServiceKind::Registers,
         ServiceKind::Board,
     ];
-    let level = match random.below(10) {
-        0 => DurabilityLevel::Interval,
-        1 => DurabilityLevel::Os,
-        _ => DurabilityLevel::Fsync,
-    };
     let serves = if !is_bank {
         random.pick(&serves)
     } else if !large && seed.is_multiple_of(2) {
@@ -120,20 +114,19 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     } else {
         BANK
     };
-    let level = if serves.has_order() { DurabilityLevel::Fsync } else { level };
     // Short intervals between updates put several of them into one gossip message.
     let busy = if settings.fragment > 0 { length / 6 } else { length };
     let operations = operations(&mut random, &settings, busy);
-    let mut faults = faults(&mut random, &settings, level, length);
+    let mut faults = faults(&mut random, &settings, length);
     faults.extend(severed(seed, &settings, length));
-    faults.extend(special_faults(seed, &settings, level));
+    faults.extend(special_faults(seed, &settings));
     faults.extend(renewals(seed, &settings));
     if serves.has_order() {
         // The vote needs a majority that can communicate, and its promises are not recovered from old copies.
         let ends_vote = [Kind::Sever, Kind::SwapDisk, Kind::Wipe, Kind::Lie];
         faults.retain(|fault| !ends_vote.contains(&fault.kind));
     }
-    let mut plan = Plan { seed, settings, serves, level, operations, faults };
+    let mut plan = Plan { seed, settings, serves, operations, faults };
     if !large && settings.replicas >= 3 && settings.clients >= 2 && random.chance(300) {
         add_burst(&mut random, &mut plan);
     }
@@ -244,12 +237,7 @@ fn operations(random: &mut Random, settings: &Settings, length: u64) -> Vec<Oper
     operations
 }
 
-fn faults(
-    random: &mut Random,
-    settings: &Settings,
-    level: DurabilityLevel,
-    length: u64,
-) -> Vec<Fault> {
+fn faults(random: &mut Random, settings: &Settings, length: u64) -> Vec<Fault> {
     let on: Vec<Kind> = BASIC
         .into_iter()
         .filter(|kind| {
@@ -259,7 +247,7 @@ fn faults(
                 Kind::CopyDisk | Kind::SwapDisk | Kind::Wipe | Kind::Vanish => 150,
                 _ => 350,
             };
-            random.chance(likely) && is_covered(*kind, level)
+            random.chance(likely)
         })
         .collect();
     let mut faults = Vec::new();
@@ -304,12 +292,12 @@ fn severed(seed: u64, settings: &Settings, length: u64) -> Vec<Fault> {
 
 /// Generates returning clients, crashes during recovery and false dependencies, each in a quarter of the
 /// runs.
-fn special_faults(seed: u64, settings: &Settings, level: DurabilityLevel) -> Vec<Fault> {
+fn special_faults(seed: u64, settings: &Settings) -> Vec<Fault> {
     let mut random = Random::of(&[seed, settings.large, 0x1a7e]);
     let length = settings.faults_end_ms;
     let mut faults = Vec::new();
     for kind in [Kind::Return, Kind::CrashStart, Kind::FalseDependencies] {
-        let is_on = random.chance(250) && is_covered(kind, level);
+        let is_on = random.chance(250);
         for _ in 0..if is_on { random.between(1, 3) } else { 0 } {
             let at_ms = random.between(1, length);
             let nodes = if kind.targets_client() { settings.clients } else { settings.replicas };
@@ -351,22 +339,6 @@ fn renewals(seed: u64, settings: &Settings) -> Vec<Fault> {
         }
     }
     faults
-}
-
-/// Returns whether the guarantees of this durability level cover the fault. The weaker levels guarantee
-/// nothing to clients after power loss. A killed process loses nothing at any level.
-fn is_covered(kind: Kind, level: DurabilityLevel) -> bool {
-    let needs_sync = matches!(
-        kind,
-        Kind::Crash
-            | Kind::CrashStart
-            | Kind::SyncFails
-            | Kind::Lie
-            | Kind::CopyDisk
-            | Kind::SwapDisk
-            | Kind::Wipe
-    );
-    level == DurabilityLevel::Fsync || !needs_sync
 }
 
 fn add_fault(

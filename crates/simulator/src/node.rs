@@ -12,7 +12,7 @@ use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::{Applicant, DropReason, Host, HostConfig, HostError, Observer, conversion},
     protocol::{Event, Message, Replica, ServiceTable},
-    storage::{Durability, DurabilityConfig, FileStorage, Identity, create_on},
+    storage::{FileStorage, Identity, create_on},
     transport::Address,
     wire::{ClusterId, Codec, Divergence, LostPeer, Schema},
 };
@@ -110,8 +110,6 @@ pub struct ClusterConfig {
     pub service: &'static ServiceTable,
     /// The members of the cluster at the beginning.
     pub membership: Membership,
-    /// The durability of acknowledged updates.
-    pub durability: Durability,
     /// The number of replicas that must hold an update before its client gets the reply.
     pub ack_replicas: u16,
     /// Gossip is also sent after this many updates.
@@ -187,14 +185,6 @@ impl ClusterConfig {
     /// Returns the configuration file of a replica.
     pub fn config(&self, id: ReplicaId) -> Config {
         let membership = self.membership;
-        let mut durability = DurabilityConfig {
-            level: self.durability.level(),
-            ack_replicas: Some(self.ack_replicas),
-            ..DurabilityConfig::default()
-        };
-        if let Durability::Interval(interval) = self.durability {
-            durability.interval_ms = interval.as_millis() as u64;
-        }
         let mut replica = ReplicaConfig::new(id.0, PathBuf::new());
         replica.gossip_batch = self.batch;
         replica.audit_interval_s = self.maintenance.map_or(0, |with| with.audit_s);
@@ -203,7 +193,7 @@ impl ClusterConfig {
             replica.retry_window_s = NonZeroU64::new(1);
             replica.period_updates_min = NonZeroU64::new(2);
         }
-        replica.durability = durability;
+        replica.durability.ack_replicas = Some(self.ack_replicas);
         Config {
             readers: Vec::new(),
             cluster: "simulated".into(),

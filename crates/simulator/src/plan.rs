@@ -5,7 +5,6 @@ mod text;
 
 use crate::fault::{Fault, Kind};
 use chinwag_catalogue::{application::TAGS_MAX, model::ServiceKind};
-use chinwag_node::wire::DurabilityLevel;
 
 /// The largest number of lines in the text of a plan.
 pub const LINES_MAX: usize = 100_000;
@@ -44,8 +43,6 @@ pub struct Plan {
     pub settings: Settings,
     /// The service that is replicated.
     pub serves: ServiceKind,
-    /// The durability of acknowledged updates.
-    pub level: DurabilityLevel,
     /// The operations of clients, by time.
     pub operations: Vec<Operation>,
     /// The faults, by time.

@@ -4,7 +4,7 @@ use chinwag_simulator::{End, Plan, fault::Kind, generate, run};
 
 fn three_replicas(rest: &str) -> Plan {
     let text = format!(
-        "seed 7\ndurability fsync\nreplicas 3\nclients 1\ncopies 1\nbatch 0\n\
+        "seed 7\nreplicas 3\nclients 1\ncopies 1\nbatch 0\n\
          ack_replicas 1\nfragment 0\nfaults_end_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\noutlier 0\n\
          delay_ms 1\nlarge 0\n{rest}\n"
     );

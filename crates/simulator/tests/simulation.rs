@@ -159,7 +159,7 @@ fn failure_report_can_be_read_as_a_plan() {
 
 fn counter_of_three(rest: &str) -> Plan {
     let text = format!(
-        "seed 7\nservice counter\ndurability fsync\nreplicas 3\nclients 1\ncopies 1\n\
+        "seed 7\nservice counter\nreplicas 3\nclients 1\ncopies 1\n\
          batch 0\nack_replicas 1\nfragment 0\nfaults_end_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\n\
          outlier 0\n\
          delay_ms 5\nlarge 0\n{rest}\n"

@@ -52,7 +52,7 @@ fn gossip(host: &mut Host, from: u16, replica_ts: [u64; 2], log: Vec<Arc<LogReco
 
 #[test]
 fn full_disk_refuses_updates_until_there_is_space() {
-    let mut host = on_disk(Durability::Fsync);
+    let mut host = on_disk();
     host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
 
     let refused = fill(&mut host, MS, 1);
@@ -74,7 +74,7 @@ fn full_disk_refuses_updates_until_there_is_space() {
 
 #[test]
 fn gossip_is_taken_although_the_disk_is_full() {
-    let mut host = on_disk(Durability::Fsync);
+    let mut host = on_disk();
     host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
     let refused = fill(&mut host, MS, 1);
 
@@ -96,7 +96,7 @@ fn gossip_is_taken_although_the_disk_is_full() {
 
 #[test]
 fn full_disk_drains_when_absent_replicas_return() {
-    let mut host = on_disk(Durability::Fsync);
+    let mut host = on_disk();
     host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
     let refused = fill(&mut host, MS, 1);
 
@@ -115,7 +115,7 @@ fn full_disk_drains_when_absent_replicas_return() {
 
 #[test]
 fn checkpoint_is_postponed_on_a_full_disk() {
-    let mut host = on_disk(Durability::Fsync);
+    let mut host = on_disk();
     send(&mut host, MS, &update(1)).unwrap();
     host.storage_mut::<OnDisk>().disk().space = Some(0);
     let full = host.checkpoint();

@@ -9,10 +9,9 @@ use chinwag_node::{
         ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ServiceTable, Update,
     },
     wire::{
-        AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
-        Flow, GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet,
-        PeerLink, PeerReport, Rejection, RepairRequest, Schema, Status, TRANSFER_ID_BYTES,
-        ValueReport,
+        AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, Flow,
+        GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PeerLink,
+        PeerReport, Rejection, RepairRequest, Schema, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use chinwag_proto::{
@@ -198,7 +197,6 @@ fn status(ts: &Timestamp) -> Status {
         dedup_entries: 1 << 33,
         dropped: u64::MAX,
         other_versions: 0,
-        durability: DurabilityLevel::Fsync,
         ack_replicas: 2,
         full: true,
         was_full: true,

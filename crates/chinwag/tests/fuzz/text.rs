@@ -20,7 +20,7 @@ pub fn config_seeds() -> Vec<Vec<u8>> {
     let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:1', '[::1]:2', 'rm2:3']\n\
         value_bytes_max = 20000\nkey_file = 'ring'\n\
         [replica]\nid = 0\ndata_dir = 'rm0'\nhttp_listen = '9100'\ngossip_interval_ms = 100\n\
-        durability = { level = 'fsync', ack_replicas = 1 }\n\
+        durability = { ack_replicas = 1 }\n\
         [client]\nretry_after_ms = 200\nupdate_copies = 1\n";
     vec![text.into()]
 }

@@ -1,10 +1,9 @@
 //! Child processes, a cluster of them on loopback, and functions that run the program's commands.
 
 use chinwag_node::{
-    config::{Config, ReplicaConfig},
+    config::{Config, DurabilityConfig, ReplicaConfig},
     protocol::ServiceTable,
     session::Route,
-    storage::DurabilityConfig,
     wire::Status,
 };
 use chinwag_proto::{ReplicaId, Service};

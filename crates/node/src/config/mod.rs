@@ -20,7 +20,7 @@ pub use toml_reader::{from_secret_toml, from_toml, secret_file_name};
 
 use crate::{
     config::interval::interval_problem,
-    storage::{DurabilityConfig, Identity},
+    storage::Identity,
     transport::{CongestionControl, VirtualNetwork},
     wire::{ClusterId, Codec, ENTRIES_MAX, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE},
 };
@@ -163,6 +163,15 @@ pub struct ReplicaConfig {
     /// The meaning of an acknowledgement.
     #[serde(default)]
     pub durability: DurabilityConfig,
+}
+
+/// The section `[replica.durability]` of a configuration file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DurabilityConfig {
+    /// How many replicas must hold an update before it is acknowledged, in a new cluster. Default: 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ack_replicas: Option<u16>,
 }
 
 fn no_id() -> u16 {
@@ -521,11 +530,7 @@ impl ReplicaConfig {
         if let Some(problem) = interval_problem(self.gossip_interval_ms) {
             return found("gossip_interval_ms", problem);
         }
-        let DurabilityConfig { interval_ms, ack_replicas, .. } = self.durability;
-        if let Some(problem) = interval_problem(interval_ms) {
-            return found("durability.interval_ms", problem);
-        }
-        let ack_replicas = ack_replicas?;
+        let ack_replicas = self.durability.ack_replicas?;
         let problem = || format!("use 1 to {ENTRIES_MAX}, not {ack_replicas}");
         let sound = (1..=ENTRIES_MAX).contains(&ack_replicas.into());
         (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
@@ -589,7 +594,7 @@ mod tests {
             ("id = 1", "id = 2", "f.toml: replica.id: use 0 to 1"),
             ("id = 1", "id = 1\ngossip_interval_ms = 0", "f.toml: replica.gossip_interval_ms"),
             ("id = 1", "id = 1\ndurability.ack_replicas = 17", "ack_replicas: use 1 to 16"),
-            ("id = 1", "id = 1\ndurability.level = 'none'", "unknown variant"),
+            ("id = 1", "id = 1\ndurability.level = 'os'", "unknown field `level`"),
             ("id = 1", "id = 1\nlisten = 'x'", "f.toml: replica.listen"),
             ("id = 1", "id = 1\nhttp_listen = 'x'", "f.toml: replica.http_listen: use a port"),
             ("id = 1", "id = 1\nhttp_listen = '0'", "f.toml: replica.http_listen: use a port"),

@@ -4,7 +4,7 @@ use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX};
 use crate::{
     config::{Config, ReplicaConfig, advertise_problem},
     protocol::ServiceTable,
-    storage::{Background, Durability},
+    storage::Background,
     wire::Codec,
 };
 use chinwag_proto::{Group, KeyId, ReplicaId, ReplicaManager};
@@ -27,8 +27,6 @@ pub struct HostConfig {
     /// How long the replica refuses updates after a start, so that peers can report lost data.
     /// Zero disables these questions, and the digests in gossip.
     pub grace: Duration,
-    /// The meaning of an acknowledgement.
-    pub durability: Durability,
     /// The address at which others reach this member. It asks for a group record that has it.
     pub address: Option<String>,
     /// The key of this replica, if it has one of its own.
@@ -62,7 +60,6 @@ impl HostConfig {
             gossip_interval: Duration::from_millis(100),
             audit_interval: None,
             grace: START_GRACE,
-            durability: Durability::Fsync,
             address: None,
             key: None,
             has_retention: false,
@@ -89,7 +86,6 @@ impl HostConfig {
             gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
             audit_interval: Some(Duration::from_secs(replica.audit_interval_s.into()))
                 .filter(|interval| !interval.is_zero()),
-            durability: replica.durability.of(),
             address: replica
                 .address(config)
                 .filter(|own| advertise_problem(own).is_none())

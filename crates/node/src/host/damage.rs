@@ -65,7 +65,7 @@ impl Host {
         let Context { now, machine, journal, outbox, observer } = &mut self.cx;
         journal.damage()?;
         // The queued changes are those of complete steps, which the other parts have seen.
-        journal.write(*now, true, false, observer)?;
+        journal.write(*now, observer)?;
         let (summary, damage) = summary_after(error, service, machine.manager(), journal)?;
         machine.restart(summary);
         outbox.messages_mut().clear();

@@ -78,14 +78,13 @@ pub(super) fn from_client(now: Duration, client: ClientId) -> Envelope<'static> 
     Envelope { now, sender: Sender::FrontEnd(client), from: address(9).into(), bytes: &[0; 40] }
 }
 
-/// Storage in memory that can be full, and counts its syncs.
+/// Storage in memory that can be full or slow.
 #[derive(Debug, Default)]
 pub struct TestStorage {
     memory: MemoryStorage,
     pub is_full: bool,
     /// Whether a checkpoint ends only if the host waits for it.
     pub is_slow: bool,
-    pub syncs: u32,
 }
 
 impl Storage for TestStorage {
@@ -102,7 +101,6 @@ impl Storage for TestStorage {
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.syncs += 1;
         Ok(())
     }
 

@@ -7,8 +7,7 @@ use crate::{
         Change, ErasedService, ManagerState, Message, Proposal, Replica, Sequencing, Update,
     },
     storage::{
-        Background, CHANGE_BYTES_EXTRA, Checkpoint, Durability, Saved, Storage, StorageError,
-        StreamWriter,
+        Background, CHANGE_BYTES_EXTRA, Checkpoint, Saved, Storage, StorageError, StreamWriter,
         checkpoint::{Changes, Frozen},
         encode_changes,
         engine::MemoryRows,
@@ -75,10 +74,8 @@ impl<D: Storage + Any + Send> OwnedStorage for D {}
 /// The storage of a replica, and the changes that it does not have yet.
 pub(super) struct Journal {
     storage: Box<dyn OwnedStorage>,
-    durability: Durability,
     /// The changes of all steps since the last write.
     queued: Vec<Change>,
-    sync: SyncState,
     /// Bytes that the queued changes take at most.
     reserved: usize,
     /// The part of these bytes that is for open proposals.
@@ -129,15 +126,6 @@ pub(super) enum CheckpointEnd {
     Unencodable(StateError),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SyncState {
-    Clean,
-    /// Without a deadline, the operating system chooses the time.
-    Dirty {
-        deadline: Option<Duration>,
-    },
-}
-
 /// Whether there is space on the disk, as of the last attempt.
 #[derive(Debug, Default)]
 struct DiskSpace {
@@ -154,9 +142,7 @@ impl Journal {
     pub fn new(storage: Box<dyn OwnedStorage>, config: &HostConfig, now: Duration) -> Self {
         Self {
             storage,
-            durability: config.durability,
             queued: Vec::new(),
-            sync: SyncState::Clean,
             reserved: 0,
             reserved_for_votes: 0,
             update_space: DiskSpace::default(),
@@ -199,8 +185,8 @@ impl Journal {
         }
     }
 
-    /// Marks the end of the journal, unless the disk is full. The journal must be synced, and have all
-    /// changes of this replica.
+    /// Marks the end of the journal, unless the disk is full. The journal must have all changes of this
+    /// replica.
     pub fn close(&mut self, replica: &Replica) -> Result<(), HostError> {
         self.is_end_marked = true;
         had_space(self.storage.close(&encode_summary(replica)?).map_err(HostError::from)).map(drop)
@@ -215,7 +201,7 @@ impl Journal {
             had_space(self.storage.append_summary(&summary).map_err(HostError::from))?;
         }
         let is_idle = now >= self.written_at + MARK_END_AFTER && self.running.is_none();
-        if is_idle && self.is_synced() && !self.is_end_marked {
+        if is_idle && !self.is_end_marked {
             self.close(replica)?;
         }
         Ok(())
@@ -253,10 +239,6 @@ impl Journal {
         self.storage
     }
 
-    pub fn durability(&self) -> Durability {
-        self.durability
-    }
-
     // ---- writing ----
 
     /// Moves the changes of a step into the next batch.
@@ -268,73 +250,33 @@ impl Journal {
         &self.queued
     }
 
-    /// Appends the queued changes as one batch. Syncs if the durability level demands it, and always if a
-    /// peer is about to get a message, because a replica must never lose what a peer knows of it.
-    pub fn write(
-        &mut self,
-        now: Duration,
-        tells_peers: bool,
-        has_subscribers: bool,
-        observer: &mut dyn Observer,
-    ) -> Result<(), HostError> {
+    /// Appends the queued changes as one batch, and syncs it. After an error, the host must stop.
+    pub fn write(&mut self, now: Duration, observer: &mut dyn Observer) -> Result<(), HostError> {
         self.reserved = 0;
         self.reserved_for_votes = 0;
-        if !self.queued.is_empty() {
-            let mut changes = mem::take(&mut self.queued);
-            let batch = encode_changes(&changes)
-                .map_err(|error| StateError::Unwritable(DataError::new(error)))?;
-            self.storage.append(&batch)?;
-            self.batch_bytes += batch.len();
-            self.must_recount = true;
-            self.written_at = now;
-            self.is_end_marked = false;
-            self.bytes_until_summary = self.bytes_until_summary.saturating_sub(batch.len());
-            for change in &changes {
-                if let Change::Log { records, .. } = change {
-                    let are_ticks =
-                        records.iter().all(|record| record.update.id.client == ClientId::LEADER);
-                    *self.has_only_ticks.get_or_insert(true) &= are_ticks;
-                }
-            }
-            observer.journalled(&changes, batch.len());
-            if self.sync == SyncState::Clean {
-                self.sync = SyncState::Dirty { deadline: self.durability.sync_at(now) };
-            }
-            // The next batch is probably as long as this one.
-            changes.clear();
-            self.queued = changes;
+        if self.queued.is_empty() {
+            return Ok(());
         }
-        let is_due = match self.sync {
-            SyncState::Clean => false,
-            SyncState::Dirty { deadline: Some(deadline) } => now >= deadline,
-            // Subscribers wait for a sync, and would wait forever.
-            SyncState::Dirty { deadline: None } => has_subscribers,
-        };
-        if is_due || tells_peers {
-            self.sync()?;
+
+        let batch = encode_changes(&self.queued)
+            .map_err(|error| StateError::Unwritable(DataError::new(error)))?;
+        self.storage.append(&batch)?;
+        observer.journalled(&self.queued, batch.len());
+        self.storage.sync()?;
+
+        self.batch_bytes += batch.len();
+        self.must_recount = true;
+        self.written_at = now;
+        self.is_end_marked = false;
+        self.bytes_until_summary = self.bytes_until_summary.saturating_sub(batch.len());
+        for change in self.queued.drain(..) {
+            if let Change::Log { records, .. } = change {
+                let are_ticks =
+                    records.iter().all(|record| record.update.id.client == ClientId::LEADER);
+                *self.has_only_ticks.get_or_insert(true) &= are_ticks;
+            }
         }
         Ok(())
-    }
-
-    /// Syncs all batches.
-    pub fn sync(&mut self) -> Result<(), HostError> {
-        if !self.is_synced() {
-            self.storage.sync()?;
-            self.sync = SyncState::Clean;
-        }
-        Ok(())
-    }
-
-    pub fn is_synced(&self) -> bool {
-        self.sync == SyncState::Clean
-    }
-
-    /// Returns the time of the next sync.
-    pub fn deadline(&self) -> Option<Duration> {
-        match self.sync {
-            SyncState::Clean => None,
-            SyncState::Dirty { deadline } => deadline,
-        }
     }
 
     // ---- space ----
@@ -578,7 +520,6 @@ impl Journal {
         amend: impl FnOnce(Checkpoint, &Replica) -> Checkpoint,
     ) -> Result<Option<CheckpointEnd>, HostError> {
         assert!(self.queued.is_empty(), "a checkpoint would be ahead of its journal");
-        self.sync()?;
         self.is_end_marked = false;
         self.has_only_ticks = None;
         let batch_bytes = mem::take(&mut self.batch_bytes);
@@ -695,34 +636,9 @@ fn record_bytes_max(update: &Update) -> usize {
 mod tests {
     use super::*;
     use crate::{
-        host::{
-            HostConfig,
-            fixtures::{COUNTER, MS, Parts, SECOND, config, update},
-        },
+        host::fixtures::{COUNTER, Parts, config},
         protocol::empty_replica,
     };
-
-    /// Writes one update of this client. Returns the number of syncs so far.
-    fn write(
-        parts: &mut Parts,
-        now: Duration,
-        client: u64,
-        tells_peers: bool,
-        has_subscribers: bool,
-    ) -> u32 {
-        parts.record(update(client, 0));
-        parts.journal.write(now, tells_peers, has_subscribers, &mut parts.observer).unwrap();
-        parts.storage().syncs
-    }
-
-    #[test]
-    fn weak_durability_syncs_for_peers_and_subscribers() {
-        let mut parts = Parts::new(&HostConfig { durability: Durability::Os, ..config() });
-
-        assert_eq!(write(&mut parts, MS, 1, false, false), 0);
-        assert_eq!(write(&mut parts, MS, 2, true, false), 1);
-        assert_eq!(write(&mut parts, MS, 3, false, true), 2);
-    }
 
     #[test]
     fn unsound_copy_is_not_stored() {
@@ -732,17 +648,5 @@ mod tests {
 
         assert!(matches!(end, Some(CheckpointEnd::Unencodable(_))), "{end:?}");
         assert_eq!(journal.load().unwrap().snapshot, None);
-    }
-
-    #[test]
-    fn later_batches_do_not_postpone_the_sync() {
-        let mut parts =
-            Parts::new(&HostConfig { durability: Durability::Interval(SECOND), ..config() });
-
-        assert_eq!(write(&mut parts, Duration::ZERO, 1, false, false), 0);
-        assert_eq!(write(&mut parts, 999 * MS, 2, false, false), 0);
-
-        assert_eq!(parts.journal.deadline(), Some(SECOND));
-        assert_eq!(write(&mut parts, SECOND, 3, false, false), 1);
     }
 }

@@ -1,8 +1,7 @@
 //! The host: runs one replica on messages and storage. It reads no clock and opens no socket.
 //!
 //! **All journal entries are durable before any message leaves.** [`Host::handle_input`] queues the effects
-//! of inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
-//! levels of `Durability` relax this for replies to clients, but never for messages to replicas.
+//! of inputs. [`Host::commit`] writes all changes in one batch and then releases the messages.
 //!
 //! This file connects the parts, each of which owns its state. They share one `Context`, and `Role` holds
 //! those that only a member or only a reader has. A message takes this way:
@@ -312,7 +311,7 @@ impl Host {
         })
     }
 
-    /// Makes all queued changes as durable as necessary, then releases the messages.
+    /// Makes all queued changes durable, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
         self.set_time(now);
         self.surviving_damage(Self::write_and_send)
@@ -345,20 +344,13 @@ impl Host {
             replica.votes().view,
             self.cx.outbox.messages_mut(),
         );
-        let tells_peers = self.cx.outbox.addresses_peers();
         // If the write fails, these messages are dropped.
         let mut messages = mem::take(self.cx.outbox.messages_mut());
-        self.cx.journal.write(
-            now,
-            tells_peers,
-            self.subscribers.wait_for_sync(),
-            &mut self.cx.observer,
-        )?;
+        self.cx.journal.write(now, &mut self.cx.observer)?;
         if self.may_store() {
             self.audits.store_verdict(&mut self.cx)?;
         }
         if let Some(name) = self.role.joined() {
-            self.cx.journal.sync()?;
             return Err(HostError::Joined(name));
         }
 
@@ -387,18 +379,12 @@ impl Host {
         !self.installer.is_installing() && !self.awaits_data()
     }
 
-    /// Syncs the journal and marks its end, so that the next start can tell damage from a power failure.
+    /// Marks the end of the journal, so that the next start can tell damage from a power failure.
     pub fn close(&mut self) -> Result<(), HostError> {
-        self.sync()?;
         if self.may_store() && self.cx.journal.queued().is_empty() {
             self.cx.journal.close(self.cx.machine.replica())?;
         }
         Ok(())
-    }
-
-    /// Syncs the complete journal.
-    pub fn sync(&mut self) -> Result<(), HostError> {
-        self.cx.journal.sync()
     }
 
     /// Writes a checkpoint, and waits for its end. If the checkpoint cannot be read again, this fails and
@@ -508,7 +494,6 @@ impl Host {
         let membership = self.cx.machine.manager().membership;
         let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
         Status {
-            durability: self.cx.journal.durability().level(),
             ack_replicas: self.cx.machine.settings().ack_replicas(),
             full: self.cx.journal.is_disk_full(),
             was_full: self.cx.journal.was_disk_full(),
@@ -1561,7 +1546,7 @@ impl Host {
 
     // ---- send ----
 
-    /// Releases all output. The journal has all changes, and is synced if any of the output is for a peer.
+    /// Releases all output. All changes are durable.
     fn send(
         &mut self,
         messages: &mut Vec<(Destination, Message)>,
@@ -1603,9 +1588,9 @@ impl Host {
         Ok(self.cx.outbox.take_released(&mut self.cx.observer))
     }
 
-    /// Subscribers get only durable updates, and nothing from a summary.
+    /// Subscribers get nothing from a summary.
     fn may_publish(&self) -> bool {
-        self.cx.journal.is_synced() && !(self.awaits_data() && self.damage.is_some())
+        !(self.awaits_data() && self.damage.is_some())
     }
 
     /// Returns whether to send a message of the protocol now. To the protocol, the others are delayed or
@@ -1710,7 +1695,6 @@ impl Host {
             self.timers.deadline(),
             self.linger.map(|linger| linger.deadline(now, self.cx.machine.state())),
             self.needs_clock().then(|| self.timers.clock_deadline().max(now)),
-            self.cx.journal.deadline(),
             self.peers.deadline(),
             self.role.deadline(&self.cx, &self.installer),
             self.lifecycle.deadline(),
@@ -1726,12 +1710,10 @@ mod tests {
     use super::*;
     use crate::{
         host::fixtures::total,
-        storage::Durability,
-        wire::{InstanceId, Pace, ReaderPoll, Rejection, Since},
+        wire::{InstanceId, Pace, ReaderPoll, Rejection},
     };
     use chinwag_proto::ClientId;
-    use chinwag_services::Counter;
-    use fixtures::{MEMBERS, MS, PEER, SECOND, TestStorage, address, config, update};
+    use fixtures::{MEMBERS, MS, PEER, TestStorage, address, config, update};
 
     #[test]
     fn refusal_has_a_reply_and_a_metric() {
@@ -1760,31 +1742,6 @@ mod tests {
     fn deliver(host: &mut Host, sender: Sender, packet: &Packet) -> Result<Output, HostError> {
         let bytes = config().codec.encode(sender, packet).unwrap();
         host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
-    }
-
-    #[test]
-    fn subscriber_is_notified_only_after_the_sync() {
-        let config = HostConfig { durability: Durability::Interval(SECOND), ..config() };
-        let mut host = open(config, TestStorage::default());
-        let subscriptions = host.subscriptions(Waker::noop().clone());
-        let mut subscription = subscriptions.subscribe(total(), Since::Now).unwrap();
-        host.commit(Duration::ZERO).unwrap();
-        let mut next = || {
-            subscription.try_next().and_then(|notification| notification.typed::<Counter>().answer)
-        };
-        assert_eq!(next(), Some(0));
-
-        let update = update(1, 0);
-        deliver(
-            &mut host,
-            Sender::FrontEnd(update.id.client),
-            &Packet::Message(Message::Update(update)),
-        )
-        .unwrap();
-        let before = next();
-        host.commit(2 * SECOND).unwrap();
-
-        assert_eq!([before, next()], [None, Some(1)]);
     }
 
     #[test]

@@ -100,14 +100,6 @@ impl Outbox {
         self.addressed.push((to, kind, bytes));
     }
 
-    /// Returns whether any queued output may reach a peer, so that the journal must be synced first.
-    pub fn addresses_peers(&self) -> bool {
-        let is_for_peer = |(to, _): &(Destination, _)| matches!(to, Destination::Replica(_));
-        self.messages.iter().any(is_for_peer)
-            || !self.packets.is_empty()
-            || !self.addressed.is_empty()
-    }
-
     // ---- releasing ----
 
     /// Returns the queued packets for peers.
@@ -191,38 +183,5 @@ impl Outbox {
         observer.packet_sent(kind, size);
         self.released.push((to, bytes));
         size
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::host::fixtures::{MEMBERS, PEER, Parts, address, config, update};
-    use chinwag_proto::Refusal;
-
-    #[test]
-    fn only_replies_to_clients_need_no_sync() {
-        let needs_sync = |queue: fn(&mut Outbox)| {
-            let mut outbox = Parts::new(&config()).outbox;
-            queue(&mut outbox);
-            outbox.addresses_peers()
-        };
-
-        assert!(!needs_sync(|outbox| {
-            let id = update(1, 0).id;
-            let refused = Message::Refused { id, reason: Refusal::DiskFull };
-            outbox.messages_mut().push((Destination::FrontEnd(id.client), refused));
-        }));
-        assert!(needs_sync(|outbox| {
-            outbox
-                .messages_mut()
-                .push((Destination::Replica(PEER), Message::Pull { replica_ts: MEMBERS.zero() }));
-        }));
-        assert!(needs_sync(|outbox| outbox
-            .queue_packet(PEER, Packet::GroupReply(crate::wire::GroupReply::Submitted))));
-        assert!(needs_sync(|outbox| outbox.queue_addressed(
-            address(1).into(),
-            &Packet::GroupReply(crate::wire::GroupReply::Submitted)
-        )));
     }
 }

@@ -3,10 +3,7 @@
 use super::{DropReason, Observer};
 use crate::{
     protocol::{Change, Event, ManagerState, Message, Replica},
-    wire::{
-        DecodeError, DurabilityLevel, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Readiness,
-        Status,
-    },
+    wire::{DecodeError, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Readiness, Status},
 };
 use chinwag_proto::{Destination, Membership, Phase, ReplicaId, ServicePanic, Timestamp, View};
 
@@ -75,7 +72,6 @@ impl Statistics {
             queries: self.queries,
             panic: self.worst_panic(replica).map(Box::new),
             lost: self.lost.iter().copied().take(LOST_PEERS_MAX.into()).collect(),
-            durability: DurabilityLevel::default(),
             ack_replicas: 1,
             full: false,
             was_full: false,

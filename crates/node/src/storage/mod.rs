@@ -7,7 +7,6 @@ pub mod background;
 mod backup;
 pub mod checkpoint;
 pub mod disk;
-mod durability;
 pub mod engine;
 mod faulty_disk;
 pub mod file_storage;
@@ -31,7 +30,6 @@ pub use backup::{
 };
 pub use checkpoint::{Checkpoint, RowSink, verify_tables};
 pub use disk::Disk;
-pub use durability::{Durability, DurabilityConfig};
 pub use engine::{Engine, EngineStats, Ingestion, TABLES};
 pub use faulty_disk::FaultyDisk;
 pub use file_storage::{FileStorage, RESERVE, directory_number};

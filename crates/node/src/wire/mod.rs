@@ -63,9 +63,7 @@ pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
 pub use position::Position;
 pub use readers::{Pace, ReaderAnswer, ReaderPoll};
 pub use schema::Schema;
-pub use status::{
-    DATA_PROBLEM_BYTES_MAX, Divergence, DurabilityLevel, PanicReport, PeerLink, Readiness, Status,
-};
+pub use status::{DATA_PROBLEM_BYTES_MAX, Divergence, PanicReport, PeerLink, Readiness, Status};
 pub use token::{SessionError, SessionToken};
 
 pub(crate) use encoding::Unreadable;

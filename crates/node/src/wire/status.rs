@@ -29,8 +29,6 @@ pub struct Status {
     pub dropped: u64,
     /// The number of dropped messages with another version of the protocol or the service.
     pub other_versions: u64,
-    /// The durability of acknowledged updates.
-    pub durability: DurabilityLevel,
     /// How many replicas hold an update when it is acknowledged.
     pub ack_replicas: u16,
     /// Whether the replica refuses updates because its disk is full.
@@ -137,29 +135,6 @@ impl Status {
     pub(super) fn serialize_all_fields<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         let required = Self { data_problem: None, panic: None, divergence: None, ..self.clone() };
         (required, &self.data_problem, &self.panic, &self.divergence).serialize(out)
-    }
-}
-
-/// A durability level without its interval, as the configuration names it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum DurabilityLevel {
-    /// An acknowledged update is synced.
-    #[default]
-    Fsync,
-    /// An acknowledged update is synced within an interval.
-    Interval,
-    /// The operating system chooses when to write an update to disk.
-    Os,
-}
-
-impl fmt::Display for DurabilityLevel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Fsync => "fsync",
-            Self::Interval => "interval",
-            Self::Os => "os",
-        })
     }
 }
 

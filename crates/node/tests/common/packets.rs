@@ -6,9 +6,9 @@ use chinwag_node::{
         ServiceTable, Update,
     },
     wire::{
-        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
-        GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet,
-        PanicReport, PeerLink, PeerReport, Poll, Rejection, Status, TRANSFER_ID_BYTES, ValueReport,
+        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, GroupReply,
+        GroupRequest, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet, PanicReport,
+        PeerLink, PeerReport, Poll, Rejection, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use chinwag_proto::{
@@ -229,11 +229,6 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     dedup_entries,
                     dropped,
                     other_versions,
-                    durability: [
-                        DurabilityLevel::Fsync,
-                        DurabilityLevel::Interval,
-                        DurabilityLevel::Os,
-                    ][dropped as usize % 3],
                     ack_replicas: pending as u16,
                     full: waiting % 2 == 1,
                     was_full: true,

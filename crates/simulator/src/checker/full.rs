@@ -19,10 +19,7 @@ use chinwag_catalogue::{
     view::{Constants, View},
 };
 use chinwag_models::mutants::Variant;
-use chinwag_node::{
-    protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable},
-    storage::Durability,
-};
+use chinwag_node::protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable};
 use chinwag_proto::{
     Change, Effects, Order, Replica, ReplicaId, ReplicaManager, Service, Timestamp, rules::STANDARD,
 };
@@ -345,9 +342,7 @@ impl FullChecker {
                         found |= violation::REPLY;
                     }
                     let counts = step.me.index() < ts.len();
-                    let synced = self.config.durability != Durability::Fsync
-                        || !counts
-                        || ts.get(step.me) <= durable.get(step.me);
+                    let synced = !counts || ts.get(step.me) <= durable.get(step.me);
                     if !synced {
                         found |= violation::DURABLE;
                     }

@@ -8,10 +8,7 @@ use crate::{
     plan::{Action, Plan},
 };
 use chinwag_catalogue::properties::acknowledged_identifiers;
-use chinwag_node::{
-    protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable},
-    storage::Durability,
-};
+use chinwag_node::protocol::{ErasedOp, ErasedService, ManagerState, Message, ServiceTable};
 use chinwag_proto::{Order, ReplicaId, Sender, Service, Timestamp};
 use std::{collections::VecDeque, rc::Rc};
 
@@ -221,10 +218,9 @@ impl IncrementalChecker {
 
     fn check_sends(&mut self, step: &HostStep<'_>) {
         let durable = self.known[step.me.index()].told.clone();
-        let fsync = self.config.durability == Durability::Fsync;
         let holds = step.messages.sent.iter().all(|(_, message)| match message {
             Message::Gossip(gossip) => durable.covers(&gossip.ts),
-            Message::UpdateReply { ts, .. } if fsync && step.me.index() < ts.len() => {
+            Message::UpdateReply { ts, .. } if step.me.index() < ts.len() => {
                 ts.get(step.me) <= durable.get(step.me)
             }
             _ => true,

@@ -7,7 +7,6 @@ use crate::{
     random::Random,
 };
 use chinwag_catalogue::model::ServiceKind;
-use chinwag_node::wire::DurabilityLevel;
 
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::of(&[seed, 0xe2e]);
@@ -57,10 +56,8 @@ pub(super) fn plan(seed: u64) -> Plan {
         settings.lease_ms = random.pick(&[300, 1_000, 2_500, 2_500, 6_000]);
         settings.holders = random.between(1, 3);
     }
-    // A fresh read is an ordered update, and these need this level.
-    let level = DurabilityLevel::Fsync;
     let operations = operations(random, &settings);
-    let mut faults = faults(random, &settings, level, settings.faults_end_ms);
+    let mut faults = faults(random, &settings, settings.faults_end_ms);
     faults.retain(|fault| !fault.kind.needs_checker() && fault.kind != Kind::CopyDisk);
     if serves == STORE {
         // Leases assume that the clock of the leader does not run fast.
@@ -70,7 +67,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     add_faults(random, &settings, &mut faults);
     add_damage(&mut Random::of(&[seed, 0xda3a]), &settings, &mut faults);
     faults.sort_by_key(|fault| fault.at_ms);
-    Plan { seed, settings, serves, level, operations, faults }
+    Plan { seed, settings, serves, operations, faults }
 }
 
 /// Each run chooses first which actions it has, as it does for faults.

@@ -8,7 +8,6 @@ use crate::{
     },
 };
 use chinwag_catalogue::model::ServiceKind;
-use chinwag_node::wire::DurabilityLevel;
 use std::fmt;
 
 const SERVICES: &[(ServiceKind, &str)] = &[
@@ -20,12 +19,6 @@ const SERVICES: &[(ServiceKind, &str)] = &[
     (BANK, "bank"),
     (INTEREST, "interest"),
     (STORE, "store"),
-];
-
-const LEVELS: &[(DurabilityLevel, &str)] = &[
-    (DurabilityLevel::Fsync, "fsync"),
-    (DurabilityLevel::Interval, "interval"),
-    (DurabilityLevel::Os, "os"),
 ];
 
 /// The actions without an argument.
@@ -57,7 +50,6 @@ impl Plan {
             seed: 0,
             settings,
             serves: ServiceKind::Transcript,
-            level: DurabilityLevel::Fsync,
             operations: Vec::new(),
             faults: Vec::new(),
         };
@@ -83,7 +75,6 @@ impl Plan {
         match words {
             [] => {}
             ["service", name] => self.serves = known(SERVICES, name)?,
-            ["durability", name] => self.level = known(LEVELS, name)?,
             ["seed", value] => self.seed = whole(value, u64::MAX)?,
             ["do", at, client, rest @ ..] => {
                 let what = match rest {
@@ -141,7 +132,6 @@ impl fmt::Display for Plan {
         let name = |serves| SERVICES.iter().find(|(known, _)| *known == serves).map(|(_, n)| *n);
         writeln!(f, "seed {}", self.seed)?;
         writeln!(f, "service {}", name(self.serves).unwrap_or("transcript"))?;
-        writeln!(f, "durability {}", self.level)?;
         let mut set = self.settings;
         for ((name, ..), value) in Settings::NAMES.iter().zip(set.all()) {
             writeln!(f, "{name} {value}")?;

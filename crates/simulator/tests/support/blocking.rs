@@ -7,7 +7,7 @@ use chinwag_node::{
     protocol::{ErasedOp, Message},
     session::{ClientSetup, Route},
     transport::{Address, Clock, Link, Transport},
-    wire::{DurabilityLevel, Packet},
+    wire::Packet,
 };
 use chinwag_proto::{ClientId, ReplicaId, RequestId, Sender, Serial, Service, Timestamp, Update};
 use chinwag_simulator::{
@@ -102,8 +102,7 @@ impl<S: Service> Shared<S> {
             ..Settings::default()
         };
         let serves = ServiceKind::Transcript;
-        let level = DurabilityLevel::Fsync;
-        let plan = Plan { seed: 0, settings, serves, level, operations: vec![], faults: vec![] };
+        let plan = Plan { seed: 0, settings, serves, operations: vec![], faults: vec![] };
         let cluster = Cluster::new(&plan, None, false);
         let sent = [(); 3].map(|()| vec![0; replicas.into()]);
         Self(Rc::new(RefCell::new(World { cluster, sent })))

@@ -27,7 +27,7 @@ pub const READER_POLL_HELD_FOR: Duration = Duration::from_secs(2);
 /// How long after the last poll a member keeps its latest records.
 const RECENT_KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// How often at most a member looks for polls to answer, because each answer needs a synced journal.
+/// How often at most a member looks for polls to answer, so that one answer carries several batches.
 const SCAN_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A commit answers no further poll after it has encoded or sent this many bytes, so that clients have their

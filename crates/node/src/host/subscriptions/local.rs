@@ -119,11 +119,6 @@ impl SubscriberQueue {
         self.arrived().as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Returns whether any subscription exists, including those that have just arrived.
-    pub fn has_subscribers(&self) -> bool {
-        self.count.load(Ordering::Relaxed) > 0
-    }
-
     /// Accepts no further subscribers, and returns those that have arrived since the last call.
     pub fn close(&self) -> Vec<PendingSubscriber> {
         self.arrived().take().unwrap_or_default()

@@ -179,11 +179,6 @@ impl Subscribers {
         if self.has_backlog { Some(now) } else { self.polls.deadline(now) }
     }
 
-    /// Returns whether there are subscribers. They get notifications only while the journal is synced.
-    pub fn wait_for_sync(&self) -> bool {
-        !self.polls.is_empty() || self.queue.has_subscribers()
-    }
-
     /// Adds the processed records to the feed, because they are durable now, and sends notifications.
     pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &ErasedService) {
         self.extend_feed(rules);
