@@ -11,6 +11,7 @@ use chinwag_node::{
     host::Verdict,
     operator::Survey,
     session::KnownReplica,
+    storage::REMEDY,
     transport::CongestionControl,
     wire::{LinkError, LostPeer, Names, PanicReport, Readiness, Status},
 };
@@ -206,7 +207,7 @@ impl Probe<'_> {
             ));
         }
         if status.needs_copy {
-            found.push(Readiness::Behind.to_string());
+            found.push(format!("{}. {REMEDY}", Readiness::Behind));
         }
         if status.cannot_acknowledge {
             found.push(Readiness::ReadOnly.to_string());

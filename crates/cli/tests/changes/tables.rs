@@ -298,6 +298,17 @@ fn salvage_names_the_lost_rows_or_takes_them_from_another_directory() {
     destroy_rows(&cluster, 1, &rows[500].1[0]);
     fs::remove_dir_all(cluster.file("rm2/tables")).unwrap();
 
+    // No member is intact, so none can heal.
+    (0..3).for_each(|id| cluster.run(id));
+    wait_until("`doctor` names the remedy for each member", || {
+        assert!([0, 1].iter().all(|id| read_small_rows(&cluster, *id).is_none()));
+        let (_, advice) = said(&run(&cluster, &["doctor", "--compare-ms", "0"]));
+        advice.matches("chinwag salvage").count() >= 3
+    });
+    for id in 0..3 {
+        assert!(cluster.terminate(id).success());
+    }
+
     let part = said(&run(&cluster, &["salvage", "rm0", "--to", "part"]));
     let whole = said(&run(&cluster, &["salvage", "rm0", "rm1", "rm2", "--to", "whole"]));
 

@@ -83,7 +83,7 @@ use crate::{
         Change, Effects, Feed, Gossip, Input as NodeInput, ManagerState, Message, Sequencing,
         Update,
     },
-    storage::{Storage, recovery::replay},
+    storage::{REMEDY, Storage, recovery::replay},
     transport::{Address, Link},
     wire::{
         AuditMessage, Chunk, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GroupReply,
@@ -486,11 +486,11 @@ impl Host {
     /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the
     /// last commit.
     pub fn status(&self) -> Status {
-        let problem = self
-            .damage
-            .as_deref()
-            .or(self.peers.unreadable_data())
-            .or(self.cx.journal.snapshot_failure());
+        // A status has no room for the remedy, so `chinwag doctor` adds it again.
+        let damage =
+            self.damage.as_deref().map(|text| text.trim_end_matches(REMEDY).trim_end_matches(". "));
+        let problem =
+            damage.or(self.peers.unreadable_data()).or(self.cx.journal.snapshot_failure());
         let membership = self.cx.machine.manager().membership;
         let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
         Status {

@@ -12,9 +12,10 @@ use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 pub const FORMAT_VERSION: u16 = 16;
 
 /// The advice for a damaged data directory.
-pub const REMEDY: &str = "A replica that keeps running repairs itself from its peers. If it stops \
-    or stays damaged, give its place to a new one with `chinwag remove` and `chinwag serve --join`. \
-    Without an intact peer, use `chinwag restore` with a backup, or with the result of `chinwag salvage`";
+pub const REMEDY: &str = "A running replica heals by itself from an intact member. If it does not, and a \
+    majority is intact, stop it, and replace it with `chinwag remove` and `chinwag serve --join`. Without \
+    such a majority, stop all members, run `chinwag salvage DIR... --to FILE` with all their directories, \
+    and `chinwag restore` that file or a backup";
 
 /// Durable storage of one replica.
 pub trait Storage {
