@@ -161,8 +161,11 @@ pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option
                        version, or start with an empty directory and --join";
         problem.to_owned()
     });
-    let value =
-        intact.and_then(from_toml).map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason));
+    let other_version =
+        |reason| format!("{reason}. Another version has written this file. Use that version");
+    let value = intact
+        .and_then(|text| from_toml(text).map_err(other_version))
+        .map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason));
     let value = value.map_err(|error| of_file(path, &error))?;
     // The next start tries again.
     let _ = store_text(path, &bytes);
