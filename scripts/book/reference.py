@@ -144,7 +144,7 @@ def settings(config):
             defaults = defaults[name]
         body = re.search(rf"pub struct {structure} \{{\n(.*?)\n\}}", source, re.S)[1]
         items = []
-        for comment, attributes, key, kind in re.findall(r"((?: *///.*\n)+)((?: *#.*\n)*) *pub (\w+): (.*),", body):
+        for comment, attributes, key in re.findall(r"((?: *///.*\n)+)((?: *#.*\n)*) *pub (\w+): .*,", body):
             if "serde(skip)" in attributes or isinstance(defaults.get(key), dict):
                 continue
             text = re.sub(r"`([A-Z][A-Z_]+)`", lambda name: numbers[name[1]], first_paragraph(comment))

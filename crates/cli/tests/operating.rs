@@ -5,7 +5,7 @@ use crate::common::{
     processes::{Cluster, Process, TIMEOUT, chinwag, program, wait_until},
 };
 use chinwag_cli::Syntax;
-use chinwag_node::{config::ReplicaConfig, session::Route};
+use chinwag_node::session::Route;
 use chinwag_proto::ReplicaId;
 use chinwag_runtime::net;
 use chinwag_services::Store;
@@ -32,20 +32,15 @@ struct Site {
 }
 
 impl Site {
-    /// Writes the files without starting the replicas. `adjust` changes the settings of each replica.
-    fn with(adjust: impl Fn(&mut ReplicaConfig)) -> Self {
+    /// Writes the files without starting the replicas.
+    fn new() -> Self {
         let http = net::free_addresses(3).unwrap();
         let cluster = Cluster::of::<Store>(3);
         cluster.configure(|replica| {
             replica.http_listen = Some(http[usize::from(replica.id)].to_string());
-            adjust(replica);
         });
         cluster.create::<Store>();
         Self { cluster, http }
-    }
-
-    fn new() -> Self {
-        Self::with(|_| {})
     }
 
     /// Starts all replicas, and waits until they are ready.
