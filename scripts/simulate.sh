@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Simulates 700 runs, of which 200 are end-to-end, and three of thousands of updates. The seeds are fixed, so that a
+# Simulates 700 runs, of which 200 are end-to-end, and three of thousands of requests. The seeds are fixed, so that a
 # commit always gets the same verdict. To search for new failures, give another first seed.
 #
 #   scripts/simulate.sh [SEED]      SIMULATE can name the program

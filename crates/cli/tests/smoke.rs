@@ -1,12 +1,11 @@
-//! The product in `cargo test --workspace`: one cluster of real processes, and a few seeds of the simulator.
-//! The gate has the other tests of both.
+//! The product in `cargo test --workspace`: one cluster of real processes. The test program `deployed` has
+//! the others.
 
 #[expect(dead_code, reason = "the test program `deployed` uses the rest")]
 #[path = "common/processes.rs"]
 mod processes;
 
 use chinwag_services::Store;
-use chinwag_simulator::{End, Plan};
 use processes::{Cluster, text};
 use std::process::Command;
 
@@ -28,20 +27,6 @@ fn session_continues_in_another_process_at_another_replica() {
     let words = ["update", "--replica", "2", "put", "k", "v"];
     let refused = cluster.call(&words);
     assert_eq!(refused.status.code(), Some(1), "a reader takes no updates: {refused:?}");
-}
-
-#[test]
-fn simulated_runs_keep_the_guarantees() {
-    let simulate = |seed| {
-        let outcome = chinwag_simulator::run(&Plan::of_seed(seed, false), None, false);
-
-        assert!(!matches!(outcome.end, End::Violated(_)), "seed {seed}: {:?}", outcome.end);
-    };
-    std::thread::scope(|threads| {
-        for seed in 0..5 {
-            threads.spawn(move || simulate(seed));
-        }
-    });
 }
 
 #[test]

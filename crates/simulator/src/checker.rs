@@ -1,8 +1,7 @@
-//! The interface of the checkers. `full` checks every property with the model checker's view, and
-//! `incremental` checks only the changes of each step.
+//! The interface of the checkers. `full` checks every property with the model checker's view.
+//! End-to-end runs and scripted tests make their own checks, and use [`Unchecked`].
 
 pub mod full;
-pub mod incremental;
 
 use crate::{
     driver::Driver,
@@ -28,10 +27,7 @@ pub trait Workload {
     fn ask(&mut self, now: Duration, action: Action);
 
     /// Receives a message from another client, which is encoded in these bytes.
-    fn hear(&mut self, now: Duration, _from: ClientId, _body: &[u8], bytes: &[u8]) {
-        self.driver().handle_message(now, bytes);
-        self.poll(now);
-    }
+    fn hear(&mut self, now: Duration, from: ClientId, body: &[u8], bytes: &[u8]);
 
     /// Ends the client's process. Another one continues the session, and outstanding requests are abandoned.
     fn renew(&mut self, now: Duration, setup: ClientSetup);
@@ -157,6 +153,8 @@ impl Workload for NoWorkload {
     fn poll(&mut self, _: Duration) {}
 
     fn ask(&mut self, _: Duration, _: Action) {}
+
+    fn hear(&mut self, _: Duration, _: ClientId, _: &[u8], _: &[u8]) {}
 
     fn renew(&mut self, _: Duration, _: ClientSetup) {}
 

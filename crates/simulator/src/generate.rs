@@ -7,16 +7,20 @@ mod operator;
 pub use crate::plan::{BANK, INTEREST};
 use crate::{
     fault::{Fault, Kind},
-    plan::{Action, CLIENTS_MAX, Operation, Plan, REPLICAS_MAX, Settings},
+    plan::{Action, Operation, Plan, REPLICAS_MAX, Settings},
     random::Random,
 };
 use chinwag_catalogue::{application::TAGS_MAX, model::ServiceKind};
 
-/// Duration of faults and requests in a run of few updates.
+/// Duration of faults and requests.
 const SMALL_MS: u64 = 12_000;
 
-/// Duration of faults and requests in a run of thousands of updates.
-const LARGE_MS: u64 = 60_000;
+/// The number of operations in a large run.
+const LARGE_OPERATIONS: usize = 3_000;
+
+/// The longest transit in a large run. Each user waits for its replies, so on slower links, most operations
+/// would begin after the faults.
+const LARGE_DELAY_MS: u64 = 5;
 
 /// The faults that need no preparation. Other functions generate the remaining kinds.
 const BASIC: [Kind; 18] = [
@@ -41,19 +45,14 @@ const BASIC: [Kind; 18] = [
 ];
 
 impl Plan {
-    /// Returns the plan of this seed, with thousands of updates or with a few.
-    pub fn of_seed(seed: u64, large: bool) -> Self {
-        plan(seed, large)
+    /// Returns the plan of a seed. Every third plan is end-to-end.
+    pub fn of_seed(seed: u64) -> Self {
+        if seed.is_multiple_of(3) {
+            return end_to_end(seed);
+        }
+        let is_bank = random_for(seed, 0xba4c).chance(150);
+        of_service(seed, is_bank)
     }
-}
-
-/// Returns the plan of a seed. Every third plan of few updates is end-to-end.
-pub fn plan(seed: u64, large: bool) -> Plan {
-    if !large && seed.is_multiple_of(3) {
-        return end_to_end(seed);
-    }
-    let is_bank = Random::of(&[seed, u64::from(large), 0xba4c]).chance(150);
-    of_service(seed, large, is_bank)
 }
 
 /// Returns a plan with users, an operator, and a random subset of all features.
@@ -61,9 +60,23 @@ pub fn end_to_end(seed: u64) -> Plan {
     with_connections(end_to_end::plan(seed))
 }
 
+/// Returns an end-to-end plan whose users repeat their operations thousands of times.
+pub fn large(seed: u64) -> Plan {
+    let mut plan = end_to_end(seed);
+    plan.settings.delay_ms = plan.settings.delay_ms.min(LARGE_DELAY_MS);
+
+    let mut random = random_for(seed, 0x1a26e);
+    let repeated = plan.operations.iter().cycle().take(LARGE_OPERATIONS);
+    let length = plan.settings.faults_end_ms;
+    plan.operations =
+        repeated.map(|operation| Operation { at_ms: random.below(length), ..*operation }).collect();
+    plan.operations.sort_by_key(|operation| operation.at_ms);
+    plan
+}
+
 /// Returns a plan with ordered updates, in which leaders lose power during and between their votes.
-pub fn with_crashing_leaders(seed: u64, large: bool) -> Plan {
-    let mut plan = of_service(seed, large, true);
+pub fn with_crashing_leaders(seed: u64) -> Plan {
+    let mut plan = of_service(seed, true);
     let mut random = Random::of(&[seed, 0x1ead]);
     let Plan { operations, faults, settings, serves, .. } = &mut plan;
     for _ in 0..if serves.has_order() { random.between(4, 12) } else { 0 } {
@@ -76,11 +89,16 @@ pub fn with_crashing_leaders(seed: u64, large: bool) -> Plan {
     plan
 }
 
-fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
-    let mut random = Random::of(&[seed, u64::from(large), 0x5cea]);
-    let length = if large { LARGE_MS } else { SMALL_MS };
+/// Returns the random numbers for one part of a plan. The seeds that tests name depend on this formula.
+fn random_for(seed: u64, part: u64) -> Random {
+    Random::of(&[seed, 0, part])
+}
+
+fn of_service(seed: u64, is_bank: bool) -> Plan {
+    let mut random = random_for(seed, 0x5cea);
+    let length = SMALL_MS;
     let replicas = random.between(1, u64::from(REPLICAS_MAX));
-    let clients = random.between(1, if large { u64::from(CLIENTS_MAX) } else { 5 });
+    let clients = random.between(1, 5);
     let settings = Settings {
         replicas,
         clients,
@@ -96,7 +114,6 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
         outlier: random.pick(&[0, 0, 20, 200]),
         delay_ms: random.pick(&[1, 1, 5, 5, 20, 20, 100, 100, 400, 1_000]),
         fragment: 0,
-        large: u64::from(large),
         ..Settings::default()
     };
     let settings = with_fragments(seed, settings);
@@ -109,7 +126,7 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     ];
     let serves = if !is_bank {
         random.pick(&serves)
-    } else if !large && seed.is_multiple_of(2) {
+    } else if seed.is_multiple_of(2) {
         INTEREST
     } else {
         BANK
@@ -127,7 +144,7 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
         faults.retain(|fault| !ends_vote.contains(&fault.kind));
     }
     let mut plan = Plan { seed, settings, serves, operations, faults };
-    if !large && settings.replicas >= 3 && settings.clients >= 2 && random.chance(300) {
+    if settings.replicas >= 3 && settings.clients >= 2 && random.chance(300) {
         add_burst(&mut random, &mut plan);
     }
     plan.faults.sort_by_key(|fault| fault.at_ms);
@@ -137,7 +154,7 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
 /// In a third of the runs, messages travel on connections, with round trips of up to 600 ms. These choices
 /// have their own random numbers, so that the rest of a seed's plan does not change.
 fn with_connections(mut plan: Plan) -> Plan {
-    let mut random = Random::of(&[plan.seed, plan.settings.large, 0xc0cc]);
+    let mut random = random_for(plan.seed, 0xc0cc);
     // Runs with few records in a fragment exist to reorder the fragments.
     if !random.chance(370) || plan.settings.fragment > 0 {
         return plan;
@@ -194,7 +211,7 @@ fn add_burst(random: &mut Random, plan: &mut Plan) {
 /// these can overtake each other. Requests are also sent to several replicas. These choices have their own
 /// random numbers, so that the rest of a seed's plan does not change.
 fn with_fragments(seed: u64, settings: Settings) -> Settings {
-    let mut random = Random::of(&[seed, settings.large, 0xf1ec]);
+    let mut random = random_for(seed, 0xf1ec);
     if !random.chance(150) {
         return settings;
     }
@@ -210,19 +227,15 @@ fn with_fragments(seed: u64, settings: Settings) -> Settings {
 }
 
 fn operations(random: &mut Random, settings: &Settings, length: u64) -> Vec<Operation> {
-    let (count, updates_max) = if settings.large == 1 {
-        (random.between(2_500, 6_000), 3_000)
-    } else {
-        (random.between(4, 60), TAGS_MAX)
-    };
+    let count = random.between(4, 60);
     let independent = random.chance(300);
     let mut updates = 0;
     let mut operations: Vec<_> = (0..count)
         .map(|_| {
             let client = random.below(settings.clients) as u16;
             let what = match random.below(10) {
-                0..=4 if updates < updates_max => Action::Update,
-                5 if independent && updates < updates_max => Action::Independent,
+                0..=4 if updates < TAGS_MAX => Action::Update,
+                5 if independent && updates < TAGS_MAX => Action::Independent,
                 6 if settings.clients > 1 => {
                     let other = random.between(1, settings.clients - 1) as u16;
                     Action::Tell((client + other) % settings.clients as u16)
@@ -254,7 +267,7 @@ fn faults(random: &mut Random, settings: &Settings, length: u64) -> Vec<Fault> {
     if on.is_empty() {
         return faults;
     }
-    let count = random.between(1, if settings.large == 1 { 60 } else { 14 });
+    let count = random.between(1, 14);
     for _ in 0..count {
         let kind = random.pick(&on);
         let at_ms = random.between(1, length);
@@ -267,7 +280,7 @@ fn faults(random: &mut Random, settings: &Settings, length: u64) -> Vec<Fault> {
 /// Links that are severed permanently. A line through all replicas remains. They have their own random
 /// numbers, so that the rest of a seed's plan does not change.
 fn severed(seed: u64, settings: &Settings, length: u64) -> Vec<Fault> {
-    let mut random = Random::of(&[seed, settings.large, 0x5e7e]);
+    let mut random = random_for(seed, 0x5e7e);
     // An update that several replicas must hold could wait for a replica that its receiver cannot hear.
     if settings.replicas < 3 || settings.ack_replicas > 1 || !random.chance(150) {
         return Vec::new();
@@ -293,7 +306,7 @@ fn severed(seed: u64, settings: &Settings, length: u64) -> Vec<Fault> {
 /// Generates returning clients, crashes during recovery and false dependencies, each in a quarter of the
 /// runs.
 fn special_faults(seed: u64, settings: &Settings) -> Vec<Fault> {
-    let mut random = Random::of(&[seed, settings.large, 0x1a7e]);
+    let mut random = random_for(seed, 0x1a7e);
     let length = settings.faults_end_ms;
     let mut faults = Vec::new();
     for kind in [Kind::Return, Kind::CrashStart, Kind::FalseDependencies] {
@@ -329,7 +342,7 @@ fn special_faults(seed: u64, settings: &Settings) -> Vec<Fault> {
 /// In a quarter of the runs, clients continue their sessions in other processes. This has its own random
 /// numbers, so that the rest of a seed's plan does not change.
 fn renewals(seed: u64, settings: &Settings) -> Vec<Fault> {
-    let mut random = Random::of(&[seed, settings.large, 0x4e91]);
+    let mut random = random_for(seed, 0x4e91);
     let mut faults = Vec::new();
     if random.chance(250) {
         for _ in 0..random.between(1, 4) {

@@ -1,4 +1,4 @@
-//! The service of large and end-to-end runs: one of the shipped services, with a list of the applied updates.
+//! The service of end-to-end runs: one of the shipped services, with a list of the applied updates.
 //!
 //! It has two versions. Operations and values carry theirs, so that a missing migration is noticed.
 
@@ -33,13 +33,6 @@ impl Tags {
         let is_new = self.0[byte] & bit == 0;
         self.0[byte] |= bit;
         is_new
-    }
-
-    /// Removes an update.
-    pub fn remove(&mut self, tag: u32) {
-        if let Some(byte) = self.0.get_mut(tag as usize / 8) {
-            *byte &= !(1 << (tag % 8));
-        }
     }
 
     /// Returns whether the update is in the set.
@@ -81,16 +74,6 @@ impl Tags {
     /// Returns whether all updates are in the other set.
     pub fn within(&self, other: &Self) -> bool {
         self.0.iter().enumerate().all(|(i, byte)| byte & !other.0.get(i).unwrap_or(&0) == 0)
-    }
-
-    /// Returns the set as bytes.
-    pub fn bytes(&self) -> &[u8] {
-        &self.0
-    }
-
-    /// Reads a set from bytes.
-    pub fn of(bytes: &[u8]) -> Self {
-        Self(bytes.to_vec())
     }
 }
 
@@ -358,10 +341,4 @@ pub fn entry(serves: ServiceKind, tag: u32) -> Entry {
         }
     };
     Entry::new(tag, payload)
-}
-
-/// Returns a hash of a text.
-pub fn fingerprint(text: &str) -> u64 {
-    let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, mix)
 }

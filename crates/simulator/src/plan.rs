@@ -97,8 +97,6 @@ settings! {
     delay_ms: 1..=10_000;
     /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     fragment: 0..=64;
-    /// 1: thousands of updates, checked incrementally; 0: a few, checked by every property.
-    large: 0..=1;
     /// The interval of audits in an end-to-end run, in seconds. If zero, there are none.
     audit_s: 0..=3_600;
     /// The number of HTTP servers. If it is not zero, the run is end-to-end, and its clients use the HTTP
@@ -185,7 +183,7 @@ impl Plan {
 
     /// Checks the constraints between several lines.
     pub(crate) fn validate(&self) -> Result<(), String> {
-        let Settings { replicas, clients, ack_replicas, large, .. } = self.settings;
+        let Settings { replicas, clients, ack_replicas, .. } = self.settings;
         if ack_replicas > replicas {
             return Err("ack_replicas must not exceed replicas".into());
         }
@@ -231,8 +229,8 @@ impl Plan {
         self.fits_its_checks()?;
         self.is_connected()?;
         let few = TAGS_MAX;
-        if large == 0 && !self.is_end_to_end() && self.updates() > few {
-            Err(format!("more than {few} updates: set large to 1"))
+        if !self.is_end_to_end() && self.updates() > few {
+            Err(format!("more than {few} updates: set gateways to 1"))
         } else {
             Ok(())
         }
@@ -240,7 +238,7 @@ impl Plan {
 
     /// Checks that the run has only faults and operations whose consequences its checks can tell.
     fn fits_its_checks(&self) -> Result<(), String> {
-        let Settings { large, corrupt, subscribers, .. } = self.settings;
+        let Settings { corrupt, subscribers, .. } = self.settings;
         let mut kinds = self.faults.iter().map(|fault| fault.kind);
         let Settings { spares, backlog, audit_s, lease_ms, holders, ordered, .. } = self.settings;
         if (self.serves == STORE) != (lease_ms > 0) || holders > 0 && lease_ms == 0 {
@@ -262,8 +260,8 @@ impl Plan {
                 "an end-to-end run has no fault `{}`: set gateways to 0",
                 kind.name()
             ));
-        } else if large > 0 || corrupt > 0 {
-            return Err("an end-to-end run needs `large 0` and `corrupt 0`".into());
+        } else if corrupt > 0 {
+            return Err("an end-to-end run needs `corrupt 0`".into());
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ const AFTER: &str = "Examples:
   simulate --seed 7                      one run, with a summary
   simulate --seed 7 --story              the same, event by event
   simulate --seeds 10000 --threads 2     many runs, with a first seed from the clock
-  simulate --seeds 20 --large            runs of thousands of updates
+  simulate --seeds 20 --large            runs of thousands of requests
   simulate --seeds 20 --end-to-end       only runs with users, an operator and a mix of features
   simulate --plan FILE                   repeat the plan that a failing run printed
   simulate --mutants                     how soon the seeded bugs are found
@@ -52,8 +52,8 @@ struct Cli {
     /// Run only a share of the seeds, to split the work over machines.
     #[arg(long, value_name = "I/N", requires = "seed", conflicts_with_all = ["plan", "mutants"])]
     shard: Option<Shard>,
-    /// Run thousands of updates, checked incrementally. Otherwise up to 32, checked by every property.
-    #[arg(long)]
+    /// Make every run end-to-end, with thousands of requests.
+    #[arg(long, conflicts_with = "kill_leaders")]
     large: bool,
     /// Use ordered updates in every run, and cut the power of their leaders again and again.
     #[arg(long, conflicts_with = "plan")]
@@ -86,12 +86,15 @@ struct Cli {
 
 impl Cli {
     fn generate(&self, seed: u64) -> Plan {
-        if self.end_to_end {
-            return generate::end_to_end(seed);
+        if self.large {
+            generate::large(seed)
+        } else if self.end_to_end {
+            generate::end_to_end(seed)
+        } else if self.kill_leaders {
+            generate::with_crashing_leaders(seed)
+        } else {
+            Plan::of_seed(seed)
         }
-        let generate =
-            if self.kill_leaders { generate::with_crashing_leaders } else { generate::plan };
-        generate(seed, self.large)
     }
 }
 

@@ -2,7 +2,7 @@
 
 pub use crate::outcome::{Counts, End, RunResult};
 use crate::{
-    checker::{Checker, Phase, full::FullChecker, incremental::IncrementalChecker},
+    checker::{Checker, Phase, full::FullChecker},
     cluster::Cluster,
     end_to_end::EndToEnd,
     mutations::{self, Mutation},
@@ -20,9 +20,11 @@ const CHECK_INTERVAL_MS: u64 = 100;
 /// The time after convergence in which late and misdirected messages can still arrive, in milliseconds.
 const LATEST_MS: u64 = 260_000;
 
-/// The limits of events for runs of few updates and of many. More events mean a loop in which the time does
-/// not advance.
-const EVENTS_MAX: [u64; 2] = [1_000_000, 20_000_000];
+/// The limit of events in a run. More events mean a loop in which the time does not advance.
+const EVENTS_MAX: u64 = 1_000_000;
+
+/// The number of events by which each operation of a client raises that limit.
+const EVENTS_PER_OPERATION: u64 = 1_000;
 
 /// A cluster with the processes around it, as the phases of a run drive it.
 pub(crate) trait Simulation {
@@ -77,8 +79,6 @@ pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunRes
 
     if plan.is_end_to_end() {
         complete(EndToEnd::new(plan, mutation, logs_events))
-    } else if plan.settings.large == 1 {
-        complete(Cluster::<IncrementalChecker>::new(plan, mutation, logs_events))
     } else {
         complete(Cluster::<FullChecker>::new(plan, mutation, logs_events))
     }
@@ -140,7 +140,7 @@ fn run_until(simulation: &mut impl Simulation, time: u64) -> Option<()> {
 /// Does [`Simulation::next`], and ends a run with too many events.
 pub(crate) fn advance(simulation: &mut impl Simulation, before: u64) -> bool {
     let cluster = simulation.cluster();
-    if cluster.counts.events > EVENTS_MAX[cluster.is_large()] {
+    if cluster.counts.events > EVENTS_MAX + EVENTS_PER_OPERATION * cluster.counts.operations {
         cluster.fail("no messages circulate without a pause");
     }
     simulation.next(before)

@@ -86,7 +86,7 @@ impl Shrinker {
     }
 
     fn settings(&mut self) {
-        const SIMPLER: [(&str, u64); 18] = [
+        const SIMPLER: [(&str, u64); 17] = [
             ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
@@ -98,7 +98,6 @@ impl Shrinker {
             ("batch", 0),
             ("fragment", 0),
             ("ack_replicas", 1),
-            ("large", 0),
             ("subscribers", 0),
             ("holders", 0),
             ("ordered", 0),

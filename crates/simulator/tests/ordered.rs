@@ -6,7 +6,7 @@ fn three_replicas(rest: &str) -> Plan {
     let text = format!(
         "seed 7\nreplicas 3\nclients 1\ncopies 1\nbatch 0\n\
          ack_replicas 1\nfragment 0\nfaults_end_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\noutlier 0\n\
-         delay_ms 1\nlarge 0\n{rest}\n"
+         delay_ms 1\n{rest}\n"
     );
     Plan::parse(&text).unwrap()
 }
@@ -39,7 +39,7 @@ fn immediate_update_needs_all_replicas() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn crashes_of_leaders_reveal_a_bug_of_the_vote() {
-    let plans = || (0..100).map(|seed| generate::with_crashing_leaders(seed, false));
+    let plans = || (0..100).map(|seed| generate::with_crashing_leaders(seed));
     let crashes = |plan| run(&plan, None, false).counts.faults.remove(&Kind::CrashLeader);
 
     assert!(plans().take(10).filter_map(crashes).sum::<u64>() > 10);

@@ -1,22 +1,22 @@
 //! A run depends only on its seed, correct runs violate no property, and seeded bugs are found and reduced.
 
 use crate::support;
-use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, run};
+use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, generate, run};
 
 use support::{find, violation};
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_run_depends_on_its_seed_alone() {
-    for (seed, large) in [(3, false), (4, false), (1, true)] {
-        let plan = Plan::of_seed(seed, large);
+    for plan in [Plan::of_seed(3), Plan::of_seed(4), generate::large(1)] {
+        let seed = plan.seed;
+
         let once = run(&plan, None, false);
         let again = run(&plan, None, false);
+        let other = run(&Plan { seed: seed + 1, ..plan }, None, false);
+
         assert_eq!(once, again, "seed {seed}");
-        if !large {
-            let other = run(&Plan { seed: seed + 1, ..plan }, None, false);
-            assert_ne!(once.digest, other.digest, "seed {seed}");
-        }
+        assert_ne!(once.digest, other.digest, "seed {seed}");
     }
 }
 
@@ -25,7 +25,7 @@ fn a_run_depends_on_its_seed_alone() {
 fn a_corpus_of_seeds_is_sound() {
     let mut kinds = std::collections::BTreeSet::new();
     for seed in 0..60 {
-        let outcome = run(&Plan::of_seed(seed, false), None, false);
+        let outcome = run(&Plan::of_seed(seed), None, false);
         assert!(!matches!(outcome.end, End::Violated(_)), "seed {seed}: {:?}", outcome.end);
         kinds.extend(outcome.counts.faults.into_keys());
     }
@@ -34,9 +34,9 @@ fn a_corpus_of_seeds_is_sound() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn a_run_of_thousands_of_updates_is_sound() {
-    let plan = Plan::of_seed(2, true);
-    assert!(plan.updates() > 1_200, "{}", plan.updates());
+fn a_run_of_thousands_of_requests_is_sound() {
+    let plan = generate::large(2);
+    assert!(plan.updates() > 500, "{}", plan.updates());
     assert_eq!(run(&plan, None, false).end, End::Passed);
 }
 
@@ -94,7 +94,7 @@ const SPECIAL: [(Kind, &str, u64, &str); 4] = [
 fn each_special_fault_finds_a_bug_of_its_own() {
     for (kind, name, hint, property) in SPECIAL {
         for seed in (0..12).chain([find(name, hint, property).seed]) {
-            let mut without = Plan::of_seed(seed, false);
+            let mut without = Plan::of_seed(seed);
             without.faults.retain(|fault| fault.kind != kind);
             assert_eq!(violation(&without, name), None, "{name}, seed {seed} without {kind:?}");
         }
@@ -120,7 +120,7 @@ fn a_failing_run_is_made_small() {
 #[test]
 fn a_plan_is_read_back_as_it_was_written() {
     for seed in 0..200 {
-        let plan = Plan::of_seed(seed, seed % 50 == 0);
+        let plan = Plan::of_seed(seed);
         assert_eq!(Plan::parse(&plan.to_string()), Ok(plan));
     }
 }
@@ -150,7 +150,7 @@ fn a_plan_that_makes_no_sense_is_refused() {
 
 #[test]
 fn failure_report_can_be_read_as_a_plan() {
-    let plan = Plan::of_seed(7, false);
+    let plan = Plan::of_seed(7);
     let printed = format!(
         "seed 7, 1 in all\nVIOLATED: something\n\n{PLAN_BEGINS}: simulate\n{plan}# its end:\n"
     );
@@ -162,7 +162,7 @@ fn counter_of_three(rest: &str) -> Plan {
         "seed 7\nservice counter\nreplicas 3\nclients 1\ncopies 1\n\
          batch 0\nack_replicas 1\nfragment 0\nfaults_end_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\n\
          outlier 0\n\
-         delay_ms 5\nlarge 0\n{rest}\n"
+         delay_ms 5\n{rest}\n"
     );
     Plan::parse(&text).expect("it makes sense")
 }

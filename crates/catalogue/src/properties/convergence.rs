@@ -134,14 +134,10 @@ pub fn deduplication_table_empties(view: &View<'_>) -> bool {
     })
 }
 
-/// Counts the acknowledged updates in the deduplication table.
+/// Returns the acknowledged updates in the deduplication table.
 ///
 /// A leader can complete an ordered update after its client has restarted and acknowledged it. Such an
 /// identifier stays until the next update of this client, and does not count.
-pub fn acknowledged_identifiers<S: Service>(replica: &Replica<S>) -> usize {
-    count_acknowledged(replica).count()
-}
-
 fn count_acknowledged<S: Service>(replica: &Replica<S>) -> impl Iterator<Item = RequestId> {
     let is_needless = |id: &RequestId| {
         let finished = replica.finished(id.client);

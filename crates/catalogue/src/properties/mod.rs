@@ -18,7 +18,6 @@ pub mod store;
 pub mod subscriptions;
 mod witnesses;
 
-pub use convergence::acknowledged_identifiers;
 pub use premises::{PREMISES, Premise, premise_of};
 
 use crate::view::View;

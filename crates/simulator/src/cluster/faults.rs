@@ -264,11 +264,6 @@ impl<C: Checker> Cluster<C> {
         joined
     }
 
-    /// Returns 1 for a run of thousands of updates, else 0.
-    pub fn is_large(&self) -> usize {
-        self.plan.settings.large as usize
-    }
-
     /// Returns the number of checks of all properties.
     pub fn checks(&self) -> u64 {
         self.checker.checks()
