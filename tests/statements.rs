@@ -1,7 +1,7 @@
 //! The statements of the literature on the gossip architecture, numbered as in `docs/protocol.md`.
 //!
-//! Forced and immediate updates are tested in `crates/simulator/tests/votes.rs`, and changes of the members
-//! in `tests/protocol/changes.rs`.
+//! Forced and immediate updates are tested in `crates/simulator/tests/ordered.rs`, and changes of the
+//! members in `tests/protocol/changes.rs`.
 
 use crate::common::{self, ClusterExt};
 

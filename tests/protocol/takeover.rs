@@ -1,4 +1,4 @@
-//! The loss of a leader. See `docs/corner-cases.md#c22-totally-ordered-updates`.
+//! The loss of a leader, or of dependencies. See `docs/corner-cases.md#c22-totally-ordered-updates`.
 
 use crate::common::{rm, variant};
 use chinwag_models::test_cluster::{Hook, TestCluster};
@@ -40,4 +40,23 @@ fn voter_completes_the_proposal_of_a_lost_leader() {
     }
 
     assert_eq!(cluster.clients[ann].answers, [7]);
+}
+
+#[test]
+fn missing_dependencies_delay_nothing_else() {
+    let mut cluster = TestCluster::new(Membership::of(3), variant(), Unobserved, |_| ());
+    let [ann, bob] = [2, 0].map(|home| cluster.client(rm(home)));
+    cluster.post(ann, BankOp::Deposit(10));
+    cluster.crash(rm(2));
+    cluster.network.clear();
+    cluster.turn_to(ann, rm(0));
+
+    let dependent = cluster.update(ann, BankOp::Withdraw(3));
+    cluster.deliver_all();
+    let independent = cluster.update(bob, BankOp::Withdraw(0));
+    cluster.deliver_all();
+
+    assert!(cluster.stamp(independent).is_some());
+    assert_eq!(cluster.stamp(dependent), None);
+    assert_eq!(cluster.state(rm(0)).sequencer.requests.len(), 1, "the dependent update waits");
 }

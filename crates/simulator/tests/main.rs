@@ -18,5 +18,4 @@ mod readers;
 mod recovery;
 mod simulation;
 mod tokens;
-mod votes;
 mod wide_area;
