@@ -248,26 +248,14 @@ fn member_from_before_a_restore_stops() {
     assert_eq!(cluster.exit(1).code(), Some(5));
 }
 
-/// etcd-io/etcd#6420: a wrong address must not take the majority from a cluster of one.
-#[test]
-fn wrong_address_never_becomes_a_member() {
-    let cluster = Cluster::start::<Store>(1, 0);
-    let member = &cluster.config.replicas[0];
-
-    let output =
-        joining(&cluster, 0, &free_address()).args(["--advertise", &free_address()]).output();
-
-    let (code, reason) = said(&output.unwrap());
-    assert!(code == Some(1) && reason.contains("[rm0] do not reach this replica"), "{reason}");
-    assert_eq!(group_at(&cluster, member).unwrap().epoch, 0);
-    text(&run(&cluster, &["update", "create", "door", "ann"]));
-}
-
 /// A container has its own name in its own `/etc/hosts`.
 #[test]
 #[cfg(target_os = "linux")]
 fn name_that_only_its_owner_knows_never_joins() {
-    use crate::failures::cluster::{in_own_namespaces, may, open_log};
+    use crate::common::{
+        namespaces::{in_own_namespaces, may},
+        processes::open_log,
+    };
 
     let cluster = Cluster::start::<Store>(1, 0);
     let address = net::free_addresses(1).unwrap()[0];
@@ -335,33 +323,6 @@ fn lost_member_is_replaced_with_one_command() {
     let (code, reason) =
         said(&run(&cluster, &["serve", "--data-dir", "old", "--listen", &free_address()]));
     assert!(code == Some(5) && reason.contains("was removed as lost"), "{reason}");
-}
-
-/// basho/riak_kv#679: the successor must not reuse a number that a session has seen.
-#[test]
-fn session_with_a_lost_update_is_refused_and_its_later_one_is_applied() {
-    let mut cluster = Cluster::start::<OrSet>(3, 0);
-    add(&cluster, "bob", "0", "early");
-    cluster.wait_until_all_agree::<OrSet>();
-    for id in [1, 2] {
-        cluster.kill(id);
-    }
-    add(&cluster, "ann", "0", "lost");
-    cluster.kill(0);
-    for id in [1, 2] {
-        cluster.run(id);
-    }
-    add(&cluster, "ann", "1", "orphan");
-
-    let _successor = replace_first(&cluster);
-
-    add(&cluster, "bob", "0", "new");
-    assert_eq!(elements(&cluster, "bob", "2"), set(["early", "new", "orphan"]));
-    let (code, reason) = said(&run(&cluster, &["query", "--session", "ann"]));
-    assert!(code == Some(6) && reason.contains("removed"), "{reason}");
-    wait_until("all logs are empty", || {
-        cluster.statuses::<OrSet>().is_some_and(|all| all.iter().all(|status| status.log == 0))
-    });
 }
 
 /// etcd-io/etcd#14009: recover, join again, and start the old majority.

@@ -9,7 +9,6 @@ mod checking;
 mod cli;
 mod comparison;
 mod connections;
-mod dependency;
 mod directory;
 mod end_to_end;
 mod failures;

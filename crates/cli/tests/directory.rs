@@ -220,6 +220,7 @@ fn real_full_disk_refuses_updates_until_space_returns() {
 
     let refused = add(&mut host, Duration::ZERO, 1);
     assert!(matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. }), "{refused:?}");
+    assert!(host.status().was_full);
     fs::remove_file(&filler).unwrap();
     let taken = add(&mut host, SPACE_RETRY_INTERVAL, 1);
     assert!(matches!(taken, Message::UpdateReply { .. }), "{taken:?}");

@@ -1,6 +1,5 @@
 //! Ordered updates of real replicas, whose leader is killed again and again.
 
-use crate::common::history::{History, Outcome};
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
 use chinwag_node::{
     config::Config,
@@ -29,54 +28,47 @@ struct Number {
     position: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Op {
-    Withdraw(u32),
-    IncreaseFrom(u32),
-}
-
 impl SequentialSpec for Number {
-    type Op = Op;
+    /// The amount of a withdrawal.
+    type Op = u32;
     /// Whether the operation is granted, and its position.
     type Ret = (bool, u64);
 
-    fn invoke(&mut self, op: &Op) -> Self::Ret {
-        let next = match *op {
-            Op::Withdraw(amount) => self.value.checked_sub(amount),
-            Op::IncreaseFrom(expected) => (self.value == expected).then_some(expected + 1),
-        };
+    fn invoke(&mut self, amount: &u32) -> Self::Ret {
+        let next = self.value.checked_sub(*amount);
         self.value = next.unwrap_or(self.value);
         self.position += 1;
         (next.is_some(), self.position)
     }
 }
 
-struct Load<S: Service> {
+struct Load {
     cluster: Cluster,
-    clients: [Client<S>; CLIENTS],
+    clients: [Client<BankAccount>; CLIENTS],
     expected: Number,
     granted: u64,
 }
 
-impl<S: Service> Load<S> {
+impl Load {
     fn on(cluster: Cluster) -> Self {
         let clients = [(); CLIENTS].map(|()| cluster.client(TIMEOUT));
         Self { cluster, clients, expected: Number::default(), granted: 0 }
     }
 
-    /// Kills the leader while all clients send the updates of `next`. Each update must get a reply, and the
+    /// Kills the leader while all clients withdraw money. Each update must get a reply, and the
     /// history must be linearizable.
-    fn round(&mut self, round: usize, next: impl Fn(usize, &mut Client<S>) -> (Op, S::Op) + Sync) {
+    fn round(&mut self, round: usize) {
         let history = Mutex::new(LinearizabilityTester::new(self.expected));
         let cluster = Mutex::new(&mut self.cluster);
-        let work = |number: usize, client: &mut Client<S>| {
+        let work = |number: usize, client: &mut Client<BankAccount>| {
             for turn in 0..TURNS {
                 if (number, turn) == (round % CLIENTS, 1 + round % 4) {
                     kill_leader(&mut cluster.lock().unwrap(), round);
                 }
-                let (op, update) = next(number, client);
-                history.lock().unwrap().on_invoke(number, op).unwrap();
-                let result = client.update(update);
+                assert!(client.query(()).unwrap() >= 0, "the account is overdrawn");
+                let amount = 3 + number as u32;
+                history.lock().unwrap().on_invoke(number, amount).unwrap();
+                let result = client.update(BankOp::Withdraw(amount));
                 assert!(matches!(result, Ok(_) | Err(ClientError::Declined(_))), "{result:?}");
                 let reply = (result.is_ok(), client.connection().seen().ordered());
                 history.lock().unwrap().on_return(number, reply).unwrap();
@@ -97,11 +89,7 @@ impl<S: Service> Load<S> {
     fn report(&self) {
         let all = self.expected.position;
         let granted = self.granted;
-        println!(
-            "{}: {} leaders killed, {all} ordered updates, {granted} granted",
-            S::name(),
-            kills()
-        );
+        println!("{} leaders killed, {all} ordered updates, {granted} granted", kills());
         assert!(0 < granted && granted < all);
     }
 }
@@ -110,7 +98,8 @@ impl<S: Service> Load<S> {
 fn kill_leader(cluster: &mut Cluster, round: usize) {
     let mut leader = None;
     wait_until("a replica leads", || {
-        leader = (0..3).find(|id| cluster.status::<Store>(*id).is_some_and(|status| status.leads));
+        leader =
+            (0..3).find(|id| cluster.status::<BankAccount>(*id).is_some_and(|status| status.leads));
         leader.is_some()
     });
     cluster.kill(leader.unwrap());
@@ -120,7 +109,7 @@ fn kill_leader(cluster: &mut Cluster, round: usize) {
 
 #[test]
 fn withdrawals_are_linearizable_while_leaders_are_killed() {
-    let mut load = Load::<BankAccount>::on(Cluster::start::<BankAccount>(3, 0));
+    let mut load = Load::on(Cluster::start::<BankAccount>(3, 0));
     for round in 0..kills() {
         load.clients[0].update(BankOp::Deposit(100)).unwrap();
         load.expected.value += 100;
@@ -129,47 +118,11 @@ fn withdrawals_are_linearizable_while_leaders_are_killed() {
             client.merge_token(&token).unwrap();
         }
 
-        load.round(round, |number, client| {
-            assert!(client.query(()).unwrap() >= 0, "the account is overdrawn");
-            let amount = 3 + number as u32;
-            (Op::Withdraw(amount), BankOp::Withdraw(amount))
-        });
+        load.round(round);
     }
 
     load.cluster.wait_until_all_agree::<BankAccount>();
     assert_eq!(load.cluster.answers::<BankAccount>(&()), [i64::from(load.expected.value); 3]);
-    load.report();
-}
-
-/// Between two ordered updates, each client writes its own key and reads those of the others.
-#[test]
-fn causal_history_is_consistent_while_leaders_are_killed() {
-    let mut load = Load::<Store>::on(Cluster::start::<Store>(3, 0));
-    let history = Mutex::new(History::default());
-    let get = |client: &mut Client<Store>, key: &str| {
-        let answer = client.query(StoreQuery::Get(key.into())).unwrap();
-        answer.texts().first().map(|text| text.to_string())
-    };
-
-    for round in 0..kills() {
-        load.round(round, |number, client| {
-            let me = number.to_string();
-            let value = format!("{:?}", client.connection().seen());
-            client.update(StoreOp::Put { key: me.clone(), value: value.clone() }).unwrap();
-            history.lock().unwrap().write(&me, &me, &value, Outcome::Committed);
-            for key in (0..CLIENTS).map(|other| other.to_string()) {
-                let found = get(client, &key);
-                history.lock().unwrap().read(&me, &key, found.as_deref());
-            }
-            let expected = get(client, "count");
-            let count = expected.as_ref().map_or(0, |text| text.parse().unwrap());
-            let key = "count".into();
-            let value = Some((count + 1).to_string());
-            (Op::IncreaseFrom(count), StoreOp::CompareAndSet { key, expected, value })
-        });
-    }
-
-    assert_eq!(history.into_inner().unwrap().check(), Ok(()));
     load.report();
 }
 

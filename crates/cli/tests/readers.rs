@@ -111,23 +111,6 @@ fn reader_needs_only_an_address_and_the_key_ring() {
 }
 
 #[test]
-fn lost_reader_stops_nobody_and_returns_without_its_data() {
-    let site = Site::new(Cluster::start::<Store>(3, 0));
-    let reader = site.follow(&["--data-dir", "copy"]);
-    site.assert_reader_shows_update_of(0, "a");
-
-    drop(reader);
-    fs::remove_dir_all(site.cluster.file("copy")).unwrap();
-    let mut client = site.cluster.client::<Store>(TIMEOUT);
-    for n in 0..200 {
-        put(&mut client, "b", &n.to_string()).unwrap();
-    }
-    let _reader = site.follow(&["--data-dir", "copy"]);
-
-    wait_until("the reader has the data", || site.read("b").is_ok_and(|values| values == ["199"]));
-}
-
-#[test]
 fn reader_outlives_its_members() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
     let options = ["--config", "clients.toml", "--data-dir", "copy"];

@@ -1,171 +1,19 @@
-//! Real processes on loopback: kill -9, restarts, sessions that move between processes, and exit codes.
+//! Real processes on loopback: session files, starts that must fail, and exit codes.
 
-use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, wait_until};
+use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, text, wait_until};
 use chinwag_node::{
     config::DurabilityConfig,
     protocol::ServiceTable,
-    session::{ClientError, Route},
+    session::Route,
     wire::{ClusterId, Codec, Conflict, SessionError},
 };
-use chinwag_proto::{Membership, ReplicaId, Service};
+use chinwag_proto::{Membership, ReplicaId};
 use chinwag_runtime::{
-    client::{Client, SessionFile, SessionFileError},
+    client::{SessionFile, SessionFileError},
     net,
 };
-use chinwag_services::{Counter, OrSet, OrSetOp, Store};
-use std::{
-    fs,
-    path::Path,
-    process::Command,
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
-    thread,
-    time::Duration,
-};
-
-/// The number of acknowledged updates before and after each kill.
-const STRIDE: usize = 60;
-
-/// Kills and restarts one replica after the other while `acknowledged` grows.
-fn kill_each_in_turn<S: Service>(cluster: &mut Cluster, acknowledged: &AtomicUsize) {
-    let count = || acknowledged.load(Ordering::SeqCst);
-    for id in cluster.ids() {
-        let before = count();
-        wait_until("the cluster takes updates", || count() >= before + STRIDE);
-        cluster.kill(id);
-        let before = count();
-        wait_until("the others take updates", || count() >= before + STRIDE);
-        cluster.run(id);
-        cluster.wait_for::<S>(id);
-    }
-}
-
-/// Runs a client that adds elements until `stop` is set, and reads them from all reachable replicas.
-fn add_and_roam(
-    cluster: &Cluster,
-    name: usize,
-    acknowledged: &AtomicUsize,
-    stop: &AtomicBool,
-) -> Vec<String> {
-    let mut client = cluster.client::<OrSet>(TIMEOUT);
-    let mut own = Vec::new();
-    let mut reads = 0;
-    for number in 0.. {
-        if stop.load(Ordering::SeqCst) {
-            break;
-        }
-        let element = format!("{name}.{number}");
-        client.update(OrSetOp::Add(element.clone())).expect("two of three are always there");
-        own.push(element);
-        acknowledged.fetch_add(1, Ordering::SeqCst);
-        if number % 4 == name {
-            client.set_route(Route::Only(ReplicaId(number as u16 / 4 % 3)));
-            reads += usize::from(reads_its_own_writes(&mut client, &own));
-            client.set_route(Route::Fastest);
-        }
-    }
-    assert!(reads > 0, "client {name} never read");
-    own
-}
-
-/// Checks the answers of all replicas. While the only replica with the client's last update is down, no other
-/// replica can answer.
-fn reads_its_own_writes(client: &mut Client<OrSet>, own: &[String]) -> bool {
-    client.set_timeout(Duration::from_millis(100));
-    let answered = match client.query(()) {
-        Ok(answer) => {
-            let missing: Vec<_> = own.iter().filter(|own| !answer.contains(*own)).collect();
-            assert!(missing.is_empty(), "a client does not read its own {missing:?}");
-            true
-        }
-        Err(ClientError::TimedOut | ClientError::DependencyUnavailable(_)) => false,
-        Err(error) => panic!("{error}"),
-    };
-    client.set_timeout(TIMEOUT);
-    answered
-}
-
-#[test]
-fn acknowledged_updates_survive_killing_each_replica() {
-    let cluster = Cluster::start::<OrSet>(3, 0);
-    let acknowledged = AtomicUsize::new(0);
-    let stop = AtomicBool::new(false);
-    let (cluster, added) = under_load(cluster, &acknowledged, &stop);
-
-    cluster.wait_until_all_agree::<OrSet>();
-    let answers = cluster.answers::<OrSet>(&());
-    assert!(answers.windows(2).all(|pair| pair[0] == pair[1]), "the values differ");
-    let lost: Vec<_> = added.iter().filter(|element| !answers[0].contains(*element)).collect();
-    assert!(lost.is_empty(), "acknowledged, then lost: {lost:?}");
-    assert_eq!(answers[0].len(), added.len(), "no request was made but these");
-    eprintln!("{} acknowledged, none lost", added.len());
-}
-
-fn under_load(
-    mut cluster: Cluster,
-    acknowledged: &AtomicUsize,
-    stop: &AtomicBool,
-) -> (Cluster, Vec<String>) {
-    // Clients use only the configuration, because the processes belong to the main thread.
-    let view = &Cluster::new(cluster.config.clone());
-    let added = thread::scope(|scope| {
-        let clients: Vec<_> = (0..3)
-            .map(|name| scope.spawn(move || add_and_roam(view, name, acknowledged, stop)))
-            .collect();
-        kill_each_in_turn::<OrSet>(&mut cluster, acknowledged);
-        stop.store(true, Ordering::SeqCst);
-        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
-    });
-    (cluster, added)
-}
-
-#[test]
-fn update_retried_at_other_replicas_is_applied_once() {
-    let mut cluster = Cluster::start::<Counter>(3, 1);
-    let acknowledged = AtomicUsize::new(0);
-    let stop = AtomicBool::new(false);
-    let mut client = cluster.client::<Counter>(TIMEOUT);
-    let total = thread::scope(|scope| {
-        let adding = scope.spawn(|| {
-            let mut total = 0;
-            while !stop.load(Ordering::SeqCst) {
-                client.update(1).unwrap();
-                total += 1;
-                acknowledged.fetch_add(1, Ordering::SeqCst);
-                client.set_timeout(Duration::from_millis(20));
-                // While the only replica with the last update is down, no other replica can answer.
-                assert_eq!(client.query(()).unwrap_or(total), total);
-                client.set_timeout(TIMEOUT);
-            }
-            total
-        });
-        kill_each_in_turn::<Counter>(&mut cluster, &acknowledged);
-        stop.store(true, Ordering::SeqCst);
-        adding.join().unwrap()
-    });
-
-    cluster.wait_until_all_agree::<Counter>();
-    assert_eq!(cluster.answers::<Counter>(&()), [total; 4]);
-}
-
-#[test]
-fn cluster_recovers_after_all_replicas_are_killed() {
-    let mut cluster = Cluster::start::<Counter>(3, 0);
-    let mut client = cluster.client::<Counter>(TIMEOUT);
-    for round in 1..=3 {
-        for _ in 0..20 {
-            client.update(1).unwrap();
-        }
-        for id in 0..3 {
-            cluster.kill(id);
-        }
-        for id in 0..3 {
-            cluster.run(id);
-        }
-        assert_eq!(client.query(()).unwrap(), 20 * round);
-    }
-    cluster.wait_until_all_agree::<Counter>();
-    assert_eq!(cluster.answers::<Counter>(&()), [60; 3]);
-}
+use chinwag_services::{Counter, Store};
+use std::{fs, path::Path, process::Command};
 
 #[test]
 fn session_file_is_exclusive() {
@@ -214,18 +62,20 @@ fn posted_update_with_an_edited_token_is_refused() {
 }
 
 #[test]
-fn token_carries_dependencies_to_another_client() {
-    let cluster = Cluster::start::<Counter>(2, 0);
-    let mut writer = cluster.client::<Counter>(TIMEOUT);
-    let mut reader = cluster.client::<Counter>(TIMEOUT);
-    writer.set_route(Route::Only(ReplicaId(0)));
-    reader.set_route(Route::Only(ReplicaId(1)));
+fn query_with_unavailable_dependencies_has_its_own_exit_code() {
+    let mut cluster = Cluster::start::<Counter>(2, 0);
+    let session = format!("--session={}", cluster.file("ann").display());
+    cluster.kill(1);
+    text(&cluster.call(&["update", &session, "--replica", "0", "add", "1"]));
 
-    for total in 1..20 {
-        writer.update(1).unwrap();
-        reader.merge_token(&writer.token().to_string().parse().unwrap()).unwrap();
-        assert_eq!(reader.query(()).unwrap(), total);
-    }
+    cluster.kill(0);
+    cluster.run(1);
+
+    wait_until("the query names the update", || {
+        let output = cluster.call(&["query", &session, "--timeout-ms", "2000"]);
+        let said = String::from_utf8(output.stderr).unwrap();
+        output.status.code() == Some(6) && said.contains("rm0's update 1")
+    });
 }
 
 #[test]
@@ -350,18 +200,3 @@ fn address_of_another_cluster_harms_neither() {
     assert_eq!(production.answers::<Counter>(&()), [2, 2]);
 }
 
-#[test]
-fn update_waits_for_its_second_replica() {
-    let durability = DurabilityConfig { ack_replicas: Some(2) };
-    let mut cluster = Cluster::start_at::<Counter>(2, 0, durability);
-    let mut client = cluster.client::<Counter>(TIMEOUT);
-    client.update(1).unwrap();
-    cluster.kill(1);
-    client.set_timeout(Duration::from_millis(500));
-    assert!(matches!(client.update(1), Err(ClientError::OutcomeUnknown { .. })));
-    cluster.run(1);
-    client.set_timeout(TIMEOUT);
-    client.update(1).unwrap();
-    cluster.wait_until_all_agree::<Counter>();
-    assert_eq!(cluster.answers::<Counter>(&()), [3; 2]);
-}

@@ -3,8 +3,8 @@
 
 use super::{replace_first, run, said};
 use crate::{
+    common::namespaces::{in_own_namespaces, may, move_to_small_disk},
     common::processes::{Cluster, Process, TIMEOUT, program, text, wait_until},
-    failures::cluster::{in_own_namespaces, may, move_to_small_disk},
 };
 use chinwag_node::session::{ClientError, Route};
 use chinwag_proto::{Refusal, ReplicaId};

@@ -1,5 +1,6 @@
 //! Helpers for all tests of the program.
 
 pub mod history;
+pub mod namespaces;
 pub mod openmetrics;
 pub mod processes;

@@ -245,6 +245,10 @@ impl Cluster {
         self.processes.remove(&id).unwrap().terminate()
     }
 
+    pub fn has_ended(&mut self, id: u16) -> bool {
+        self.processes.get_mut(&id).unwrap().status().is_some()
+    }
+
     /// Waits until the replica ends by itself.
     pub fn exit(&mut self, id: u16) -> ExitStatus {
         self.processes.remove(&id).unwrap().wait()
@@ -347,4 +351,10 @@ pub fn text(output: &Output) -> String {
 /// Copies a directory with all its content. No process may change it meanwhile.
 pub fn copy_directory(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
+}
+
+/// Opens the log file with this name, for reading and for appending.
+pub fn open_log(directory: &Path, name: &str) -> fs::File {
+    let path = directory.join(format!("{name}.log"));
+    fs::File::options().create(true).read(true).append(true).open(path).unwrap()
 }

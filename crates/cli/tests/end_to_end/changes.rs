@@ -1,14 +1,12 @@
 //! Changes of the members, one after the other. The faults of `faults.rs` occur during them.
 
 use super::{
-    deployment::{Deployment, MACHINES},
+    deployment::{Deployment, MACHINES, REPLICAS},
     report::Report,
+    seeds::TestRng,
     workload::Round,
 };
-use crate::{
-    common::processes::{Process, wait_until},
-    failures::{cluster::REPLICAS, seeds::TestRng},
-};
+use crate::common::processes::{Process, wait_until};
 use rand::seq::{IndexedRandom, SliceRandom};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

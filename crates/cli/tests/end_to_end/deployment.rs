@@ -2,17 +2,14 @@
 //!
 //! Each server runs on a *machine*, which has fixed addresses and a site. Later members reuse machines, as
 //! they reuse entries of timestamps. Datagrams between machines pass through the network of
-//! `failures/proxy.rs`. HTTP connections are direct.
+//! `proxy.rs`. HTTP connections are direct.
 
-use super::sockets::Senders;
-use crate::{
-    common::processes::{
-        Process, TIMEOUT, chinwag, config, connect, create, text, toml_of, wait_until,
-    },
-    failures::{
-        cluster::{CLIENTS, REPLICAS, addresses, keep_after_panic, open_log},
-        proxy::{End, LinkFaults, Network},
-    },
+use super::{
+    proxy::{End, LinkFaults, Network},
+    sockets::Senders,
+};
+use crate::common::processes::{
+    Process, TIMEOUT, chinwag, config, connect, create, open_log, text, toml_of, wait_until,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
@@ -29,13 +26,20 @@ use std::{
     fs::{self, File},
     io::Read,
     mem,
-    net::{SocketAddr, TcpStream},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
     path::PathBuf,
     process::{Command, Stdio},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering},
+    },
+    thread,
     time::Duration,
 };
 use tempfile::TempDir;
+
+/// The number of founding members.
+pub const REPLICAS: u16 = 3;
 
 /// The number of machines for members.
 pub const MACHINES: u16 = 5;
@@ -54,6 +58,10 @@ pub const PUBLIC: &str = "public/";
 
 /// The prefix of the keys that [`LIMITED_TOKEN`] can neither read nor write.
 pub const SECRET: &str = "secret/";
+
+/// The first port. It is outside the range that the system assigns by itself, so the port of a killed replica
+/// stays free.
+const FIRST_PORT: u16 = 21_000;
 
 /// How long one round of questions to the members can take.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -104,8 +112,7 @@ impl Deployment {
         let senders = Senders::default();
         let mut network = Network::new(seed);
         let known = senders.clone();
-        let public =
-            network.publish(&listen[..MACHINES.into()], CLIENTS, move |from| known.end_of(from));
+        let public = network.publish(&listen[..MACHINES.into()], move |from| known.end_of(from));
         let config = Config {
             // A separate name, because a process from an earlier run may still send to one of our ports.
             cluster: format!("failing-{}", listen[0].ip()),
@@ -377,7 +384,7 @@ impl Deployment {
 
     /// Waits until all members have applied the same updates and their logs are empty. Returns their
     /// timestamp.
-    fn wait_until_settled(&self) -> Timestamp {
+    pub fn wait_until_settled(&self) -> Timestamp {
         let mut client = self.client();
         let mut common = None;
         wait_until("all members have applied the same updates, and their logs are empty", || {
@@ -415,7 +422,7 @@ impl Deployment {
         output.lines().filter_map(parse).collect()
     }
 
-    fn client(&self) -> Client<Store> {
+    pub fn client(&self) -> Client<Store> {
         connect(&self.config, TIMEOUT)
     }
 
@@ -521,4 +528,28 @@ impl Drop for Deployment {
 
 fn name_of(machine: u16) -> String {
     if machine == GATEWAY { "gateway".into() } else { format!("machine{machine}") }
+}
+
+/// Keeps the directory of a test that fails, and prints the ends of the logs with these names.
+fn keep_after_panic(directory: &mut TempDir, logs: impl Iterator<Item = String>) {
+    if !thread::panicking() {
+        return;
+    }
+    directory.disable_cleanup(true);
+    let directory = directory.path();
+    eprintln!("the logs and the data stay in {}", directory.display());
+    for name in logs {
+        let Ok(log) = fs::read_to_string(directory.join(format!("{name}.log"))) else { continue };
+        let last: Vec<_> = log.lines().rev().take(10).collect();
+        eprintln!("{name} said, the last first:\n{}", last.join("\n"));
+    }
+}
+
+/// Returns addresses that only this cluster uses. Linux assigns all of 127.0.0.0/8 to loopback.
+fn addresses(count: u16) -> Vec<SocketAddr> {
+    static CLUSTERS: AtomicU32 = AtomicU32::new(1);
+    let [_, _, high, low] = std::process::id().to_be_bytes();
+    let number = CLUSTERS.fetch_add(1, Ordering::Relaxed) as u8;
+    let at = Ipv4Addr::new(127, 64 | high & 0x3f, low, number);
+    (0..count).map(|id| (at, FIRST_PORT + id).into()).collect()
 }

@@ -3,17 +3,12 @@
 use super::{
     changes::Operator,
     deployment::{Deployment, GATEWAY},
+    proxy::{CLIENTS, Counts, End, LinkFaults},
     report::Report,
+    seeds::TestRng,
     workload::Round,
 };
-use crate::{
-    common::processes::wait_until,
-    failures::{
-        cluster::CLIENTS,
-        proxy::{Counts, End, LinkFaults},
-        seeds::TestRng,
-    },
-};
+use crate::common::processes::wait_until;
 use rand::{
     RngExt,
     seq::{IndexedRandom, SliceRandom},

@@ -10,6 +10,7 @@
 //! [`deployment`] has the processes, [`faults`] disturbs them, [`changes`] adds and removes them,
 //! [`workload`] chooses requests, [`clients`] sends them, [`checks`] and [`leases`] judge the results, and
 //! [`report`] counts them. The settings are in docs/contributing.md#end-to-end-test.
+//! [`scenarios`] has shorter tests with the same processes.
 #![cfg(target_os = "linux")]
 
 mod changes;
@@ -18,14 +19,17 @@ mod clients;
 mod deployment;
 mod faults;
 mod leases;
+mod proxy;
 mod report;
+mod scenarios;
+mod seeds;
 mod sockets;
 mod workload;
 
-use crate::failures::seeds::{rng_of, seed};
 use changes::Operator;
 use deployment::Deployment;
 use report::Report;
+use seeds::{rng_of, seed};
 use std::{
     env, fs,
     time::{Duration, Instant},

@@ -3,7 +3,7 @@
 //! All processes send to the same addresses, because group records name them. And a server has many client
 //! sockets, with ports that the system chooses. So only the system can tell which process owns a socket.
 
-use crate::failures::{cluster::CLIENTS, proxy::End};
+use super::proxy::{CLIENTS, End};
 use std::{
     collections::BTreeMap,
     fs,

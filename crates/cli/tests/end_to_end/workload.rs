@@ -16,11 +16,9 @@ use super::{
     clients::{self, Client, Kind, Reply, Request},
     deployment::{Deployment, PUBLIC, SECRET},
     leases,
+    seeds::{TestRng, rng_of},
 };
-use crate::{
-    common::processes::TIMEOUT,
-    failures::seeds::{TestRng, rng_of},
-};
+use crate::common::processes::TIMEOUT;
 use chinwag_services::{Page, StoreAnswer, StoreOp, StoreQuery};
 use rand::{RngExt, seq::IndexedRandom};
 use std::{

@@ -1,7 +1,6 @@
 //! Replicas with separate network stacks: see `namespaces.sh`.
 
-use super::cluster::may;
-use crate::common::processes::program;
+use crate::common::{namespaces::may, processes::program};
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 /// The kernel causes the partitions: an unplugged cable, an interface that is down, a prohibited route in one

@@ -1,7 +1,7 @@
 //! `chinwag update` and `chinwag query`, with and without a session file.
 
 use super::{Client, Reply, Request};
-use crate::{common::processes::chinwag, failures::seeds::TestRng};
+use crate::{common::processes::chinwag, end_to_end::seeds::TestRng};
 use rand::RngExt;
 use serde_json::json;
 use std::{path::PathBuf, time::Duration};

@@ -4,7 +4,7 @@
 //! server with the same idempotency key.
 
 use super::{Client, Reply, Request};
-use crate::{end_to_end::deployment::PresentUrls, failures::seeds::TestRng};
+use crate::{end_to_end::deployment::PresentUrls, end_to_end::seeds::TestRng};
 use chinwag_services::StoreOp;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use super::{
     deployment::{Deployment, FULL_TOKEN, LIMITED_TOKEN},
     report::announce,
 };
-use crate::failures::seeds::TestRng;
+use crate::end_to_end::seeds::TestRng;
 use chinwag_proto::Service;
 use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery};
 use command_line::CommandLine;

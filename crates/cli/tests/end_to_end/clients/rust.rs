@@ -1,7 +1,7 @@
 //! The blocking and the asynchronous client of the library.
 
 use super::{Client, Reply, Request};
-use crate::{common::processes::TIMEOUT, failures::seeds::TestRng};
+use crate::{common::processes::TIMEOUT, end_to_end::seeds::TestRng};
 use chinwag_node::{config::Config, session::ClientError};
 use chinwag_proto::Refusal;
 use chinwag_runtime::client::AsyncClient;

@@ -4,7 +4,7 @@ use super::{Client, FULL_TOKEN, Reply, Request};
 use crate::{
     common::processes::{Process, TIMEOUT},
     end_to_end::deployment::PresentUrls,
-    failures::seeds::TestRng,
+    end_to_end::seeds::TestRng,
 };
 use rand::seq::{IndexedRandom, SliceRandom};
 use serde::Serialize;

@@ -1,8 +1,8 @@
 //! The network between the processes. It loses, repeats, delays and drops datagrams. Each link has its own
 //! random numbers.
 //!
-//! A link between two ends is two sockets. Each socket represents the other end: a datagram that arrives at
-//! one socket leaves through the other one. Replies and address validation therefore work.
+//! Each replica has a socket that represents it, its *door*. A datagram for a peer arrives at the door of the
+//! receiver, and leaves through that of the sender. Replies and address validation therefore work.
 //!
 //! One end can have many client sockets, such as the sessions of an HTTP server. As behind a NAT, each of
 //! them gets a separate socket towards the replica, so that it receives its own replies.
@@ -22,6 +22,9 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+
+/// The number of ends for clients.
+pub const CLIENTS: usize = 3;
 
 /// The time without a reply after which a client loses its socket towards a replica.
 const MAPPING_LIFETIME: Duration = Duration::from_secs(5);
@@ -82,7 +85,7 @@ impl LongLink {
 
 /// The shortest and the longest delay of a late copy, in milliseconds. This is longer than any timeout of
 /// these tests.
-pub const LATE: (u64, u64) = (1_000, 2_500);
+const LATE: (u64, u64) = (1_000, 2_500);
 
 /// The numbers of datagrams so far, by their fate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -91,9 +94,6 @@ pub struct Counts {
     pub cut: u64,
     pub lost: u64,
     pub twice: u64,
-    pub late: u64,
-    /// Datagrams that left before an earlier one.
-    pub overtaking: u64,
 }
 
 /// One direction of a link.
@@ -102,9 +102,7 @@ struct Way {
     /// `None` if both ends are at one site.
     long_link: Mutex<Option<LongLink>>,
     rng: Mutex<TestRng>,
-    counts: [AtomicU64; 6],
-    /// The latest time at which a datagram leaves.
-    last_out: Mutex<Instant>,
+    counts: [AtomicU64; 4],
 }
 
 /// The path of a datagram from its arrival to its receiver.
@@ -119,54 +117,33 @@ struct Path {
 pub struct Network {
     seed: u64,
     ways: BTreeMap<(End, End), Arc<Way>>,
-    /// The address of the socket for each sender and receiver.
-    doors: BTreeMap<(End, End), SocketAddr>,
     relay: Relay,
 }
 
 impl Network {
     /// Creates a network without links.
     pub fn new(seed: u64) -> Self {
-        Self { seed, ways: BTreeMap::new(), doors: BTreeMap::new(), relay: Relay::start() }
+        Self { seed, ways: BTreeMap::new(), relay: Relay::start() }
     }
 
-    /// Adds a link between the replica `b` and another end, which has an address if it is a replica too.
-    pub fn link(&mut self, a: (End, Option<SocketAddr>), b: (End, SocketAddr)) {
-        let [facing_a, facing_b] = [bind(), bind()];
-        let [to_a, to_b] = [self.way(b.0, a.0), self.way(a.0, b.0)];
-        let door = |socket: &UdpSocket| socket.local_addr().expect("it is bound");
-        self.doors.insert((a.0, b.0), door(&facing_a));
-        self.doors.insert((b.0, a.0), door(&facing_b));
-        let mut peer_a = BTreeMap::new();
-        if let Some(at) = a.1 {
-            peer_a.insert(at, Path { way: to_b.clone(), out: facing_b.clone(), to: b.1 });
-            let peer_b = [(b.1, Path { way: to_a.clone(), out: facing_a.clone(), to: at })].into();
-            let ways = [to_a.clone(), to_b.clone()];
-            self.listen(facing_b, at, peer_b, move |_| ways.clone());
-        }
-        self.listen(facing_a, b.1, peer_a, move |_| [to_b.clone(), to_a.clone()]);
-    }
-
-    /// Links the replicas at these addresses with each other and with this number of clients. Returns the
-    /// addresses at which all ends reach them.
+    /// Links the replicas at these addresses with each other and with the clients. Returns the addresses at
+    /// which all ends reach them.
     ///
-    /// Unlike the doors of [`Network::link`], these addresses fit into a group record. But they do not show
-    /// the end of a client socket, so `end_of` must tell it.
+    /// A datagram does not show the end of a client socket, so `end_of` must tell it.
     pub fn publish(
         &mut self,
         replicas: &[SocketAddr],
-        clients: usize,
         end_of: impl Fn(SocketAddr) -> End + Clone + Send + 'static,
     ) -> Vec<SocketAddr> {
         let doors: Vec<_> = replicas.iter().map(|_| bind()).collect();
         let of_replicas = || (0..).map(End::Replica).zip(replicas).zip(&doors);
         for ((to, _), _) in of_replicas() {
             for ((from, _), _) in of_replicas() {
-                self.way(from, to);
+                self.add_way(from, to);
             }
-            for client in (0..clients).map(End::Client) {
-                self.way(client, to);
-                self.way(to, client);
+            for client in (0..CLIENTS).map(End::Client) {
+                self.add_way(client, to);
+                self.add_way(to, client);
             }
         }
         for ((to, at), door) in of_replicas() {
@@ -187,12 +164,7 @@ impl Network {
         doors.iter().map(|door| door.local_addr().expect("it is bound")).collect()
     }
 
-    /// Returns the address to which `from` sends datagrams for `to`.
-    pub fn door(&self, from: End, to: End) -> SocketAddr {
-        self.doors[&(from, to)]
-    }
-
-    fn way(&mut self, from: End, to: End) -> Arc<Way> {
+    fn add_way(&mut self, from: End, to: End) {
         let name = |end| match end {
             End::Replica(id) => u64::from(id),
             End::Client(number) => 1_000 + number as u64,
@@ -202,10 +174,8 @@ impl Network {
             long_link: Mutex::default(),
             rng: Mutex::new(rng_of([self.seed, name(from), name(to)])),
             counts: Default::default(),
-            last_out: Mutex::new(Instant::now()),
         });
-        self.ways.insert((from, to), Arc::clone(&way));
-        way
+        self.ways.insert((from, to), way);
     }
 
     /// Forwards the datagrams that arrive at `door` to the replica `to`. All senders except `peers` are
@@ -276,13 +246,11 @@ impl Network {
     pub fn counts(&self, fits: impl Fn(End, End) -> bool) -> Counts {
         let mut sum = Counts::default();
         for ((_, _), way) in self.ways.iter().filter(|((from, to), _)| fits(*from, *to)) {
-            let [passed, cut, lost, twice, late, overtaking] = &way.counts;
+            let [passed, cut, lost, twice] = &way.counts;
             sum.passed += passed.load(Relaxed);
             sum.cut += cut.load(Relaxed);
             sum.lost += lost.load(Relaxed);
             sum.twice += twice.load(Relaxed);
-            sum.late += late.load(Relaxed);
-            sum.overtaking += overtaking.load(Relaxed);
         }
         sum
     }
@@ -322,7 +290,7 @@ impl Path {
     /// Decides the fate of an arriving datagram.
     fn enter(&self, bytes: &[u8], relay: &Relay) {
         let faults = *self.way.faults.lock().unwrap();
-        let [passed, cut, lost, twice, late, overtaking] = &self.way.counts;
+        let [passed, cut, lost, twice] = &self.way.counts;
         if faults.cut {
             cut.fetch_add(1, Relaxed);
             return;
@@ -343,14 +311,10 @@ impl Path {
             delays.push(rng.random_range(0..=faults.delay_ms));
         }
         if rng.random_ratio(faults.late, 1_000) {
-            late.fetch_add(1, Relaxed);
             delays.push(rng.random_range(LATE.0..=LATE.1));
         }
-        let mut last_out = self.way.last_out.lock().unwrap();
         for delay in delays {
             let delay = travel + Duration::from_millis(faults.latency_ms + delay);
-            overtaking.fetch_add(u64::from(now + delay < *last_out), Relaxed);
-            *last_out = last_out.max(now + delay);
             relay.send(&self.out, self.to, bytes, delay);
         }
     }
