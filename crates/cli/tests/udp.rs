@@ -2,7 +2,6 @@
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, text, wait_until};
 use chinwag_node::{
-    config::DurabilityConfig,
     protocol::ServiceTable,
     session::Route,
     wire::{ClusterId, Codec, Conflict, SessionError},

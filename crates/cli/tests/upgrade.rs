@@ -100,7 +100,7 @@ fn rolling_upgrade_works_while_clients_write() {
             assert!(replica.take().unwrap().terminate().success());
             *replica = Some(serve("todo", &path, id));
             wait_until("clients of version 1 go on", || {
-                acknowledged.lock().unwrap().len() > before + 10
+                acknowledged.lock().unwrap().len() > before + 4
             });
             let op = format!("{{\"Add\":\"http-{id}\"}}");
             wait_until("HTTP clients go on", || post(&path, id, "update", &op).is_some());

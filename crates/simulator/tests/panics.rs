@@ -644,8 +644,10 @@ fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
 
 #[test]
 fn overflows_break_no_guarantee_in_random_schedules() {
+    // The gate's part `simulation` runs all schedules, in an optimised build.
+    let schedules = if cfg!(debug_assertions) { SCHEDULES / 8 } else { SCHEDULES };
     let mut runner =
-        TestRunner::new(Config { failure_persistence: None, ..Config::with_cases(SCHEDULES) });
+        TestRunner::new(Config { failure_persistence: None, ..Config::with_cases(schedules) });
 
     runner.run(&vec(step(), 0..40), play).unwrap();
 }

@@ -73,8 +73,8 @@ fn unwritable_output_is_an_error() {
 
 #[test]
 fn last_possible_seed_can_be_run() {
-    for (seed, seeds) in [("18446744073709551615", "1"), ("18446744073709551614", "2")] {
-        let output = simulate(&["--seed", seed, "--seeds", seeds]);
-        assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    }
+    let output = simulate(&["--seed", "18446744073709551614", "--seeds", "2", "--shard", "2/2"]);
+
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && said.contains("0 of 1 runs failed"), "{output:?}");
 }

@@ -438,10 +438,14 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
         value: text[key * 100..][..3_000].into(),
     };
     let mut client = client_of(&cluster, 0, TIMEOUT);
+    let mut update_in_batches = |changes: Vec<StoreOp>| {
+        for part in changes.chunks(20) {
+            let batch = StoreOp::Batch { conditions: Vec::new(), changes: part.to_vec() };
+            update_when_there_is_space(&mut client, &batch);
+        }
+    };
     let stored = 3_000;
-    for key in 0..stored {
-        update_when_there_is_space(&mut client, &put(key));
-    }
+    update_in_batches((0..stored).map(put).collect());
     let tables = format!("/proc/{}/root{}", replica.id(), cluster.file("rm0").display());
     wait_until("a checkpoint has enlarged the reserve", || {
         fs::metadata(format!("{tables}/reserve")).is_ok_and(|file| file.len() > 2 << 20)
@@ -450,9 +454,7 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
 
     fs::write(format!("{tables}/filler"), vec![1; 32 << 20]).unwrap_err();
     wait_until("the disk counts as full", || !try_put());
-    for key in 100..stored {
-        update_when_there_is_space(&mut client, &StoreOp::Delete(key.to_string()));
-    }
+    update_in_batches((100..stored).map(|key| StoreOp::Delete(key.to_string())).collect());
 
     wait_until("the space returns", try_put);
 }

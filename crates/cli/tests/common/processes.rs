@@ -37,11 +37,21 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between gossip messages, unless a test sets another one.
 const GOSSIP_INTERVAL_MS: u64 = 20;
 
+/// How long a replica has for the answer to one request for its status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The longest pause between two checks of a condition.
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// Waits for a condition. The pauses grow, because many checks start a process or make a handshake, and would
+/// take the processor from the replicas that they wait for.
 pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let end = Instant::now() + TIMEOUT;
+    let mut pause = Duration::from_millis(5);
     while !done() {
         assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
-        thread::sleep(Duration::from_millis(2));
+        thread::sleep(pause);
+        pause = POLL_PAUSE_MAX.min(pause * 2);
     }
 }
 
@@ -267,12 +277,14 @@ impl Cluster {
     }
 
     pub fn status<S: Service>(&self, id: u16) -> Option<Status> {
-        self.client::<S>(TIMEOUT).connection().status(ReplicaId(id), Duration::from_millis(300))
+        self.client::<S>(TIMEOUT).connection().status(ReplicaId(id), STATUS_TIMEOUT)
     }
 
     pub fn wait_until_all_agree<S: Service>(&self) {
+        // One client for all attempts, because each new one needs a handshake with every replica.
+        let mut client = self.client::<S>(TIMEOUT);
         wait_until("all replicas hold and reflect the same", || {
-            self.statuses::<S>().is_some_and(|all| {
+            self.statuses_through(&mut client).is_some_and(|all| {
                 let settled = |s: &Status| s.replica_ts == s.discarded;
                 let agrees =
                     |s: &Status| s.replica_ts == all[0].replica_ts && s.value_ts == s.replica_ts;
@@ -283,7 +295,12 @@ impl Cluster {
 
     /// Returns the status of each replica if all answer.
     pub fn statuses<S: Service>(&self) -> Option<Vec<Status>> {
-        self.ids().into_iter().map(|id| self.status::<S>(id)).collect()
+        self.statuses_through(&mut self.client::<S>(TIMEOUT))
+    }
+
+    fn statuses_through<S: Service>(&self, client: &mut Client<S>) -> Option<Vec<Status>> {
+        let status = |id| client.connection().status(ReplicaId(id), STATUS_TIMEOUT);
+        self.ids().into_iter().map(status).collect()
     }
 
     pub fn answers<S: Service>(&self, query: &S::Query) -> Vec<S::Answer> {

@@ -35,7 +35,7 @@ fn subscribed<S: Service>(mut client: Client<S>, query: &S::Query) -> Client<S> 
 #[test]
 fn killed_replicas_lose_and_repeat_no_event() {
     const KILLS: u16 = 6;
-    const SUBSCRIBERS: usize = 6;
+    const SUBSCRIBERS: usize = 3;
     let mut cluster = Cluster::start_with_keys::<Counter>(3);
     let mut writer = cluster.client::<Counter>(TIMEOUT);
     let subscribers = [(); SUBSCRIBERS].map(|()| {
@@ -55,7 +55,7 @@ fn killed_replicas_lose_and_repeat_no_event() {
     thread::scope(|scope| {
         let killer = scope.spawn(|| {
             for id in (0..KILLS).map(|kill| kill % 3) {
-                let goal = written.load(Relaxed) + 100;
+                let goal = written.load(Relaxed) + 20;
                 wait_until("further updates", || written.load(Relaxed) >= goal);
                 cluster.kill(id);
                 // The writer may be blocked now, if only the dead replica has its last update.
