@@ -156,17 +156,6 @@ pub enum GroupAction {
         /// The member.
         id: ReplicaId,
     },
-    /// A member stops recording updates, so that another one can get them all before its recovery. Only this
-    /// member can request that. If a majority returns instead, it chooses a record that ends the pause.
-    HandOver,
-    /// The member that submits the command begins a timeline as its only member, without a vote. Records
-    /// that it lacks are lost.
-    Recover {
-        /// The new timeline. The member raises its start if the positions are higher already.
-        timeline: Timeline,
-        /// The keys of the survivors, which will join again. Those of all other members end.
-        kept_keys: Vec<KeyId>,
-    },
     /// The members stay, and get a group record with a newer cut. Members request this themselves.
     Renew {
         /// The epoch that the sender saw. After any other group record, the command has no effect.
@@ -376,7 +365,7 @@ impl Group {
                         .then_some(ChangeRefusal::NoFreeEntry),
                 }
             }
-            GroupAction::HandOver | GroupAction::Recover { .. } | GroupAction::Set { .. } => None,
+            GroupAction::Set { .. } => None,
             // Another member can still have the address in the record, because members can exchange theirs.
             GroupAction::Move { id, .. } => {
                 self.name_of(*id).is_none().then_some(ChangeRefusal::NoMember)
@@ -409,8 +398,6 @@ impl Group {
             2 * voters().filter(|(name, _)| answers(name.id)).count() <= voters().count()
         };
         let removed = match *action {
-            // Only the operator's command knows which of the members that answer can vote.
-            GroupAction::HandOver | GroupAction::Recover { .. } => return None,
             GroupAction::Join { .. }
             | GroupAction::Move { .. }
             | GroupAction::Set { .. }
@@ -484,8 +471,6 @@ impl Group {
                 next.settings.values.insert(*setting, *value);
             }
             GroupAction::Revoke { key } => next.revoke_unused([*key]),
-            GroupAction::HandOver => {}
-            GroupAction::Recover { .. } => unreachable!("no leader keeps this command"),
             GroupAction::Renew { ends_period, .. } => {
                 next.changes = self.changes;
                 next.period = self.period.saturating_add((*ends_period).into());

@@ -10,8 +10,8 @@
 //! when it holds all records of the sender, because it could otherwise forget an identifier too early.
 
 use super::{
-    Change, Gap, Gossip, GroupReport, LogRecord, ManagerState, MemberEpoch, RecordKey, Replica,
-    ReplicaId, ReplicaManager, Service, Timeline, Timestamp, components::take_in_turns,
+    Change, Gap, Gossip, LogRecord, ManagerState, RecordKey, Replica, ReplicaId, ReplicaManager,
+    Service, Timeline, Timestamp, components::take_in_turns,
 };
 use crate::Hashable;
 use derive_where::derive_where;
@@ -162,34 +162,6 @@ impl ReplicaManager {
         let table = vec![everywhere; self.members(replica).replicas.into()];
         let group = Self::group_report(replica, reader.epoch);
         ReaderReply::Records(Gossip { log, ts, complete: true, asks: false, table, group })
-    }
-
-    /// Turns the reply of a *reader* to the poll of this member into a fragment of gossip, and returns it
-    /// after the peer that counts as its sender. A fragment only adds records, as a delayed message would.
-    ///
-    /// Returns `None` if the reader has a later group, in which entries can have other members.
-    pub fn collected<S: Service>(
-        &self,
-        replica: &Replica<S>,
-        mut reply: Gossip<S>,
-    ) -> Option<(ReplicaId, Gossip<S>)> {
-        let group = self.group(replica);
-        let sender = reply.group.sender;
-        if sender.timeline != group.timeline() || sender.epoch > group.epoch {
-            return None;
-        }
-        // This member has promised to take no further records of a removed one.
-        let is_open = |origin| {
-            origin == ReplicaId::SEQUENCER || origin != self.id && group.name_of(origin).is_some()
-        };
-        let mut log = std::mem::take(&mut reply.log);
-        log.retain(|record| is_open(record.origin));
-        let (peer, _) = group.members().find(|(name, _)| name.id != self.id)?;
-        reply.group = GroupReport {
-            sender: MemberEpoch { generation: peer.generation, ..sender },
-            ..GroupReport::default()
-        };
-        Some((peer.id, reply.fragment(log)))
     }
 
     /// Turns the copy of a member into the state of a reader.

@@ -1,6 +1,6 @@
-//! Timelines: the histories of a cluster. `replica_manager/timelines.rs` has the handlers that begin one.
+//! Timelines: the histories of a cluster. `replica_manager/timelines.rs` has the handler that begins one.
 //!
-//! After the loss of a majority, or from a backup, one replica begins a new timeline as its only member. It
+//! A restore of a backup or a data directory begins a new timeline, with one replica as its only member. It
 //! needs no vote. The others then join it as new members. Replicas ignore the messages of other timelines,
 //! and a session continues in the new one only if that has kept all updates which the session has seen.
 
@@ -32,7 +32,7 @@ pub struct Timelines {
 }
 
 impl Timeline {
-    /// The timeline of a cluster that was never restored or recovered.
+    /// The timeline of a cluster that was never restored.
     pub const FIRST: Self = Self { start: 0, random: 0 };
 
     /// Returns this timeline with a start above this position. Only a wrong clock makes a change necessary.

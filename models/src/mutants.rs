@@ -308,7 +308,7 @@ pub const BUGS: &[Bug] = bugs! {
     "forgets the barrier of a member that left", "the leader asks all members",
         { inherits_barrier: |_, _| false } => killed("leave-immediate", "every change of the members is finished");
     "hears the members of another timeline", "their epoch is newer",
-        { shares_timeline: |_, _| true } => killed("recover", "removed members and lost updates have no effect");
+        { shares_timeline: |_, _| true } => killed("restore", "removed members and lost updates have no effect");
     "counts the copy of a leaving member", "it is still a member",
         { notes_leave: |_, _| false } => killed("leave-held", "removed members and lost updates have no effect");
     "lets a subscriber keep a lost update", "the value timestamp covers its position",
@@ -318,7 +318,7 @@ pub const BUGS: &[Bug] = bugs! {
     "carries out commands for a later group", "the sender knows more",
         { is_command_current: |seen, changes| seen >= changes } => killed("remove", "an invalid command has no effect");
     "skips only the entries that it knows", "its group has all members",
-        { skips_dependency: |_, _| false } => killed("recover", "a restore keeps its backup and reuses no number");
+        { skips_dependency: |_, _| false } => killed("restore", "a restore keeps its backup and reuses no number");
 
     // ---- long absences ----
     "trims beyond the cut", "a peer that lacks the records takes a copy",
@@ -340,11 +340,9 @@ pub const BUGS: &[Bug] = bugs! {
     "expires identifiers of blocked records", "the period is over",
         {} on Commit(CommitBug::ExpiresBlocked) => killed("periods", "an identifier stays while a record of it can be applied");
     "restores without the blocked records", "their dependencies are lost",
-        {} on Copy(CopyBug::RestoreDropsBlocked) => killed("recover", "a restore keeps its backup and reuses no number");
+        {} on Copy(CopyBug::RestoreDropsBlocked) => killed("restore", "a restore keeps its backup and reuses no number");
     "does not note finished requests", "the table still has their identifiers",
         {} on Commit(CommitBug::IgnoresAcknowledgements) => killed("periods", "each durable field agrees with the records");
-    "leads although it is outvoted", "the others only apply its decisions",
-        {} on Replica(ReplicaBug::LeadsWhenOutvoted) => killed("outvoted", "a new leader completes the newest proposal of a majority");
 
     // ---- periods ----
     "records updates of old periods", "an unknown identifier is new",

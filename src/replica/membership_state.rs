@@ -81,7 +81,7 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// Returns the request of this member to leave or to hand over, if it has taken effect or still can.
+    /// Returns the request of this member to leave, if it has taken effect or still can.
     pub fn leave(&self) -> Option<&GroupCommand> {
         self.membership_state.leave.as_deref()
     }

@@ -6,7 +6,6 @@
 //! | join | a reader catches up; a group record; the reader catches up again, and becomes the member |
 //! | leave | the member stops recording; a group record whose cut has all of its records |
 //! | remove as lost | a group record; all members confirm it; a second record closes the entry |
-//! | recover | the other survivors stop recording; one begins a timeline (`timelines.rs`); they join it |
 //! | move, set, revoke, renew | a group record with the same members |
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
@@ -129,15 +128,10 @@ impl ReplicaManager {
         }
         match &mut command.action {
             GroupAction::Leave { id, .. } | GroupAction::Move { id, .. } if *id != from => return,
-            GroupAction::Recover { .. } if from != self.id => return,
-            GroupAction::Recover { timeline, kept_keys } => {
-                return self.recover(state, *timeline, kept_keys, fx);
-            }
             GroupAction::Leave { replica_ts, .. } if from == self.id => {
                 *replica_ts = self.rules.handed_over(state.replica.replica_ts(), self.id);
                 self.stop_recording(state, command, fx);
             }
-            GroupAction::HandOver if from == self.id => self.stop_recording(state, command, fx),
             GroupAction::Leave { replica_ts, .. } => {
                 if !state.replica.replica_ts().covers(replica_ts) {
                     self.pull_from(state, from, fx);
@@ -151,7 +145,6 @@ impl ReplicaManager {
             | GroupAction::Set { .. }
             | GroupAction::Revoke { .. }
             | GroupAction::RemoveLost { .. }
-            | GroupAction::HandOver
             | GroupAction::Renew { .. } => {
                 state.sequencer.command = Some(Arc::new(command));
             }
@@ -209,8 +202,6 @@ impl ReplicaManager {
                 | GroupAction::Set { .. }
                 | GroupAction::Revoke { .. }
                 | GroupAction::RemoveLost { .. }
-                | GroupAction::Recover { .. }
-                | GroupAction::HandOver
                 | GroupAction::Renew { .. } => true,
             };
             has_records && self.group(replica).objection(self.rules, command).is_none()

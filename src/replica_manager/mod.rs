@@ -51,9 +51,6 @@ pub struct ReplicaManager {
     pub limits: Limits,
     /// Further limits for the gossip of the next step, which the runtime sets from the state of its link.
     pub window: Option<GossipWindow>,
-    /// The members that lead the vote in the place of this one. Empty, unless the runtime has found that they
-    /// agree on another value.
-    pub deputies: Vec<ReplicaId>,
     rules: &'static Rules,
 }
 
@@ -134,7 +131,6 @@ impl ReplicaManager {
             reports_leaves: true,
             limits,
             window: None,
-            deputies: Vec::new(),
             rules,
         }
     }

@@ -21,10 +21,6 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let is_idle = matches!(state.sequencer.phase, Phase::Leader { proposal: None, .. });
-        // All replicas would apply a decision that the service has made by a wrong value.
-        if is_idle && self.deputy(state).is_some() {
-            return self.start_view(state, fx);
-        }
         if is_idle && self.propose_group(state, fx) {
             return;
         }

@@ -159,29 +159,16 @@ impl ReplicaManager {
         }
     }
 
-    /// Tries to become the leader, or asks a deputy to do so.
+    /// Tries to become the leader.
     pub(super) fn start_view<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let round = self.rules.next_round(state.replica.votes().view, self.id);
-        let view = View { round, leader: self.deputy(state).unwrap_or(self.id) };
+        let view = View { round, leader: self.id };
         self.commit(state, Change::Join { view }, fx);
-        if view.leader != self.id {
-            // A replica that hears of an unknown view with its own name starts the next one.
-            send(view.leader, Sequencing::NewView { view }, fx);
-            return self.follow(state, view.leader, fx);
-        }
         let accepted = state.replica.votes().accepted.clone();
         state.sequencer.phase = Phase::Candidate { joined: [(self.id, accepted)].into() };
         fx.start_timers.push(Timer::Order);
         self.to_voters(&state.replica, Sequencing::NewView { view }, fx);
         self.lead_if_joined(state, fx);
-    }
-
-    /// Returns the member that should lead in the place of this one, whose wrong value would decide for all.
-    /// The deputies take turns, because one can be absent. A recovery can have removed them.
-    pub(super) fn deputy<S: Service>(&self, state: &ManagerState<S>) -> Option<ReplicaId> {
-        let turn = state.replica.votes().view.round.checked_rem(self.deputies.len() as u64)?;
-        let deputy = self.deputies[turn as usize];
-        self.members(&state.replica).is_member(deputy).then_some(deputy)
     }
 
     fn on_new_view<S: Service>(
@@ -197,8 +184,7 @@ impl ReplicaManager {
             return send(from, Sequencing::NewView { view: mine }, fx);
         }
         if view.leader == self.id {
-            // After a start from an old copy of its data, a replica can lack a view that it has led. A peer
-            // can also have named this replica as its deputy.
+            // After a start from an old copy of its data, a replica can lack a view that it has led.
             if view > mine {
                 self.commit(state, Change::Join { view }, fx);
                 self.start_view(state, fx);

@@ -19,7 +19,7 @@ impl ReplicaManager {
     /// Returns whether the host must call [`ReplicaManager::on_clock`], because the value has deadlines.
     pub fn needs_clock<S: Service>(&self, state: &ManagerState<S>) -> bool {
         state.sequencer.stopwatch.is_some()
-            || self.may_tick(&state.replica) && tick_of(&state.replica, 0) != Ok(None)
+            || self.is_voter(&state.replica) && tick_of(&state.replica, 0) != Ok(None)
     }
 
     /// Handles the monotonic time since the last call, in milliseconds.
@@ -29,7 +29,7 @@ impl ReplicaManager {
         elapsed_ms: u64,
         fx: &mut Effects<S>,
     ) {
-        if !self.may_tick(&state.replica) || !self.needs_clock(state) {
+        if !self.is_voter(&state.replica) || !self.needs_clock(state) {
             state.sequencer.stopwatch = None;
             return;
         }
@@ -64,11 +64,6 @@ impl ReplicaManager {
         if let Some(stopwatch) = &mut state.sequencer.stopwatch {
             stopwatch.is_running = true;
         }
-    }
-
-    /// A wrong value can have deadlines that no leader knows. Its replica would replace each leader for them.
-    fn may_tick<S: Service>(&self, replica: &Replica<S>) -> bool {
-        self.is_voter(replica) && self.deputies.is_empty()
     }
 
     /// Returns whether the next position should be a tick.

@@ -1,9 +1,8 @@
-//! The beginning of a timeline, at a running member or from a backup. `timeline.rs` explains timelines.
+//! The beginning of a timeline in a restore. `timeline.rs` explains timelines.
 
-use super::{ManagerState, ReplicaManager};
+use super::ReplicaManager;
 use crate::{
-    Effects, GAP_NUMBERS, Gap, Group, KeyId, Member, MemberState, Replica, ReplicaId, Service,
-    Timeline,
+    Effects, GAP_NUMBERS, Gap, Group, Member, MemberState, Replica, ReplicaId, Service, Timeline,
 };
 use std::sync::Arc;
 
@@ -40,22 +39,6 @@ impl ReplicaManager {
         let mut state = self.start(backup, fx);
         self.follow_chosen(&mut state, &Arc::new(group), fx);
         state.replica
-    }
-
-    /// Lets this member continue alone, in a new timeline.
-    pub(super) fn recover<S: Service>(
-        &self,
-        state: &mut ManagerState<S>,
-        timeline: Timeline,
-        kept_keys: &[KeyId],
-        fx: &mut Effects<S>,
-    ) {
-        let last = self.group(&state.replica);
-        let mut ending: Vec<_> = last.members().filter_map(|(_, member)| member.key).collect();
-        ending.retain(|key| !kept_keys.contains(key));
-        let mut group = self.first_group(&state.replica, timeline);
-        group.revoke_unused(ending);
-        self.follow_chosen(state, &Arc::new(group), fx);
     }
 
     /// Returns the first group record of a timeline. It frees all other entries, and gives every origin a

@@ -109,12 +109,10 @@ fn gap_does_not_use_up_the_limit_of_a_discard() {
     let mut survivor = Played::start(rm(1), 2, &STANDARD, saved);
     survivor.update(2, BankOp::Deposit(5));
 
-    survivor.submit(GroupAction::Recover {
-        kept_keys: Vec::new(),
-        timeline: Timeline { start: 1 << 50, random: 0 },
-    });
+    let timeline = Timeline { start: 1 << 50, random: 0 };
+    let restored = survivor.0.restore(survivor.1.replica, timeline, "restored", 1);
 
-    assert_eq!(survivor.1.replica.log_len(), 0);
+    assert_eq!(restored.log_len(), 0);
 }
 
 #[test]

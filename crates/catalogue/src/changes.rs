@@ -17,10 +17,8 @@ pub enum GroupChange {
     Expel(u16),
     /// This founding member stops forever at any moment, and is removed as lost.
     Lose(u16),
-    /// This founding member begins a timeline alone. The others run until they hear of that.
-    Recover(u16),
-    /// This founding member stops recording for a recovery that never comes.
-    HandOver(u16),
+    /// The directory of this founding member is restored. The others run until they hear of that.
+    Restore(u16),
     /// The members get a group record with a newer cut.
     Renew,
     /// The members get a group record that begins the next period.
@@ -55,8 +53,6 @@ pub struct Changes {
     pub trims: &'static [u16],
     /// The members that can ask once for a copy that they do not need, each with a source.
     pub repairs: &'static [(u16, u16)],
-    /// The member that counts as outvoted by an audit from the moment at which it holds an ordered update.
-    pub outvoted: Option<u16>,
 }
 
 impl GroupChange {
@@ -68,9 +64,7 @@ impl GroupChange {
     /// Returns the single member that the change removes.
     pub fn removed(self) -> Option<u16> {
         match self {
-            Self::Join | Self::Recover(_) | Self::HandOver(_) | Self::Renew | Self::EndPeriod => {
-                None
-            }
+            Self::Join | Self::Restore(_) | Self::Renew | Self::EndPeriod => None,
             Self::Leave(member) | Self::Expel(member) | Self::Lose(member) => Some(member),
         }
     }
@@ -101,7 +95,6 @@ impl Changes {
             early_end: false,
             trims: &[],
             repairs: &[],
-            outvoted: None,
         }
     }
 
@@ -130,11 +123,6 @@ impl Changes {
         Self { repairs, ..self }
     }
 
-    /// Sets [`Changes::outvoted`].
-    pub const fn with_outvoted(self, member: u16) -> Self {
-        Self { outvoted: Some(member), ..self }
-    }
-
     /// Returns these changes with further requests, whose memory is never freed.
     pub fn and(self, requests: &[ChangeRequest]) -> Self {
         Self { requests: [self.requests, requests].concat().leak(), ..self }
@@ -159,7 +147,7 @@ impl Changes {
     /// Returns whether a founding member is removed as lost, although it runs.
     pub fn expels(&self, founder: u16) -> bool {
         self.requests.iter().any(|request| match request.change {
-            GroupChange::Recover(keeper) => keeper != founder,
+            GroupChange::Restore(keeper) => keeper != founder,
             change => change == GroupChange::Expel(founder),
         })
     }
@@ -189,8 +177,7 @@ impl fmt::Display for Changes {
                 GroupChange::Leave(member) => write!(f, "rm{member} leaves")?,
                 GroupChange::Expel(member) => write!(f, "rm{member} is removed although it runs")?,
                 GroupChange::Lose(member) => write!(f, "rm{member} is lost and removed")?,
-                GroupChange::Recover(keeper) => write!(f, "a recovery keeps only rm{keeper}")?,
-                GroupChange::HandOver(member) => write!(f, "rm{member} hands over for a recovery")?,
+                GroupChange::Restore(keeper) => write!(f, "a restore keeps only rm{keeper}")?,
                 GroupChange::Renew => f.write_str("the group is renewed")?,
                 GroupChange::EndPeriod => f.write_str("a period ends")?,
             }
@@ -200,9 +187,6 @@ impl fmt::Display for Changes {
         }
         for (member, source) in self.repairs {
             write!(f, "; rm{member} can take a copy of rm{source}")?;
-        }
-        if let Some(member) = self.outvoted {
-            write!(f, "; rm{member} is outvoted after the first ordered update")?;
         }
         if let Some(links) = self.early_gossip {
             let links: Vec<_> = links.iter().map(|(a, b)| format!("rm{a} to rm{b}")).collect();

@@ -71,7 +71,7 @@ pub const FEATURES: &[Feature] = &[
     setting("join", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Join.at(0)])),
     setting("leave", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Leave(0).at(0)])),
     setting("remove", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Expel(0).at(1)])),
-    setting("recover", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Recover(1).at(1)])),
+    setting("restore", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Restore(1).at(1)])),
     setting("copy", &["uq"], |m| m.changes = m.changes.and(&RENEWAL).with_trims(&[0]).with_repairs(&[(1, 0)])),
     setting("periods", &["uu"], |m| m.changes = m.changes.and(&TWO_PERIODS)),
     setting("outage", &["f"], |m| { m.replicas = 3; m.outage = &[0]; m.late_gossip = true }),
@@ -105,7 +105,7 @@ const OF_GOSSIP: &[&str] =
     &["ring", "reader", "batch", "fragments", "limit-gossip", "settled", "held-replies"];
 
 /// The features that need a group record.
-const OF_GROUPS: &[&str] = &["join", "leave", "remove", "recover", "copy", "periods"];
+const OF_GROUPS: &[&str] = &["join", "leave", "remove", "restore", "copy", "periods"];
 
 /// The features that exclude all of [`OF_GROUPS`], with the reason.
 const WITHOUT_GROUPS: &[(&str, &str)] = &[
@@ -119,12 +119,12 @@ const WITHOUT_GROUPS: &[(&str, &str)] = &[
 const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
     (&["handshake", "old-copy"], "both set the questions after a start"),
-    (&["leave", "remove", "recover"], "both set the members"),
-    (&["join", "recover"], "a recovery names its survivors: see the model recover-and-join"),
+    (&["leave", "remove", "restore"], "both set the members"),
+    (&["join", "restore"], "a join must follow the restore: see the model restore-and-join"),
     (&["copy", "one-replica"], "a copy needs a second member"),
-    (&["leave", "remove", "recover", "one-replica"], "a cluster needs one member at least"),
+    (&["leave", "remove", "restore", "one-replica"], "a cluster needs one member at least"),
     (
-        &["leave", "remove", "recover", "held-replies"],
+        &["leave", "remove", "restore", "held-replies"],
         "a single member cannot wait for a second one",
     ),
     (&["old-copy", "outage"], "both stop the first replica"),

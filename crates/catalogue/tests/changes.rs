@@ -43,8 +43,8 @@ enum Mix {
     Changes,
     /// Renewals, trimming and repairs, mostly together with changes of the members.
     Absences,
-    /// A recovery at any moment of the vote, while the lost members continue among themselves.
-    Recovery,
+    /// A restore at any moment of the vote, while the lost members continue among themselves.
+    Restore,
 }
 
 /// One random run.
@@ -150,16 +150,16 @@ fn add_absences(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
     }
 }
 
-/// Replaces the changes of a model by a recovery at the first member, and some joins after it.
-fn add_recovery(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
+/// Replaces the changes of a model by a restore at the first member, and some joins after it.
+fn add_restore(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
     model.replicas = random.random_range(2..=5);
     model.has_reader = false;
     model.links = Links::Mesh;
     model.limits.discard_records = Limits::STANDARD.discard_records;
     model.service = ServiceKind::Bank(["dww", "wdwid"][random.random_range(0..2)]);
-    let recovery = std::iter::once(GroupChange::Recover(0).at(0));
+    let restore = std::iter::once(GroupChange::Restore(0).at(0));
     let joins = (0..random.random_range(0..=2)).map(|_| GroupChange::Join.at(0).after(1));
-    model.changes = Changes::of(Vec::from_iter(recovery.chain(joins)).leak());
+    model.changes = Changes::of(Vec::from_iter(restore.chain(joins)).leak());
 }
 
 impl Walk {
@@ -170,10 +170,9 @@ impl Walk {
         let mut model = Model { relays: seed % 2 == 1, ..random_model(&mut random) };
         if mix == Mix::Absences {
             add_absences(&mut model, &mut random);
-            model.changes.outvoted = seed.is_multiple_of(3).then_some(0);
         }
-        if mix == Mix::Recovery {
-            add_recovery(&mut model, &mut random);
+        if mix == Mix::Restore {
+            add_restore(&mut model, &mut random);
         }
         if model.copies > 1 || random.random() {
             let homes = (0..3).map(|_| random.random_range(0..model.replicas)).collect::<Vec<_>>();
@@ -193,7 +192,7 @@ impl Walk {
             locals,
             in_flight: Vec::new(),
             verdict: Evaluation::NOTHING,
-            has_commands: mix != Mix::Recovery,
+            has_commands: mix != Mix::Restore,
             story,
         };
         for (node, start) in starts.into_iter().enumerate() {
@@ -206,14 +205,14 @@ impl Walk {
             }
         }
         walk.take_random_steps(&[]);
-        if mix == Mix::Recovery {
+        if mix == Mix::Restore {
             walk.lose(&Vec::from_iter(1..usize::from(model.replicas)));
         }
         walk.continue_fairly();
         walk
     }
 
-    /// Cuts these members off, and stops them after a while. The others can begin their recovery meanwhile.
+    /// Cuts these members off, and stops them after a while. The others can begin their restore meanwhile.
     fn lose(&mut self, lost: &[usize]) {
         self.has_commands = true;
         self.take_random_steps(lost);
@@ -348,7 +347,7 @@ impl Walk {
         let Envelope { src, message, .. } = envelope;
         // The survivor can decide a lost update again. A second reply would take the session past the gap.
         // A deployed session checks its timeline first, but the client of a model has none.
-        if let (Mix::Recovery, NodeState::Client(client), Message::UpdateReply { id, .. }) =
+        if let (Mix::Restore, NodeState::Client(client), Message::UpdateReply { id, .. }) =
             (self.mix, &self.locals[node], message)
             && !client.state.in_flight.contains_key(&id.serial.number)
         {
@@ -437,8 +436,8 @@ fn random_absences_keep_every_property() {
 
 #[test]
 #[ignore = "slow"]
-fn random_recoveries_keep_every_property() {
-    let seen = assert_properties(Mix::Recovery);
+fn random_restores_keep_every_property() {
+    let seen = assert_properties(Mix::Restore);
 
     assert!(seen.contains("an update is applied without its lost dependency"));
 }

@@ -129,7 +129,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
 
 /// Writes the backup of a replica to a new file, or to standard output for `-`. Also returns its size in
 /// bytes.
-pub fn save(
+fn save(
     client: &mut QuicConnection,
     config: &Config,
     at: ReplicaId,
@@ -232,7 +232,7 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
         .map_err(|error| to_cli_error(&error))?;
     bar.clear();
     for other in others {
-        let invitation = Invitation { members: vec![address.into()], ..Invitation::default() };
+        let invitation = Invitation { members: vec![address.into()] };
         invitation.store(&other.data_dir).map_err(CliError::usage)?;
     }
 

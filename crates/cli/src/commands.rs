@@ -3,8 +3,8 @@
 use crate::{
     CliError, backup, call, cluster, directory,
     error::{EXIT_CODES, LOCK_EXIT_CODES},
-    gateway, generate, health, keys, lock, members, output, recover, repair, salvage, serve,
-    services, set, status, store,
+    gateway, generate, health, keys, lock, members, output, salvage, serve, services, set, status,
+    store,
 };
 use clap::{FromArgMatches, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -67,9 +67,6 @@ commands! {
     /// Remove a member from a cluster.
     #[command(after_help = members::ABOUT)]
     Remove(members::RemoveArgs) => members::remove;
-    /// Continue with the members that answer, after a majority is lost permanently.
-    #[command(after_help = recover::ABOUT)]
-    Recover(recover::RecoverArgs) => recover::recover;
     /// Show or change the settings that all members share.
     Set(set::SetArgs) => set::set;
     /// Create the key ring of a cluster.
@@ -83,7 +80,7 @@ commands! {
     /// Make the data directories of a new cluster.
     #[command(after_help = backup::ABOUT_INIT)]
     Init(backup::FirstMemberArgs) => backup::init;
-    /// Create a cluster of one member from a backup.
+    /// Create a cluster of one member from a backup or a data directory.
     #[command(after_help = backup::STEPS)]
     Restore(backup::RestoreArgs) => backup::restore;
     /// Check a data directory or a backup for damage.
@@ -95,9 +92,6 @@ commands! {
     /// Make a backup from the readable rows of damaged data directories.
     #[command(after_help = salvage::ABOUT)]
     Salvage(salvage::SalvageArgs) => salvage::salvage;
-    /// Replace the wrong value of a member with a copy of another member.
-    #[command(after_help = repair::ABOUT)]
-    Repair(repair::RepairArgs) => repair::repair;
     /// Stop the command of `lock` when its lease ends.
     #[command(hide = true)]
     LeaseGuardian(lock::GuardianArgs) => lock::guard;

@@ -1,4 +1,4 @@
-//! Compares the values of replicas for `chinwag doctor` and `chinwag repair`, which print the verdicts.
+//! Compares the values of replicas for `chinwag doctor`, which prints the verdicts.
 
 use chinwag_node::host::{CAPTURE_IDLE_TIMEOUT, Comparison, Verdict};
 use chinwag_proto::ReplicaId;

@@ -196,7 +196,7 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
         KeysCommand::Revoke { name, config, .. } => {
             let keys = ring.revoke(name).map_err(problem)?;
             let mut terminal =
-                Terminal::new(config_with(config, Some(path))?, REPLY_TIMEOUT, false, ());
+                Terminal::new(config_with(config, Some(path))?, REPLY_TIMEOUT, false);
             let mut survey = Survey::take(&mut terminal)?;
             if let Some(member) = keys.iter().find_map(|key| survey.group.holder_of(*key)) {
                 let reason = format!(

@@ -38,10 +38,8 @@ mod logs;
 mod members;
 mod output;
 mod progress;
-mod recover;
 #[doc(hidden)]
 pub mod relay;
-mod repair;
 mod salvage;
 mod serve;
 mod services;

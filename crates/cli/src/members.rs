@@ -6,7 +6,7 @@ use crate::{
     terminal::{Terminal, check_keys},
 };
 use chinwag_node::operator::{Remove, Survey, texts};
-use chinwag_proto::{GroupAction, MemberName, MemberState};
+use chinwag_proto::{MemberName, MemberState};
 use chinwag_runtime::net::KeyRing;
 use clap::Args;
 use serde_json::json;
@@ -16,7 +16,7 @@ use std::time::Duration;
 pub const ABOUT: &str =
     "A member that answers stops taking updates, hands over its records, and exits. Nothing is lost.
 The others remove a member that does not answer. Updates that only this member had are lost,
-so the command fetches those that readers have, and asks first. The member's own key ends.
+so the command names the readers that have some, and asks first. The member's own key ends.
 The command needs the operator's key ring. It can be interrupted and repeated.";
 
 /// Options of `chinwag remove`.
@@ -50,11 +50,7 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
         let (state, text) = match answer {
             _ if is_lost => ("lost", format!("was removed as lost; {}", closing(&waits_for))),
             None => ("member", "does not answer".into()),
-            Some(own) if own.leave == Some(GroupAction::HandOver) => (
-                "member",
-                "answers, and takes no updates until `chinwag recover` is finished".into(),
-            ),
-            Some(own) if own.leave.is_some() => ("leaving", "answers, and leaves".into()),
+            Some(own) if own.is_leaving => ("leaving", "answers, and leaves".into()),
             Some(own) if own.group.epoch < group.epoch => {
                 ("member", format!("answers, and is still in epoch {}", own.group.epoch))
             }
@@ -121,7 +117,7 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
 
 /// Notes the ended keys in the operator's ring, so that the restore of an earlier backup does not revive
 /// them. Warns if too few members remain.
-pub fn after_removal(survey: &Survey) {
+fn after_removal(survey: &Survey) {
     let settings = &survey.group.settings;
     if let Some(path) = &survey.settings.key_file
         && let Ok(mut ring) = KeyRing::read(path)

@@ -8,7 +8,6 @@ use chinwag_node::{
     storage::StorageError,
     wire::StateError,
 };
-use chinwag_proto::Timeline;
 use chinwag_runtime::{
     server::{ErasedServer, ServerError, ServerOptions},
     settings,
@@ -26,7 +25,6 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-use tracing::info;
 
 /// The replica to run. Each setting here takes precedence over the configuration file, so all replicas can
 /// share the file of the cluster.
@@ -103,12 +101,7 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     };
     let config = args.applied_to(config, &place)?;
     let service = services::select_for(&config, &place)?.table;
-    let mut served = run_server(service, config.clone(), start.clone());
-    while let Err(ServerError::Host(HostError::MustJoin { .. })) = served {
-        info!("new replica: joins, because the cluster continues without this data directory");
-        served = run_server(service, config.clone(), start.clone());
-    }
-    match served {
+    match run_server(service, config, start) {
         Err(ServerError::Io(error)) if error.kind() == ErrorKind::Interrupted => Ok(()),
         served => served.map_err(|error| to_cli_error(&place, error)),
     }
@@ -144,13 +137,10 @@ impl ReplicaArgs {
                     .unwrap_or(stored),
             )),
             Some(stored) => Ok(Some(stored)),
-            None => settings::fetch_config_until(
-                slice::from_ref(address),
-                Timeline::FIRST,
-                self.keys.as_deref(),
-                stop,
-            )
-            .map(|found| found.map(|(_, config)| config)),
+            None => {
+                settings::fetch_config_until(slice::from_ref(address), self.keys.as_deref(), stop)
+                    .map(|found| found.map(|(_, config)| config))
+            }
         });
         let config = found.map_err(|error| to_cli_error(&place, error.into()))?;
         Ok(config.map(|config| (place, config)))
@@ -200,9 +190,7 @@ fn run_server(
     // Report readiness before the replica accepts updates, because that may need peers which start later.
     logs::notify_supervisor(&NotifyState::Ready);
     let served = server.run();
-    if !matches!(served, Err(ServerError::Host(HostError::MustJoin { .. }))) {
-        logs::notify_supervisor(&NotifyState::Stopping);
-    }
+    logs::notify_supervisor(&NotifyState::Stopping);
     served
 }
 
@@ -257,7 +245,7 @@ fn exit_code(error: &HostError) -> u8 {
         },
         HostError::OpaqueType(_) | HostError::KeyRevoked | HostError::KeyInUse(_) => 2,
         // A name or a route can appear later.
-        HostError::Unreached { .. } | HostError::Joined(_) | HostError::MustJoin { .. } => 1,
+        HostError::Unreached { .. } | HostError::Joined(_) => 1,
         HostError::Left => 0,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => 1,

@@ -1,18 +1,15 @@
 //! The clock, the sockets and the terminal for the commands of [`chinwag_node::operator`].
 
-use crate::{CliError, backup, comparison, config_with, status::StatusArgs};
+use crate::{CliError, config_with, status::StatusArgs};
 use chinwag_node::{
     config::Config,
-    host::Verdict,
-    operator::{CommandError, Environment, Survey, Surveyor, Values},
+    operator::{CommandError, Environment, Survey, Surveyor},
     protocol::ServiceTable,
     transport::Transport,
     wire::{Codec, GroupReply, GroupRequest, Packet},
 };
-use chinwag_proto::{MemberName, ReplicaId, Sender, Timeline};
+use chinwag_proto::{MemberName, ReplicaId, Sender};
 use chinwag_runtime::{
-    client::QuicConnection,
-    files,
     net::{ReplicaTransport, Role, lookup},
     settings::{self, MembersFile, key_file, replica_options},
 };
@@ -20,13 +17,12 @@ use chinwag_services::Counter;
 use std::{
     io::{self, IsTerminal},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::PathBuf,
     thread,
     time::{Duration, Instant},
 };
 
-/// The surroundings of a command. `D` is [`Data`] for one that reads values.
-pub struct Terminal<D = ()> {
+/// The surroundings of a command.
+pub struct Terminal {
     config: Config,
     /// How long to wait for each reply.
     wait: Duration,
@@ -35,19 +31,11 @@ pub struct Terminal<D = ()> {
     began: Instant,
     link: Option<Link>,
     members_file: Option<MembersFile>,
-    data: D,
-}
-
-/// The access to the values of the members.
-pub struct Data {
-    pub client: QuicConnection,
-    /// The file for a backup, if it is chosen already.
-    pub backup: Option<PathBuf>,
 }
 
 /// Finds the present members. Each address has the time `wait` for its answer.
 pub fn survey(config: &Config, wait: Duration) -> Result<Survey, CliError> {
-    Ok(Survey::take(&mut Terminal::new(config.clone(), wait, false, ()))?)
+    Ok(Survey::take(&mut Terminal::new(config.clone(), wait, false))?)
 }
 
 /// Checks that the key ring is the operator's, so that a command fails before it asks or does anything.
@@ -59,32 +47,22 @@ pub fn check_keys(config: &Config) -> Result<(), CommandError> {
 impl Terminal {
     pub fn open(args: &StatusArgs, yes: bool) -> Result<Self, CliError> {
         let config = config_with(&args.config, args.keys.as_ref())?;
-        Ok(Self::new(config, Duration::from_millis(args.timeout_ms), yes, ()))
+        Ok(Self::new(config, Duration::from_millis(args.timeout_ms), yes))
     }
-}
 
-impl<D> Terminal<D> {
-    pub fn new(mut config: Config, wait: Duration, yes: bool, data: D) -> Self {
+    pub fn new(mut config: Config, wait: Duration, yes: bool) -> Self {
         let members_file = MembersFile::open(&mut config);
-        Self { members_file, config, wait, yes, began: Instant::now(), link: None, data }
+        Self { members_file, config, wait, yes, began: Instant::now(), link: None }
     }
 }
 
-impl<D> Environment for Terminal<D> {
+impl Environment for Terminal {
     fn config(&self) -> &Config {
         &self.config
     }
 
     fn now(&self) -> Duration {
         self.began.elapsed()
-    }
-
-    fn time_us(&self) -> u64 {
-        files::time_us()
-    }
-
-    fn new_timeline(&mut self) -> Result<Timeline, CommandError> {
-        files::new_timeline().map_err(|error| CommandError::new(1, error.to_string()))
     }
 
     fn sleep(&mut self, time: Duration) {
@@ -96,10 +74,6 @@ impl<D> Environment for Terminal<D> {
         if let (Some(file), Some(group)) = (&mut self.members_file, surveyor.group()) {
             file.remember(group);
         }
-    }
-
-    fn look_up(&self, address: &str) -> Option<SocketAddr> {
-        lookup(address)
     }
 
     fn ask(
@@ -135,28 +109,6 @@ impl<D> Environment for Terminal<D> {
         } else {
             Err("the answer was not `yes`")
         }
-    }
-}
-
-impl Values for Terminal<Data> {
-    fn compare(&mut self, members: &[ReplicaId], within: Duration) -> Vec<Verdict> {
-        comparison::compare(&mut self.data.client, members, within)
-    }
-
-    fn backup_name(&mut self, member: MemberName) -> Result<String, CommandError> {
-        let default = format!("{member}-before-repair-{}.backup", self.time_us() / 1_000);
-        let file = self.data.backup.get_or_insert(default.into());
-        let name = file.display().to_string();
-        if file.symlink_metadata().is_ok() || name == "-" {
-            return Err(CommandError::new(2, format!("--backup: name a new file, not {name}")));
-        }
-        Ok(name)
-    }
-
-    fn save(&mut self, member: MemberName, patience: Duration) -> Result<(), CommandError> {
-        let file = self.data.backup.as_ref().expect("the operator has confirmed its name");
-        let saved = backup::save(&mut self.data.client, &self.config, member.id, file, patience);
-        saved.map(drop).map_err(|error| CommandError::new(error.code, error.to_string()))
     }
 }
 

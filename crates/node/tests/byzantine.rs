@@ -160,11 +160,6 @@ fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
         (reader, join(Some(1)), &[Member, Operator]),
         (reader, join(None), &[Operator]),
         (reader, submit(GroupAction::RemoveLost { id: ReplicaId(1) }), &[Operator]),
-        (
-            reader,
-            Packet::GroupRequest(GroupRequest::Collect { reader: hosts::address(9) }),
-            &[Operator],
-        ),
     ];
 
     for (sender, packet, expected) in cases {
@@ -185,30 +180,4 @@ fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
             );
         }
     }
-}
-
-#[test]
-fn member_takes_records_only_from_the_reader_that_the_operator_names() {
-    let pass = |host: &mut Host, from, packet: &Packet| {
-        let bytes = codec().encode(Sender::Replica(ReplicaId::READER), packet).unwrap();
-        let input = Input::Message { from: hosts::address(from).into(), bytes: &bytes };
-        let output = host.handle(Duration::from_secs(1), input).unwrap();
-        let mut packets = output.messages.iter().map(|(_, bytes)| codec().decode(bytes).unwrap().1);
-        packets.find(|packet| matches!(packet, Packet::ReaderPoll(_) | Packet::ReaderAnswer(_)))
-    };
-    let mut member = host();
-    // The peer gives the same answer as a reader with its record would.
-    let mut peer = open(config(1, GROUP), MemoryStorage::default(), Duration::ZERO);
-    let (client, update) = update(1, 0, [0, 0]);
-    give(&mut peer, client, update);
-
-    let request = Packet::GroupRequest(GroupRequest::Collect { reader: hosts::address(8) });
-    let poll = pass(&mut member, 5, &request).unwrap();
-    let answer = pass(&mut peer, 0, &poll).unwrap();
-
-    let held = [9, 8].map(|from| {
-        pass(&mut member, from, &answer);
-        member.state().replica.count_of(ReplicaId(1))
-    });
-    assert_eq!(held, [0, 1]);
 }

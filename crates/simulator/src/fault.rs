@@ -101,15 +101,11 @@ pub enum Kind {
     Leave,
     /// The operator runs `chinwag remove --yes` for the member on `target`.
     RemoveLost,
-    /// All members go off, except `target` and the set `amount`. After `duration_ms`, the operator runs
-    /// `chinwag recover`.
-    Recover,
-    /// The operator deletes the recovered side, and starts the majority that it has removed.
-    UndoRecover,
+    /// All members go off, except `target` and the set `amount`. After `duration_ms`, the operator restores
+    /// the directory that `chinwag doctor` names.
+    LoseMajority,
     /// The value of `target` changes without an update, as by a service that is not deterministic.
     WrongValue,
-    /// The operator runs `chinwag repair` for the member on `target`.
-    Repair,
     /// The first version of the service panics on the next update of a user. An upgrade corrects it.
     Poison,
     /// The member on `target` restarts with a new key of its own. From now on, replicas join with such keys.
@@ -170,10 +166,8 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Replace, "replace"),
     (Kind::Leave, "leave"),
     (Kind::RemoveLost, "remove-lost"),
-    (Kind::Recover, "recover"),
-    (Kind::UndoRecover, "undo-recover"),
+    (Kind::LoseMajority, "lose-majority"),
     (Kind::WrongValue, "wrong-value"),
-    (Kind::Repair, "repair"),
     (Kind::Poison, "poison"),
     (Kind::NewKey, "new-key"),
     (Kind::Set, "set"),

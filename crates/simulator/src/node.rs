@@ -258,7 +258,7 @@ pub struct Node {
     pub is_on: bool,
     /// The error with which the process has ended, until the operator starts it again.
     pub error: Option<HostError>,
-    /// The member of an interrupted change of the role. The disk tells whether that has taken effect.
+    /// The member of an interrupted promotion. The disk tells whether that has taken effect.
     promoted: Option<MemberName>,
     /// The members whose addresses the host has got.
     pub(crate) known_members: Vec<Member>,
@@ -398,9 +398,6 @@ impl Node {
         if let Some(name) = self.promoted.take() {
             let is_member = |service| belongs_to(&disk, &cluster.identity_of(service, name.id));
             self.name = (is_member(cluster.service) || is_member(self.service)).then_some(name);
-            if let (None, Some(applicant)) = (self.name, &self.applicant) {
-                self.directory = applicant.directory;
-            }
         }
         let disk = if first.is_none() { self.convert_directory(cluster, disk)? } else { disk };
         let identity = cluster.identity_of(self.service, self.entry());
@@ -440,30 +437,18 @@ impl Node {
         Ok(())
     }
 
-    /// Turns the data directory of a reader into that of the member `name`, or that of a member into that of
-    /// a reader that joins.
-    pub(crate) fn change_role(
+    /// Turns the data directory of a reader into that of the member `name`.
+    pub(crate) fn promote(
         &mut self,
         cluster: &ClusterConfig,
         disk: SimDisk,
-        name: Option<MemberName>,
+        name: MemberName,
     ) -> Result<SimDisk, HostError> {
-        self.promoted = name.or(self.name);
+        self.promoted = Some(name);
         let identity = |id| cluster.identity_of(self.service, id);
         let storage = FileStorage::on(disk, &identity(self.entry()), None)?.with_extent(EXTENT);
         let manager = self.manager(cluster);
-        if let Some(name) = name {
-            return conversion::promote_in(
-                self.service,
-                storage,
-                &manager,
-                name,
-                &identity(name.id),
-            );
-        }
-        let address = node_address(self.id).to_string();
-        self.applicant = Some(Applicant { address, directory: storage.number() });
-        conversion::demote_in(self.service, storage, &manager, &identity(ReplicaId::READER))
+        conversion::promote_in(self.service, storage, &manager, name, &identity(name.id))
     }
 
     /// Returns the number of its replica in the group.

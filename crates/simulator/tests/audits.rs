@@ -1,14 +1,12 @@
-//! Members compare their values under load, and are repaired. The random runs have audits during changes of
-//! the members.
+//! Members compare their values under load. The random runs have audits during changes of the members.
 
 use crate::support::blocking::{Selector, Shared, Traffic, first_update};
 use chinwag_node::{
     host::{CHECKPOINT_BYTES_MIN, FIRST_AUDIT_AFTER, HostConfig},
-    protocol::{Message, Sequencing},
     transport::Clock,
     wire::{
         AuditMessage, ChunkRequest, Divergence, GroupReply, GroupRequest, NoDigest, Packet,
-        Readiness, RepairProgress, RepairRequest,
+        Readiness,
     },
 };
 use chinwag_proto::{
@@ -36,9 +34,6 @@ const FORCED: i64 = 0;
 /// The operation that adds 1, and at its first replica also [`DAMAGE`].
 const DAMAGING: i64 = -1;
 
-/// A value from this amount on has deadlines.
-const TICKING: i64 = 1 << 40;
-
 thread_local! {
     static DAMAGE: Cell<i64> = const { Cell::new(0) };
 }
@@ -63,23 +58,15 @@ impl Service for Fragile {
     fn order(op: &i64) -> Order {
         if *op == FORCED { Order::Forced } else { Order::Causal }
     }
-
-    fn tick(&self, _: u64) -> Option<i64> {
-        (self.0 >= TICKING).then_some(FORCED)
-    }
 }
 
 /// Three members, and the updates for them.
 struct Members {
     cluster: Shared<Fragile>,
     traffic: Rc<RefCell<Traffic>>,
-    /// The time at which the held messages are sent.
-    held_until: Duration,
     /// The members that get an update in each step.
     loaded: Vec<u16>,
     updates: u64,
-    /// A member refuses updates while it installs a copy.
-    refused: u64,
     /// The packets to clients in the last step.
     replies: Vec<Packet>,
 }
@@ -103,10 +90,8 @@ impl Members {
         Self {
             traffic: cluster.watch(),
             cluster,
-            held_until: Duration::MAX,
             loaded: vec![0, 1, 2],
             updates: 0,
-            refused: 0,
             replies: Vec::new(),
         }
     }
@@ -134,14 +119,8 @@ impl Members {
         for at in self.loaded.clone() {
             self.add(at, 1);
         }
-        if self.cluster.now() >= self.held_until {
-            self.cluster.release(&self.traffic);
-        }
         self.cluster.pass(DELAY);
         self.replies = self.cluster.take_replies();
-        let is_refusal =
-            |reply: &&Packet| matches!(reply, Packet::Message(Message::Refused { .. }));
-        self.refused += self.replies.iter().filter(is_refusal).count() as u64;
     }
 
     #[track_caller]
@@ -180,38 +159,13 @@ impl Members {
             .collect()
     }
 
-    /// Repeats the requests of `chinwag repair` until the repair has ended.
-    fn repair(&mut self, member: u16, source: u16) -> RepairProgress {
-        let request = RepairRequest {
-            member: ReplicaId(member),
-            source: ReplicaId(source),
-            ticket: self.updates,
-        };
-        let request = Packet::GroupRequest(GroupRequest::Repair(request));
-        for _ in 0..2_000 {
-            for to in [source, member] {
-                self.cluster.send(Sender::Replica(ReplicaId::READER), to, &request);
-            }
-            self.step();
-            for end in [RepairProgress::Installed, RepairProgress::Failed] {
-                if self.replies.contains(&Packet::GroupReply(GroupReply::Repair(end))) {
-                    return end;
-                }
-            }
-        }
-        panic!("the repair does not end");
-    }
-
-    /// Ends the load and the losses. Returns for each member by how much its final value is too high.
-    fn errors(&mut self) -> Vec<i64> {
-        self.loaded.clear();
-        self.lose(|_, _, _| false);
+    /// Lets a member find damage on its disk, and waits until it has replaced its data by a copy.
+    fn take_copy(&mut self, at: u16) {
+        let damage = self.cluster.cluster().nodes[usize::from(at)].disk().unwrap().damage.clone();
+        damage.lock().is_found = true;
         self.run_until(|members| {
-            let applied = (0..3).map(|id| members.cluster.host(id).status().value_ts.weight());
-            applied.min() == Some((members.updates - members.refused).into())
+            !damage.lock().is_found && !members.cluster.host(at).status().needs_copy
         });
-        let updates = i64::try_from(self.updates - self.refused).unwrap();
-        (0..3).map(|id| self.cluster.value(id).0 - updates).collect()
     }
 
     /// Returns whether a member gives the first chunk of a copy to a reader, and of a backup to a client.
@@ -334,65 +288,6 @@ fn restarted_member_regains_its_alarm_before_the_interval() {
 }
 
 #[test]
-fn repair_keeps_unsent_updates_and_ends_the_alarm() {
-    let mut members = Members::new(every::<1>);
-    members.damage(1, 100);
-    members.audit();
-    members.lose(|from, _, packet| from == 1 && matches!(packet, Packet::Message(_)));
-    members.add(1, 1);
-
-    let outcome = members.repair(1, 0);
-
-    assert_eq!(outcome, RepairProgress::Installed);
-    let [at_source, own] =
-        [0, 1].map(|id| members.cluster.host(id).status().value_ts.get(ReplicaId(1)));
-    assert!(at_source < own, "rm1 has no unsent updates");
-    assert_eq!(members.errors(), [0, 0, 0]);
-    members.run_until(|members| members.alarms() == [NOBODY; 3]);
-}
-
-/// Meanwhile the peers discard records that the copy lacks.
-#[test]
-fn slow_copy_repairs_a_member_under_load() {
-    let mut members = Members::new(every::<1>);
-    members.damage(1, 100);
-    members.audit();
-    members.traffic.borrow_mut().holds = |_, _, packet| matches!(packet, Packet::SnapshotChunk(_));
-    members.held_until = members.cluster.now() + SECOND / 2;
-
-    let outcome = members.repair(1, 0);
-
-    assert_eq!((outcome, members.errors()), (RepairProgress::Installed, vec![0, 0, 0]));
-}
-
-#[test]
-fn outvoted_member_repairs_a_wrong_majority() {
-    let mut members = Members::new(every::<1>);
-    members.damage(1, 100);
-    members.damage(2, 100);
-    members.audit();
-    assert_eq!(members.unready(), [0]);
-
-    let outcomes = [1, 2].map(|member| members.repair(member, 0));
-
-    assert_eq!((outcomes, members.errors()), ([RepairProgress::Installed; 2], vec![0, 0, 0]));
-    members.run_until(|members| members.alarms() == [NOBODY; 3]);
-}
-
-#[test]
-fn member_continues_after_a_failed_repair() {
-    let mut members = Members::new(every::<1>);
-    members.loaded.clear();
-    members.damage(1, 100);
-    members.lose(|_, _, packet| matches!(packet, Packet::SnapshotRequest(_)));
-
-    let outcome = members.repair(1, 0);
-    members.add(0, 1);
-
-    assert_eq!((outcome, members.errors()), (RepairProgress::Failed, vec![0, 100, 0]));
-}
-
-#[test]
 fn late_outcome_does_not_accuse_a_repaired_member() {
     let mut members = Members::new(every::<1>);
     members.damage(1, 100);
@@ -402,7 +297,7 @@ fn late_outcome_does_not_accuse_a_repaired_member() {
         .iter()
         .rfind(|(_, sent)| matches!(sent, Packet::Audit(AuditMessage::Outcome(_))))
         .unwrap();
-    members.repair(1, 0);
+    members.take_copy(1);
     members.run_until(|members| members.alarms() == [NOBODY; 3]);
 
     members.cluster.send(Sender::Replica(ReplicaId(0)), 1, late);
@@ -417,7 +312,7 @@ fn copy_ends_a_capture() {
     let mut members = Members::new(every::<3_600>);
     let client = Sender::FrontEnd(ClientId(1));
     members.cluster.send(client, 1, &Packet::ValueRequest { round: 0, at: None });
-    members.repair(1, 0);
+    members.take_copy(1);
 
     let at = Some(members.cluster.host(1).status().value_ts);
     members.cluster.send(client, 1, &Packet::ValueRequest { round: 0, at });

@@ -225,36 +225,6 @@ fn copy_ends_after_its_source_or_receiver_is_killed() {
 }
 
 #[test]
-fn recovery_skips_the_numbers_of_an_undone_one() {
-    let mut world = World::busy("");
-    world.act(Kind::Recover, 0);
-    let first = world.group().timeline().start;
-    world.act(Kind::UndoRecover, 0);
-    world.pass(1_000);
-
-    world.act(Kind::Recover, 1);
-
-    // The undone side can have used one number in each microsecond.
-    assert!(
-        0 < first && first + 1_000_000 < world.group().timeline().start,
-        "{first} and {}",
-        world.group().timeline().start
-    );
-}
-
-#[test]
-fn survivor_hands_over_under_load_and_joins_again() {
-    let mut world = World::busy("replicas 4");
-    // The keeper gets no records of the other survivor until after the command has begun.
-    world.fault(Kind::OneWay, 1, 0, 8_000);
-
-    world.fault(Kind::Recover, 0, 1 << 1, 0);
-
-    assert_eq!(world.node(1).name.unwrap().to_string(), "rm1.1");
-    world.finish();
-}
-
-#[test]
 fn lost_member_ends_although_its_name_is_given_again() {
     let mut world = World::busy("");
     world.act(Kind::Off, 2);
@@ -262,7 +232,7 @@ fn lost_member_ends_although_its_name_is_given_again() {
     world.wait(|world| world.node(3).name.is_some());
     world.fault(Kind::Isolate, 2, 0, 1_000);
     world.act(Kind::On, 2);
-    world.fault(Kind::Recover, 2, 0, 2_000);
+    world.fault(Kind::LoseMajority, 2, 0, 2_000);
     for machine in [0, 1, 4] {
         world.act(Kind::Join, machine);
         world.wait(|world| world.node(machine).name.is_some());

@@ -23,7 +23,6 @@ const BUGS_OF_OTHER_MODULES: &[&str] = &[
     "drops identifiers with a trimmed record",
     "assumes at start that peers have trimmed records",
     "expires identifiers of blocked records",
-    "leads although it is outvoted",
     "repeats an update in a later period",
     "keeps the identifiers of ticks",
     "keeps its measured time after its own tick",

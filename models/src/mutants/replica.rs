@@ -64,7 +64,6 @@ pub enum ReplicaBug {
     StartsWithTrimmed,
     StartsWithOwnLog,
     KeepsVotesInNewEpoch,
-    LeadsWhenOutvoted,
     KeepsMeasuredTime,
 }
 
@@ -146,7 +145,6 @@ impl ReplicaBug {
     pub(super) fn step<S: Service>(self, step: &mut Step<'_, S>, input: Input<S>) {
         match self {
             Self::NeverHasNews => step.manager.partners.clear(),
-            Self::LeadsWhenOutvoted => step.manager.deputies.clear(),
             _ => {}
         }
         let is_pull = matches!(input, Input::Message(_, Message::Pull { .. }));

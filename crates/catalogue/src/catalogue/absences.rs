@@ -124,18 +124,6 @@ pub const PERIODS_FORCED: Model = Model {
     ..PERIODS_DUPLICATES
 };
 
-/// The outvoted member names a view for its peer, which can begin the same view at the same time.
-pub const OUTVOTED: Model = Model {
-    name: "outvoted",
-    purpose: "a member that hands over the lead between three withdrawals, during a renewal",
-    scripts: &["uu", "u"],
-    replica_choice: ReplicaChoice::Home(&[0, 1]),
-    service: ServiceKind::Bank("w"),
-    changes: Changes::of(&[Renew.at(0)]).with_outvoted(0).with_gossip(&[]),
-    expected_size: (68_872, 36),
-    ..DEFAULTS
-};
-
 /// The second member stays behind by more than a window, and moves when its gossip arrives.
 pub const PERIODS_ABSENT: Model = Model {
     name: "periods-absent",

@@ -3,7 +3,7 @@
 use crate::{
     changes::{
         Changes,
-        GroupChange::{Expel, HandOver, Join, Leave, Lose, Recover, Renew},
+        GroupChange::{Expel, Join, Leave, Lose, Renew, Restore},
     },
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
 };
@@ -275,52 +275,41 @@ pub const REPLACE: Model = Model {
 };
 
 /// The session can depend on a lost update, and the lost member records further ones.
-pub const RECOVER: Model = Model {
-    name: "recover",
-    purpose: "one of two members continues alone, while a session uses both",
-    changes: Changes::of(&[Recover(1).at(1)]),
+pub const RESTORE: Model = Model {
+    name: "restore",
+    purpose: "one of two members is restored, while a session uses both",
+    changes: Changes::of(&[Restore(1).at(1)]),
     trials: true,
     expected_size: (2_381, 25),
     ..REMOVE
 };
 
-/// The operator has begun a recovery, but the majority returns.
-pub const HAND_OVER: Model = Model {
-    name: "hand-over",
-    purpose: "a member stops recording for a recovery, and a majority lets it continue",
-    scripts: &["u"],
-    changes: Changes::of(&[HandOver(0).at(0), Renew.at(1)]).with_gossip(&[]),
-    trials: true,
-    expected_size: (948, 19),
-    ..DEFAULTS
-};
-
 /// The lost members are a majority, and choose a group record of their own.
-pub const RECOVER_SPLIT: Model = Model {
-    name: "recover-split",
-    purpose: "one of three members continues alone, while the others renew their group",
-    changes: Changes::of(&[Renew.at(0), Recover(2).at(2)]).with_gossip(&[(0, 2)]),
+pub const RESTORE_SPLIT: Model = Model {
+    name: "restore-split",
+    purpose: "one of three members is restored, while the others renew their group",
+    changes: Changes::of(&[Renew.at(0), Restore(2).at(2)]).with_gossip(&[(0, 2)]),
     expected_size: (4_861, 19),
     ..REMOVE_THREE
 };
 
 /// The lost member can choose the withdrawal with the vote of the survivor, which then decides it again.
-pub const RECOVER_FORCED: Model = Model {
-    name: "recover-forced",
-    purpose: "one of two members continues alone, during withdrawals at both",
-    changes: Changes::of(&[Recover(1).at(1)]).with_gossip(&[(0, 1)]),
+pub const RESTORE_FORCED: Model = Model {
+    name: "restore-forced",
+    purpose: "one of two members is restored, during withdrawals at both",
+    changes: Changes::of(&[Restore(1).at(1)]).with_gossip(&[(0, 1)]),
     trials: true,
     expected_size: (2_559, 22),
     ..LEAVE_FORCED
 };
 
 /// The first new replica takes the closed entry, and the second one gets an entry that begins with a gap.
-pub const RECOVER_AND_JOIN: Model = Model {
-    name: "recover-and-join",
-    purpose: "two replicas that join the survivor of a recovery",
+pub const RESTORE_AND_JOIN: Model = Model {
+    name: "restore-and-join",
+    purpose: "two replicas that join a restored member",
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[2]),
-    changes: Changes::of(&[Recover(1).at(1), Join.at(1).after(1), Join.at(1).after(2)])
+    changes: Changes::of(&[Restore(1).at(1), Join.at(1).after(1), Join.at(1).after(2)])
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
     trials: true,
@@ -365,12 +354,12 @@ pub const REPLACE_EARLY: Model = Model {
 };
 
 /// The lost member can have given the free entry to a further one.
-pub const RECOVER_AFTER_LEAVE: Model = Model {
-    name: "recover-after-leave",
-    purpose: "a recovery after a leave",
+pub const RESTORE_AFTER_LEAVE: Model = Model {
+    name: "restore-after-leave",
+    purpose: "a restore after a leave",
     replicas: 3,
     scripts: &[],
-    changes: Changes::of(&[Leave(0).at(0), Recover(2).at(2).after(1)])
+    changes: Changes::of(&[Leave(0).at(0), Restore(2).at(2).after(1)])
         .with_gossip(&[])
         .with_prompt_votes(),
     trials: true,
@@ -379,12 +368,12 @@ pub const RECOVER_AFTER_LEAVE: Model = Model {
 };
 
 /// The survivor can have proposed to close the entry, and gives that proposal up.
-pub const RECOVER_AFTER_REMOVE: Model = Model {
-    name: "recover-after-remove",
-    purpose: "a recovery before or after the entry of a removed member is closed",
+pub const RESTORE_AFTER_REMOVE: Model = Model {
+    name: "restore-after-remove",
+    purpose: "a restore before or after the entry of a removed member is closed",
     replicas: 3,
     scripts: &[],
-    changes: Changes::of(&[Expel(0).at(2), Recover(2).at(2).after(1)]).with_gossip(&[(1, 2)]),
+    changes: Changes::of(&[Expel(0).at(2), Restore(2).at(2).after(1)]).with_gossip(&[(1, 2)]),
     trials: true,
     expected_size: (218, 19),
     ..DEFAULTS

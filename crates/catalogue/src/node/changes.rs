@@ -64,8 +64,6 @@ pub struct ChangeState {
     pub has_installed_copy: bool,
     /// Ghost: the state that the replica must reach.
     pub goal: Goal,
-    /// Ghost: the model has a handover.
-    pub(super) has_handovers: bool,
     /// Ghost: the groups that the replica has entered.
     pub groups: Vec<Arc<Group>>,
     /// Ghost: the replica timestamp at the latest request to leave.
@@ -104,8 +102,6 @@ impl ChangeRole {
             has_trimmed: false,
             has_installed_copy: false,
             goal,
-            has_handovers: (0..self.places)
-                .any(|id| self.changes.contains(GroupChange::HandOver(id))),
             groups: Vec::new(),
             held_at_leave: None,
         }
@@ -145,16 +141,7 @@ impl ChangeRole {
                 let ends_period = request.change == GroupChange::EndPeriod;
                 Some(GroupAction::Renew { epoch: group.epoch, ends_period })
             }
-            GroupChange::Recover(keeper) => {
-                let is_due = group.timeline() == Timeline::FIRST && keeper == self.place;
-                is_due.then_some(GroupAction::Recover {
-                    kept_keys: Vec::new(),
-                    timeline: Timeline { start: 1 << 40, random: 0 },
-                })
-            }
-            GroupChange::HandOver(member) => (member == self.place
-                && group.changes == request.after)
-                .then_some(GroupAction::HandOver),
+            GroupChange::Restore(_) => None,
             GroupChange::Expel(_) if !is_safe => None,
             GroupChange::Expel(member) | GroupChange::Lose(member) => {
                 (member != self.place).then_some(GroupAction::RemoveLost { id: ReplicaId(member) })
@@ -164,17 +151,12 @@ impl ChangeRole {
 }
 
 impl ReplicaNode {
-    /// Returns this node with the entry and the deputies that it has in this state.
+    /// Returns this node with the entry that it has in this state.
     pub(crate) fn in_state(&self, local: &ReplicaNodeState) -> Cow<'_, Self> {
         let mut this = Cow::Borrowed(self);
-        let (Some(role), Some(state)) = (&self.changes, &local.changes) else { return this };
+        let Some(state) = &local.changes else { return this };
         if state.id != self.node.id {
             this.to_mut().node.id = state.id;
-        }
-        let replica = &local.state.replica;
-        if role.changes.outvoted == Some(role.place) && replica.replica_ts().ordered() > 0 {
-            let peers = self.node.members(replica).members().filter(|id| *id != state.id);
-            this.to_mut().node.deputies = peers.collect();
         }
         this
     }
@@ -195,7 +177,7 @@ impl ReplicaNode {
         for (index, request) in (0..).zip(role.changes.requests) {
             // A stored command must take effect without a repetition.
             let is_stored = match request.change {
-                GroupChange::Leave(_) | GroupChange::HandOver(_) => is_leaving,
+                GroupChange::Leave(_) => is_leaving,
                 _ => local.state.sequencer.command.is_some(),
             };
             let is_new = request.at == role.place && state.submitted >> index & 1 == 0;
@@ -209,7 +191,7 @@ impl ReplicaNode {
             } else {
                 is_new
             };
-            if is_due && self.command(local, index).is_some() {
+            if is_due && (self.command(local, index).is_some() || self.may_restore(local, index)) {
                 events.push(MembershipEvent::Submit(index));
             }
         }
@@ -233,14 +215,40 @@ impl ReplicaNode {
         (is_valid && !self.node.is_removed(replica)).then_some(command)
     }
 
-    /// Submits the command of a request.
+    fn may_restore(&self, local: &ReplicaNodeState, index: u8) -> bool {
+        let Some(role) = self.changes else { return false };
+        let request = role.changes.requests[usize::from(index)];
+        request.change == GroupChange::Restore(role.place)
+            && local.disk.timeline() == Timeline::FIRST
+            && local.disk.changes() >= request.after
+    }
+
+    /// Stops the member, restores its directory, and starts it in the new timeline.
+    fn restore(&self, local: &ReplicaNodeState) -> ReplicaNodeState {
+        let timeline = Timeline { start: 1 << 40, random: 0 };
+        let mut next = local.clone();
+        next.disk = self.node.restore(local.disk.clone(), timeline, "", 0);
+        self.restart_from_disk(&mut next);
+
+        let group = next.disk.group().cloned();
+        state_mut(&mut next).groups.extend(group);
+        next.observe(local, []);
+        next.gossiped_to = 0;
+        // A reader would repeat its poll.
+        next.reader.clone_from(&local.reader);
+        next
+    }
+
+    /// Submits the command of a request, or does its restore.
     pub(super) fn submit(
         &self,
         local: &ReplicaNodeState,
         index: u8,
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
-        let command = self.command(local, index).expect("only valid commands are events");
-        let (mut next, sends) = self.handle_own_command(local, command);
+        let (mut next, sends) = match self.command(local, index) {
+            Some(command) => self.handle_own_command(local, command),
+            None => (self.restore(local), Vec::new()),
+        };
         state_mut(&mut next).submitted |= 1 << index;
         (next, sends)
     }

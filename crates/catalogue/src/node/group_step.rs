@@ -4,7 +4,7 @@
 //! A model submits only a few commands, and trims without a limit. Further inputs are therefore tried on a
 //! copy of the state, which adds no states to the search.
 
-use super::{ReplicaNodeState, trials::STRANGER, violation, vote_step::open};
+use super::{ReplicaNodeState, trials::STRANGER, violation};
 use crate::application::Application;
 use chinwag_proto::{
     Change, Effects, GAP_NUMBERS, Group, GroupAction, GroupCommand, Input, ManagerState,
@@ -31,7 +31,6 @@ impl GroupStep<'_> {
             (!has_new_command || self.keeps_its_command(), violation::COMMAND),
             (!has_entered || self.trims_in_steps(), violation::COPY),
             (!has_entered || self.continues_to_lead(), violation::PROGRESS),
-            (self.node.deputies.is_empty() || self.decides_nothing(), violation::PROPOSAL),
             (!has_entered || self.follows_its_group(), violation::MALFORMED),
         ];
         properties.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, bit)| found | bit)
@@ -47,11 +46,8 @@ impl GroupStep<'_> {
             Change::Accept { proposal } => proposal.group.as_ref().is_none_or(|new| {
                 let first = self.node.group(&self.before.state.replica);
                 let old = entered.unwrap_or(&first);
-                counts_one_change(
-                    old,
-                    new,
-                    self.after.changes.as_ref().is_some_and(|state| state.has_handovers),
-                ) && places_new_member(old, new)
+                counts_one_change(old, new)
+                    && places_new_member(old, new)
                     && skips_lost(old, new)
                     && self.moves_safely(old, new)
             }),
@@ -75,7 +71,7 @@ impl GroupStep<'_> {
         })
     }
 
-    /// A replica has the period of its group. Only after a recovery, an update of an unknown entry is lost.
+    /// A replica has the period of its group. Only after a restore, an update of an unknown entry is lost.
     fn follows_its_group(&self) -> bool {
         let replica = &self.after.state.replica;
         let group = self.node.group(replica);
@@ -88,19 +84,8 @@ impl GroupStep<'_> {
     /// The last leader begins a view of the new epoch, so that no request waits for a timeout.
     fn continues_to_lead(&self) -> bool {
         !matches!(self.before.state.sequencer.phase, Phase::Leader { .. })
-            || !self.node.deputies.is_empty()
             || self.node.is_removed(&self.after.state.replica)
             || self.after.state.sequencer.phase != Phase::Follower
-    }
-
-    /// An outvoted member only finishes the vote that it has begun.
-    fn decides_nothing(&self) -> bool {
-        let before = &self.before.state;
-        let is_candidate =
-            |state: &ManagerState<_>| matches!(state.sequencer.phase, Phase::Candidate { .. });
-        let after = &self.after.state;
-        is_candidate(before)
-            || !is_candidate(after) && open(after).is_none_or(|now| open(before) == Some(now))
     }
 
     fn ignores_invalid_commands(&self) -> bool {
@@ -122,7 +107,6 @@ impl GroupStep<'_> {
             Some(peer) => invalid.extend([
                 (peer, GroupAction::Move { id: me, address: "new".into(), key: None }),
                 (peer, GroupAction::Leave { id: me, replica_ts: Timestamp::zero(0) }),
-                (peer, GroupAction::Recover { kept_keys: Vec::new(), timeline: group.timeline() }),
             ]),
             None => invalid.push((me, GroupAction::RemoveLost { id: me })),
         }
@@ -182,22 +166,18 @@ fn new_join() -> GroupAction {
     GroupAction::Join { key: None, address: "new".into(), directory: u32::MAX }
 }
 
-/// A vote changes at most one member, and only a renewal begins a period. The end of a handover counts as a
-/// change too.
-fn counts_one_change(old: &Group, new: &Group, may_hand_over: bool) -> bool {
+/// A vote changes at most one member, and only a renewal begins a period.
+fn counts_one_change(old: &Group, new: &Group) -> bool {
     let changed = new.places().filter(|(id, _)| old.name_of(*id) != new.name_of(*id)).count();
-    let ends_handover = new.entries == old.entries && new.period == old.period && may_hand_over;
-    let is_counted = new.changes == old.changes + changed as u64
-        || ends_handover && new.changes == old.changes + 1;
     new.epoch == old.epoch + 1
         && new.timelines == old.timelines
         && changed <= 1
-        && is_counted
+        && new.changes == old.changes + changed as u64
         && new.cut.covers(&old.cut)
         && (new.period == old.period || changed == 0 && new.period == old.period + 1)
 }
 
-/// A new member has a new name, the first free entry and the newest period. After a recovery, a further entry
+/// A new member has a new name, the first free entry and the newest period. After a restore, a further entry
 /// begins above all numbers that the lost members can have given to it.
 fn places_new_member(old: &Group, new: &Group) -> bool {
     let taken = old.entries.iter().take_while(|member| member.state != MemberState::Free).count();

@@ -1,7 +1,7 @@
 //! Convergence: all replicas become equal and idle. These are safety properties of idle states, because
 //! stateright's `eventually` misses violations at joins and cycles of the state graph.
 
-use super::{absences::is_left_to_expiry, ordered::differ_by_recovery};
+use super::{absences::is_left_to_expiry, ordered::differ_by_restore};
 use crate::{
     application::Tags,
     node::{ClientNodeState, ReplicaNodeState},
@@ -39,7 +39,7 @@ pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
 pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| {
         let show = |m: &ReplicaNodeState| m.state.replica.value().value.show();
-        a.applied() != b.applied() || show(a) == show(b) || differ_by_recovery(a, b)
+        a.applied() != b.applied() || show(a) == show(b) || differ_by_restore(a, b)
     })
 }
 

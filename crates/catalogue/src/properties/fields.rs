@@ -81,7 +81,7 @@ const FIELDS: &[Field] = &[
     Field {
         paths: &["causal.log.gaps"],
         invariant: |d| d.ghost.records().all(|r| !d.ghost.has_skipped(r)),
-        // Each change closes or opens each entry at most once, and a recovery skips positions.
+        // Each change closes or opens each entry at most once, and a restore skips positions.
         bound: |d| d.replica.gaps().len() as u64 <= d.changes() * (d.entries() as u64 + 1),
     },
     Field {

@@ -12,7 +12,7 @@ use crate::{
 use chinwag_proto::{InFlight, Order, Phase, Proposal, ReplicaId, Request, Service};
 
 /// Each update has one position and one decision, and every reply to its client reports them. An update can
-/// get a second position only if a recovery has lost its first one.
+/// get a second position only if a restore has lost its first one.
 /// See `docs/properties.md#an-ordered-update-has-one-outcome`.
 pub fn one_outcome(view: &View<'_>) -> bool {
     let agree = |a: &ReplicaNodeState, b: &ReplicaNodeState| {
@@ -74,7 +74,7 @@ pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
         Some(Tags::from_iter(m.order()[..place].iter().copied()))
     };
     view.replica_pairs().all(|((_, a), (_, b))| {
-        differ_by_recovery(a, b)
+        differ_by_restore(a, b)
             || immediate(a).all(|tag| {
                 let places = before(a, tag).zip(before(b, tag));
                 places.is_none_or(|(in_a, in_b)| in_a == in_b)
@@ -82,9 +82,9 @@ pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
     })
 }
 
-/// Returns whether one of two replicas has an ordered update that the recovery of the other one has lost. The
+/// Returns whether one of two replicas has an ordered update that the restore of the other one has lost. The
 /// survivors can give such an update another place and another decision.
-pub fn differ_by_recovery(a: &ReplicaNodeState, b: &ReplicaNodeState) -> bool {
+pub fn differ_by_restore(a: &ReplicaNodeState, b: &ReplicaNodeState) -> bool {
     ordered(a).any(|r| b.has_skipped(r)) || ordered(b).any(|r| a.has_skipped(r))
 }
 

@@ -11,7 +11,7 @@ use chinwag_node::{
     wire::{
         AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, Flow,
         GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PeerLink,
-        PeerReport, Rejection, RepairRequest, Schema, Status, TRANSFER_ID_BYTES, ValueReport,
+        PeerReport, Rejection, Schema, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use chinwag_proto::{
@@ -77,7 +77,6 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
     let other = Some(([10, 0, 0, 1], 4_001).into());
     let rejected = Packet::Rejected { to, reason: Rejection::SecondProcess, other };
     let digests = vec![(ReplicaId(1), value_report(&ts).digest.unwrap())];
-    let repair = RepairRequest { member: ReplicaId(1), source: ReplicaId(2), ticket: 7 };
     let message = Packet::Message;
     let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
     let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
@@ -141,7 +140,6 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ),
         ("removed", replica, Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
         ("group-request", replica, Packet::GroupRequest(GroupRequest::Submit(timeline, command))),
-        ("repair-request", replica, Packet::GroupRequest(GroupRequest::Repair(repair))),
         ("group-reply", replica, Packet::GroupReply(GroupReply::Submitted)),
         ("gossip-group", replica, message(Message::Gossip(Gossip { group, ..gossip(1, false) }))),
         ("rejected", replica, rejected),

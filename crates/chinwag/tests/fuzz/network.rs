@@ -109,7 +109,6 @@ pub fn replica(mut input: &[u8]) -> bool {
                     | HostError::VotesLost { .. }
                     | HostError::NumbersReused { .. }
                     | HostError::Superseded { .. }
-                    | HostError::MustJoin { .. }
                     | HostError::Removed { .. },
                 ) => return false,
                 Err(error) => panic!("a message stops the replica: {error}"),

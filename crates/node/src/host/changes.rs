@@ -70,7 +70,7 @@ impl Departure {
         {
             return Ok(());
         }
-        Err(if replica.leave().is_some_and(|leave| leave.action != GroupAction::HandOver) {
+        Err(if replica.leave().is_some() {
             HostError::Left
         } else {
             HostError::Removed { peer: machine.name_of(from) }
@@ -132,20 +132,6 @@ pub(super) fn check_key(
         Some(holder) if holder != machine.name() => Err(HostError::KeyInUse(holder)),
         None if group.settings.revoked.contains(&key) => Err(HostError::KeyRevoked),
         Some(_) | None => Ok(()),
-    }
-}
-
-/// Returns how a member ends when it hears of a group in a later timeline. It joins that group only if it has
-/// handed over all of its records. Any other one keeps its directory for the operator.
-pub(super) fn end_of_superseded(replica: &Replica, later: &Group) -> HostError {
-    let mut members: Vec<_> = later.members().map(|(_, member)| member.address.clone()).collect();
-    let has_handed_over =
-        replica.leave().is_some_and(|leave| leave.action == GroupAction::HandOver)
-            && later.timelines.keeps(replica.timeline(), replica.replica_ts());
-    if has_handed_over {
-        HostError::MustJoin { members, timeline: later.timeline() }
-    } else {
-        HostError::Superseded { address: members.swap_remove(0) }
     }
 }
 

@@ -32,20 +32,6 @@ pub fn promote_in<D: Disk>(
     rewrite(service, storage, reader, next, |replica| reader.promote(replica, name))
 }
 
-/// Turns the storage of a member into that of a reader, after [`HostError::MustJoin`]. The data stay until
-/// the reader has its copy. Returns the disk.
-pub fn demote_in<D: Disk>(
-    service: &'static ServiceTable,
-    storage: FileStorage<D>,
-    member: &ReplicaManager,
-    next: &Identity,
-) -> Result<D, HostError> {
-    rewrite(service, storage, member, next, |replica| {
-        member.adopt_copy(replica);
-        replica.history.outvoted_by.clear();
-    })
-}
-
 /// Recovers the replica of `manager`, changes it, and stores it together with its next identity.
 pub fn rewrite<D: Disk>(
     service: &'static ServiceTable,

@@ -1,7 +1,7 @@
 //! Why a host stops.
 
 use crate::{storage::StorageError, wire::StateError};
-use chinwag_proto::{MemberName, ReplicaId, Timeline};
+use chinwag_proto::{MemberName, ReplicaId};
 use std::{fmt, net::SocketAddr};
 
 /// Why a host stops. Nothing was sent that is not durable.
@@ -35,15 +35,6 @@ pub enum HostError {
     /// This reader is now the member with this name. It must start again as that member.
     #[error("this replica has joined its cluster as {0}, and must start again")]
     Joined(MemberName),
-    /// The cluster continues without this data directory, but has all of its updates. The replica joins at
-    /// its next start.
-    #[error("this replica must join its cluster as a new member. Start it again")]
-    MustJoin {
-        /// The addresses of the present members.
-        members: Vec<String>,
-        /// Their timeline.
-        timeline: Timeline,
-    },
     /// The cluster has revoked the key of this replica.
     #[error("the key of this replica is revoked. Make one with a new name by `chinwag keys issue`")]
     KeyRevoked,
@@ -93,7 +84,7 @@ pub enum HostError {
     },
     /// The cluster continues in a later timeline, without this replica.
     #[error(
-        "this data directory is from before the cluster was restored or recovered, and must not serve. \
+        "this data directory is from before the cluster was restored, and must not serve. \
          `chinwag dump` shows its updates. To make this replica a member again, start it with an empty \
          directory and --join {address}"
     )]

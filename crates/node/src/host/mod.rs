@@ -39,7 +39,6 @@ mod observer;
 mod outbox;
 mod peers;
 mod readers;
-mod repair;
 mod retention;
 mod rights;
 mod role;
@@ -94,14 +93,14 @@ use crate::{
 use admission::{Admission, Decision, Denial};
 use audit::Audits;
 use chinwag_proto::{
-    ChangeRefusal, Destination, GossipWindow, Group, GroupAction, KeyId, Phase, Refusal, Relation,
-    ReplicaId, ReplicaManager, RequestId, STEP_RECORDS_MAX, Sender, Timer, Timestamp,
+    ChangeRefusal, Destination, GossipWindow, Group, KeyId, Phase, Refusal, Relation, ReplicaId,
+    ReplicaManager, RequestId, STEP_RECORDS_MAX, Sender, Timer, Timestamp,
 };
 use clients::Clients;
 use context::Context;
 use damage::guard;
 use deferred::Deferred;
-use installer::{Reason, SnapshotInstaller, SnapshotProgress};
+use installer::{SnapshotInstaller, SnapshotProgress};
 use journal::{Journal, OwnedStorage};
 use lifecycle::Lifecycle;
 use linger::Linger;
@@ -161,7 +160,6 @@ pub struct Host {
     snapshots: Snapshots,
     subscribers: Subscribers,
     audits: Audits,
-    started_at: Duration,
     report_links_at: Duration,
     /// The settings that all processes of the cluster share, as the text of a configuration file.
     settings: String,
@@ -273,7 +271,6 @@ impl Host {
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),
             audits: Audits::new(&config, now, &machine.replica().history.outvoted_by),
-            started_at: now,
             report_links_at: now,
             spare_effects: Effects::default(),
             lifecycle,
@@ -784,13 +781,11 @@ impl Host {
                 // The peer can be damaged too, and should ask another one at once.
                 self.cx.outbox.queue_packet(peer, Packet::SnapshotChunk(Chunk::gone(request)));
             }
-            (Sender::Replica(peer), Packet::SnapshotRequest(request))
-                if let Role::Member(member) = &mut self.role =>
-            {
+            (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {
                 if !self.lifecycle.is_serving() || self.installer.is_installing() {
                     return Ok(Some(DropReason::Starting));
                 }
-                if self.audits.is_outvoted() && !member.repair.permits(now, peer) {
+                if self.audits.is_outvoted() {
                     return Ok(Some(DropReason::Diverged));
                 }
                 let replica_ts = self.cx.machine.replica().replica_ts();
@@ -886,11 +881,6 @@ impl Host {
     fn on_packet_of_reader(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
         let Envelope { now, from, .. } = envelope;
         Ok(match packet {
-            Packet::GroupRequest(request @ GroupRequest::Repair(_))
-                if self.lifecycle.is_serving() =>
-            {
-                return self.on_group_request(envelope, request);
-            }
             // The data may be old or incomplete.
             _ if !self.lifecycle.is_serving() || self.installer.is_installing() => {
                 Some(DropReason::Starting)
@@ -902,14 +892,6 @@ impl Host {
             }
             Packet::ReaderPoll(poll) if let Role::Member(member) = &mut self.role => {
                 member.readers.on_poll(now, from.socket, poll)
-            }
-            Packet::ReaderAnswer(answer) if let Role::Member(member) = &self.role => {
-                let Some((peer, gossip)) = member.readers.on_answer(&self.cx, from.socket, *answer)
-                else {
-                    return Ok(Some(DropReason::Unexpected));
-                };
-                let envelope = Envelope { sender: Sender::Replica(peer), ..envelope };
-                return self.on_message(envelope, Message::Gossip(gossip));
             }
             Packet::SnapshotRequest(_) if self.audits.is_outvoted() => Some(DropReason::Diverged),
             Packet::SnapshotRequest(request) => {
@@ -957,24 +939,6 @@ impl Host {
             }
             GroupRequest::ProbeName(probe) => {
                 member.name_probe = Some(probe);
-                return Ok(None);
-            }
-            GroupRequest::Collect { reader } => {
-                member.readers.collect(&mut self.cx, reader);
-                let reply = GroupReply::Holds(self.cx.machine.replica().replica_ts().clone());
-                self.cx.outbox.queue_addressed(from, &Packet::GroupReply(reply));
-                return Ok(None);
-            }
-            GroupRequest::Repair(request) => {
-                let manager = self.cx.machine.manager();
-                let reply = member.repair.on_request(
-                    now,
-                    request,
-                    manager.id,
-                    manager.membership,
-                    &mut self.installer,
-                );
-                self.cx.outbox.queue_addressed(from, &Packet::GroupReply(reply));
                 return Ok(None);
             }
             GroupRequest::Submit(timeline, command) if timeline == self.group.timeline() => command,
@@ -1077,10 +1041,6 @@ impl Host {
                 Change::Enter { group, .. } => {
                     let is_change = group.changes != self.group.changes;
                     info!("{:?}: has entered {group}", self.cx.machine.name());
-                    if group.timeline() != self.cx.outbox.codec().timeline {
-                        self.peers.clear(now);
-                        self.update_issuer();
-                    }
                     self.follow_group(false);
                     if is_change {
                         self.subscribers.on_epoch(now);
@@ -1096,16 +1056,8 @@ impl Host {
                     self.timers.start_due(now, peers.map(|to| Timer::Gossip { to }));
                 }
                 Change::PassGap { .. } => self.subscribers.on_gap(self.cx.machine.replica()),
-                Change::Leave { command } => {
-                    let reason = if command.action == GroupAction::HandOver {
-                        "hands them over for a recovery"
-                    } else {
-                        "leaves"
-                    };
-                    info!(
-                        "{:?}: takes no more updates, because it {reason}",
-                        self.cx.machine.name()
-                    )
+                Change::Leave { .. } => {
+                    info!("{:?}: takes no more updates, because it leaves", self.cx.machine.name())
                 }
                 Change::Log { .. }
                 | Change::Discard { .. }
@@ -1144,12 +1096,11 @@ impl Host {
             } else {
                 manager.unconfirmed(self.cx.machine.state()).collect()
             },
-            leave: replica.leave().map(|leave| leave.action.clone()),
+            is_leaving: replica.leave().is_some(),
             replica_ts: replica.replica_ts().clone(),
             heard: manager.membership.members().filter(is_heard).collect(),
             is_outvoted: self.audits.is_outvoted(),
             awaits_data: self.awaits_data(),
-            is_new_to_readers: self.cx.now < self.started_at + PROBE_MEMBERS_INTERVAL,
             readers: match &self.role {
                 Role::Member(member) => member.readers.addresses(self.cx.now),
                 Role::Reader(_) => Vec::new(),
@@ -1308,7 +1259,6 @@ impl Host {
         {
             self.drop_command_at = now + COMMAND_KEPT_FOR;
         }
-        self.cx.machine.set_deputies(self.audits.outvoted_by());
         self.cx.machine.set_window(self.window_for(&input));
         let records = match input {
             // Trimming has its own rest, and must keep up with the clients.
@@ -1524,11 +1474,11 @@ impl Host {
             SnapshotProgress::Unreadable(peer, error) => {
                 self.peers.on_unreadable(now, peer, &error)
             }
-            SnapshotProgress::Installed { reason, timers } => {
+            SnapshotProgress::Installed { timers } => {
                 if let Role::Reader(reader) = &mut self.role {
                     reader.following.on_installed(now);
                 }
-                if matches!(reason, Reason::Repair { .. }) || self.audits.divergence().is_some() {
+                if self.audits.divergence().is_some() {
                     self.audits.on_repair(now);
                 }
 

@@ -17,7 +17,6 @@ pub(super) fn permits(key: SenderKey, sender: Sender, packet: &Packet) -> bool {
             Packet::GroupRequest(GroupRequest::Submit(_, command)) => {
                 matches!(command.action, GroupAction::Join { key: own, .. } if own == Some(key.id))
             }
-            Packet::GroupRequest(GroupRequest::Repair(_) | GroupRequest::Collect { .. }) => false,
             _ => true,
         },
         (KeyRole::Reader, Sender::FrontEnd(_)) => matches!(
@@ -27,11 +26,9 @@ pub(super) fn permits(key: SenderKey, sender: Sender, packet: &Packet) -> bool {
                 | Packet::StatusRequest { .. }
                 | Packet::LossesRequest
         ),
-        // A member takes an answer only after the operator has told it to ask this reader.
-        (KeyRole::Reader, Sender::Replica(ReplicaId::READER)) => matches!(
-            packet,
-            Packet::ReaderPoll(_) | Packet::SnapshotRequest(_) | Packet::ReaderAnswer(_)
-        ),
+        (KeyRole::Reader, Sender::Replica(ReplicaId::READER)) => {
+            matches!(packet, Packet::ReaderPoll(_) | Packet::SnapshotRequest(_))
+        }
         (KeyRole::Reader | KeyRole::Client, Sender::Replica(_)) => false,
     }
 }

@@ -5,8 +5,7 @@ use super::{
     Context, Envelope, HostConfig, HostError,
     changes::{Departure, Relocation},
     installer::{SnapshotInstaller, SnapshotProgress},
-    readers::{Following, Joining, Readers, answer_to},
-    repair::Repair,
+    readers::{Following, Joining, Readers},
 };
 use crate::{
     protocol::Gossip,
@@ -26,7 +25,6 @@ pub(super) enum Role {
 #[derive(Debug)]
 pub(super) struct Member {
     pub readers: Readers,
-    pub repair: Repair,
     pub departure: Departure,
     pub relocation: Relocation,
     /// The last probe whose name the driver has yet to look up. New replicas repeat theirs.
@@ -64,7 +62,6 @@ impl Role {
         } else {
             Self::Member(Box::new(Member {
                 readers: Readers::new(config),
-                repair: Repair::default(),
                 departure: Departure::default(),
                 relocation: Relocation::new(config),
                 name_probe: None,
@@ -143,11 +140,6 @@ impl Reader {
             }
             Packet::GroupReply(reply) if let Some(joining) = &mut self.joining => {
                 joining.on_group_reply(cx.now, cx.machine.name_of(member), reply);
-                ReaderOutcome::Done
-            }
-            Packet::ReaderPoll(poll) if member != ReplicaId::READER => {
-                let answer = answer_to(&poll, &Default::default(), &cx.machine);
-                cx.outbox.queue_addressed(envelope.from, &Packet::ReaderAnswer(answer.into()));
                 ReaderOutcome::Done
             }
             _ => ReaderOutcome::Unexpected,

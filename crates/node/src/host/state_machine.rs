@@ -116,12 +116,6 @@ impl StateMachine {
         self.manager.window = window;
     }
 
-    /// Lets these members lead in the place of this one. With none, it can lead again.
-    pub fn set_deputies(&mut self, deputies: &[ReplicaId]) {
-        deputies.clone_into(&mut self.manager.deputies);
-        self.manager.deputies.retain(|deputy| self.manager.membership.is_member(*deputy));
-    }
-
     /// Lets each following step discard at most this number of records, within the limit of the protocol.
     pub fn limit_discarding(&mut self, records: usize) {
         self.manager.limits.discard_records = self.limits.discard_records.min(records as u64);

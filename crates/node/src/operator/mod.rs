@@ -1,27 +1,22 @@
-//! The decisions of an operator's commands: `remove`, `recover`, `repair`, `set` and `keys revoke`.
+//! The decisions of an operator's commands: `remove`, `set` and `keys revoke`.
 //!
 //! A command reaches the clock, the network and the operator only through [`Environment`]. The program
 //! `chinwag` implements that with sockets and a terminal, and the simulator with virtual ones.
 
-mod collect;
 mod configure;
-mod recover;
 mod remove;
-mod repair;
 mod survey;
 
 pub use configure::Configure;
-pub use recover::Recover;
 pub use remove::Remove;
-pub use repair::{Repair, Repaired, Values};
 pub use survey::{Survey, Surveyor};
 
 use crate::{
     config::Config,
     wire::{GroupReply, GroupRequest},
 };
-use chinwag_proto::{MemberName, Timeline};
-use std::{net::SocketAddr, time::Duration};
+use chinwag_proto::MemberName;
+use std::time::Duration;
 
 /// Members notice within this time that a peer has stopped or has returned, also over long links.
 const MEMBERS_NOTICE_WITHIN: Duration = Duration::from_secs(12);
@@ -37,12 +32,6 @@ pub trait Environment {
     /// Returns the reading of a monotonic clock.
     fn now(&self) -> Duration;
 
-    /// Returns the time of day, in microseconds since 1970.
-    fn time_us(&self) -> u64;
-
-    /// Returns the identity for a timeline that begins now.
-    fn new_timeline(&mut self) -> Result<Timeline, CommandError>;
-
     /// Lets this time pass.
     fn sleep(&mut self, time: Duration);
 
@@ -56,11 +45,6 @@ pub trait Environment {
         to: MemberName,
         request: GroupRequest,
     ) -> Result<Option<GroupReply>, CommandError>;
-
-    /// Returns the socket address for `host:port`, if it has one at present.
-    fn look_up(&self, address: &str) -> Option<SocketAddr> {
-        address.parse().ok()
-    }
 
     /// Shows a text to the operator.
     fn tell(&mut self, text: &str);
@@ -77,27 +61,14 @@ pub struct CommandError {
     pub code: u8,
     /// The problem and its remedy, in words.
     pub message: String,
-    /// The command that the message recommends if the silent members are gone for good.
-    pub remedy: Option<Remedy>,
-}
-
-/// A command that an error recommends in place of the one that has failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remedy {
-    /// `chinwag remove`.
-    Remove,
-    /// `chinwag recover`.
-    Recover,
+    /// Whether the message recommends a restore, in case the silent members are gone for good.
+    pub advises_restore: bool,
 }
 
 impl CommandError {
     /// Returns an error with this exit code.
     pub fn new(code: u8, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), remedy: None }
-    }
-
-    fn recommending(self, remedy: Remedy) -> Self {
-        Self { remedy: Some(remedy), ..self }
+        Self { code, message: message.into(), advises_restore: false }
     }
 }
 

@@ -1,8 +1,6 @@
 //! `chinwag remove`: lets a member leave, or removes it as lost.
 
-use super::{
-    CHECK_INTERVAL, CommandError, Environment, MEMBERS_NOTICE_WITHIN, Survey, collect, texts,
-};
+use super::{CHECK_INTERVAL, CommandError, Environment, MEMBERS_NOTICE_WITHIN, Survey, texts};
 use crate::wire::{GroupReply, GroupRequest};
 use chinwag_proto::{
     ChangeRefusal, Group, GroupAction, GroupCommand, MemberName, Timeline, Timestamp,
@@ -61,11 +59,6 @@ impl Remove {
                      acknowledged them, and sessions that have seen them get an error. Ordered updates are \
                      safe, and so are those that several replicas have acknowledged (`ack_replicas`)."
                 ));
-                let rank = |other: &MemberName| {
-                    survey.answer_of(*other).map(|own| (own.group.epoch, own.heard.len()))
-                };
-                let best = others.into_iter().max_by_key(rank).expect("a majority has answered");
-                collect::from_readers(env, survey, best)?;
                 env.confirm(&format!("Remove {name}?")).map_err(refused)
             }
         }
@@ -108,7 +101,7 @@ impl Removal {
             began: now,
             patience,
             failures: 0,
-            may_be_submitted: survey.answer_of(name).is_some_and(|own| own.leave.is_some()),
+            may_be_submitted: survey.answer_of(name).is_some_and(|own| own.is_leaving),
             shown: String::new(),
         }
     }

@@ -56,8 +56,7 @@ impl Survey {
             let directory = |group: &Group| group.entries[name.id.index()].directory;
             let is_member = self.members().contains(&name)
                 && directory(&answer.group) == directory(&self.group);
-            answer.leave.is_none()
-                && (answer.group.timeline() != self.group.timeline() || !is_member)
+            !answer.is_leaving && (answer.group.timeline() != self.group.timeline() || !is_member)
         };
         let report = |(address, _): &(String, _)| {
             format!(

@@ -3,7 +3,7 @@
 
 use chinwag_proto::{
     ADDRESS_BYTES_MAX, ChangeRefusal, EARLIER_TIMELINES_MAX, Group, GroupCommand, MEMBERS_MAX,
-    ReplicaId, Timeline, Timestamp,
+    Timeline,
 };
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, sync::Arc};
@@ -26,15 +26,8 @@ pub enum GroupRequest {
     },
     /// Asks the member to submit a command, if it is still in this timeline. It can be repeated.
     Submit(Timeline, GroupCommand),
-    /// Asks for a repair, and for its progress. It goes to the source first, and then to the member.
-    Repair(RepairRequest),
     /// Asks for [`GroupReply::Reached`] at the address that the member itself finds for a host name.
     ProbeName(NameProbe),
-    /// Lets the member fetch the next records that a reader has, and asks for [`GroupReply::Holds`].
-    Collect {
-        /// The address of the reader.
-        reader: SocketAddr,
-    },
 }
 
 /// The request to reach a new replica by the host name that it wants to have.
@@ -44,30 +37,6 @@ pub struct NameProbe {
     pub name: String,
     /// The random number of the data directory of the new replica.
     pub directory: u32,
-}
-
-/// The request to replace the value of a member with that of another one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct RepairRequest {
-    /// The member with the wrong value.
-    pub member: ReplicaId,
-    /// The member that gives the copy. It does so even if a majority has another value.
-    pub source: ReplicaId,
-    /// A number for this attempt. A request with the same one begins no further copy.
-    pub ticket: u64,
-}
-
-/// The state of a repair.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum RepairProgress {
-    /// The source is ready, or the member must finish another copy first.
-    Waiting,
-    /// The member receives or installs the copy.
-    Copying,
-    /// The member continues with the copy and its own updates.
-    Installed,
-    /// The member has given up, and keeps its value.
-    Failed,
 }
 
 /// The reply to a [`GroupRequest`].
@@ -82,8 +51,4 @@ pub enum GroupReply {
     Submitted,
     /// The member has not submitted the command.
     Refused(ChangeRefusal),
-    /// The reply to the request for a repair.
-    Repair(RepairProgress),
-    /// The records that the member has stored so far.
-    Holds(Timestamp),
 }

@@ -9,7 +9,7 @@ use super::{
     encoding::FROM_CLIENT,
     payload::{DESCRIPTION, DESCRIPTION_REQUEST},
 };
-use chinwag_proto::{ClientId, Group, GroupAction, ReplicaId, Timestamp};
+use chinwag_proto::{ClientId, Group, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -26,8 +26,8 @@ pub struct Description {
     pub group: Group,
     /// The members whose confirmation of this group the replica has not got.
     pub unconfirmed: Vec<ReplicaId>,
-    /// The reason why the replica has stopped recording updates: it leaves, has left, or hands them over.
-    pub leave: Option<GroupAction>,
+    /// Whether the replica has stopped recording updates, because it leaves or has left.
+    pub is_leaving: bool,
     /// The records that the replica has.
     pub replica_ts: Timestamp,
     /// The peers that have answered the replica in the last seconds.
@@ -36,8 +36,6 @@ pub struct Description {
     pub is_outvoted: bool,
     /// The readers that have polled the replica in the last minute.
     pub readers: Vec<SocketAddr>,
-    /// Whether the replica has started so lately that readers may not have reached it yet.
-    pub is_new_to_readers: bool,
     /// Whether the replica has no value until its copy arrives. A member cannot vote then.
     pub awaits_data: bool,
 }

@@ -35,9 +35,7 @@ mod tests;
 mod token;
 pub(crate) mod validate;
 
-pub use changes::{
-    GroupReply, GroupRequest, NameProbe, RepairProgress, RepairRequest, group_bytes_max,
-};
+pub use changes::{GroupReply, GroupRequest, NameProbe, group_bytes_max};
 pub use chinwag_proto::ServiceTypes;
 pub use chunks::{
     CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT,

@@ -87,10 +87,10 @@ impl Divergence {
     /// Names the peers and the remedy.
     pub fn explain(&self, names: &Names) -> String {
         let remedy = if self.is_outvoted {
-            "A majority agrees on that value, so this replica is not ready. Find the cause, and replace its \
-             value with `chinwag repair`"
+            "A majority agrees on that value, so this replica is not ready. Find the cause, run \
+             `chinwag remove` for it, and let it --join with an empty directory"
         } else {
-            "Find the cause, and replace the wrong value with `chinwag repair`"
+            "Find the cause, and replace the wrong member: see `chinwag doctor`"
         };
         let peers = names.list(&self.peers);
         format!("an audit has found another value on {peers} after the same updates. {remedy}")
@@ -228,8 +228,8 @@ impl fmt::Display for Readiness {
                 "it needs a copy, because it lacks trimmed updates or has damaged data: see its log"
             }
             Self::ReadOnly => {
-                "it acknowledges no update, because it leaves, waits for `chinwag recover`, or hears fewer \
-                 members than `ack_replicas`. In the last case, start or add members, or use `chinwag set`"
+                "it acknowledges no update, because it leaves, or hears fewer members than `ack_replicas`. \
+                 In the second case, start or add members, or use `chinwag set`"
             }
             Self::Ready => "ready",
         })

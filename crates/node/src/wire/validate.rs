@@ -47,7 +47,6 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         Packet::ValueReport(_, ValueReport { value_ts: ts, .. })
         | Packet::Audit(AuditMessage::Report(_, ValueReport { value_ts: ts, .. }))
         | Packet::Heartbeat { replica_ts: ts }
-        | Packet::GroupReply(GroupReply::Holds(ts))
         | Packet::HeartbeatReply(PeerReport { replica_ts: ts, .. }) => timestamp(ts, members),
         Packet::Audit(AuditMessage::Outcome(digests)) => {
             ensure(digests.is_sorted_by(|a, b| a.0 < b.0), DecodeError::Malformed)?;
@@ -81,9 +80,7 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         | Packet::Losses(_)
         | Packet::KeyRevoked(_)
         | Packet::LossesRequest
-        | Packet::GroupRequest(
-            GroupRequest::Probe { .. } | GroupRequest::Repair(_) | GroupRequest::Collect { .. },
-        )
+        | Packet::GroupRequest(GroupRequest::Probe { .. })
         | Packet::GroupReply(_)
         | Packet::Removed { .. } => Ok(()),
     }
@@ -235,11 +232,7 @@ fn command(command: &GroupCommand) -> Checked {
         GroupAction::Set { .. }
         | GroupAction::Revoke { .. }
         | GroupAction::RemoveLost { .. }
-        | GroupAction::HandOver
         | GroupAction::Renew { .. } => true,
-        GroupAction::Recover { timeline, kept_keys } => {
-            timeline.start <= START_MAX && kept_keys.len() <= MEMBERS_MAX.into()
-        }
     };
     ensure(is_sound, DecodeError::Record)
 }

@@ -124,8 +124,6 @@ fn command() -> impl Strategy<Value = GroupCommand> {
             replica_ts: Timestamp::from_iter(counts)
         }),
         id().prop_map(|id| GroupAction::RemoveLost { id }),
-        Just(GroupAction::HandOver),
-        timeline().prop_map(|timeline| GroupAction::Recover { kept_keys: Vec::new(), timeline }),
     ];
     (any::<u64>(), action).prop_map(|(changes, action)| GroupCommand { changes, action })
 }

@@ -72,12 +72,12 @@ pub fn new_secret() -> io::Result<ClusterSecret> {
 }
 
 /// Returns the identity for a timeline that begins now. Errors: the system has no random numbers.
-pub fn new_timeline() -> io::Result<Timeline> {
+fn new_timeline() -> io::Result<Timeline> {
     Ok(Timeline { start: time_us(), random: getrandom::u32().map_err(io::Error::other)? })
 }
 
 /// Returns the time of day, in microseconds since 1970.
-pub fn time_us() -> u64 {
+fn time_us() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     now.as_micros().try_into().unwrap_or(0)
 }

@@ -10,9 +10,7 @@ mod inspect;
 mod lsm;
 mod parity;
 
-pub use backup_file::{
-    BackupFile, backup_of_directory, new_secret, new_timeline, read_backup, restore, time_us,
-};
+pub use backup_file::{BackupFile, backup_of_directory, new_secret, read_backup, restore};
 pub use directory::{
     DirectoryDisk, DirectoryStorage, create_private_directory, is_empty, open_storage, replace_file,
 };

@@ -5,14 +5,10 @@ use super::{EarlierStarts, ErasedServer, ServerError, ServerOptions, invalid};
 use crate::{files, net::lookup, settings};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    host::{
-        Applicant, HostError,
-        conversion::{demote_in, promote_in},
-        replica_manager,
-    },
+    host::{Applicant, HostError, conversion::promote_in, replica_manager},
     protocol::ServiceTable,
 };
-use chinwag_proto::{MemberName, ReplicaId, Timeline};
+use chinwag_proto::{MemberName, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::{
     io::{self, ErrorKind},
@@ -28,9 +24,6 @@ const JOIN_FILE: &str = "join";
 pub struct Invitation {
     /// The addresses to ask first.
     pub members: Vec<String>,
-    /// The earliest timeline to join. In an earlier one, a former member would get its old name back, but
-    /// without its votes.
-    pub timeline: Timeline,
 }
 
 impl Invitation {
@@ -84,27 +77,11 @@ pub(super) fn join(
     Ok(Config { replica: Some(replica), group: None, ..config })
 }
 
-/// Turns the directory of a member into that of a reader which joins.
-pub(super) fn prepare_join(
-    service: &'static ServiceTable,
-    config: &Config,
-    invitation: &Invitation,
-) -> Result<(), ServerError> {
-    let replica = config.replica.as_ref().expect("only a replica joins");
-    invitation.store(&replica.data_dir)?;
-    let [found, next] =
-        [ReplicaId(replica.id), ReplicaId::READER].map(|id| config.identity(service, id));
-    let storage =
-        files::open_storage(&replica.data_dir, &found, false).map_err(HostError::Storage)?;
-    demote_in(service, storage, &replica_manager(config, replica), &next)?;
-    Ok(())
-}
-
 /// Returns the name of the new member, or `None` if the process was asked to stop first.
 fn serve_as_reader(
     service: &'static ServiceTable,
     config: &mut Config,
-    Invitation { mut members, timeline }: Invitation,
+    Invitation { mut members }: Invitation,
     start: &ServerOptions,
 ) -> Result<Option<MemberName>, ServerError> {
     let replica = config.replica.clone().expect("only a replica joins");
@@ -116,7 +93,7 @@ fn serve_as_reader(
         ));
     }
     let Some((member, settings)) =
-        settings::fetch_config_until(&members, timeline, config.key_file.as_deref(), &start.stop)?
+        settings::fetch_config_until(&members, config.key_file.as_deref(), &start.stop)?
     else {
         return Ok(None);
     };

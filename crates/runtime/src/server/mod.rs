@@ -234,16 +234,6 @@ impl ErasedServer {
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
         let served =
             event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, &stop);
-        if let Err(ServerError::Host(HostError::MustJoin { members, timeline })) = served {
-            let service = host.service();
-            drop(host);
-            joining::prepare_join(
-                service,
-                &config,
-                &joining::Invitation { members: members.clone(), timeline },
-            )?;
-            return Err(HostError::MustJoin { members, timeline }.into());
-        }
         // A new member starts again with the same flag.
         if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {
             stop.store(true, Ordering::Relaxed);

@@ -2,7 +2,6 @@
 
 use crate::{files, settings};
 use chinwag_node::{config::Config, host::HostError};
-use chinwag_proto::Timeline;
 use std::{io, slice, sync::atomic::AtomicBool, time::Duration};
 use tempfile::TempDir;
 
@@ -35,7 +34,7 @@ pub(super) fn learn_members(
     if config.group.is_none() {
         let keys = config.key_file.as_deref();
         let fetched = if is_new && config.followed_member().is_none() {
-            settings::fetch_config_until(slice::from_ref(&address), Timeline::FIRST, keys, stop)?
+            settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
                 .map(|(_, settings)| settings)
         } else {
             settings::fetch_config(&address, keys, MEMBERS_TIMEOUT).ok()

@@ -20,7 +20,7 @@ use chinwag_node::{
     transport::{Clock, Transport},
     wire::{Description, description},
 };
-use chinwag_proto::{ClientId, ReplicaId, Timeline};
+use chinwag_proto::{ClientId, ReplicaId};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs,
@@ -72,11 +72,10 @@ pub fn fetch_config(address: &str, key_file: Option<&Path>, wait: Duration) -> i
     })
 }
 
-/// Repeats [`fetch_config`] with each of these addresses in turn, until a member of the timeline `earliest`
-/// or of a later one answers. Also returns its address. Returns `None` if `stop` is set before.
+/// Repeats [`fetch_config`] with each of these addresses in turn, until a member answers. Also returns its
+/// address. Returns `None` if `stop` is set before.
 pub fn fetch_config_until(
     addresses: &[String],
-    earliest: Timeline,
     key_file: Option<&Path>,
     stop: &AtomicBool,
 ) -> io::Result<Option<(String, Config)>> {
@@ -90,11 +89,6 @@ pub fn fetch_config_until(
             key_file,
             FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1),
         ) {
-            Ok(config)
-                if config.group.as_ref().is_some_and(|group| group.timeline() < earliest) =>
-            {
-                io::Error::new(ErrorKind::HostUnreachable, "it is still in an earlier timeline")
-            }
             Ok(config) => return Ok(Some((address.clone(), config))),
             Err(error) => error,
         };

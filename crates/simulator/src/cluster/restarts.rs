@@ -12,8 +12,7 @@ impl<C: Checker> Cluster<C> {
         let is_loss = is_loss(&error);
         match (&error, node.suspect) {
             (HostError::Storage(_), _) if node.may_stop => self.lose_power(id),
-            (HostError::Joined(name), _) => self.change_role(id, Some(*name)),
-            (HostError::MustJoin { .. }, _) => self.change_role(id, None),
+            (HostError::Joined(name), _) => self.promote(id, *name),
             // The owner of the cluster judges the error.
             _ if self.plan.is_end_to_end() || is_loss && self.has_foreign_disk => {
                 self.stop(id, self.now);
@@ -29,9 +28,8 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Restarts a reader as the member that it has become, or a member as a reader that joins. The power
-    /// often fails in between.
-    fn change_role(&mut self, id: ReplicaId, name: Option<MemberName>) {
+    /// Restarts a reader as the member that it has become. The power often fails in between.
+    fn promote(&mut self, id: ReplicaId, name: MemberName) {
         let fails_at = self.nodes[id.index()].disk().and_then(|disk| disk.disk.fails_at);
         self.stop(id, self.now + 1_000);
         let node = &mut self.nodes[id.index()];
@@ -42,13 +40,13 @@ impl<C: Checker> Cluster<C> {
         if fails_at.is_none() && !self.network.is_healed && self.random.chance(300) {
             disk.disk.fails_at = Some(disk.disk.steps() + self.random.between(1, 40));
         }
-        match (node.change_role(&self.config, disk.clone(), name), left.take()) {
+        match (node.promote(&self.config, disk.clone(), name), left.take()) {
             (_, Some(left)) => {
                 self.counts.add(Feature::CutPromotion);
                 self.lose_power_in_recovery(id, SimDisk { disk: left, ..disk });
             }
             (Ok(disk), None) => node.disk = Some(disk),
-            (Err(error), None) => self.fail(format!("a replica can change its role: {error}")),
+            (Err(error), None) => self.fail(format!("a reader can become a member: {error}")),
         }
     }
 

@@ -1,16 +1,15 @@
 //! The surroundings of the deployed commands of an operator. The run continues while a command waits.
 
-use super::{EndToEnd, operator::EPOCH};
-use crate::{cluster::node_address, ledger::Second, outcome::Feature};
+use super::EndToEnd;
+use crate::{cluster::node_address, ledger::Second};
 use chinwag_node::{
     config::Config,
-    host::{Comparison, Verdict},
-    operator::{CommandError, Environment, Survey, Surveyor, Values},
+    operator::{CommandError, Environment, Survey, Surveyor},
     protocol::ServiceTable,
     storage::{Backup, BackupWriter},
     wire::{GroupReply, GroupRequest, IncomingSnapshot, Packet, description},
 };
-use chinwag_proto::{ClientId, MemberName, ReplicaId, Sender, Timeline};
+use chinwag_proto::{ClientId, MemberName, ReplicaId, Sender};
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, time::Duration};
 
 /// How long the operator waits for a backup.
@@ -118,15 +117,6 @@ impl<'a> Console<'a> {
         let (_, bytes) = self.receive(deadline)?;
         self.world.cluster.codec.with_types().decode(&bytes).ok()
     }
-
-    fn machine(&self, member: ReplicaId) -> Option<ReplicaId> {
-        self.world
-            .cluster
-            .group
-            .entries
-            .get(member.index())
-            .map(|entry| self.world.cluster.node_of(entry).id)
-    }
 }
 
 impl Drop for Console<'_> {
@@ -142,14 +132,6 @@ impl Environment for Console<'_> {
 
     fn now(&self) -> Duration {
         Duration::from_micros(self.world.cluster.now)
-    }
-
-    fn time_us(&self) -> u64 {
-        EPOCH + self.world.cluster.now
-    }
-
-    fn new_timeline(&mut self) -> Result<Timeline, CommandError> {
-        Ok(Timeline { start: self.time_us(), random: self.client.0 as u32 })
     }
 
     fn sleep(&mut self, time: Duration) {
@@ -202,54 +184,12 @@ impl Environment for Console<'_> {
     }
 
     fn tell(&mut self, text: &str) {
-        if text.contains("has fetched the updates") {
-            self.world.cluster.counts.add(Feature::Collection);
-        }
         self.world.cluster.log(|| format!("the operator reads: {text}"));
     }
 
     fn confirm(&mut self, _: &str) -> Result<(), &'static str> {
         self.on_confirm.take().ok_or("the answer was no")?(self.world);
         Ok(())
-    }
-}
-
-impl Values for Console<'_> {
-    fn compare(&mut self, members: &[ReplicaId], within: Duration) -> Vec<Verdict> {
-        let mut comparison = Comparison::new(members.iter().copied(), self.now() + within, within);
-        loop {
-            let requests = comparison.requests(self.now());
-            if requests.is_empty() {
-                return comparison.verdicts();
-            }
-            self.reconnect();
-            for (member, at) in &requests {
-                let Some(to) = self.machine(*member).map(node_address) else { continue };
-                self.send(
-                    Sender::FrontEnd(self.client),
-                    to,
-                    &Packet::ValueRequest { round: 0, at: at.clone() },
-                );
-            }
-            let deadline = self.now() + self.timeout();
-            for _ in requests {
-                if let Some((Sender::Replica(from), Packet::ValueReport(_, report))) =
-                    self.next_packet(deadline)
-                {
-                    comparison.on_report(self.now(), from, report);
-                }
-            }
-            self.world.pass(20);
-        }
-    }
-
-    fn backup_name(&mut self, _: MemberName) -> Result<String, CommandError> {
-        Ok("backup".into())
-    }
-
-    fn save(&mut self, member: MemberName, _: Duration) -> Result<(), CommandError> {
-        let saved = self.machine(member.id).and_then(|machine| self.backup(machine));
-        saved.map(drop).ok_or_else(|| CommandError::new(1, "the backup has failed"))
     }
 }
 

@@ -81,8 +81,6 @@ pub(super) struct Grants {
     fence: u64,
     /// The leases on which their programs still rely.
     held: Vec<(Arc<Holding>, Past)>,
-    /// The first fencing number of the last timeline that the operator has deleted, or zero.
-    pub undone_from: u64,
 }
 
 impl Grants {
@@ -294,17 +292,15 @@ impl Holder {
     }
 }
 
-/// A restore or a recovery can lose a grant, so only the fencing number protects a resource across them.
+/// A restore can lose a grant, so only the fencing number protects a resource across it.
 fn check_grant(oracle: &mut Oracle, now: Instant, holding: &Holding, before: Past) {
     let disasters = oracle.members.disasters();
-    let Grants { fence, held, undone_from } = &mut oracle.grants;
+    let Grants { fence, held } = &mut oracle.grants;
     *fence = holding.fence().max(*fence);
     held.retain(|(other, past)| other.is_held(now) && past.disasters == disasters);
     let is_alone = held.is_empty() || before.disasters < disasters;
-    // The old members have never heard of that timeline, so they cannot continue its numbers.
-    let is_undone = holding.fence() < *undone_from && *undone_from <= before.fence;
     oracle.expect(is_alone, "two programs never hold the lock at the same time");
-    oracle.expect(holding.fence() > before.fence || is_undone, "fencing numbers never fall");
+    oracle.expect(holding.fence() > before.fence, "fencing numbers never fall");
 }
 
 fn instant(cluster: &Replicas) -> Instant {

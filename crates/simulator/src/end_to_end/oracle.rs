@@ -1,7 +1,7 @@
 //! The guarantees that users and subscribers can observe, and the comparison of the final data.
 //!
-//! Only a decision of the operator excuses a loss. A restore loses the updates after its backup, a removal or
-//! a recovery those that no remaining member holds, and an old copy of a directory those that no peer holds.
+//! Only a decision of the operator excuses a loss. A restore loses the updates after its backup, a removal
+//! those that no remaining member holds, and an old copy of a directory those that no peer holds.
 
 mod members;
 mod replacing;
@@ -67,7 +67,7 @@ pub(super) struct Oracle {
 /// The time in which one program holds the lock.
 struct Turn {
     fence: u64,
-    /// The number of restores and recoveries before the grant. Each can lose grants and writes.
+    /// The number of restores before the grant. Each can lose grants and writes.
     disasters: u64,
     /// The updates of the replica that showed the program its grant.
     seen: Tags,

@@ -39,7 +39,7 @@ impl Schedule<'_> {
             (|schedule| schedule.lose(), 500),
             (|schedule| schedule.follow(), 300),
             (|schedule| schedule.absence(), 400),
-            (|schedule| schedule.recover(), 300),
+            (|schedule| schedule.lose_majority(), 300),
             (|schedule| schedule.restore(), 300),
             (|schedule| schedule.wrong_value(), 250),
         ];
@@ -220,7 +220,7 @@ impl Schedule<'_> {
     }
 
     /// The most difficult survivor is one that has missed changes of the members.
-    fn recover(&mut self) {
+    fn lose_majority(&mut self) {
         if self.members.len() < 2 {
             return self.join();
         }
@@ -239,14 +239,10 @@ impl Schedule<'_> {
         }
         let keeper = self.end_absence().unwrap_or_else(|| self.any_member());
         let second = if self.members.len() > 3 { self.any_member() } else { keeper };
-        self.add(Kind::Recover, keeper, 1 << second, 3_000);
+        self.add(Kind::LoseMajority, keeper, 1 << second, 3_000);
         self.wait(LOST_AFTER_MS, LOST_AFTER_MS + 3_000);
-        let (survivors, lost): (Vec<_>, Vec<_>) =
-            self.members.iter().partition(|machine| [keeper, second].contains(machine));
-        if lost.len() > survivors.len() && self.random.chance(150) {
-            self.add(Kind::UndoRecover, keeper, 0, 0);
-            return survivors.into_iter().for_each(|machine| self.remove_lost(machine));
-        }
+        let mut lost = self.members.clone();
+        lost.retain(|machine| ![keeper, second].contains(machine));
         lost.iter().for_each(|machine| self.remove(*machine));
         if self.random.chance(500) {
             self.join();
@@ -270,15 +266,17 @@ impl Schedule<'_> {
         self.free.retain(|machine| !self.members.contains(machine));
     }
 
-    /// The operator repairs the value at once, or only after the faults.
+    /// The operator replaces the member at once, or only after the faults.
     fn wrong_value(&mut self) {
         self.settings.audit_s = 1;
         let machine = self.any_member();
         self.add(Kind::WrongValue, machine, 0, 0);
         self.wait(1_000, 4_000);
-        if self.random.chance(600) {
-            self.add(Kind::Repair, machine, 0, 0);
-            self.disturb(machine);
+        if self.random.chance(600) && self.members.len() > 2 {
+            self.add(Kind::Leave, machine, 0, 0);
+            self.remove(machine);
+            self.pause();
+            self.join();
         }
     }
 

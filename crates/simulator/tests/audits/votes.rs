@@ -1,4 +1,4 @@
-//! The vote with outvoted members, and with members that leave.
+//! The vote with members that leave.
 
 use super::*;
 use chinwag_proto::{GroupAction, GroupCommand, Timeline};
@@ -9,14 +9,6 @@ impl Members {
         let mut members = Self::new(every::<1>);
         members.loaded.clear();
         members.order(0);
-        members
-    }
-
-    fn with_outvoted_leader(damage: i64) -> Self {
-        let mut members = Self::with_leader();
-        members.damage(0, damage);
-        members.run_until(|members| members.unready() == [0]);
-        members.traffic.borrow_mut().sent.clear();
         members
     }
 
@@ -42,78 +34,17 @@ impl Members {
         self.submit(id, GroupAction::Leave { id: ReplicaId(id), replica_ts: GROUP.zero() });
         self.lose(|_, _, packet| matches!(packet, Packet::Removed { .. }));
     }
-
-    fn proposers(&self) -> Vec<u16> {
-        self.senders(|sent| {
-            matches!(sent, Packet::Message(Message::Sequencing(Sequencing::Propose(_))))
-        })
-    }
-}
-
-#[test]
-fn outvoted_leader_decides_no_further_update() {
-    for at in 0..3 {
-        let mut members = Members::with_outvoted_leader(100);
-
-        members.order(at);
-
-        assert!(!members.proposers().contains(&0), "{:?}", members.proposers());
-    }
-}
-
-#[test]
-fn outvoted_member_votes_while_a_peer_is_absent() {
-    let absences: [Selector; 2] =
-        [|from, to, _| from == 1 || to == 1, |from, to, _| from == 2 || to == 2];
-    for loses in absences {
-        let mut members = Members::with_outvoted_leader(100);
-        members.lose(loses);
-
-        members.order(0);
-
-        assert!(!members.proposers().contains(&0), "{:?}", members.proposers());
-    }
-}
-
-#[test]
-fn deadlines_of_an_outvoted_member_replace_no_leader() {
-    let mut members = Members::with_outvoted_leader(TICKING);
-    members.order(1);
-    members.cluster.pass(SECOND);
-    let view = |members: &Members| members.cluster.host(1).state().replica.votes().view;
-    let before = view(&members);
-
-    members.cluster.pass(10 * SECOND);
-
-    assert_eq!(view(&members), before);
 }
 
 #[test]
 fn alarm_ends_when_the_outvoted_member_has_left() {
-    let mut members = Members::with_outvoted_leader(100);
+    let mut members = Members::with_leader();
+    members.damage(0, 100);
     members.run_until(|members| members.alarms()[1..] == [[0], [0]]);
 
     members.leave(0);
 
     members.run_until(|members| members.alarms()[1..] == [NOBODY; 2]);
-}
-
-#[test]
-fn outvoted_survivor_leads_its_recovery() {
-    let mut members = Members::with_outvoted_leader(100);
-    members.lose(|_, _, _| true);
-    members.cluster.pass(10 * SECOND);
-
-    members.submit(
-        0,
-        GroupAction::Recover {
-            kept_keys: Vec::new(),
-            timeline: Timeline { start: 1 << 50, random: 0 },
-        },
-    );
-
-    members.run_until(|members| members.unready() == NOBODY);
-    members.order(0);
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! Trials of commands: each state must lead to a recovery, to the end of a period, and out of a leave.
+//! Trials of commands: each state must lead to the end of a period, and out of a leave.
 
 use super::{Outcome, Trial, restores::LATER, vote};
 use crate::node::vote_step::open;
 use chinwag_proto::{
-    GroupAction, GroupCommand, Input, MEMBERS_MAX, Member, MemberState, Message, Phase,
+    Effects, GroupAction, GroupCommand, Input, MEMBERS_MAX, Member, MemberState, Message, Phase,
     REVOKED_KEYS_MAX, Sequencer, Sequencing, Setting, Timestamp,
 };
 use std::num::NonZeroU64;
@@ -17,14 +17,11 @@ impl Trial<'_> {
         if self.ghost.changes.is_none() || !self.is_member() || !is_new && !self.has_entered() {
             return Ok(());
         }
-        self.try_recovery()?;
         if after.sequencer.command.is_none() && after.replica.leave().is_none() {
             self.try_renewal()?;
         }
         if self.has_entered() {
             self.try_group()?;
-        }
-        if self.has_entered() && self.node.deputies.is_empty() {
             self.try_settings()?;
         }
         Ok(())
@@ -35,23 +32,9 @@ impl Trial<'_> {
         self.then(vote(self.node.id, Sequencing::Command(GroupCommand { changes, action })))
     }
 
-    /// A member needs no message for its recovery, whatever vote or change it was busy with.
-    fn try_recovery(&self) -> Outcome {
-        let step = self.submit(GroupAction::Recover { kept_keys: Vec::new(), timeline: LATER });
-        let group = self.node.group(&step.after.replica);
-        let is_alone =
-            step.is_member() && group.members().count() == 1 && group.membership().lost == 0;
-        ensure!(
-            is_alone && group.timeline() == LATER,
-            "ends in {group} after the command to recover"
-        );
-        Ok(())
-    }
-
-    /// Tries addresses, keys and settings after a recovery, because a single member votes at once.
+    /// Tries addresses, keys and settings after a restore, because a single member votes at once.
     fn try_settings(&self) -> Outcome {
         let id = self.node.id;
-        let recover = |kept_keys| GroupAction::Recover { timeline: LATER, kept_keys };
         let moved = |key| GroupAction::Move { id, address: "moved".into(), key: Some(key) };
         let setting = Setting::AckReplicas;
         let actions = [
@@ -64,23 +47,20 @@ impl Trial<'_> {
             GroupAction::Set { setting, value: NonZeroU64::MAX },
             GroupAction::Join { address: "new".into(), directory: u32::MAX, key: Some(4) },
         ];
-        let alone = self.submit(recover(Vec::new()));
+        let restore =
+            |step: &Self| self.node.restore(step.after.replica.clone(), LATER, "restored", 1);
+        let started = self.node.start(restore(self), &mut Effects::default());
+        let alone = self.run(started, Input::Clock(0));
         let grown = actions.into_iter().fold(alone, |step, action| step.submit(action));
         ensure!(grown.submit(moved(4)).has_no_effect(), "takes the key of another member");
 
-        for (kept_keys, revoked) in [(vec![4], vec![1, 3]), (vec![], vec![1, 3, 4])] {
-            let step = grown.submit(recover(kept_keys));
-            let group = self.node.group(&step.after.replica);
-            let settings = self.node.settings(&step.after.replica);
-            ensure!(
-                settings.revoked.iter().eq(&revoked),
-                "revokes {:?}, not {revoked:?}",
-                settings.revoked
-            );
-            let is_kept =
-                group.entries[id.index()].address == "moved" && settings.get(setting) == u64::MAX;
-            ensure!(is_kept, "forgets its new address or a setting");
-        }
+        let group = self.node.group(&grown.after.replica);
+        ensure!(group.entries[id.index()].address == "moved", "forgets its new address");
+
+        let restored = restore(&grown);
+        let settings = self.node.settings(&restored);
+        ensure!(settings.revoked.iter().eq(&[1, 3]), "revokes {:?}", settings.revoked);
+        ensure!(settings.get(setting) == u64::MAX, "forgets a setting");
         Ok(())
     }
 
@@ -89,7 +69,7 @@ impl Trial<'_> {
         let replica = &self.after.replica;
         let step = self.submit(GroupAction::Renew { epoch: replica.epoch(), ends_period: true });
         let is_taken = match self.after.sequencer.phase {
-            Phase::Leader { proposal: None, count, .. } if self.node.deputies.is_empty() => {
+            Phase::Leader { proposal: None, count, .. } => {
                 let proposal = step.accepted().chain(open(&step.after)).next();
                 proposal.is_some_and(|new| {
                     new.ballot.count > count

@@ -73,7 +73,6 @@ impl<'a> Trial<'a> {
         if self.before.replica != self.after.replica {
             judge(violation::PERIOD, self.try_periods())?;
             judge(violation::READER, self.try_polls())?;
-            judge(violation::READER, self.try_collection())?;
             judge(violation::COPY, self.try_copies())?;
             judge(violation::RESTORE, self.try_restores())?;
         }

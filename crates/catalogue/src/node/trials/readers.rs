@@ -1,65 +1,16 @@
 //! Trials of readers: polls from each earlier state, at a member with each number of recent records.
 
-use super::{Outcome, Trial, missing_dependency, visit};
+use super::{Outcome, Trial};
 use crate::{
     application::Application,
-    application::Payload,
     node::reader::{RECORD_BYTES, can_send_records},
 };
 use chinwag_proto::{
-    Change, Input, Limits, Message, ReaderProgress, ReaderReply, RecentRecords, RecordKey,
-    ReplicaId, ReplicaManager, Sender,
+    Change, ReaderProgress, ReaderReply, RecentRecords, RecordKey, ReplicaId, ReplicaManager,
 };
 use std::sync::Arc;
 
 impl Trial<'_> {
-    /// A member takes from a reader the further records of its peers and of the vote, but none of a removed
-    /// member, of itself, or from a later group.
-    pub(super) fn try_collection(&self) -> Outcome {
-        let own = &self.after.replica;
-        let members = self.node.members(own);
-        if !self.has_entered() || !self.is_member() || members.members().count() == 1 {
-            return Ok(());
-        }
-        let mut reader = self.after.clone();
-        let mut expected = own.replica_ts().clone();
-        for origin in members.places().chain([ReplicaId::SEQUENCER]) {
-            self.add_record(
-                &mut reader.replica,
-                origin,
-                visit(Payload::Noop, own.period(), missing_dependency()),
-            );
-            if origin == ReplicaId::SEQUENCER || members.is_member(origin) && origin != self.node.id
-            {
-                expected.set(origin, own.count_of(origin) + 1);
-            }
-        }
-        // Some models allow only one record in a reply.
-        let mut unlimited = self.node.clone();
-        unlimited.limits = Limits::STANDARD;
-        let reply =
-            unlimited.reply_to_reader(&reader, &RecentRecords::default(), &ReaderProgress::of(own));
-        let ReaderReply::Records(reply) = reply else {
-            return Err("gets no records from a reader".into());
-        };
-
-        let (peer, gossip) =
-            self.node.collected(own, reply.clone()).ok_or("ignores the records of a reader")?;
-        let step = self.then(Input::Message(Sender::Replica(peer), Message::Gossip(gossip)));
-        let held = step.after.replica.replica_ts();
-        ensure!(*held == expected, "holds {held:?} after it has asked a reader");
-
-        let mut later = [reply.clone(), reply];
-        later[0].group.sender.epoch += 1;
-        later[1].group.sender.timeline.start += 1;
-        let is_ignored = |reply| self.node.collected(own, reply).is_none();
-        ensure!(
-            later.into_iter().all(is_ignored),
-            "takes records from a reader with a later group"
-        );
-        Ok(())
-    }
-
     pub(super) fn try_polls(&self) -> Outcome {
         if !self.is_member() {
             return Ok(());

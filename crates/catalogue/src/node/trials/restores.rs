@@ -1,4 +1,4 @@
-//! Trials of restores: each state is a backup. The models `recover*` continue in such a timeline.
+//! Trials of restores: each state is a backup. The models `restore*` continue in such a timeline.
 
 use super::{Outcome, STRANGER, Trial, visit};
 use crate::application::{Application, Payload, Tags};

@@ -83,13 +83,11 @@ impl Trial<'_> {
             state.sequencer.requests.insert(update.id, OrderedRequest { update, replies: true });
         });
         busy.check_stopwatch()?;
-        let mut outvoted = self.node.clone();
-        outvoted.deputies = vec![ReplicaId(0)];
-        for node in [&outvoted, &self.reader()] {
-            let mut state = self.after.clone();
-            node.on_clock(&mut state, TICK_MS_MAX, &mut Default::default());
-            ensure!(!node.needs_clock(&state), "measures time although it must not lead");
-        }
+
+        let reader = self.reader();
+        let mut state = self.after.clone();
+        reader.on_clock(&mut state, TICK_MS_MAX, &mut Default::default());
+        ensure!(!reader.needs_clock(&state), "measures time although it must not lead");
         Ok(())
     }
 

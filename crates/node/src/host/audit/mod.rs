@@ -134,10 +134,6 @@ impl Audits {
         !self.outvoted_by.is_empty()
     }
 
-    pub fn outvoted_by(&self) -> &[ReplicaId] {
-        &self.outvoted_by
-    }
-
     pub fn divergence(&self) -> Option<Divergence> {
         let mut peers: Vec<_> = self.differing.iter().copied().collect();
         if peers.is_empty() {

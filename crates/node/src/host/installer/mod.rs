@@ -13,7 +13,7 @@ use super::{
 use crate::{
     protocol::Replica,
     storage::recovery::catch_interruption,
-    wire::{Chunk, Packet, RepairProgress, StateError},
+    wire::{Chunk, Packet, StateError},
 };
 use chinwag_proto::{
     Digests, GOSSIP_LOG_MAX, GroupReport, Interruption, ReplicaId, Timer, Timestamp,
@@ -40,8 +40,6 @@ pub(super) struct SnapshotInstaller {
     rest: Duration,
     /// The panics of the service on own records in earlier snapshots, which the next one does not repeat.
     failures: Vec<Interruption>,
-    /// The ticket and the progress of the last repair of this member.
-    last_repair: Option<(u64, RepairProgress)>,
     /// A number for the next download that this process has not used.
     next_download: u64,
 }
@@ -55,8 +53,6 @@ pub(super) enum Reason {
     Trimmed,
     /// The data of a member are damaged.
     Damaged,
-    /// An operator replaces the value of a member.
-    Repair { ticket: u64 },
 }
 
 /// The effect of a chunk, or of a step of the installation.
@@ -66,7 +62,6 @@ pub(super) enum SnapshotProgress {
     Unreadable(ReplicaId, StateError),
     /// The snapshot is durable and has replaced the state. These timers replace all others.
     Installed {
-        reason: Reason,
         timers: Vec<Timer>,
     },
 }
@@ -106,7 +101,6 @@ impl SnapshotInstaller {
             failed: None,
             rest: Duration::ZERO,
             failures: Vec::new(),
-            last_repair: None,
             next_download: u64::from(process_id) << 32,
         }
     }
@@ -122,24 +116,15 @@ impl SnapshotInstaller {
     }
 
     pub fn is_repairing(&self) -> bool {
-        matches!(
-            self.incoming.as_deref(),
-            Some(Incoming { reason: Reason::Repair { .. } | Reason::Damaged, .. })
-        )
+        matches!(self.incoming.as_deref(), Some(Incoming { reason: Reason::Damaged, .. }))
     }
 
     /// Returns whether the steps of timers must wait, because the journal would replay them on the snapshot.
     pub fn suspends_timers(&self) -> bool {
         self.incoming.as_ref().is_some_and(|incoming| match incoming.reason {
-            Reason::Reader | Reason::Damaged | Reason::Repair { .. } => true,
+            Reason::Reader | Reason::Damaged => true,
             Reason::Trimmed => incoming.is_installing(),
         })
-    }
-
-    /// Returns the progress of the repair with this ticket, if it is the last one.
-    pub fn repair_progress(&self, ticket: u64) -> Option<RepairProgress> {
-        let (last_ticket, progress) = self.last_repair?;
-        (last_ticket == ticket).then_some(progress)
     }
 
     /// Returns when the next request for a chunk is due.
@@ -159,9 +144,6 @@ impl SnapshotInstaller {
             download,
             stage: Stage::Receiving,
         }));
-        if let Reason::Repair { ticket } = reason {
-            self.last_repair = Some((ticket, RepairProgress::Copying));
-        }
     }
 
     /// Drops an incomplete snapshot, because a reader turns to this member. A complete one stays.
@@ -277,7 +259,7 @@ impl SnapshotInstaller {
             Ok(replica) => replica,
             Err(error) => return Ok(SnapshotProgress::Unreadable(from, error)),
         };
-        // An outvoted member gives a copy only if an operator says that its value is right.
+        // The stored verdict of the source can be older than its last audit.
         replica.history.outvoted_by.clear();
         match incoming.reason {
             Reason::Reader => {
@@ -292,7 +274,7 @@ impl SnapshotInstaller {
                 }
                 incoming.begin_checkpoint(cx, replica)
             }
-            Reason::Trimmed | Reason::Damaged | Reason::Repair { .. } => {
+            Reason::Trimmed | Reason::Damaged => {
                 incoming.stage = Stage::Received(replica);
                 Ok(SnapshotProgress::Pending)
             }
@@ -317,8 +299,8 @@ impl SnapshotInstaller {
                 let timers = cx.machine.restart(replica);
                 let replica_ts = cx.machine.replica().replica_ts();
                 info!("{me:?}: has its copy, with timestamp {replica_ts:?}");
-                self.end(RepairProgress::Installed);
-                return Ok(SnapshotProgress::Installed { reason, timers });
+                self.end();
+                return Ok(SnapshotProgress::Installed { timers });
             }
             (_, Some(end)) => return Ok(incoming.on_failed_checkpoint(cx, end)),
             (Stage::Received(mut replica), None) => {
@@ -364,16 +346,12 @@ impl SnapshotInstaller {
     /// Drops the snapshot. Its checkpoint must not be running.
     pub fn give_up(&mut self, now: Duration) {
         self.failed = self.incoming.as_ref().map(|incoming| (incoming.source, now + PATIENCE * 3));
-        self.end(RepairProgress::Failed);
+        self.end();
     }
 
-    /// Forgets the snapshot. If it was for a repair, the operator gets this outcome.
-    fn end(&mut self, outcome: RepairProgress) {
-        if let Some(incoming) = self.incoming.take()
-            && let Reason::Repair { ticket } = incoming.reason
-        {
-            self.last_repair = Some((ticket, outcome));
-        }
+    /// Forgets the snapshot.
+    fn end(&mut self) {
+        self.incoming = None;
         self.stalled = None;
     }
 }

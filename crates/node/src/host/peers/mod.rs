@@ -234,16 +234,6 @@ impl Peers {
         self.hints = hints;
     }
 
-    /// Forgets all peers, because a new timeline can give their names to others.
-    pub fn clear(&mut self, now: Duration) {
-        let zero = Timestamp::zero(1);
-        for peer in &mut self.all {
-            *peer =
-                Peer::new(peer.id, now, Replication::new(self.me, &zero, 2, self.gossip_interval));
-        }
-        self.sources = Sources::new(self.me, !self.is_reader, zero, self.gossip_interval);
-    }
-
     pub fn address(&self, now: Duration, peer: ReplicaId) -> Option<SocketAddr> {
         self.all[peer.index()].route(now)
     }

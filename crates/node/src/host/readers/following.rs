@@ -335,9 +335,7 @@ impl Following {
         let ReaderAnswer { secret, member, digests, reply, .. } = answer;
         let reason = match reply? {
             _ if secret != cx.machine.secret() => "the cluster was created again",
-            _ if member.timeline != cx.machine.replica().timeline() => {
-                "the cluster was restored or recovered"
-            }
+            _ if member.timeline != cx.machine.replica().timeline() => "the cluster was restored",
             ReaderReply::Records(gossip)
                 if cx.machine.digests().differences(digests, &gossip.log).is_empty() =>
             {

@@ -142,7 +142,6 @@ impl Joining {
             }
             // The next group record shows what to do.
             GroupReply::Submitted | GroupReply::Refused(ChangeRefusal::Changed) => {}
-            GroupReply::Repair(_) | GroupReply::Holds(_) => {}
             GroupReply::Refused(objection) => self.warn_of(now, objection),
         }
     }
@@ -154,7 +153,7 @@ impl Joining {
                 ChangeRefusal::InUse(member) => {
                     format!(". If its data are lost, run `chinwag remove {member}`")
                 }
-                ChangeRefusal::NoMajority => ". Start them, or run `chinwag recover`".into(),
+                ChangeRefusal::NoMajority => ". Start them, or see `chinwag doctor`".into(),
                 _ => String::new(),
             };
             warn!("new replica: waits, because {objection}{remedy}");

@@ -15,5 +15,5 @@ pub(super) use following::Following;
 pub use following::{PROBE_MEMBERS_INTERVAL, SOURCE_TIMEOUT};
 pub(super) use joining::Joining;
 pub use joining::{Applicant, PROBE_TIMEOUT};
+pub(super) use serving::Readers;
 pub use serving::{READER_POLL_HELD_FOR, READERS_MAX, RECENT_BYTES_MAX};
-pub(super) use serving::{Readers, answer_to};

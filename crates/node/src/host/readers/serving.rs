@@ -4,11 +4,11 @@
 //! have the same records and share one encoded answer.
 
 use crate::{
-    host::{Context, DropReason, HostConfig, LOST_AFTER, state_machine::StateMachine},
-    protocol::{Change, Gossip, ReaderReply, RecentRecords},
+    host::{Context, DropReason, HostConfig, state_machine::StateMachine},
+    protocol::{Change, RecentRecords},
     wire::{Pace, Packet, ReaderAnswer, ReaderPoll},
 };
-use chinwag_proto::{ReaderProgress, ReplicaId};
+use chinwag_proto::ReaderProgress;
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,
@@ -52,8 +52,6 @@ pub(in crate::host) struct Readers {
     wake_at: Option<Duration>,
     /// The time of the last poll of each reader, so that an operator can find them.
     seen: BTreeMap<SocketAddr, Duration>,
-    /// The reader whose records an operator wants here, and when its answer is too late.
-    collecting: Option<(SocketAddr, Duration)>,
 }
 
 impl Readers {
@@ -68,7 +66,6 @@ impl Readers {
             round_from: Duration::ZERO,
             wake_at: None,
             seen: BTreeMap::new(),
-            collecting: None,
         }
     }
 
@@ -109,30 +106,6 @@ impl Readers {
     pub fn addresses(&self, now: Duration) -> Vec<SocketAddr> {
         let recent = self.seen.iter().filter(|(_, at)| now < **at + RECENT_KEPT_FOR);
         recent.map(|(reader, _)| *reader).collect()
-    }
-
-    /// Asks a reader for the next records that this member lacks.
-    pub fn collect(&mut self, cx: &mut Context, reader: SocketAddr) {
-        self.collecting = Some((reader, cx.now + LOST_AFTER));
-        let poll =
-            ReaderPoll { progress: ReaderProgress::of(cx.machine.replica()), pace: Pace::Urgent };
-        cx.outbox.queue_addressed(reader.into(), &Packet::ReaderPoll(poll));
-    }
-
-    /// Returns the records in the answer to [`Readers::collect`] as gossip, after its sender.
-    pub fn on_answer(
-        &self,
-        cx: &Context,
-        from: SocketAddr,
-        answer: ReaderAnswer,
-    ) -> Option<(ReplicaId, Gossip)> {
-        let machine = &cx.machine;
-        let Some(ReaderReply::Records(reply)) = answer.reply else { return None };
-        let is_trusted =
-            self.collecting.is_some_and(|(reader, until)| reader == from && cx.now < until)
-                && answer.secret == machine.secret()
-                && machine.digests().differences(answer.digests, &reply.log).is_empty();
-        if is_trusted { machine.manager().collected(machine.replica(), reply) } else { None }
     }
 
     /// Queues the answers that are due.
@@ -200,11 +173,7 @@ impl Readers {
     }
 }
 
-pub(in crate::host) fn answer_to(
-    poll: &ReaderPoll,
-    recent: &RecentRecords,
-    machine: &StateMachine,
-) -> ReaderAnswer {
+fn answer_to(poll: &ReaderPoll, recent: &RecentRecords, machine: &StateMachine) -> ReaderAnswer {
     let replica = machine.replica();
     let asked = poll.progress.replica_ts.clone();
     let reply = || machine.manager().reply_to_reader(machine.state(), recent, &poll.progress);

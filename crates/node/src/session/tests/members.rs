@@ -111,14 +111,13 @@ impl Cluster {
                 settings: String::new(),
                 group,
                 unconfirmed: Vec::new(),
-                leave: None,
+                is_leaving: false,
                 replica_ts: Timestamp::zero(1),
                 heard: Vec::new(),
                 cluster: None,
                 is_outvoted: false,
                 readers: Vec::new(),
                 awaits_data: false,
-                is_new_to_readers: false,
             };
             return ("group", Some(description::reply(&description)));
         }

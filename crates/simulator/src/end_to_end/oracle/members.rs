@@ -31,20 +31,18 @@ pub struct Members {
     given_up: Tags,
     /// The names of all members that have joined in the present timeline.
     names: BTreeSet<MemberName>,
-    /// The members that have left since the last recovery, and so have handed over their updates.
+    /// The members that have left, and so have handed over their updates.
     left: BTreeSet<Directory>,
-    /// The members that the last prompt of `recover` has promised to keep.
-    survivors: Vec<Directory>,
     /// The members whose loss the operator has accepted.
     accepted_losses: BTreeSet<MemberName>,
     /// The number of members that were removed as lost.
     removals: u64,
-    /// The number of restores, and of beginnings and ends of recoveries.
+    /// The number of restores.
     disasters: u64,
     /// The number of group records in a row that differ only in their epochs.
     idle_renewals: u32,
-    /// How often a value has changed without an update.
-    wrong_values: u64,
+    /// Whether a value has changed without an update.
+    has_wrong_value: bool,
     /// The newest directory at the time when an audit outvoted a wrong value.
     outvoted_at: Option<u32>,
 }
@@ -58,7 +56,7 @@ struct History {
     ordered: Vec<(u32, u64)>,
     /// The updates that were first stored in this history.
     updates: Tags,
-    /// Whether the operator has agreed to a recovery, or has started an old copy.
+    /// Whether the operator has started an old copy.
     is_given_up: bool,
 }
 
@@ -178,8 +176,6 @@ impl Members {
         if let Some(group) = last_group {
             self.check_group(cluster, &group)?;
         }
-        // This comes first, because the step of a recovery can give a lost ordered update a new position.
-        self.give_up_lost(&cluster.group);
         self.stored.insert(directory, now);
         self.give_up_lost(&cluster.group);
         Ok(true)
@@ -195,7 +191,7 @@ impl Members {
             return Err("an outvoted value never reaches a new member".into());
         }
         let Some(divergence) = host.status().divergence else { return Ok(()) };
-        if self.wrong_values == 0 {
+        if !self.has_wrong_value {
             return Err(format!("no audit raises a false alarm: {divergence:?}"));
         }
         // All wrong values of a run are equal, so a second one without a verdict could be the source.
@@ -228,22 +224,6 @@ impl Members {
         }
         cluster.log(|| format!("the group is {group}"));
         let before = std::mem::replace(&mut cluster.group, group.clone());
-        if group.timeline() > before.timeline() {
-            if !self.histories.values().any(|history| history.is_given_up) {
-                return Err(format!("{LOSS_IS_REPORTED}: a recovery"));
-            }
-            let mut survivors = self.survivors.iter().filter_map(|one| self.stored.get(one));
-            if survivors.any(|stored| !group.cut.covers(&stored.replica_ts)) {
-                return Err("a recovery keeps the records of all survivors".into());
-            }
-            cluster.counts.add(Feature::Recovery);
-            self.left.clear();
-            self.names.clear();
-            self.disasters += 1;
-            // The operator has chosen the survivors with their values.
-            self.outvoted_at = None;
-            return Ok(());
-        }
         let is_idle = Group { epoch: group.epoch, ..before.clone() } == *group;
         self.idle_renewals = if is_idle { self.idle_renewals + 1 } else { 0 };
         if self.idle_renewals > IDLE_RENEWALS_MAX {
@@ -299,8 +279,8 @@ impl Members {
     // ---- the decisions of the operator ----
 
     pub(super) fn on_restore(&mut self) {
-        let Self { disasters, wrong_values, .. } = *self;
-        *self = Self { disasters: disasters + 1, wrong_values, ..Self::default() };
+        let Self { disasters, has_wrong_value, .. } = *self;
+        *self = Self { disasters: disasters + 1, has_wrong_value, ..Self::default() };
     }
 
     /// Notes that the operator has accepted the loss of a member.
@@ -308,27 +288,9 @@ impl Members {
         self.accepted_losses.insert(name);
     }
 
-    /// Notes that the operator has accepted the losses of a recovery.
-    pub fn on_recovery_confirmed(&mut self, survivors: Vec<Directory>) {
-        self.survivors = survivors;
-        self.histories.values_mut().for_each(|history| history.is_given_up = true);
-        self.disasters += 1;
-    }
-
-    /// Notes that the operator has deleted all other directories, to undo a recovery.
-    pub fn on_undo(&mut self, group: &Group, kept: &[Directory]) {
-        self.on_recovery_confirmed(Vec::new());
-        self.names.clear();
-        let deleted: Vec<_> =
-            self.stored.extract_if(.., |directory, _| !kept.contains(directory)).collect();
-        for (_, stored) in deleted {
-            self.given_up.merge(&stored.updates.without(&self.kept(group)));
-        }
-    }
-
     pub fn on_wrong_value(&mut self, directory: Directory) {
         self.stored.entry(directory).and_modify(|stored| stored.is_wrong = true);
-        self.wrong_values += 1;
+        self.has_wrong_value = true;
         self.outvoted_at = None;
     }
 
@@ -336,10 +298,6 @@ impl Members {
 
     pub fn disasters(&self) -> u64 {
         self.disasters
-    }
-
-    pub fn wrong_values(&self) -> u64 {
-        self.wrong_values
     }
 
     /// Returns the members of a group that have stored a wrong value.
@@ -423,7 +381,7 @@ impl Members {
         }
     }
 
-    /// Returns the updates that were made after the last recovery.
+    /// Returns the updates of the present timeline.
     pub(super) fn of_present_history(&self, group: &Group) -> Tags {
         match self.histories.get(&group.timeline()) {
             Some(history) if !history.is_given_up => history.updates.clone(),

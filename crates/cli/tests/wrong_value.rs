@@ -93,15 +93,6 @@ fn expect(cluster: &Cluster, words: &[&str], code: i32, part: &str) {
     assert!(found == code && said.contains(part), "{found}: {said}");
 }
 
-/// Ends the load also after a panic.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 #[test]
 fn damaged_member_is_found_and_repaired_under_load() {
     let (cluster, pages) = diverged([0, 1_000_000, 0]);
@@ -152,18 +143,4 @@ fn damaged_member_is_found_and_repaired_under_load() {
     assert_eq!(cluster.status::<Counter>(1).unwrap().readiness(), Readiness::Ready);
     expect(&cluster, &["verify", "old"], 0, "backup of rm1");
     assert!(fs::read_to_string(cluster.file("rm1.log")).unwrap().contains("another value on"));
-}
-
-#[test]
-fn repair_without_a_majority_needs_a_source() {
-    let (cluster, _) = diverged([1, 2, 3]);
-    assert_eq!(run(&cluster, &["keys", "for-clients", "ring", "clients"]).0, 0);
-
-    expect(&cluster, &["repair", "rm1", "--yes"], 1, "no majority agrees");
-    let with_client_key = ["repair", "rm1", "--from", "rm2", "--yes", "--keys", "clients"];
-    expect(&cluster, &with_client_key, 2, "the key of a client");
-    expect(&cluster, &["repair", "rm1", "--from", "rm2", "--yes"], 0, "rm1 is repaired");
-    expect(&cluster, &["repair", "rm0", "--yes"], 0, "rm0 is repaired");
-
-    assert_eq!(cluster.answers::<Counter>(&()), [3; 3]);
 }
