@@ -2,7 +2,8 @@
 # Starts the replica of this container. It writes nothing, so a container can restart on a full volume.
 # A replica with an empty volume joins the cluster, as soon as no member has its address. It never creates one:
 #   start.sh init             does that, once and in the first container
-#   start.sh restore BACKUP   does so from a backup
+#   start.sh restore BACKUP   does so from a backup, or from a data directory that was moved away
+# While the volume has a file `paused`, no replica starts. A restore needs this, because a pod cannot be stopped.
 #   CHINWAG_CLUSTER  the configuration of the cluster (default /etc/chinwag/cluster.toml)
 #   CHINWAG_RING     the key ring (default /etc/chinwag-ring/ring). Other users must not be able to read it
 #   CHINWAG_DATA     a directory that outlives the container (default /var/lib/chinwag)
@@ -20,6 +21,10 @@ case $id in
     exit 2
     ;;
 esac
+
+while [ $# -eq 0 ] && [ -e "${data%/data}/paused" ]; do
+  sleep 1
+done
 
 [ $# -gt 0 ] || set -- serve --advertise "${CHINWAG_ADDRESS:?give the address of this replica}" \
   --join "${CHINWAG_JOIN:-$CHINWAG_ADDRESS}" \

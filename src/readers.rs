@@ -164,6 +164,12 @@ impl ReplicaManager {
         ReaderReply::Records(Gossip { log, ts, complete: true, asks: false, table, group })
     }
 
+    /// Returns whether a reader has records that the cluster has given up, according to the copy of a member.
+    /// The reader can have the last copy of these updates, so it must keep its data.
+    pub fn holds_lost_records<S: Service>(reader: &Replica<S>, copy: &Replica<S>) -> bool {
+        copy.has_lost(reader.replica_ts()) || !copy.keeps(reader.timeline(), reader.replica_ts())
+    }
+
     /// Turns the copy of a member into the state of a reader.
     ///
     /// The copy replaces the reader's own state, although that can have further records. A reader has

@@ -5,10 +5,10 @@ use crate::{
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    protocol::ServiceTable,
+    protocol::{Replica, ServiceTable},
     session::KnownReplica,
     storage::{Backup, BackupError, BackupHeader, BackupWriter, FirstMember},
-    wire::{Readiness, Status},
+    wire::{Description, Readiness, Status},
 };
 use chinwag_proto::ReplicaId;
 use chinwag_runtime::{
@@ -35,11 +35,18 @@ pub const ABOUT_INIT: &str =
 The first replica in `replicas` gets the new cluster, and the others join it when they start.";
 
 /// The end of the help of `restore`.
-pub const STEPS: &str = "To restore a cluster that is lost:
-  1  stop its remaining replicas, and move its data directories away
-  2  restore one replica, and start it
-  3  start the others with --join and its address
+pub const STEPS: &str = "To restore a cluster whose majority is lost:
+  1  stop its clients. `chinwag doctor` then names the best data directory
+  2  stop its remaining members, and move their data directories away
+  3  restore this directory or a backup for one replica, and start it
+  4  start the others with --join and its address
+The command needs the operator's key ring. The old members must stay stopped.
 To replace one replica of a cluster that still works, use `chinwag remove` and `chinwag serve --join`.";
+
+/// The risks of a restore that the command cannot see.
+const RESTORE_WARNING: &str = "warning: all updates that these data lack are lost, even acknowledged ones, \
+    and locks can be granted again. The old members must stay stopped: if a majority of them runs, there are \
+    two clusters. Revoke the keys of lost machines with `chinwag keys revoke`";
 
 /// Options of `chinwag backup`.
 #[derive(Args)]
@@ -66,7 +73,7 @@ pub struct BackupArgs {
 /// Options of `chinwag restore`.
 #[derive(Args)]
 pub struct RestoreArgs {
-    /// A backup, or a copy of a data directory.
+    /// A backup, or the data directory of a stopped replica. It is not changed.
     backup: PathBuf,
     #[command(flatten)]
     member: FirstMemberArgs,
@@ -85,8 +92,8 @@ pub struct FirstMemberArgs {
     /// The place of the replica's address in `replicas`, instead of `id` in the file.
     #[arg(long, value_name = "NUMBER")]
     id: Option<u16>,
-    /// The key ring, instead of the configuration's, to check that the cluster has stopped. A restore also
-    /// takes the revocations from the operator's ring.
+    /// The key ring, instead of the configuration's, to check that the cluster has stopped. A restore needs
+    /// the operator's ring, and takes its revocations.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
     /// Print a JSON object.
@@ -211,14 +218,17 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
     let failed = |error| serve::to_cli_error(&args.config[0], error);
     let configs = args.configs()?;
     let config = &configs[0];
+    terminal::check_keys(config)?;
     let replicas = creation::empty_replicas(&configs).map_err(failed)?;
     let (replica, others) = replicas.split_first().expect("one file is required");
     let service = services::select_for(config, &args.config[0])?.table;
     let bar = Bar::new();
     let backup = read(service, backup, &bar)?;
     backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
-    backup.replica(service).map_err(|error| to_cli_error(&error))?;
-    creation::check_stopped(config).map_err(failed)?;
+    let saved = backup.replica(service).map_err(|error| to_cli_error(&error))?;
+    let running = creation::check_stopped(config).map_err(failed)?;
+    let losses = known_losses(&saved, &running);
+    drop(saved);
 
     // The file of a member that has joined has no number.
     let id =
@@ -236,12 +246,10 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
         invitation.store(&other.data_dir).map_err(CliError::usage)?;
     }
 
-    if terminal::check_keys(config).is_err() {
-        eprintln!(
-            "Keys that ended after the backup work again. `chinwag doctor` with the operator's ring \
-             lists them"
-        );
+    for loss in losses {
+        eprintln!("warning: {loss}");
     }
+    eprintln!("{RESTORE_WARNING}");
     let header = backup.header;
     let directory = replica.data_dir.display().to_string();
     if args.json {
@@ -260,6 +268,29 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
     }
     println!("Do not repeat this for further replicas: start them with --join {address}");
     Ok(())
+}
+
+/// Describes the losses that the restored data and the running readers show.
+fn known_losses(saved: &Replica, running: &[(String, Description)]) -> Vec<String> {
+    let mut losses = Vec::new();
+    for (address, reader) in running {
+        let held = &reader.replica_ts;
+        if !saved.replica_ts().covers(held) || !saved.keeps(reader.group.timeline(), held) {
+            losses.push(format!(
+                "the reader at {address} has further updates: {held:?}. It will stop, and keep its data \
+                 directory. To continue with these updates, restore that directory instead"
+            ));
+        }
+    }
+
+    let blocked = saved.pending_count();
+    if blocked > 0 {
+        losses.push(format!("{blocked} updates depend on lost ones, and take effect without them"));
+    }
+    if !saved.history.outvoted_by.is_empty() {
+        losses.push("an audit has outvoted this value, and all members will get it".into());
+    }
+    losses
 }
 
 impl FirstMemberArgs {

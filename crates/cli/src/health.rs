@@ -3,13 +3,14 @@
 use crate::{
     CliError, comparison, config_with, keys,
     output::rename_program,
+    restore_steps,
     status::{self, StatusArgs},
     terminal::Terminal,
 };
 use chinwag_node::{
     config::Config,
     host::Verdict,
-    operator::Survey,
+    operator::{RestoreAdvice, Survey},
     session::KnownReplica,
     storage::REMEDY,
     transport::CongestionControl,
@@ -28,9 +29,9 @@ const LOSSY_ROUND_TRIP_MIN: Duration = Duration::from_millis(20);
 /// The end of the report about different values.
 const CAUSES_AND_REMEDY: &str = "Likely causes are updates that do not commute, a clock, chance or the order \
     of a hash table in `apply`, a field with `serde(skip)`, or a wrong migration. Correct the service, and \
-    run `chinwag repair NAME` for each member with a wrong value. Start a wrong reader with an empty \
-    directory. If the replicas only store the same answers in other ways, implement `Service::comparable` \
-    instead";
+    run `chinwag remove NAME` for each wrong member. Then start it, and each wrong reader, with an empty \
+    directory. If no majority is right, stop all members, and `chinwag restore` a right directory. If the \
+    replicas only store the same answers in other ways, implement `Service::comparable` instead";
 
 /// Options of `chinwag doctor`.
 #[derive(Args)]
@@ -54,7 +55,8 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     status::ask_all(&mut client, wait / 2);
     let known = client.known_replicas();
     let names = status::names(&client);
-    let survey = Survey::of_all(&mut Terminal::open(args, false)?);
+    let mut terminal = Terminal::open(args, false)?;
+    let survey = Survey::of_all(&mut terminal);
     let is_displaced = |name| survey.as_ref().is_ok_and(|survey| survey.is_displaced(name));
     let asked = known.iter().map(|KnownReplica { name, address, .. }| {
         let start = Instant::now();
@@ -94,11 +96,15 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     }
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
-    problems.extend(quorum_problem(&known, &statuses).map(|problem| (None, problem)));
     if let Ok(survey) = survey {
         let found =
             survey.second_clusters().into_iter().chain(missed_revocations(&config, &survey));
         problems.extend(found.map(|problem| (None, problem)));
+        if survey.check_one_cluster().is_ok()
+            && let Some(advice) = RestoreAdvice::find(&mut terminal, survey.clone())
+        {
+            problems.push((None, restore_steps::explain(&config, &survey, &advice)));
+        }
     }
     problems
         .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));
@@ -292,21 +298,6 @@ impl Probe<'_> {
              behind a NAT answers only at its own site. If a member is gone for good, run `chinwag remove`"
         )
     }
-}
-
-/// Finds out whether a cluster that uses ordered updates has too few replicas for them.
-fn quorum_problem(known: &[KnownReplica], answers: &[(ReplicaId, &Status)]) -> Option<String> {
-    let members = || known.iter().filter(|replica| !replica.is_reader);
-    let voters = members().count();
-    let present = members().filter(|one| answers.iter().any(|(id, _)| *id == one.name.id)).count();
-    let has_order = answers.iter().any(|(_, status)| status.replica_ts.ordered() > 0);
-    let needed = voters / 2 + 1;
-    (has_order && present < needed).then(|| {
-        format!(
-            "ordered updates and fresh reads need {needed} of the {voters} members, and have only \
-             {present}. Start the others; if they are lost for good, see `chinwag recover`"
-        )
-    })
 }
 
 /// Finds the keys that are revoked in the operator's ring, but not in the cluster.

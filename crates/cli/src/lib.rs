@@ -40,6 +40,7 @@ mod output;
 mod progress;
 #[doc(hidden)]
 pub mod relay;
+mod restore_steps;
 mod salvage;
 mod serve;
 mod services;

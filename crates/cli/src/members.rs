@@ -37,6 +37,7 @@ pub struct RemoveArgs {
 /// Prints the members of a cluster, and the unfinished changes.
 pub fn members(args: &StatusArgs) -> Result<(), CliError> {
     let survey = Survey::take(&mut Terminal::open(args, false)?)?;
+    survey.check_one_cluster()?;
     let group = &survey.group;
     if !args.json {
         println!("epoch {}", group.epoch);

@@ -24,7 +24,8 @@ pub fn program_name() -> &'static str {
 
 /// The text with this program's name in the commands that it recommends, such as `chinwag doctor`.
 pub fn rename_program(text: &str) -> String {
-    text.replace("`chinwag ", &format!("`{} ", program_name()))
+    let name = program_name();
+    text.replace("`chinwag ", &format!("`{name} ")).replace("    chinwag ", &format!("    {name} "))
 }
 
 /// The command line with this program's name in its help.

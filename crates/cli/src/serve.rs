@@ -252,6 +252,7 @@ fn exit_code(error: &HostError) -> u8 {
         HostError::OtherCluster { .. }
         | HostError::Removed { .. }
         | HostError::NumbersReused { .. }
+        | HostError::HoldsLostUpdates
         | HostError::Superseded { .. }
         | HostError::VotesLost { .. }
         | HostError::StateLost { .. } => 5,

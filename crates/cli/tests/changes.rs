@@ -1,4 +1,4 @@
-//! Real processes: replicas that join, replace a lost member, or recover from the loss of a majority.
+//! Real processes: replicas that join, replace a lost member, or are restored after the loss of a majority.
 //! `members.rs` has the commands `remove` and `members`, and the clients.
 
 use crate::common::processes::{
@@ -179,11 +179,9 @@ fn commands_refuse_two_clusters_with_one_name() {
     cluster.config.replicas.extend(other.config.replicas.clone());
     cluster.configure(|_| {});
 
-    for words in [&["recover", "--yes"], &["remove", "rm0"]] {
-        wait_until("both answer in time", || {
-            said(&run(&cluster, words)).1.contains("two clusters")
-        });
-    }
+    wait_until("both answer in time", || {
+        said(&run(&cluster, &["remove", "rm0"])).1.contains("two clusters")
+    });
 }
 
 /// rqlite/rqlite#1066: each member knows only its own new address, and that of the first one.
@@ -230,22 +228,6 @@ fn running_client_follows_a_member_that_moves() {
             client.connection().statuses(Duration::from_millis(300))[1].is_some()
         });
     }
-}
-
-#[test]
-fn member_from_before_a_restore_stops() {
-    let mut cluster = Cluster::start::<OrSet>(2, 0);
-    cluster.kill(1);
-    add(&cluster, "ann", "0", "early");
-    text(&run(&cluster, &["backup", "monday", "--replica", "0"]));
-    cluster.kill(0);
-    fs::remove_dir_all(cluster.file("rm0")).unwrap();
-    text(&run(&cluster, &["restore", "monday"]));
-    cluster.run(0);
-
-    cluster.run(1);
-
-    assert_eq!(cluster.exit(1).code(), Some(5));
 }
 
 /// A container has its own name in its own `/etc/hosts`.
@@ -325,38 +307,59 @@ fn lost_member_is_replaced_with_one_command() {
     assert!(code == Some(5) && reason.contains("was removed as lost"), "{reason}");
 }
 
-/// etcd-io/etcd#14009: recover, join again, and start the old majority.
 #[test]
-fn survivors_recover_from_the_loss_of_a_majority() {
-    let mut cluster = Cluster::start::<Store>(5, 0);
-    let update =
-        |cluster: &Cluster, words: &[&str]| text(&run(cluster, &[&["update"], words].concat()));
-    update(&cluster, &["create", "door", "ann"]);
-    cluster.wait_until_all_agree::<Store>();
-    let (code, reason) = said(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
-    assert!(code == Some(1) && reason.contains("a majority of the members can vote"), "{reason}");
-    for id in [0, 1, 2] {
-        cluster.kill(id);
-    }
-    update(&cluster, &["--session", "bob", "--replica", "4", "put", "window", "open"]);
-    assert!(said(&run(&cluster, &["set", "retry_window_s", "5"])).1.contains("chinwag recover"));
-    let (code, reason) = said(&run(&cluster, &["recover", "--keep", "rm3"]));
-    assert!(
-        code == Some(1) && reason.contains("rm0, rm1, rm2") && reason.contains("--yes"),
-        "{reason}"
-    );
+fn commands_of_doctor_restore_a_lost_majority() {
+    let mut cluster = Cluster::start_with_keys::<Store>(2);
+    cluster.kill(0);
+    text(&run(&cluster, &["update", "--session", "bob", "put", "window", "open"]));
+    assert!(said(&run(&cluster, &["remove", "rm0"])).1.contains("chinwag restore"));
+    let mut report = String::new();
+    wait_until("doctor names the best directory", || {
+        report = said(&run(&cluster, &["doctor", "--compare-ms", "0"])).1;
+        report.contains("is that of rm1")
+    });
+    let report =
+        report.replace("DIR", "rm1").replace("FILE", "rm0.toml").replace("OPERATOR_RING", "ring");
+    let arguments = |start: &str| -> Vec<_> {
+        let line = report.lines().find(|line| line.trim().starts_with(start)).unwrap();
+        line.split_whitespace().skip(1).collect()
+    };
 
-    text(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
+    cluster.kill(1);
+    fs::rename(cluster.file("rm1"), cluster.file(arguments("mv")[1])).unwrap();
+    let (code, warning) = said(&run(&cluster, &arguments("chinwag restore")));
+    assert!(code == Some(0) && warning.contains("must stay stopped"), "{warning}");
+    let _first = spawn(&mut command(&cluster, &arguments("chinwag serve")));
+    let address = &cluster.config.replicas[0];
+    let _second = spawn(&mut joining(&cluster, 1, address));
 
-    let address = free_address();
-    let _new = spawn(&mut joining(&cluster, 3, &address));
-    wait_for_members(&cluster, &address, &["rm0.1", "rm1.1", "rm3"]);
-    update(&cluster, &["--session", "bob", "replace", "door", "ann", "bob"]);
-    let get =
-        |key| text(&run(&cluster, &["query", "--session", "bob", "--replica", "0", "get", key]));
-    assert_eq!([get("door"), get("window")], ["bob", "open"]);
-    text(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
-    cluster.run(1);
-    assert_eq!(cluster.exit(1).code(), Some(5));
-    assert!(cluster.client::<Store>(TIMEOUT).synchronize().is_ok());
+    wait_for_members(&cluster, address, &["rm0.1", "rm1"]);
+    text(&run(&cluster, &["update", "--session", "bob", "create", "door", "bob"]));
+    assert_eq!(text(&run(&cluster, &["query", "--session", "bob", "get", "window"])), "open");
+}
+
+/// etcd-io/etcd#7540. The restored machine does not reach the others during the command.
+#[test]
+fn restore_of_one_machine_leaves_the_majority_running() {
+    let mut cluster = Cluster::start_with_keys::<OrSet>(3);
+    text(&run(&cluster, &["backup", "monday"]));
+    add(&cluster, "ann", "0", "late");
+    cluster.kill(2);
+    let mut alone = cluster.config.clone();
+    alone.replicas.drain(..2);
+    fs::write(cluster.file("alone.toml"), toml_of(&alone)).unwrap();
+    let place = ["--config", "alone.toml", "--id", "0", "--data-dir", "stray"];
+    let restore =
+        |keys| run(&cluster, &[&["restore", "monday", "--keys", keys], &place[..]].concat());
+
+    text(&run(&cluster, &["keys", "for-clients", "ring", "clients"]));
+    assert_eq!(restore("clients").status.code(), Some(2));
+    text(&restore("ring"));
+    let _stray = spawn(command(&cluster, &["serve"]).args(place));
+
+    wait_until("doctor and both members report it", || {
+        let (code, report) = said(&run(&cluster, &["doctor", "--compare-ms", "0"]));
+        code == Some(1) && report.matches("was restored and serves another timeline").count() == 2
+    });
+    assert_eq!(elements(&cluster, "ann", "1"), set(["late"]));
 }

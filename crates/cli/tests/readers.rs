@@ -130,9 +130,9 @@ fn reader_outlives_its_members() {
 }
 
 #[test]
-fn reader_follows_a_restore_and_its_reversal() {
+fn reader_keeps_an_update_that_a_restore_has_lost() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
-    let _reader = site.follow(&[]);
+    let reader = site.follow(&["--data-dir", "copy"]);
     site.assert_reader_shows_update_of(0, "kept");
     text(&site.run(&["backup", "monday", "--config", "rm0.toml", "--replica", "0"]));
     site.assert_reader_shows_update_of(0, "lost");
@@ -147,23 +147,18 @@ fn reader_follows_a_restore_and_its_reversal() {
         site.cluster.run(id);
     }
 
-    site.assert_reader_shows_update_of(0, "later");
-    assert_eq!([site.read("kept").unwrap().len(), site.read("lost").unwrap().len()], [1, 0]);
+    assert_eq!(reader.wait().code(), Some(5));
 
-    // The operator undoes the restore.
     for id in site.cluster.ids() {
         site.cluster.kill(id);
+        fs::remove_dir_all(site.cluster.file(&format!("rm{id}"))).unwrap();
     }
+    text(&site.run(&["restore", "copy", "--config", "rm0.toml", "rm1.toml", "rm2.toml"]));
     for id in site.cluster.ids() {
-        let directory = site.cluster.file(&format!("rm{id}"));
-        fs::remove_dir_all(&directory).unwrap();
-        fs::rename(site.cluster.file(&format!("old{id}")), directory).unwrap();
         site.cluster.run(id);
     }
-    wait_until("the reader has the old data", || {
-        site.read("lost").is_ok_and(|values| values == ["new"])
-    });
-    assert_eq!(site.read("later").unwrap().len(), 0);
+    let _reader = site.follow(&[]);
+    wait_until("the update is back", || site.read("lost").is_ok_and(|values| values == ["new"]));
 }
 
 #[test]

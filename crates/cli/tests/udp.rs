@@ -198,4 +198,3 @@ fn address_of_another_cluster_harms_neither() {
     production.wait_until_all_agree::<Counter>();
     assert_eq!(production.answers::<Counter>(&()), [2, 2]);
 }
-

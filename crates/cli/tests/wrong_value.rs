@@ -1,22 +1,19 @@
-//! Replica processes find a wrong value by themselves, and `chinwag repair` replaces it under load.
+//! Replica processes find a wrong value by themselves, and the operator replaces its member.
 
-use crate::common::processes::{Cluster, TIMEOUT, wait_until};
+use crate::common::processes::{Cluster, wait_until};
 use chinwag_node::{
     config::Config,
     host::{Host, HostConfig, Input},
     protocol::{ErasedOp, Message, ServiceTable, Update},
-    session::{ClientError, Route},
-    wire::{Packet, Readiness},
+    wire::Packet,
 };
-use chinwag_proto::{ClientId, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp};
+use chinwag_proto::{ClientId, ReplicaId, RequestId, Sender, Serial, Timestamp};
 use chinwag_runtime::{files, net};
 use chinwag_services::Counter;
 use std::{
     fs,
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
-    sync::atomic::{AtomicBool, Ordering},
-    thread,
     time::Duration,
 };
 
@@ -94,53 +91,24 @@ fn expect(cluster: &Cluster, words: &[&str], code: i32, part: &str) {
 }
 
 #[test]
-fn damaged_member_is_found_and_repaired_under_load() {
-    let (cluster, pages) = diverged([0, 1_000_000, 0]);
-    let is_over = AtomicBool::new(false);
-    let write = |id| {
-        let mut client = cluster.client::<Counter>(TIMEOUT);
-        client.set_route(Route::Only(ReplicaId(id)));
-        let mut added = 0;
-        while !is_over.load(Ordering::Relaxed) {
-            match client.update(1) {
-                Ok(_) => added += 1,
-                // rm1 installs its copy, and this client may not turn to another member.
-                Err(ClientError::Refused(Refusal::Overloaded)) if id == 1 => {}
-                // On a slow machine, the refusal can come after a repetition.
-                Err(ClientError::OutcomeUnknown { .. }) if id == 1 => {
-                    wait_until("the update is stored", || client.flush().is_ok());
-                    added += 1;
-                }
-                Err(error) => panic!("{error}"),
-            }
-        }
-        added
-    };
+fn wrong_member_is_found_and_replaced() {
+    let (mut cluster, pages) = diverged([7, 1_000_000, 7]);
+    wait_until("rm1 is not ready", || page(pages, "/readyz").contains("its value differs"));
+    assert!(page(pages, "/readyz").starts_with("HTTP/1.1 503"));
+    let alarm = "chinwag_peer_value_differs{peer=\"rm0\"} 1";
+    wait_until("the metric shows the alarm", || page(pages, "/metrics").contains(alarm));
+    expect(&cluster, &["doctor"], 1, "rm1: an audit has found another value on rm0, rm2");
 
-    let added: i64 = thread::scope(|scope| {
-        let writers = [0, 1].map(|id| scope.spawn(move || write(id)));
-        let stop = Stop(&is_over);
-        wait_until("rm1 is not ready", || page(pages, "/readyz").contains("its value differs"));
-        assert!(page(pages, "/readyz").starts_with("HTTP/1.1 503"));
-        let alarm = "chinwag_peer_value_differs{peer=\"rm0\"} 1";
-        wait_until("the metric shows the alarm", || page(pages, "/metrics").contains(alarm));
-        expect(&cluster, &["doctor"], 1, "rm1: an audit has found another value on rm0, rm2");
-        expect(&cluster, &["repair", "rm1"], 1, "add --yes");
-
-        expect(&cluster, &["repair", "rm1", "--yes", "--backup", "old"], 0, "rm1 is repaired");
-
-        expect(&cluster, &["repair", "rm1"], 0, "rm1 needs no repair");
-        wait_until("all alarms end", || {
-            let statuses = cluster.statuses::<Counter>().unwrap_or_default();
-            statuses.len() == 3 && statuses.iter().all(|status| status.divergence.is_none())
-        });
-        drop(stop);
-        writers.into_iter().map(|writer| writer.join().unwrap()).sum()
+    expect(&cluster, &["remove", "rm1"], 0, "rm1 has left");
+    assert!(cluster.exit(1).success());
+    fs::remove_dir_all(cluster.file("rm1")).unwrap();
+    let member = cluster.config.replicas[0].clone();
+    cluster.run_with(1, |serve| {
+        serve.args(["--join", &member]);
     });
 
-    cluster.wait_until_all_agree::<Counter>();
-    assert_eq!(cluster.answers::<Counter>(&()), [i128::from(added); 3]);
-    assert_eq!(cluster.status::<Counter>(1).unwrap().readiness(), Readiness::Ready);
-    expect(&cluster, &["verify", "old"], 0, "backup of rm1");
+    wait_until("all values are equal", || {
+        run(&cluster, &["doctor"]).1.contains("equal on rm0, rm1.1, rm2")
+    });
     assert!(fs::read_to_string(cluster.file("rm1.log")).unwrap().contains("another value on"));
 }

@@ -64,6 +64,7 @@ features! {
     CutPromotion: "power losses while a reader became a member",
     Leave: "leaves",
     LostMember: "removals as lost",
+    StoppedReader: "readers that have stopped to keep lost updates",
     EndedKey: "keys that have ended with their members",
     Move: "members that have moved to another address",
     Setting: "changes of a shared setting",

@@ -49,13 +49,11 @@ fn small_campaign_exercises_every_feature() {
     assert_eq!(summary.pairs.len(), Feature::PAIRED.len().pow(2), "two features have not met");
 }
 
-/// A member moves back while a replica joins, and a majority returns while `recover` waits for readers.
+/// A member moves back while a replica joins.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn seeds_that_once_failed_pass() {
-    for seed in [204_255, 202_209] {
-        assert_eq!(run(&generate::end_to_end(seed), None, false).end, End::Passed, "{seed}");
-    }
+fn seed_that_once_failed_passes() {
+    assert_eq!(run(&generate::end_to_end(204_255), None, false).end, End::Passed);
 }
 
 /// The bug, the seed at which the search begins, and the consequence.
@@ -192,9 +190,10 @@ fn member_that_is_replaced_during_its_leave_reports_its_lost_update() {
     assert_passes_with(&plan, &[Feature::LostMember, Feature::LostUpdate]);
 }
 
+/// After a removal, the reader stops. After the loss of the majority, its directory is the best one.
 #[test]
-fn updates_that_only_a_reader_has_are_collected() {
-    for command in ["remove-lost 2 0 0", "recover 0 0 0"] {
+fn updates_that_only_a_reader_has_are_kept() {
+    for (command, is_lost) in [("remove-lost 2 0 0", true), ("lose-majority 0 0 0", false)] {
         let plan = plan(&format!(
             "seed 1\nspares 1\nfaults_end_ms 40000\nfault 1000 follow 3 0 0\nfault 2000 isolate 2 8 12000\n\
              do 2010 0 update\ndo 2010 1 update\nfault 13000 off 2 0 0\nfault 18000 {command}"
@@ -202,8 +201,9 @@ fn updates_that_only_a_reader_has_are_collected() {
 
         let result = run(&plan, None, true);
 
-        let counts = [Feature::Collection, Feature::LostUpdate].map(|one| result.counts.of(one));
-        assert_eq!((result.end, counts), (End::Passed, [1, 0]), "{:#?}", result.story);
+        let has =
+            [Feature::StoppedReader, Feature::LostUpdate].map(|one| result.counts.of(one) > 0);
+        assert_eq!((result.end, has), (End::Passed, [is_lost; 2]), "{:#?}", result.story);
     }
 }
 

@@ -81,7 +81,22 @@ fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
         }
     };
     lose_volumes(&mut pods, 2);
-    text(&run(&cluster, &["recover", "--yes"]));
+    pods.clear();
+    let volumes = [0, 1, 2].map(|number| cluster.file(&format!("volume{number}")));
+    for ((number, at), volume) in (0..).zip(listed).zip(&volumes) {
+        fs::write(volume.join("paused"), "").unwrap();
+        pods.push(pod(&cluster, number, at));
+        // An empty pod may not have made its directory yet.
+        let _ = fs::rename(volume.join("data"), volume.join("old"));
+    }
+    text(
+        &script(&cluster, 2, &listed[2])
+            .arg("restore")
+            .arg(volumes[2].join("old"))
+            .output()
+            .unwrap(),
+    );
+    volumes.iter().for_each(|volume| fs::remove_file(volume.join("paused")).unwrap());
     wait_for_members(&cluster, &listed[2], &["rm0.2", "rm1.1", "rm2"]);
     assert_eq!(get("0"), "open");
 

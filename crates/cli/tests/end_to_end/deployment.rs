@@ -9,7 +9,8 @@ use super::{
     sockets::Senders,
 };
 use crate::common::processes::{
-    Process, TIMEOUT, chinwag, config, connect, create, open_log, text, toml_of, wait_until,
+    Process, TIMEOUT, chinwag, config, connect, copy_directory, create, open_log, text, toml_of,
+    wait_until,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
@@ -289,9 +290,9 @@ impl Deployment {
 
     // ---- disasters ----
 
-    /// Deletes all members but one, and continues in a new timeline: by `recover`, or by `restore` after the
-    /// loss of the last one too. Two new members then join. No request may be open meanwhile.
-    pub fn survive_disaster(&mut self, loses_all: bool) {
+    /// Deletes all members but one, and restores its directory. Two new members then join. No request may be
+    /// open meanwhile.
+    pub fn survive_disaster(&mut self) {
         self.wait_until_settled();
         // The clients know the address of this machine, because there are three members on five machines.
         let machines = self.replicas();
@@ -300,19 +301,14 @@ impl Deployment {
             self.clear(*lost);
         }
         let config = self.path(&format!("{}.toml", name_of(keeper)));
-        let backup = self.path("backup").display().to_string();
-        let run = |words: &[&str]| {
-            text(&chinwag().args(words).arg("--config").arg(&config).output().unwrap())
-        };
-        if loses_all {
-            run(&["backup", &backup]);
-            self.clear(keeper);
-            run(&["restore", &backup]);
-            self.spawn(keeper, Role::Joining, self.command(keeper));
-            wait_until("the restored member serves", || self.has_joined(keeper));
-        } else {
-            run(&["recover", "--yes", "--timeout-ms", "2000"]);
-        }
+        let old = self.path("before-restore");
+        self.kill(keeper);
+        copy_directory(&self.path(&name_of(keeper)), &old);
+        self.clear(keeper);
+
+        text(&chinwag().arg("restore").arg(old).arg("--config").arg(config).output().unwrap());
+        self.spawn(keeper, Role::Joining, self.command(keeper));
+        wait_until("the restored member serves", || self.has_joined(keeper));
         for new in &machines[1..3] {
             self.begin_join(*new, keeper);
             wait_until("a new member joins", || self.has_joined(*new));

@@ -75,10 +75,8 @@ fn all_clients_keep_their_guarantees_under_faults() {
         workload.run_until_all_succeed(&round);
         deployment.network().set_distant(false);
         if round.is_first() {
-            for loses_all in [false, true] {
-                deployment.survive_disaster(loses_all);
-                workload.run_until_all_succeed(&round);
-            }
+            deployment.survive_disaster();
+            workload.run_until_all_succeed(&round);
         }
 
         let events = round.events();

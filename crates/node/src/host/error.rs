@@ -84,14 +84,20 @@ pub enum HostError {
     },
     /// The cluster continues in a later timeline, without this replica.
     #[error(
-        "this data directory is from before the cluster was restored, and must not serve. \
-         `chinwag dump` shows its updates. To make this replica a member again, start it with an empty \
-         directory and --join {address}"
+        "the cluster was restored at {address}, and this member of the earlier timeline hears no majority. \
+         Keep its data directory, which can have further updates: `chinwag dump` shows them. Start it with \
+         an empty directory and --join {address}. If the restore was a mistake, stop that replica instead"
     )]
     Superseded {
         /// The address of a present member.
         address: String,
     },
+    /// This reader has updates that its cluster has given up, and a new copy would destroy them.
+    #[error(
+        "this replica has updates that its cluster has lost in a restore or with a removed member, so it \
+         keeps its data directory. `chinwag dump` shows them. To continue, start it with an empty directory"
+    )]
+    HoldsLostUpdates,
     /// A peer has received votes on ordered updates that this replica has forgotten.
     #[error(
         "state was lost: {peer:?} has votes of this replica that its data directory lacks, so the \

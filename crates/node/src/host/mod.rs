@@ -687,17 +687,21 @@ impl Host {
                 }
                 return Ok(Some(DropReason::Unexpected));
             }
+            let arrival = peers::Arrival::new(envelope, peer, &packet);
             if let Packet::Superseded { to, group } = &packet {
                 let codec = self.cx.outbox.codec();
                 let is_for_this = self.role.is_member()
+                    && peer != ReplicaId::READER
                     && *to == codec.instance
                     && !codec.names_other_cluster(bytes);
                 if is_for_this && group.timeline() > codec.timeline {
-                    return Err(changes::end_of_superseded(self.cx.machine.replica(), group));
+                    return self
+                        .peers
+                        .on_later_timeline(&mut self.cx, &arrival, group, &mut self.lifecycle)
+                        .map(Some);
                 }
                 return Ok(Some(DropReason::Unexpected));
             }
-            let arrival = peers::Arrival::new(envelope, peer, &packet);
             if let Some(reason) =
                 self.peers.verify_membership(&mut self.cx, &arrival, &self.group)?
             {
@@ -1101,6 +1105,7 @@ impl Host {
             heard: manager.membership.members().filter(is_heard).collect(),
             is_outvoted: self.audits.is_outvoted(),
             awaits_data: self.awaits_data(),
+            is_damaged: self.damage.is_some(),
             readers: match &self.role {
                 Role::Member(member) => member.readers.addresses(self.cx.now),
                 Role::Reader(_) => Vec::new(),
@@ -1776,21 +1781,50 @@ mod tests {
         assert_eq!(batches, [1, 0]);
     }
 
+    /// Tells the process `to` of a timeline with this start. Returns whether the host ends.
+    fn ends_for_timeline(host: &mut Host, now: Duration, to: InstanceId, start: u64) -> bool {
+        let mut group = Box::new(Group::founding(MEMBERS, &[]));
+        group.timelines.current.start = start;
+        let bytes = config().codec.encode(Sender::Replica(PEER), &Packet::Superseded { to, group });
+        host.handle(now, Input::Message { from: address(2).into(), bytes: &bytes.unwrap() })
+            .is_err()
+    }
+
+    /// Lets time pass until the peer counts as lost, and returns this time.
+    fn lose_peer(host: &mut Host) -> Duration {
+        while !host.is_isolated() {
+            host.handle(host.cx.now + SECOND, Input::Tick).unwrap();
+        }
+        host.cx.now
+    }
+
     /// A late notice can be from a timeline that the operator has given up since.
     #[test]
     fn only_a_later_timeline_ends_the_process_that_it_has_heard() {
         let mut host = open(config(), TestStorage::default());
         let own = host.cx.outbox.codec().instance;
         let earlier = InstanceId { directory: 7, process: 1 };
+        let now = lose_peer(&mut host);
 
-        let stops = [(earlier, 1_000), (own, 0), (own, 1_000)].map(|(to, start)| {
-            let mut group = Group::founding(MEMBERS, &[]);
-            group.timelines.current.start = start;
-            let group = Box::new(group);
-            deliver(&mut host, Sender::Replica(PEER), &Packet::Superseded { to, group }).is_err()
-        });
+        let stops = [(earlier, 1_000), (own, 0), (own, 1_000)]
+            .map(|(to, start)| ends_for_timeline(&mut host, now, to, start));
 
         assert_eq!(stops, [false, false, true]);
+    }
+
+    #[test]
+    fn timeline_that_a_majority_has_outlived_stays_refused() {
+        let mut host = open(config(), TestStorage::default());
+        let own = host.cx.outbox.codec().instance;
+        assert!(!ends_for_timeline(&mut host, Duration::ZERO, own, 1_000));
+        let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
+        deliver(&mut host, Sender::Replica(PEER), &heartbeat).unwrap();
+        let now = lose_peer(&mut host);
+
+        let stops = [1_000, 2_000].map(|start| ends_for_timeline(&mut host, now, own, start));
+
+        assert_eq!(stops, [false, true]);
+        assert_eq!(host.status().conflicts, [(PEER, crate::wire::Conflict::OtherTimeline)]);
     }
 
     #[test]

@@ -22,6 +22,7 @@ impl Configure {
         mut survey: Survey,
         patience: Duration,
     ) -> Result<Survey, CommandError> {
+        survey.check_one_cluster()?;
         let began = env.now();
         let mut may_be_submitted = false;
         let mut failures = 0;

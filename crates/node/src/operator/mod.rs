@@ -1,14 +1,16 @@
-//! The decisions of an operator's commands: `remove`, `set` and `keys revoke`.
+//! The decisions of an operator's commands: `remove`, `set`, `keys revoke`, and the advice of `doctor`.
 //!
 //! A command reaches the clock, the network and the operator only through [`Environment`]. The program
 //! `chinwag` implements that with sockets and a terminal, and the simulator with virtual ones.
 
 mod configure;
 mod remove;
+mod restore;
 mod survey;
 
 pub use configure::Configure;
 pub use remove::Remove;
+pub use restore::RestoreAdvice;
 pub use survey::{Survey, Surveyor};
 
 use crate::{

@@ -36,8 +36,18 @@ impl Remove {
         let refused =
             |reason: &str| CommandError::new(1, format!("{name} is not removed: {reason}"));
         let others: Vec<_> = survey.members().into_iter().filter(|other| *other != name).collect();
-        let is_outvoted =
-            |other: &MemberName| survey.answer_of(*other).is_some_and(|own| own.is_outvoted);
+        let is_unsound = |other: &MemberName| {
+            survey.answer_of(*other).is_some_and(|own| own.is_outvoted || own.is_damaged)
+        };
+        let awaits_data =
+            |one: &MemberName| survey.answer_of(*one).is_some_and(|own| own.awaits_data);
+        if let Some(damaged) = survey.members().into_iter().find(awaits_data) {
+            return Err(refused(&format!(
+                "{damaged} has damaged data, and cannot vote. Wait for its copy, or stop it if it gets none. \
+                 Then repeat the command"
+            )));
+        }
+
         // A member can reach peers that this command does not.
         let hears_majority =
             survey.answer_of(name).is_some_and(|own| 2 * own.heard.len() >= others.len());
@@ -45,12 +55,10 @@ impl Remove {
             return Err(survey.lack_of_majority(&format!("{name} is not removed")));
         }
         match survey.answer_of(name) {
-            Some(_) if !others.is_empty() && others.iter().all(is_outvoted) => {
-                Err(refused(&format!(
-                    "only outvoted members would remain. Run `chinwag repair {} --from {name}` first",
-                    others[0]
-                )))
-            }
+            Some(_) if !others.is_empty() && others.iter().all(is_unsound) => Err(refused(
+                "only outvoted or damaged members would remain. Add a member first. To keep an outvoted \
+                 value, stop all members, and use `chinwag restore` with its data directory",
+            )),
             Some(_) => Ok(()),
             None => {
                 env.tell(&format!(
@@ -59,7 +67,23 @@ impl Remove {
                      acknowledged them, and sessions that have seen them get an error. Ordered updates are \
                      safe, and so are those that several replicas have acknowledged (`ack_replicas`)."
                 ));
+                self.report_readers(env, survey);
                 env.confirm(&format!("Remove {name}?")).map_err(refused)
+            }
+        }
+    }
+
+    /// Names the readers that have updates of the silent member which no answering member has.
+    fn report_readers(&self, env: &mut dyn Environment, survey: &Survey) {
+        let name = self.name;
+        let kept = survey.kept_records().get(name.id);
+        for (address, reader) in survey.readers(env) {
+            let count = reader.replica_ts.get(name.id).saturating_sub(kept);
+            if count > 0 {
+                env.tell(&format!(
+                    "The reader at {address} has {count} such updates of {name}. It will stop, and keep its \
+                     data directory for `chinwag dump`."
+                ));
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Finds the present members of a cluster, from the address of any one.
 
-use super::{CommandError, Environment, Remedy};
+use super::{CommandError, Environment};
 use crate::{config::Config, wire::Description};
-use chinwag_proto::{Group, MemberName, ReplicaId, Timestamp};
+use chinwag_proto::{Group, MemberName, ReplicaId, Timeline, Timestamp};
 use std::{
     collections::BTreeSet,
     io::{self, ErrorKind},
@@ -68,32 +68,22 @@ impl Survey {
         self.answers.iter().filter(|(_, answer)| is_foreign(answer)).map(report).collect()
     }
 
-    /// Fails in the states in which neither `remove` nor `recover` can help.
-    pub(super) fn check_one_cluster(&self) -> Result<(), CommandError> {
+    /// Fails if members of two clusters or timelines answer, because a command could change the wrong one.
+    pub fn check_one_cluster(&self) -> Result<(), CommandError> {
         let mut members = self.answers.iter().filter(|(_, own)| own.replica != ReplicaId::READER);
-        let reason = match members.next() {
-            None => format!(
-                "no member answers: {}. Start one. If all are lost, `chinwag restore` takes a backup, or \
-                 the data directory of a stopped reader",
-                self.listed()
-            ),
-            Some((at, one))
-                if let Some((other_at, other)) =
-                    members.find(|(_, other)| other.cluster != one.cluster) =>
-            {
-                format!(
-                    "two clusters have this name: {at} has the updates {:?}, and {other_at} has {:?}. \
-                     Stop the side that you give up, and repeat the command",
-                    one.replica_ts, other.replica_ts
-                )
-            }
-            Some(_) if let Some(own) = self.of_members().find(|own| own.awaits_data) => format!(
-                "{} has damaged data, and cannot vote. Wait for its copy, or stop it if it gets none. Then \
-                 repeat the command",
-                own.group.name_of(own.replica).expect("it has answered as a member")
-            ),
-            Some(_) => return Ok(()),
+        let Some((at, one)) = members.next() else { return Ok(()) };
+        let is_foreign = |other: &Description| {
+            other.cluster != one.cluster || other.group.timeline() != one.group.timeline()
         };
+        let Some((other_at, other)) = members.find(|(_, other)| is_foreign(other)) else {
+            return Ok(());
+        };
+
+        let reason = format!(
+            "two clusters or timelines have this name: {at} has the updates {:?}, and {other_at} has {:?}. \
+             Stop the side that you give up, and repeat the command",
+            one.replica_ts, other.replica_ts
+        );
         Err(CommandError::new(1, reason))
     }
 
@@ -131,14 +121,22 @@ impl Survey {
         2 * self.of_members().count() > self.group.members().count()
     }
 
+    /// Returns whether any member that has answered has contact with a majority.
+    pub(super) fn hears_majority(&self) -> bool {
+        self.of_members().any(|own| {
+            own.group.changes == self.group.changes
+                && 2 * (own.heard.len() + 1) > self.members().len()
+        })
+    }
+
     /// Returns the error of a command that needs a vote, after its `outcome`.
     pub(super) fn lack_of_majority(&self, outcome: &str) -> CommandError {
         let reason = format!(
-            "{outcome}: no majority can vote. The members are {}. Start them, or use `chinwag recover` if \
-             they are gone for good",
+            "{outcome}: no majority can vote. The members are {}. Start them. If they are gone for good, \
+             `chinwag doctor` shows the steps of `chinwag restore`",
             self.listed()
         );
-        CommandError::new(1, reason).recommending(Remedy::Recover)
+        CommandError { advises_restore: true, ..CommandError::new(1, reason) }
     }
 
     /// Returns whether a member answers this command or any of its peers.
@@ -156,11 +154,13 @@ impl Survey {
         kept
     }
 
-    /// Asks the readers that the configuration or a member names. Returns their addresses and records, and
+    /// Asks the readers that the configuration or a member names. Returns their addresses and answers, and
     /// tells the operator of the silent ones.
-    pub(super) fn readers(&self, env: &mut dyn Environment) -> Vec<(String, Timestamp)> {
+    pub(super) fn readers(&self, env: &mut dyn Environment) -> Vec<(String, Description)> {
         let known = self.of_members().flat_map(|answer| &answer.readers).map(ToString::to_string);
         let mut addresses: BTreeSet<_> = known.chain(env.config().readers.clone()).collect();
+        let answering = self.answers.iter().filter(|(_, own)| own.replica == ReplicaId::READER);
+        addresses.extend(answering.map(|(address, _)| address.clone()));
         if addresses.is_empty() {
             return Vec::new();
         }
@@ -177,7 +177,7 @@ impl Survey {
         answers.retain(|(_, own)| {
             own.replica == ReplicaId::READER && own.group.timeline() == self.group.timeline()
         });
-        answers.into_iter().map(|(address, own)| (address, own.replica_ts)).collect()
+        answers
     }
 
     /// Returns the descriptions that members have given.
@@ -232,7 +232,7 @@ impl Survey {
         self.members().into_iter().map(|name| self.address_of(name).into()).collect()
     }
 
-    fn answer_at(&self, name: MemberName) -> Option<&(String, Description)> {
+    pub(super) fn answer_at(&self, name: MemberName) -> Option<&(String, Description)> {
         self.answers.iter().find(|(_, answer)| {
             answer.group.timeline() == self.group.timeline()
                 && answer.group.name_of(answer.replica) == Some(name)
@@ -256,19 +256,24 @@ impl Surveyor {
         }
     }
 
-    /// Returns why no cluster may be created or restored, if a member may still run. A restore would end it,
-    /// and an empty cluster would hide it.
+    /// Returns why no cluster may be created or restored, if a member may still run. There would be two
+    /// clusters afterwards.
     pub fn objection_to_creation(&self) -> Option<String> {
-        for (address, own) in self.survey.iter().flat_map(|survey| &survey.answers) {
+        for (address, own) in self.answers() {
             if let Some(name) = own.group.name_of(own.replica) {
                 return Some(format!(
                     "{name} still runs at {address}. To keep its data, start this replica with --join \
-                     {address}. Without a majority, also run `chinwag recover`. To give these data up, stop \
-                     all members"
+                     {address}. If the majority is lost, follow `chinwag doctor`. To give these data up, \
+                     stop all members"
                 ));
             }
         }
         self.refusal.as_ref().map(|refusal| format!("a replica runs at {refusal}"))
+    }
+
+    /// Returns the descriptions so far, each after its address.
+    pub fn answers(&self) -> &[(String, Description)] {
+        self.survey.as_ref().map_or(&[], |survey| &survey.answers)
     }
 
     /// Returns the addresses to ask now. Each answer can name further ones.
@@ -283,8 +288,12 @@ impl Surveyor {
 
     /// Returns whether all members have answered, or all questions have a result.
     pub fn is_done(&self) -> bool {
-        let is_complete =
-            |survey: &Survey| !self.awaits_all && survey.answering() == survey.members();
+        let is_complete = |survey: &Survey| {
+            // The members from before a restore can still run at the other addresses.
+            let is_just_restored =
+                survey.group.timeline() != Timeline::FIRST && survey.members().len() == 1;
+            !self.awaits_all && !is_just_restored && survey.answering() == survey.members()
+        };
         self.ended == self.asked.len() || self.survey.as_ref().is_some_and(is_complete)
     }
 
@@ -320,7 +329,10 @@ impl Surveyor {
                  members are lost, use `chinwag restore`",
                 Vec::from_iter(asked).join(", ")
             );
-            CommandError::new(1, refusal.or(problem).unwrap_or(silence))
+            match refusal.or(problem) {
+                Some(reason) => CommandError::new(1, reason),
+                None => CommandError { advises_restore: true, ..CommandError::new(1, silence) },
+            }
         })
     }
 

@@ -7,6 +7,7 @@
 //! | `ReplicaDirectory` | addresses, the group, and the replica behind each address |
 //! | `Replicas` | response times, status, and the selection of a replica |
 //! | `Subscription` | the position of the subscription, and its poll |
+//! | `TimelineGuard` | the search for a majority, before the session changes to another timeline |
 //! | `Trust` | the secret and the timeline of the cluster, and the tokens that are not verified yet |
 
 // A truncated length makes stored or sent data unreadable.
@@ -20,6 +21,7 @@ mod requests;
 mod subscription;
 #[cfg(test)]
 pub(crate) mod tests;
+mod timeline_guard;
 mod trust;
 
 use crate::protocol::{ErasedOp, ErasedQuery, ErasedService};
@@ -35,6 +37,7 @@ use self::{
     replicas::Replicas,
     requests::{Requests, Scope},
     subscription::Subscription,
+    timeline_guard::TimelineGuard,
     trust::{Issuer, Trust, Verdict},
 };
 use crate::{
@@ -46,7 +49,8 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ClientId, MemberName, Refusal, ReplicaId, RequestId, Sender, Service, ServiceTypes, Timestamp,
+    ClientId, MemberName, Refusal, ReplicaId, RequestId, Sender, Service, ServiceTypes, Timeline,
+    Timestamp,
 };
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
@@ -130,6 +134,7 @@ pub struct Session {
     replicas: Replicas,
     subscription: Subscription,
     trust: Trust,
+    guard: TimelineGuard,
     outbox: VecDeque<Transmit>,
     next_operation: u64,
     /// The version of the roster for which the requests and the subscription have their receivers.
@@ -167,6 +172,7 @@ impl Session {
             replicas: Replicas::new(&setup),
             subscription: Subscription::default(),
             trust: Trust::default(),
+            guard: TimelineGuard::default(),
             outbox: VecDeque::new(),
             next_operation: 0,
             roster_version: 0,
@@ -431,6 +437,9 @@ impl Session {
                 ..poll
             };
         }
+        if let Some(claim) = &resumed {
+            self.guard.expect(claim.timeline());
+        }
         self.subscription.start(poll, resumed);
         Ok(())
     }
@@ -466,6 +475,21 @@ impl Session {
     /// even if all members that it knew have left.
     pub fn adopt_group(&mut self, group: &KnownGroup) {
         self.replicas.adopt_group(group);
+    }
+
+    /// Returns the timeline of the replicas that the session uses, once one has answered.
+    pub fn timeline(&self) -> Option<Timeline> {
+        self.trust.issuer().map(|issuer| issuer.timeline)
+    }
+
+    /// Lets a new session begin in this timeline. It changes to another one only if it finds no majority.
+    pub fn expect_timeline(&mut self, timeline: Timeline) {
+        self.guard.expect(timeline);
+    }
+
+    /// Lets the session ignore all other timelines.
+    pub fn pin_timeline(&mut self, timeline: Timeline) {
+        self.guard.pin(timeline);
     }
 
     // ---- settings and addresses ----
@@ -614,11 +638,22 @@ impl Session {
             self.setup.codec.extensions_in(bytes);
         let name = MemberName { id, generation: member_epoch.generation };
         let Some(sender) = self.replicas.directory().sender(name, from) else { return };
+        let is_reader = id == ReplicaId::READER;
+        let issuer = secret.map(|secret| Issuer { secret, timeline });
+
+        let status = match &packet {
+            Packet::Status(_, status) if !is_reader => Some(&**status),
+            _ => None,
+        };
+        let Self { setup, replicas, trust, outbox, guard, .. } = self;
+        let mut cx = Context { now, setup, replicas, trust, outbox };
+        if issuer.is_some_and(|issuer| !guard.admits(&mut cx, sender, issuer, status)) {
+            return;
+        }
+
         if let Packet::Losses(losses) = &packet {
             self.trust.on_losses(losses);
         }
-        let is_reader = id == ReplicaId::READER;
-        let issuer = secret.map(|secret| Issuer { secret, timeline });
         let was_verified = self.trust.is_verified();
         let verdict = self.verify(now, is_reader, issuer);
         // A replica that is behind would give the same reply again.

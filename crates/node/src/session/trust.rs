@@ -297,6 +297,11 @@ impl Trust {
         (self.is_verified() && seen.weight() > 0).then_some(issuer.secret)
     }
 
+    /// Returns the latest timeline of the tokens that are not verified yet.
+    pub fn claimed_timeline(&self) -> Option<Timeline> {
+        self.unverified.iter().map(Claim::timeline).max()
+    }
+
     pub fn issuer(&self) -> Option<Issuer> {
         self.issuer
     }

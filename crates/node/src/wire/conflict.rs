@@ -17,6 +17,8 @@ pub enum Conflict {
     OtherHistory,
     /// The peer belongs to another cluster with the same name.
     OtherCluster,
+    /// The peer serves a later timeline, although a majority of this one works.
+    OtherTimeline,
 }
 
 impl Conflict {
@@ -28,6 +30,7 @@ impl Conflict {
             Self::OldCopy => "old_copy",
             Self::OtherHistory => "other_history",
             Self::OtherCluster => "other_cluster",
+            Self::OtherTimeline => "other_timeline",
         }
     }
 
@@ -53,6 +56,10 @@ impl Conflict {
             Self::OtherCluster => format!(
                 "refuses {peer:?}, which belongs to another cluster with the same name. Check `replicas`, \
                  and that no data directory is left from a deleted cluster"
+            ),
+            Self::OtherTimeline => format!(
+                "refuses {peer:?}, which was restored and serves another timeline, although a majority of \
+                 this one works. Stop the side that you give up, and replace its members"
             ),
         }
     }

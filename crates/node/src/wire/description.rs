@@ -38,6 +38,8 @@ pub struct Description {
     pub readers: Vec<SocketAddr>,
     /// Whether the replica has no value until its copy arrives. A member cannot vote then.
     pub awaits_data: bool,
+    /// Whether the replica has found damage in its data, so that it can give no copy.
+    pub is_damaged: bool,
 }
 
 /// Encodes the request of a client.

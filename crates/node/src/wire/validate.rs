@@ -4,9 +4,9 @@
 use crate::{
     protocol::{Change, Gossip, Message, Proposal, ReaderReply, Sequencing, Update},
     wire::{
-        AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupReply,
-        GroupRequest, LAGS_MAX, LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport,
-        ValueReport, fields::written_entries,
+        AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, LAGS_MAX,
+        LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, ValueReport,
+        fields::written_entries,
     },
 };
 use chinwag_proto::{

@@ -63,6 +63,7 @@ pub struct Api {
     credentials: Arc<Credentials>,
     memory: Arc<Budget>,
     metrics: ApiMetrics,
+    sessions: Arc<Sessions>,
     /// The sessions, if no replica runs in this process.
     of_gateway: Option<Arc<Sessions>>,
 }
@@ -99,7 +100,7 @@ impl Api {
         let body_bytes_max = sessions.body_bytes_max();
         let readiness = readiness::route(Arc::clone(&sessions), settings.pages.clone());
         let of_gateway = subscriptions.is_none().then(|| Arc::clone(&sessions));
-        let routes = routes(sessions, subscriptions).merge(readiness);
+        let routes = routes(Arc::clone(&sessions), subscriptions).merge(readiness);
         let admission = Admission::new(
             service,
             routes,
@@ -108,7 +109,19 @@ impl Api {
             body_bytes_max,
             metrics.clone(),
         );
-        Ok(Self { admission: Arc::new(admission), credentials, memory, metrics, of_gateway })
+        Ok(Self {
+            admission: Arc::new(admission),
+            credentials,
+            memory,
+            metrics,
+            sessions,
+            of_gateway,
+        })
+    }
+
+    /// Lets the API of a member ignore the replicas of other timelines.
+    pub(crate) fn pin_timeline(&self, timeline: chinwag_proto::Timeline) {
+        self.sessions.pin_timeline(timeline);
     }
 
     /// Serves the metrics of the API at this address, for a gateway. A replica has them among its own.

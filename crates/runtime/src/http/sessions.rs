@@ -23,13 +23,13 @@ use chinwag_node::{
     session::{ClientError, KnownGroup, Operation, Output},
     wire::VALUE_BYTES_DEFAULT,
 };
-use chinwag_proto::{Order, Refusal, ReplicaId};
+use chinwag_proto::{Order, Refusal, ReplicaId, Timeline};
 use std::{
     future::poll_fn,
     ops::Deref,
     panic::resume_unwind,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     task::Poll,
     time::Instant,
 };
@@ -58,6 +58,10 @@ pub struct Sessions {
     pool: Mutex<Pool<Own>>,
     /// The newest group that a session of a gateway has learnt.
     group: Mutex<Option<KnownGroup>>,
+    /// The timeline of the member in this process, which no session leaves.
+    member_timeline: OnceLock<Timeline>,
+    /// The timeline that a session has used last, in which new sessions begin.
+    last_timeline: Mutex<Option<Timeline>>,
     turns: Arc<Budget>,
     slow_turns: Arc<Budget>,
     /// The session that catches up holds the lock until it has the result.
@@ -101,6 +105,8 @@ impl Sessions {
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
             group: Mutex::default(),
+            member_timeline: OnceLock::new(),
+            last_timeline: Mutex::default(),
             slow_turns: Budget::new(SESSIONS_MAX / 2),
             service,
             config,
@@ -267,12 +273,28 @@ impl Sessions {
         let builder = ClientBuilder::new(self.service, &self.config).keys(self.credentials.keys());
         let client = AsyncConnection::connect(builder.in_process(self.in_process.clone())).await?;
         self.exchange_group(&client);
+        let last_timeline = *self.last_timeline.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(timeline) = self.member_timeline.get() {
+            client.with_session(|session| session.pin_timeline(*timeline));
+        } else if let Some(timeline) = last_timeline {
+            client.with_session(|session| session.expect_timeline(timeline));
+        }
         Ok(client)
+    }
+
+    /// Keeps all further sessions in the timeline of the member in this process.
+    pub fn pin_timeline(&self, timeline: Timeline) {
+        self.member_timeline.get_or_init(|| timeline);
     }
 
     /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a
     /// replica, each session learns the group from that replica.
     pub fn exchange_group(&self, client: &AsyncConnection) {
+        if self.member_timeline.get().is_none()
+            && let Some(timeline) = client.with_session(|session| session.timeline())
+        {
+            *self.last_timeline.lock().unwrap_or_else(PoisonError::into_inner) = Some(timeline);
+        }
         if self.in_process.is_some() {
             return;
         }

@@ -13,6 +13,7 @@ use chinwag_node::{
     protocol::ServiceTable,
     storage::{StorageError, create_on, directory_number},
     transport::KeyRole,
+    wire::Description,
 };
 use chinwag_proto::{ClusterSecret, Group, Membership};
 
@@ -49,7 +50,8 @@ pub fn is_first(config: &Config) -> bool {
 }
 
 /// Fails while a member may run. Asks the listed and the remembered addresses, and those that readers name.
-pub fn check_stopped(config: &Config) -> Result<(), ServerError> {
+/// Returns the answers of the other replicas, each after its address.
+pub fn check_stopped(config: &Config) -> Result<Vec<(String, Description)>, ServerError> {
     let mut config = config.clone();
     MembersFile::open(&mut config);
     settings::client_options(&config)?;
@@ -57,7 +59,7 @@ pub fn check_stopped(config: &Config) -> Result<(), ServerError> {
     settings::survey(&mut surveyor, config.key_file.as_deref(), FETCH_TIMEOUT);
     match surveyor.objection_to_creation() {
         Some(reason) => Err(invalid(format!("nothing is created, because {reason}"))),
-        None => Ok(()),
+        None => Ok(surveyor.answers().to_vec()),
     }
 }
 

@@ -10,6 +10,7 @@ use chinwag_node::{
     host::Subscriptions,
     protocol::ServiceTable,
 };
+use chinwag_proto::Timeline;
 use std::{
     io,
     sync::{Arc, atomic::AtomicBool},
@@ -21,6 +22,8 @@ pub(super) struct HttpServers {
     service: &'static ServiceTable,
     pages: Pages,
     replica: InProcess,
+    /// The timeline of a member. A reader has none here, because it follows a restore.
+    timeline: Option<Timeline>,
     /// Made on demand, so that the port of the API and its routers share their sessions and limits.
     api: Option<Api>,
     listening: Vec<Listening>,
@@ -44,7 +47,7 @@ impl HttpServers {
             );
             listening.push(server);
         }
-        Ok(Self { service, pages, replica: in_process, api: None, listening })
+        Ok(Self { service, pages, replica: in_process, timeline: None, api: None, listening })
     }
 
     /// Serves the API, if the replica has an address for it.
@@ -53,7 +56,9 @@ impl HttpServers {
         config: &Config,
         subscriptions: &Subscriptions,
         reload: &Arc<AtomicBool>,
+        timeline: Option<Timeline>,
     ) -> io::Result<()> {
+        self.timeline = timeline;
         if let Some(at) = config.replica.as_ref().and_then(ReplicaConfig::api_address) {
             let api = self.api(config, subscriptions, reload)?;
             let failed = |error| of_setting("replica.api", &error);
@@ -94,6 +99,9 @@ impl HttpServers {
         let replica = (self.replica.clone(), subscriptions.clone());
         let api = Api::new(self.service, config.clone(), &settings, Some(replica))
             .map_err(|error| of_setting("replica.api", &error))?;
+        if let Some(timeline) = self.timeline {
+            api.pin_timeline(timeline);
+        }
         Ok(self.api.insert(api))
     }
 

@@ -41,7 +41,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-use tracing::info;
+use tracing::{info, warn};
 
 /// A [`Server`] of any service.
 pub struct ErasedServer {
@@ -56,7 +56,7 @@ pub struct ErasedServer {
     #[cfg(feature = "http")]
     http: HttpServers,
     /// The data directory of a reader without a configured one. It is deleted after the host has ended.
-    _temporary: Option<tempfile::TempDir>,
+    temporary: Option<tempfile::TempDir>,
 }
 
 /// How a [`Server`] starts and stops.
@@ -172,7 +172,12 @@ impl ErasedServer {
         EarlierStarts::read(replica)?.accept(&config, replica, &host.group().settings)?;
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
-        http.start_api(&config, &subscriptions, &start.reload)?;
+        http.start_api(
+            &config,
+            &subscriptions,
+            &start.reload,
+            replica.follow.is_none().then(|| host.group().timeline()),
+        )?;
         Ok(Self {
             config,
             host,
@@ -184,7 +189,7 @@ impl ErasedServer {
             book,
             #[cfg(feature = "http")]
             http,
-            _temporary: temporary,
+            temporary,
         })
     }
 
@@ -234,6 +239,12 @@ impl ErasedServer {
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
         let served =
             event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, &stop);
+        if let Err(ServerError::Host(HostError::HoldsLostUpdates)) = served
+            && let Some(temporary) = self.temporary
+        {
+            let kept = temporary.keep();
+            warn!("{id:?}: keeps its temporary data directory {}", kept.display());
+        }
         // A new member starts again with the same flag.
         if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {
             stop.store(true, Ordering::Relaxed);

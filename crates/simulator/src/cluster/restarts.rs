@@ -159,7 +159,11 @@ impl<C: Checker> Cluster<C> {
         }
         if let Err(error) = opened {
             self.log(|| format!("machine {} does not start: {error}", id.0));
-            if has_faked_sync {
+            if kept.damage.lock().permille > 0 {
+                self.nodes[id.index()].disk = Some(kept.clone());
+                self.nodes[id.index()].may_stop = false;
+                self.stopped(id, error);
+            } else if has_faked_sync {
                 self.end = Some(End::DetectedLoss);
             } else {
                 self.fail(format!("written data can be read back: {error}"));

@@ -21,25 +21,29 @@ use chinwag_catalogue::application::Payload;
 use chinwag_node::storage::{Disk, journal_file::STOPPED, journal_number};
 use chinwag_node::{
     host::{Applicant, HostError, conversion},
-    operator::{CommandError, Configure, Environment, Recover, Remedy, Remove, Repair, Survey},
+    operator::{CommandError, Configure, Environment, Remove, RestoreAdvice, Survey},
     protocol::{ErasedOp, Message, ServiceTable, Update},
-    storage::{Backup, FileStorage, FirstMember},
+    storage::{
+        Backup, BackupHeader, FileStorage, FirstMember, Identity, Storage, StorageError,
+        StoredReplica,
+    },
     wire::{Conflict, Packet},
 };
 use chinwag_proto::{
-    ClientId, Group, KeyId, LogRecord, Member, MemberName, ReplicaId, ReplicaManager, RequestId,
-    Sender, Serial, Setting, Timeline, Timestamp,
+    ClientId, KeyId, LogRecord, Member, MemberName, MemberState, ReplicaId, ReplicaManager,
+    RequestId, Sender, Serial, Setting, Timeline, Timestamp,
 };
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    time::{Duration, UNIX_EPOCH},
+};
 
 /// The time of the run's start in microseconds since 1970, from which a restored cluster counts its updates.
-pub(super) const EPOCH: u64 = 1_800_000_000_000_000;
+const EPOCH: u64 = 1_800_000_000_000_000;
 
 /// How long each command waits for its outcome.
 const PATIENCE: Duration = Duration::from_secs(15);
-
-/// The number of commands that the operator tries for one problem, each on the advice of the one before.
-const REMEDIES_MAX: usize = 4;
 
 const TRUE_SUCCESS: &str = "a removal succeeds only when a majority has stored it";
 
@@ -55,10 +59,8 @@ pub(super) struct Operator {
     /// The address that the next command does not reach.
     pub unreached: Option<SocketAddr>,
     backup: Option<Backup>,
-    /// The machines that the operator has given up in a recovery.
+    /// The machines that still have a directory from before a restore.
     abandoned: BTreeSet<ReplicaId>,
-    /// The newest group before the last recovery.
-    before_recovery: Option<Group>,
     /// The replica that has started from an old copy since the last restore.
     old_copy: Option<OldCopy>,
     /// Whether only a restore can make the replicas equal again.
@@ -83,7 +85,6 @@ impl Operator {
             unreached: None,
             backup: None,
             abandoned: BTreeSet::new(),
-            before_recovery: None,
             old_copy: None,
             must_restore: false,
             must_upgrade: false,
@@ -92,7 +93,7 @@ impl Operator {
 
     /// Returns whether a task can begin now. Two operators can work at once, except in a disaster.
     pub fn is_free_for(&self, kind: Kind) -> bool {
-        let is_disaster = |kind| matches!(kind, Kind::Recover | Kind::UndoRecover | Kind::Restore);
+        let is_disaster = |kind| matches!(kind, Kind::LoseMajority | Kind::Restore);
         match self.running[..] {
             [] => true,
             [first] => !is_disaster(first) && !is_disaster(kind),
@@ -125,25 +126,23 @@ pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
         (Kind::Replace, _) if is_free || amount == u64::from(id.0) => {
             has_begun = replace(world, id, ReplicaId(amount as u16))
         }
-        (Kind::Leave, Some(name)) => drop(run(world, Remedy::Remove, name, false)),
+        (Kind::Leave, Some(name)) => drop(remove(world, name, false)),
         (Kind::RemoveLost, _) => match member_at(&world.cluster, id) {
-            Some(name) => drop(run(world, Remedy::Remove, name, true)),
+            Some(name) => drop(remove(world, name, true)),
             None => has_begun = false,
         },
-        (Kind::Recover, Some(name)) if is_on => {
+        (Kind::LoseMajority, Some(_)) if is_on => {
             for other in machines(&world.cluster, |node| {
                 !is_reader(node) && node.id != id && amount >> node.id.0 & 1 == 0
             }) {
                 world.cluster.switch_off(other);
             }
             world.pass(duration_ms);
-            drop(run(world, Remedy::Recover, name, true));
+            has_begun = follow_doctor(world);
         }
-        (Kind::UndoRecover, _) => has_begun = undo_recovery(world),
         (Kind::Backup, _) if runs => has_begun = back_up(world, id),
-        (Kind::Restore, _) => has_begun = restore(world, duration_ms),
+        (Kind::Restore, _) => has_begun = restore_backup(world, duration_ms),
         (Kind::WrongValue, Some(_)) if runs => has_begun = change_value(world, id),
-        (Kind::Repair, Some(name)) => drop(repair(world, name, None)),
         (Kind::NewKey, Some(_)) if runs => {
             world.cluster.stop(id, world.cluster.now + 1_000);
             issue_key(world, id);
@@ -178,6 +177,8 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
     let is_misplaced =
         node.applicant.as_ref().is_some_and(|own| own.address.parse() != Ok(node_address(id)));
     let has_old_copy = world.operator.old_copy.as_ref().is_some_and(|old| old.replica == id);
+    let mut known = node.known_members.iter().filter(|known| known.state == MemberState::Active);
+    let is_alone = known.all(|known| known.directory == node.directory);
     match error {
         HostError::Left if world.oracle.members.has_lost_records(&world.cluster, node) => {
             return Err("a member whose records are lost never reports a clean leave".into());
@@ -195,6 +196,11 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
                 && node.name.is_none()
                 && world.oracle.members.was_key_of_member(node) => {}
         HostError::Superseded { .. } if !is_member => {}
+        HostError::HoldsLostUpdates if world.oracle.members.has_lost() => {
+            world.cluster.counts.add(Feature::StoppedReader);
+        }
+        // No peer could give it a copy.
+        HostError::Storage(StorageError::Unreadable(_)) if is_damaged(node) && is_alone => {}
         _ if is_loss(error) && has_old_copy => on_refused_copy(world, id),
         _ if is_loss(error)
             && (world.operator.must_restore || world.operator.abandoned.contains(&id)) => {}
@@ -259,16 +265,13 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
         if dispensable_voters(world).is_empty() {
             world.cluster.join();
         }
-        let mut tried = Vec::new();
-        let mut next = Some(Remedy::Remove);
-        let mut last = String::new();
-        while let Some(remedy) = next.take()
-            && tried.len() < REMEDIES_MAX
-        {
-            tried.push(remedy);
-            if let Err(error) = run(world, remedy, *name, true) {
-                next = error.remedy.inspect(|_| world.cluster.counts.add(Feature::Remedy));
-                last = error.message;
+        let result = remove(world, *name, true);
+        if result.as_ref().is_err_and(|error| error.advises_restore) {
+            world.cluster.counts.add(Feature::Remedy);
+            if gone(&world.cluster).len() == world.cluster.group.members().count() {
+                restore_any_backup(world);
+            } else {
+                follow_doctor(world);
             }
         }
         let mut hosts =
@@ -281,21 +284,23 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
             ""
         };
         return Err(format!(
-            "the recommended commands lead to a writable cluster: {cause}{tried:?}: {last}"
+            "the recommended commands lead to a writable cluster: {cause}{result:?}"
         ));
     }
     world.cluster.join();
     let cluster = &world.cluster;
     if cluster.group.members().count() < cluster.group.settings.ack_replicas().into() {
-        let free = cluster.nodes.iter().filter(|node| node.name_in(&cluster.group).is_none());
-        if !cluster.nodes.iter().any(Node::is_applying)
-            && let Some(id) = free.min_by_key(|node| node.is_on).map(|node| node.id)
-        {
-            join(world, id, node_address(id));
-        }
+        add_member(world);
         return Err("every join ends".into());
     }
-    repair_values(world)
+    if let Some(node) = cluster
+        .nodes
+        .iter()
+        .find(|node| node.host.as_ref().is_some_and(|host| host.status().needs_copy))
+    {
+        return Err(format!("a replica gets the copy that it needs: machine {}", node.id.0));
+    }
+    replace_wrong_values(world)
 }
 
 /// Returns the members whose machines are off, or have another data directory.
@@ -337,34 +342,19 @@ fn help_stranded(world: &mut EndToEnd) {
 
 // ---- members ----
 
-/// Runs the command that removes a member. `recover` keeps this member if it answers, or else any other.
-fn run(
-    world: &mut EndToEnd,
-    command: Remedy,
-    name: MemberName,
-    accepts_loss: bool,
-) -> Result<(), CommandError> {
+/// Runs `chinwag remove`.
+fn remove(world: &mut EndToEnd, name: MemberName, accepts_loss: bool) -> Result<(), CommandError> {
     with_survey(world, |console, survey| {
         let before = survey.group.clone();
-        let after = if command == Remedy::Recover {
-            let survivors = survey.answering();
-            let keeper = survivors.contains(&name).then_some(name);
-            let kept: Vec<_> = survivors
-                .iter()
-                .map(|one| console.world.cluster.node_of(&before.entries[one.id.index()]).id)
-                .collect();
-            console.on_confirm = Some(Box::new(move |world| abandon_all_except(world, &kept)));
-            Recover { keeper, patience: PATIENCE }.run(console, survey)?
-        } else {
-            if accepts_loss {
-                console.on_confirm =
-                    Some(Box::new(move |world| world.oracle.members.on_loss_confirmed(name)));
-            }
-            Remove { name, patience: PATIENCE }.run(console, survey)?
-        };
+        if accepts_loss {
+            console.on_confirm =
+                Some(Box::new(move |world| world.oracle.members.on_loss_confirmed(name)));
+        }
+        let after = Remove { name, patience: PATIENCE }.run(console, survey)?;
+
         let is_removed = |(name, _): (MemberName, _)| !after.members().contains(&name);
         let oracle = &mut console.world.oracle;
-        oracle.expect(command == Remedy::Recover || !after.members().contains(&name), TRUE_SUCCESS);
+        oracle.expect(!after.members().contains(&name), TRUE_SUCCESS);
         if before.members().any(is_removed) {
             oracle.expect(oracle.members.is_majority_after(&after.group, &before), TRUE_SUCCESS);
         }
@@ -411,52 +401,13 @@ fn with_survey<T>(
     result
 }
 
-/// Stops the other members, as the prompt of `recover` demands.
-fn abandon_all_except(world: &mut EndToEnd, survivors: &[ReplicaId]) {
-    let directories = survivors.iter().map(|id| world.cluster.nodes[id.index()].directory);
-    world.oracle.members.on_recovery_confirmed(directories.collect());
-    world.operator.before_recovery = Some(world.cluster.group.clone());
-    for id in machines(&world.cluster, |node| !is_reader(node) && !survivors.contains(&node.id)) {
-        world.cluster.switch_off(id);
-        world.operator.abandoned.insert(id);
-    }
-}
-
-/// Returns whether a machine is off and may start. One that was given up must wait for the end of the
-/// recovery, and two of them could be a second cluster.
+/// Returns whether a machine is off and may start. Two from before a restore could be a second cluster.
 fn may_return(world: &EndToEnd, id: ReplicaId) -> bool {
-    let Replicas { nodes, group, .. } = &world.cluster;
-    let Operator { abandoned, before_recovery, .. } = &world.operator;
-    let is_recovered =
-        before_recovery.as_ref().is_none_or(|before| before.timeline() < group.timeline());
+    let nodes = &world.cluster.nodes;
+    let abandoned = &world.operator.abandoned;
     let is_alone = abandoned.iter().all(|other| !nodes[other.index()].is_on);
     let node = &nodes[id.index()];
-    !node.is_on && node.disk.is_some() && (!abandoned.contains(&id) || is_recovered && is_alone)
-}
-
-fn undo_recovery(world: &mut EndToEnd) -> bool {
-    let Some(before) = world.operator.before_recovery.clone() else { return false };
-    let cluster = &mut world.cluster;
-    let old = machines(cluster, |node| {
-        world.operator.abandoned.contains(&node.id)
-            && node.name_in(&before).is_some()
-            && !node.is_on
-            && node.error.is_none()
-    });
-    if before.timeline() == cluster.group.timeline() || 2 * old.len() <= before.members().count() {
-        return false;
-    }
-    for id in machines(cluster, |node| !old.contains(&node.id)) {
-        cluster.nodes[id.index()] = Node::new(id, newest_version(cluster));
-    }
-    let kept: Vec<_> = old.iter().map(|id| cluster.nodes[id.index()].directory).collect();
-    world.oracle.members.on_undo(&before, &kept);
-    old.into_iter().for_each(|id| cluster.switch_on(id, 0));
-    world.oracle.grants.undone_from = cluster.group.timeline().start;
-    cluster.group = before;
-    cluster.counts.add(Feature::UndoneRecovery);
-    world.operator.abandoned.clear();
-    true
+    !node.is_on && node.disk.is_some() && (!abandoned.contains(&id) || is_alone)
 }
 
 /// Deletes the data directory of a machine, and starts a reader there.
@@ -478,6 +429,17 @@ fn join(world: &mut EndToEnd, id: ReplicaId, address: SocketAddr) {
     node.applicant = Some(Applicant { address: address.to_string(), directory: node.directory });
 }
 
+/// Lets a replica join on any free machine, unless one is joining already.
+fn add_member(world: &mut EndToEnd) {
+    let cluster = &world.cluster;
+    let free = cluster.nodes.iter().filter(|node| node.name_in(&cluster.group).is_none());
+    if !cluster.nodes.iter().any(Node::is_applying)
+        && let Some(id) = free.min_by_key(|node| node.is_on).map(|node| node.id)
+    {
+        join(world, id, node_address(id));
+    }
+}
+
 /// Starts the successor of the member on the machine `old`, unless no other member has the newest group.
 fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
     let group = &world.cluster.group;
@@ -493,7 +455,7 @@ fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
             join(world, id, node_address(id));
         }
         world.operator.unreached = Some(node_address(old));
-        drop(run(world, Remedy::Remove, name, true));
+        drop(remove(world, name, true));
         if !world.cluster.nodes[id.index()].is_on
             && world.cluster.nodes[id.index()].name_in(&world.cluster.group).is_none()
         {
@@ -564,40 +526,8 @@ fn change_value(world: &mut EndToEnd, id: ReplicaId) -> bool {
     true
 }
 
-/// Runs `chinwag repair`. Returns whether it has replaced the value.
-fn repair(
-    world: &mut EndToEnd,
-    name: MemberName,
-    from: Option<MemberName>,
-) -> Result<bool, CommandError> {
-    let repair = Repair { name, from, patience: PATIENCE };
-    let facts =
-        |world: &EndToEnd| (world.cluster.group.changes, world.oracle.members.wrong_values());
-    let before = facts(world);
-    let mut wrong =
-        BTreeSet::from_iter(world.oracle.members.with_wrong_value(&world.cluster.group));
-    let is_replaced = with_survey(world, |console, survey| {
-        console.on_confirm = Some(Box::new(|_| {}));
-        repair.run(console, &survey)
-    })?
-    .backup
-    .is_some();
-    if is_replaced {
-        world.cluster.counts.add(Feature::Repair);
-    }
-    let group = &world.cluster.group;
-    let wrong_now = world.oracle.members.with_wrong_value(group);
-    // A returning member can have taken a wrong copy before the comparison.
-    wrong.extend(wrong_now.iter().filter(|other| **other != name || !is_replaced));
-    if facts(world) == before && 2 * wrong.len() <= group.members().count() {
-        let is_right = !wrong_now.contains(&name);
-        world.oracle.expect(is_right, "`repair` leaves a wrong value only if a majority has it");
-    }
-    Ok(is_replaced)
-}
-
 /// Gives all replicas the right value, if any member still has it.
-fn repair_values(world: &mut EndToEnd) -> Result<(), String> {
+fn replace_wrong_values(world: &mut EndToEnd) -> Result<(), String> {
     let cluster = &world.cluster;
     let is_wrong = |node: &Node| node.replica().is_some_and(|own| Ledger::of(own.value()).is_wrong);
     let find = |wrong| {
@@ -606,7 +536,7 @@ fn repair_values(world: &mut EndToEnd) -> Result<(), String> {
         members.find_map(|node| node.name_in(&cluster.group))
     };
     let right = find(false);
-    if let (Some(name), Some(_)) = (find(true), right) {
+    if let (Some(name), Some(right)) = (find(true), right) {
         let wrong = world.oracle.members.with_wrong_value(&cluster.group);
         let is_minority = 2 * wrong.len() < cluster.group.members().count();
         let node = cluster.node_of(&cluster.group.entries[name.id.index()]);
@@ -614,22 +544,17 @@ fn repair_values(world: &mut EndToEnd) -> Result<(), String> {
         if !alarm.is_some_and(|alarm| alarm.is_outvoted || !is_minority) {
             return Err("an audit finds each wrong value".into());
         }
-        let machine = node.id;
-        // Without a right majority, the operator must read the values to find the source.
-        let result = repair(world, name, if is_minority { None } else { right });
-        // The error advises a removal if the right value is too old.
-        let cluster = &mut world.cluster;
-        let mut sources = cluster
-            .nodes
-            .iter()
-            .filter(|node| node.name.is_some() && !is_wrong(node))
-            .filter_map(|node| node.host.as_ref());
-        if result.is_err() && sources.all(|host| host.status().needs_copy) {
-            cluster.switch_off(machine);
+
+        if !is_minority {
+            let source = cluster.node_of(&cluster.group.entries[right.id.index()]).id;
+            restore_directory(world, source, source);
+        } else if remove(world, name, false).is_err() {
+            // `ack_replicas` can need all present members.
+            add_member(world);
         }
-        return Err(format!("`repair` replaces a wrong value: {result:?}"));
+        return Err("a removal or a restore ends a wrong value".into());
     }
-    // No audit covers a reader, and no command repairs one.
+    // No audit covers a reader.
     let has_data = |node: &Node| node.host.as_ref().is_some_and(|host| !host.awaits_data());
     let differing = machines(cluster, |node| {
         is_reader(node) && has_data(node) && is_wrong(node) == right.is_some()
@@ -659,7 +584,8 @@ fn damage(world: &mut EndToEnd, fault: Fault) -> bool {
         };
         return true;
     }
-    if node.may_stop || node.host.as_mut().expect("it has the disk").close().is_err() {
+    let is_alone = node.host.as_ref().is_some_and(|host| host.group().members().count() == 1);
+    if is_alone || node.may_stop || node.host.as_mut().expect("it has the disk").close().is_err() {
         return false;
     }
     world.cluster.stop(id, world.cluster.now + fault.duration_ms * 1_000);
@@ -674,27 +600,32 @@ fn damage(world: &mut EndToEnd, fault: Fault) -> bool {
     true
 }
 
-/// Lets the scrubs find all damage. Gives a member up only if it has lost a record that nobody else has.
+/// Lets the scrubs find all damage. Stops a damaged member only if no sound one has a copy that it can use.
 fn await_repairs(cluster: &mut Replicas) -> Result<(), String> {
-    let mut result = Ok(());
-    for id in machines(cluster, |node| node.host.is_some()) {
-        let mut damage = cluster.nodes[id.index()].disk().expect("it runs").damage.lock();
+    let mut damaged = machines(cluster, |node| node.host.is_some());
+    damaged.retain(|id| {
+        let node = &mut cluster.nodes[id.index()];
+        let damage = node.disk().expect("it runs").damage.clone();
+        let mut damage = damage.lock();
         damage.is_found = damage.permille > 0;
-        let is_damaged = damage.is_found;
-        drop(damage);
-        let node = &cluster.nodes[id.index()];
-        if is_damaged || node.has_only_summary() {
-            result = Err(format!("a damaged replica repairs itself: machine {}", id.0));
-        }
-        let mut kept = cluster.config.membership.zero();
-        let sources =
-            cluster.nodes.iter().filter(|other| other.name.is_some() && !other.has_only_summary());
-        sources.filter_map(Node::replica).for_each(|source| kept.merge(source.replica_ts()));
-        if node.has_only_summary() && !kept.covers(node.replica().expect("it runs").discarded()) {
-            cluster.switch_off(id);
-        }
+        node.name.is_some() && (damage.is_found || node.has_only_summary())
+    });
+    let Some(&id) = damaged.first() else { return Ok(()) };
+
+    let node = &cluster.nodes[id.index()];
+    let own = node.replica().expect("it runs");
+    let is_member = |node: &Node| node.name.is_some() && node.name_in(&cluster.group).is_some();
+    let sound =
+        cluster.nodes.iter().filter(|other| is_member(other) && !damaged.contains(&other.id));
+    let has_source = sound
+        .filter_map(Node::replica)
+        .any(|source| source.replica_ts().covers(own.discarded()) && source.epoch() >= own.epoch());
+    if !has_source || !is_member(node) {
+        cluster.log(|| format!("machine {} gets no copy, and is given up", id.0));
+        cluster.switch_off(id);
     }
-    result
+    cluster.join();
+    Err(format!("a damaged member repairs itself: machine {}", id.0))
 }
 
 // ---- backups, old copies and upgrades ----
@@ -706,24 +637,96 @@ fn back_up(world: &mut EndToEnd, source: ReplicaId) -> bool {
     true
 }
 
-/// Stops all members, restores the first founder from the latest backup, and lets the others join it.
-fn restore(world: &mut EndToEnd, within_ms: u64) -> bool {
+/// Restores the directory that `chinwag doctor` names. Returns false if it advises no restore.
+fn follow_doctor(world: &mut EndToEnd) -> bool {
+    let advice = with_survey(world, |console, survey| {
+        survey.check_one_cluster()?;
+        Ok(RestoreAdvice::find(console, survey))
+    });
+    let Ok(Some(RestoreAdvice { best: Some((address, _)), .. })) = advice else { return false };
+
+    let cluster = &world.cluster;
+    let source = machines(cluster, |node| node_address(node.id).to_string() == address)[0];
+    let members = machines(cluster, |node| node.is_on && node.name_in(&cluster.group).is_some());
+    let target =
+        if members.contains(&source) { source } else { *members.first().unwrap_or(&source) };
+    restore_directory(world, source, target);
+    true
+}
+
+/// Stops all members, restores the directory of `source` on `target`, and lets the other survivors join.
+fn restore_directory(world: &mut EndToEnd, source: ReplicaId, target: ReplicaId) {
+    let cluster = &mut world.cluster;
+    cluster.stop(source, cluster.now + 1_000);
+    let node = &cluster.nodes[source.index()];
+    let intact = node.disk.clone().filter(|_| !is_damaged(node));
+    let identity = cluster.config.identity_of(node.service, node.entry());
+    let Some(backup) = intact.and_then(|disk| backup_of_disk(disk, identity)) else {
+        return restore_any_backup(world);
+    };
+
+    let survivors = machines(cluster, |node| node.is_on && !is_reader(node) && node.id != target);
+    for id in machines(cluster, |node| !is_reader(node)) {
+        cluster.switch_off(id);
+        world.operator.abandoned.insert(id);
+    }
+    cluster.counts.add(Feature::DirectoryRestore);
+    begin_timeline(world, &backup, target, 1_000);
+    survivors.into_iter().for_each(|id| join(world, id, node_address(id)));
+}
+
+fn backup_of_disk(disk: SimDisk, identity: Identity) -> Option<Backup> {
+    let saved = FileStorage::on(disk, &identity, None).ok()?.with_extent(EXTENT).load().ok()?;
+    let header = BackupHeader::of(&identity, &Timestamp::zero(1), UNIX_EPOCH);
+    Some(Backup::of_replica(
+        header,
+        StoredReplica { identity, saved, table_bytes: 0, lock: Box::new(()) },
+    ))
+}
+
+/// Restores the latest backup, or else one from the creation of the cluster.
+fn restore_any_backup(world: &mut EndToEnd) {
+    if world.operator.backup.is_none() {
+        let config = world.cluster.config;
+        let identity = config.identity_of(config.service, ReplicaId(0));
+        world.operator.backup = backup_of_disk(config.first_disk(ReplicaId(0), 1), identity);
+    }
+    restore_backup(world, 1_000);
+}
+
+/// Deletes all members, restores the first founder from the latest backup, and lets the others join it.
+fn restore_backup(world: &mut EndToEnd, within_ms: u64) -> bool {
+    let Some(backup) = world.operator.backup.take() else { return false };
+    let cluster = &mut world.cluster;
+    for id in machines(cluster, |node| !is_reader(node)) {
+        cluster.nodes[id.index()] = Node::new(id, newest_version(cluster));
+    }
+    world.operator.abandoned.clear();
+
+    begin_timeline(world, &backup, ReplicaId(0), within_ms);
+    world.operator.backup = Some(backup);
+    for other in world.cluster.config.membership.members().skip(1) {
+        join(world, other, node_address(other));
+    }
+    true
+}
+
+/// Runs `chinwag restore` on a machine, and starts the member within this time.
+fn begin_timeline(world: &mut EndToEnd, backup: &Backup, machine: ReplicaId, within_ms: u64) {
     let EndToEnd { cluster, oracle, operator, .. } = world;
-    let Some(backup) = &operator.backup else { return false };
     // Only the corrected service can restore an update on which the first one panics.
     let service =
         if operator.must_upgrade { ServiceTable::of::<Second>() } else { cluster.config.service };
     let saved = backup.replica(service).expect("a backup can be read");
     let updates = updates_of(&saved);
     cluster.log(|| format!("the cluster is restored with {updates:?}"));
-    for id in machines(cluster, |node| !is_reader(node)) {
-        cluster.nodes[id.index()] = Node::new(id, service);
-    }
-    let id = ReplicaId(0);
+
+    // The file of a member that has joined has no number.
+    let id = if cluster.config.membership.is_member(machine) { machine } else { ReplicaId(0) };
     operator.directory += 1;
     let directory = operator.directory;
     let identity = cluster.config.identity_of(service, id);
-    let address = node_address(id).to_string();
+    let address = node_address(machine).to_string();
     let timeline = Timeline { start: EPOCH + cluster.now, random: directory };
     let settings = cluster.config.founding_group().settings;
     let disk = backup.restore_on(
@@ -738,21 +741,19 @@ fn restore(world: &mut EndToEnd, within_ms: u64) -> bool {
     manager.settings = settings;
     let restored = service.scope(|| manager.restore(saved, timeline, &address, directory));
     cluster.group = manager.group(&restored).into_owned();
-    cluster.nodes[0] = Node::new(id, service);
-    cluster.nodes[0].name = cluster.group.name_of(id);
-    cluster.nodes[0].directory = directory;
+
+    let mut node = Node::new(machine, service);
+    node.name = cluster.group.name_of(id);
+    node.directory = directory;
+    cluster.nodes[machine.index()] = node;
     let after_ms = operator.random.between(1, within_ms.max(1));
-    cluster.exchange_disk(id, disk.expect("a backup can be restored"), after_ms);
+    cluster.exchange_disk(machine, disk.expect("a backup can be restored"), after_ms);
+
     oracle.on_restore(&updates);
     cluster.counts.add(Feature::Restore);
-    operator.abandoned.clear();
-    operator.before_recovery = None;
+    operator.abandoned.remove(&machine);
     operator.old_copy = None;
     operator.must_restore = false;
-    for other in cluster.config.membership.members().skip(1) {
-        join(world, other, node_address(other));
-    }
-    true
 }
 
 fn start_old_copy(world: &mut EndToEnd, id: ReplicaId) -> bool {
@@ -804,7 +805,7 @@ fn restore_after_old_copy(world: &mut EndToEnd) -> Result<(), String> {
     }
     let source = world.operator.random.pick(&running);
     if back_up(world, source) {
-        restore(world, 1_000);
+        restore_backup(world, 1_000);
     }
     Err("a running member gives a backup".into())
 }
@@ -845,6 +846,11 @@ fn machines(cluster: &Replicas, is_wanted: impl Fn(&Node) -> bool) -> Vec<Replic
 /// Returns the member with the address of a machine, even if its data directory is gone.
 fn member_at(cluster: &Replicas, id: ReplicaId) -> Option<MemberName> {
     cluster.group.find(&node_address(id).to_string())
+}
+
+/// Returns whether the directory of a stopped replica has unreadable rows.
+fn is_damaged(node: &Node) -> bool {
+    node.disk.as_ref().is_some_and(|disk| disk.damage.lock().permille > 0)
 }
 
 fn is_reader(node: &Node) -> bool {

@@ -231,9 +231,7 @@ impl Oracle {
         let Some(store) = ledger.store() else { return Ok(()) };
         // If two members have recorded a value, a loss can take the record that a write has seen. The other
         // record then counts as concurrent, and the value stays.
-        if !self.members.has_lost() {
-            self.replacing.check_replaced(store, &applied)?;
-        }
+        self.replacing.check_replaced(store, &applied, &self.members.partly_lost(replica))?;
         self.replacing.check_kept(store, &applied, &self.excused)?;
         self.store.check(cluster.now, store, &applied.without(&self.excused))
     }

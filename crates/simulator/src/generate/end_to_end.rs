@@ -149,17 +149,10 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
     }
 }
 
-/// Damages any machines except one. That one must stay a member with the right value, and a damaged
-/// directory cannot be migrated.
+/// Damages any machines except one, which can still be lost or removed. A damaged directory cannot be
+/// migrated or edited, and copies of a simulated disk share their damage.
 fn add_damage(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
-    use Kind::{
-        Leave, Move, Off, OldCopy, Poison, Recover, RemoveLost, Replace, Restore, Upgrade,
-        WrongValue,
-    };
-    let excluded = [
-        Leave, Move, Off, OldCopy, Poison, Recover, RemoveLost, Replace, Restore, Upgrade,
-        WrongValue,
-    ];
+    let excluded = [Kind::OldCopy, Kind::Poison, Kind::Upgrade, Kind::WrongValue];
     if faults.iter().any(|fault| excluded.contains(&fault.kind)) {
         return;
     }

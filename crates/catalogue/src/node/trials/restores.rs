@@ -22,6 +22,7 @@ impl Trial<'_> {
         // The clock of this restore is wrong.
         self.try_restore(Timeline { start: 0, ..LATER })?;
         self.try_orphans()?;
+        self.try_readers(&restored)?;
 
         let mut last = restored;
         for _ in 0..EARLIER_TIMELINES_MAX {
@@ -90,6 +91,20 @@ impl Trial<'_> {
             && new.keeps(sibling, kept) == (kept.weight() == 0);
         ensure!(is_right, "refuses the wrong sessions after a restore");
         Ok(new)
+    }
+
+    /// A reader gives up its data for a restored copy, unless it has a further record or another timeline.
+    fn try_readers(&self, restored: &Replica<Application>) -> Outcome {
+        let backup = &self.after.replica;
+        let mut ahead = backup.clone();
+        let update = visit(Payload::Noop, backup.period(), Timestamp::zero(1));
+        self.add_record(&mut ahead, ReplicaId(0), update);
+        let sibling = self.restore(backup.clone(), Timeline { random: 2, ..LATER });
+
+        let keeps_data = [backup, &ahead, &sibling]
+            .map(|reader| ReplicaManager::holds_lost_records(reader, restored));
+        ensure!(keeps_data == [false, true, true], "misjudges which readers have lost records");
+        Ok(())
     }
 
     /// A record takes effect although it depends on a member or a gap that the backup does not know. A false

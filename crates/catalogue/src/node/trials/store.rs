@@ -9,8 +9,8 @@ use crate::{
     store::plain::PlainStore,
 };
 use chinwag_proto::{
-    AppliedUpdate, Input, Message, OrderedRequest, Phase, ReplicaId, Service, Stopwatch,
-    TICK_INTERVAL_MS, TICK_MS_MAX, Timestamp, Update,
+    AppliedUpdate, Input, Message, OrderedRequest, Phase, Service, Stopwatch, TICK_INTERVAL_MS,
+    TICK_MS_MAX, Timestamp, Update,
 };
 
 impl Trial<'_> {

@@ -104,7 +104,7 @@ impl Audits {
     /// Ends the alarm about former members.
     pub fn on_group(&mut self, membership: Membership) {
         self.differing.retain(|peer| membership.is_member(*peer));
-        // No other value is left. The operator's commands have asked before that.
+        // No other value is left. `remove` refuses to bring this about.
         if membership.members().eq([self.me]) {
             self.outvoted_by.clear();
         }

@@ -16,7 +16,7 @@ use crate::{
     wire::{Chunk, Packet, StateError},
 };
 use chinwag_proto::{
-    Digests, GOSSIP_LOG_MAX, GroupReport, Interruption, ReplicaId, Timer, Timestamp,
+    Digests, GOSSIP_LOG_MAX, GroupReport, Interruption, ReplicaId, ReplicaManager, Timer, Timestamp,
 };
 use download::Download;
 use std::{mem, time::Duration};
@@ -262,6 +262,11 @@ impl SnapshotInstaller {
         // The stored verdict of the source can be older than its last audit.
         replica.history.outvoted_by.clear();
         match incoming.reason {
+            Reason::Reader
+                if ReplicaManager::holds_lost_records(cx.machine.replica(), &replica) =>
+            {
+                Err(HostError::HoldsLostUpdates)
+            }
             Reason::Reader => {
                 cx.machine.manager().adopt_copy(&mut replica);
                 // This program can be a corrected one, which applies records that failed at the source.

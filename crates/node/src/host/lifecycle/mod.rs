@@ -120,7 +120,7 @@ impl Lifecycle {
         self.handshake.set_round_trip(now, longest);
     }
 
-    /// Waits longer, because a peer checks whether another process serves as this replica.
+    /// Waits longer, because another process or a restore may have taken the place of this replica.
     pub fn on_identity_check(&mut self, now: Duration) {
         if !self.is_serving() {
             self.handshake.prolong(now);

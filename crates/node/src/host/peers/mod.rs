@@ -30,7 +30,7 @@ use crate::{
 };
 use chinwag_proto::{
     Destination, GossipWindow, Group, MEMBERS_MAX, MemberName, Relation, ReplicaId, ReplicaManager,
-    Timestamp, View,
+    Timeline, Timestamp, View,
 };
 use history::History;
 use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
@@ -80,6 +80,8 @@ pub(super) struct Peers {
     report_lost_at: Option<Duration>,
     /// Why data of a peer were unreadable, and the time at which to forget it.
     unreadable: Option<(String, Duration)>,
+    /// The latest timeline of which another replica has told this one, and when it first did.
+    later_timeline: Option<(Timeline, Duration)>,
 }
 
 /// All state for one replica.
@@ -170,6 +172,7 @@ impl Peers {
             sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
             report_lost_at: None,
             unreadable: None,
+            later_timeline: None,
             hints: Vec::new(),
         }
     }
@@ -309,6 +312,41 @@ impl Peers {
         // The state for this entry can be that for a later member.
         let is_known = self.all[peer.index()].generation == member_epoch.generation;
         Ok((!is_known).then_some(DropReason::NoMember))
+    }
+
+    /// Handles the notice that the cluster was restored, and has the group `later`. Errors: this member has
+    /// lost its majority, so the restore has replaced it.
+    ///
+    /// If a majority is heard after the first notice, the restore has not replaced the cluster. This verdict
+    /// lasts, because otherwise the next restart of a peer would end this member.
+    pub fn on_later_timeline(
+        &mut self,
+        cx: &mut Context,
+        arrival: &Arrival<'_>,
+        later: &Group,
+        lifecycle: &mut Lifecycle,
+    ) -> Result<DropReason, HostError> {
+        let (now, from) = arrival.time_and_address();
+        self.later_timeline.take_if(|(known, _)| *known < later.timeline());
+        let (_, since) = *self.later_timeline.get_or_insert((later.timeline(), now));
+
+        if self.is_majority_with(|peer| peer.heard.is_some_and(|(at, _)| at > since)) {
+            self.on_link_error(now, from, LinkError::Refused);
+            let peer = &mut self.all[arrival.peer.index()];
+            return Ok(peer.record_conflict(now, from, Conflict::OtherTimeline, &mut cx.observer));
+        }
+        if self.is_majority_with(|peer| !peer.liveness.is_lost(now)) {
+            lifecycle.on_identity_check(now);
+            return Ok(DropReason::Unconfirmed);
+        }
+
+        let (_, member) = later.members().next().expect("a group has a member");
+        Err(HostError::Superseded { address: member.address.clone() })
+    }
+
+    /// Returns whether this member and the peers that count are a majority.
+    fn is_majority_with(&self, counts: impl Fn(&&Peer) -> bool) -> bool {
+        2 * self.active().filter(counts).count() >= self.active().count()
     }
 
     /// Handles a packet from another cluster with the same name, so that both sides report it. Errors: only

@@ -25,9 +25,9 @@ pub const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a reader probes the members that it does not poll.
 pub const PROBE_MEMBERS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a reader ignores earlier timelines after an answer from its own. They come from replicas that
-/// were forgotten in a restore. Only if the restore is undone, they are the only ones.
-const TIMELINE_KEPT_FOR: Duration = PROBE_MEMBERS_INTERVAL.saturating_mul(3);
+/// How long only members of another timeline must answer, before a reader leaves its own. Meanwhile its poll
+/// times out, and it asks all other members.
+const TIMELINE_KEPT_FOR: Duration = LOST_AFTER;
 
 /// The pause after an answer or a copy that the reader could not use, for example because its disk is full.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -47,8 +47,8 @@ pub(in crate::host) struct Following {
     target: Timestamp,
     answered_at: Duration,
     has_answer: bool,
-    /// The time of the last answer of any member that was not from an earlier timeline.
-    timeline_heard_at: Duration,
+    /// Since when all answers have come from other timelines.
+    other_timeline_since: Option<Duration>,
     /// Whether the last answer had records that the reader should hold by now.
     expects_progress: bool,
     /// How often the source has changed since a member has lacked the next records, if one has.
@@ -89,7 +89,7 @@ impl Following {
             target: membership.zero(),
             answered_at: now,
             has_answer: false,
-            timeline_heard_at: now,
+            other_timeline_since: None,
             expects_progress: false,
             changes_since_too_old: None,
             has_data,
@@ -275,13 +275,22 @@ impl Following {
         answer: ReaderAnswer,
     ) -> Option<Gossip> {
         let now = cx.now;
-        let place = self.members.iter().position(|member| member.id == from)?;
         let is_same_cluster = answer.secret == cx.machine.secret();
-        if !is_same_cluster || answer.member.timeline >= cx.machine.replica().timeline() {
-            self.timeline_heard_at = now;
-        } else if now < self.timeline_heard_at + TIMELINE_KEPT_FOR {
+        let source = &mut self.members[self.source];
+        if !is_same_cluster || answer.member.timeline == cx.machine.replica().timeline() {
+            self.other_timeline_since = None;
+        } else if now < *self.other_timeline_since.get_or_insert(now) + TIMELINE_KEPT_FOR {
             return None;
+        } else if source.address.map(canonical) == Some(canonical(envelope.from.socket)) {
+            // A restore can give this machine another number.
+            source.id = from;
         }
+
+        let place = if source.id == from {
+            self.source
+        } else {
+            self.members.iter().position(|member| member.id == from)?
+        };
         self.members[place].error = None;
         let is_answered = |(poll, _): &mut (ReaderPoll, _)| {
             poll.progress.replica_ts == answer.asked

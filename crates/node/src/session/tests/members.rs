@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 struct Cluster {
     group: Group,
     timeline: u64,
+    /// The port of a replica that was restored alone, beside the others.
+    stray: Option<u16>,
     /// The running replicas by the ports at which the session reaches them.
     running: BTreeMap<u16, MemberName>,
     now: Duration,
@@ -24,8 +26,14 @@ const READER: MemberName = MemberName { id: ReplicaId::READER, generation: 0 };
 impl Cluster {
     fn founded_at(ports: &[u16]) -> Self {
         let group = Group { entries: Vec::new(), ..Group::founding(Membership::of(1), &[]) };
-        let mut cluster =
-            Self { group, timeline: 0, running: BTreeMap::new(), now: START, received: Vec::new() };
+        let mut cluster = Self {
+            group,
+            timeline: 0,
+            stray: None,
+            running: BTreeMap::new(),
+            now: START,
+            received: Vec::new(),
+        };
         for port in ports {
             cluster.join(*port);
         }
@@ -75,6 +83,16 @@ impl Cluster {
         self.exchange(session)
     }
 
+    /// Runs an operation to its end, with all timers.
+    fn finish(&mut self, session: &mut Session, operation: Operation) -> Ended {
+        let mut ended = self.run(session, operation);
+        while ended.is_none() {
+            self.received.clear();
+            ended = self.after_timeout(session);
+        }
+        ended
+    }
+
     fn after_timeout(&mut self, session: &mut Session) -> Ended {
         self.now += session.setup.retry_after;
         session.handle_timeout(self.now);
@@ -102,7 +120,8 @@ impl Cluster {
         codec: Codec,
         bytes: &[u8],
     ) -> (&'static str, Option<Vec<u8>>) {
-        let timeline = super::timeline_at(self.timeline);
+        let is_stray = self.stray.is_some_and(|port| self.running[&port] == name);
+        let timeline = super::timeline_at(if is_stray { RESTORED } else { self.timeline });
         let mut group = self.group.clone();
         group.timelines.current = timeline;
         if description::is_request(bytes) {
@@ -118,6 +137,7 @@ impl Cluster {
                 is_outvoted: false,
                 readers: Vec::new(),
                 awaits_data: false,
+                is_damaged: false,
             };
             return ("group", Some(description::reply(&description)));
         }
@@ -335,9 +355,36 @@ fn group_of_a_restore_follows_any_epoch() {
     cluster.run(&mut session, all_statuses()).unwrap().unwrap();
     let mut restored = Cluster { timeline: RESTORED, ..Cluster::founded_at(&[3, 1]) };
 
-    restored.run(&mut session, all_statuses()).unwrap().unwrap();
+    restored.finish(&mut session, all_statuses()).unwrap().unwrap();
 
     assert_eq!(known(&session), ["rm0 3", "rm1 1"]);
+}
+
+#[test]
+fn session_leaves_its_timeline_only_without_a_majority() {
+    let mut cluster = Cluster::founded_at(&[1, 2, 3]);
+    let mut session = configured(&[1, 2, 3], &[]);
+    cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+    cluster.stray = Some(3);
+
+    cluster.finish(&mut session, all_statuses());
+    assert_eq!(session.timeline(), Some(Timeline::FIRST));
+
+    cluster.running.retain(|port, _| *port == 3);
+    cluster.finish(&mut session, all_statuses());
+    assert_eq!(session.timeline(), Some(timeline_at(RESTORED)));
+}
+
+#[test]
+fn new_session_prefers_a_majority_to_a_restored_replica() {
+    for stray in 1..=3 {
+        let mut cluster = Cluster { stray: Some(stray), ..Cluster::founded_at(&[1, 2, 3]) };
+        let mut session = configured(&[1, 2, 3], &[]);
+
+        let ended = cluster.finish(&mut session, Operation::Query(total()));
+
+        assert_ne!(answering(ended), i128::from(stray - 1));
+    }
 }
 
 #[test]

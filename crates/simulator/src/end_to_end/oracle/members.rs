@@ -29,6 +29,8 @@ pub struct Members {
     /// The last durable state of each directory, also of deleted ones.
     stored: BTreeMap<Directory, Stored>,
     given_up: Tags,
+    /// The records of each update, also those from before a restore.
+    records: BTreeMap<u32, BTreeSet<RecordKey>>,
     /// The names of all members that have joined in the present timeline.
     names: BTreeSet<MemberName>,
     /// The members that have left, and so have handed over their updates.
@@ -116,6 +118,13 @@ impl Members {
             return Ok(false);
         }
         let Some(name) = node.name else {
+            let is_lost = |before: &Stored| {
+                replica.has_lost(&before.replica_ts)
+                    || !replica.keeps(before.timeline, &before.replica_ts)
+            };
+            if !has_old_copy && before.as_ref().is_some_and(is_lost) {
+                return Err("a reader never drops an update that its cluster has lost".into());
+            }
             let was_empty = before.is_none_or(|before| before.value_ts.weight() == 0);
             if was_empty && now.value_ts.weight() > 0 && !node.is_applying() {
                 cluster.counts.add(Feature::Reader);
@@ -163,11 +172,13 @@ impl Members {
                 Change::Enter { group, .. } => self.check_group(cluster, &group)?,
                 Change::Trim { .. } => cluster.counts.add(Feature::Trim),
                 Change::Log { records, .. } => {
-                    let entries = records.iter().map(|record| Entry::of(&record.update.op));
-                    for _ in
-                        entries.filter(|entry| entry.tag == FENCE && entry.store_op().is_some())
-                    {
-                        cluster.counts.add(Feature::Tick);
+                    for record in records {
+                        let entry = Entry::of(&record.update.op);
+                        if entry.tag != FENCE {
+                            self.records.entry(entry.tag).or_default().insert(record.key());
+                        } else if entry.store_op().is_some() {
+                            cluster.counts.add(Feature::Tick);
+                        }
                     }
                 }
                 _ => {}
@@ -279,8 +290,10 @@ impl Members {
     // ---- the decisions of the operator ----
 
     pub(super) fn on_restore(&mut self) {
-        let Self { disasters, has_wrong_value, .. } = *self;
-        *self = Self { disasters: disasters + 1, has_wrong_value, ..Self::default() };
+        let Self { disasters, has_wrong_value, records, mut stored, .. } = std::mem::take(self);
+        stored.retain(|_, stored| !stored.is_member);
+        *self =
+            Self { disasters: disasters + 1, has_wrong_value, records, stored, ..Self::default() };
     }
 
     /// Notes that the operator has accepted the loss of a member.
@@ -327,8 +340,21 @@ impl Members {
     }
 
     /// Returns whether the operator has ever accepted a loss.
-    pub(super) fn has_lost(&self) -> bool {
+    pub fn has_lost(&self) -> bool {
         self.removals + self.disasters > 0
+    }
+
+    /// Returns the updates with several records, of which this replica knows one to be lost.
+    pub(super) fn partly_lost(&self, replica: &Replica) -> Tags {
+        let is_lost =
+            |key: &RecordKey| replica.has_lost(&Timestamp::zero(1).with(key.origin, key.seq));
+        let mut tags = Tags::default();
+        for (tag, keys) in &self.records {
+            if keys.len() > 1 && keys.iter().any(is_lost) {
+                tags.add(*tag);
+            }
+        }
+        tags
     }
 
     /// Returns whether any group record has had the key of a machine.

@@ -70,13 +70,19 @@ impl ReplacingOracle {
         }
     }
 
-    /// Checks that the writes among these applied updates have removed the values that they must replace.
-    pub fn check_replaced(&self, store: &Store, applied: &Tags) -> Result<(), &'static str> {
+    /// Checks that the writes among these applied updates have removed the values that they must replace,
+    /// except for the `excused` values.
+    pub fn check_replaced(
+        &self,
+        store: &Store,
+        applied: &Tags,
+        excused: &Tags,
+    ) -> Result<(), &'static str> {
         for (key, writes, property) in [
             (NOTE, &self.notes, "a write replaces all values that its replica had"),
             (DRAFT, &self.drafts, "a write with a context replaces the values of its read"),
         ] {
-            let replaced = replaced_by(writes, applied);
+            let replaced = replaced_by(writes, applied).without(excused);
             if writes_in(store, key).iter().any(|write| replaced.has(write)) {
                 return Err(property);
             }
