@@ -35,6 +35,9 @@ const VOTE_TIME = 2_000;
 /** The longest time to live of a place in a lock's queue, because a dead waiter blocks all behind it. */
 const WAITER_TTL_MAX = 10_000;
 
+/** The time in which a server must show that it still serves the timeline of the session. */
+const TIMELINE_WAIT = 2_000;
+
 /** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
 const TOKENS_MAX = 32;
 
@@ -825,6 +828,14 @@ class Session {
       if (attempt.wasRefused) attempt.mayTakeEffect = wasInDoubt;
       throw noAnswer(attempt, error);
     });
+    const token = response.headers.get("Chinwag-Session");
+    try {
+      if (response.status === 410) await this.#keepTimeline(attempt);
+      else if (token && sent.length) await this.#keepTimeline(attempt, token);
+    } catch (error) {
+      response.body?.cancel().catch(() => {});
+      throw error;
+    }
     if (response.ok) return response;
     let problem = parsed(await textOf(response, attempt));
     if (typeof problem?.may_take_effect !== "boolean") {
@@ -832,7 +843,7 @@ class Session {
     }
     if (problem.code === "session_lost") for (const token of sent) this.seen.delete(token);
     // The next try must not depend on this server, which may be cut off.
-    if (!isIdempotent) this.#replace(sent, response.headers.get("Chinwag-Session"));
+    if (!isIdempotent) this.#replace(sent, token);
     // All tries of an ordered update have one outcome, so a refusal also decides the earlier ones.
     attempt.mayTakeEffect = problem.may_take_effect || (wasInDoubt && problem.code !== "declined");
     throw errorOf({ ...problem, status: response.status, may_take_effect: attempt.mayTakeEffect });
@@ -852,6 +863,9 @@ class Session {
       try {
         const parameters = since ? { ...selection, since } : selection;
         for await (const [name, data] of this.#events(url, parameters, signal)) {
+          if (data?.position || data?.code === "session_lost") {
+            await this.#keepTimeline({ url, mayTakeEffect: false }, data.position);
+          }
           if (name === "failed") throw errorOf(data);
           if (name === (isConnected ? "isolated" : "connected")) {
             isConnected = !isConnected;
@@ -913,6 +927,33 @@ class Session {
     } finally {
       limit.abort();
     }
+  }
+
+  /**
+   * Refuses a server of another timeline, as long as some server has that of the session.
+   * @param {{ url: string, mayTakeEffect: boolean }} attempt @param {string} [token] A token of that server.
+   */
+  async #keepTimeline({ url, mayTakeEffect }, token) {
+    /** @type {Set<string | null>} */
+    const own = new Set([...this.seen].map(timelineOf));
+    const others = this.#urls.filter((other) => other !== url);
+    if (!own.size || !others.length) return;
+    if (own.has(token ? timelineOf(token) : await this.#timelineAt(url))) return;
+    const timelines = await Promise.all(others.map((other) => this.#timelineAt(other)));
+    if (!timelines.some((timeline) => own.has(timeline))) return;
+    const message = `${url} serves another timeline than this session: run \`chinwag doctor\``;
+    throw errorOf({ code: "no_cluster", message, status: 503, may_take_effect: mayTakeEffect });
+  }
+
+  /** @param {string} url */
+  async #timelineAt(url) {
+    const limit = new Limit().after(Math.min(TIMELINE_WAIT, this.timeoutMs / this.#urls.length / 3));
+    /** @type {RequestInit} */
+    const request = { headers: this.#headers, signal: limit.signal, cache: "no-store", redirect: "manual" };
+    const response = await fetch(`${url}/v1/session`, request).catch(() => null);
+    limit.abort();
+    const token = response?.ok && response.headers.get("Chinwag-Session");
+    return token ? timelineOf(token) : null;
   }
 
   /** @param {string} url */
@@ -1409,6 +1450,14 @@ function errorOf({ code, message, status, may_take_effect: mayTakeEffect }) {
   if (code === "session_lost") Class = SessionLostError;
   if (mayTakeEffect) Class = OutcomeUnknownError;
   return new Class(code, message, { status, mayTakeEffect });
+}
+
+/**
+ * Returns the varint that follows the signature of a token. The first timeline has none.
+ * @param {string} token
+ */
+function timelineOf(token) {
+  return /^cw[1357].{65}((?:[89a-f].)*..)/.exec(token)?.[1] ?? "";
 }
 
 /** @param {unknown} error */

@@ -9,6 +9,7 @@ import io
 import json
 import math
 import os
+import re
 import ssl
 import time
 import uuid
@@ -46,6 +47,9 @@ _ISOLATED_STAY = 10.0
 
 #: Seconds between two probes of the preferred servers, and the limit if they fail again after each return.
 _PROBE_PAUSE, _PROBE_PAUSE_MAX = 1.0, 60.0
+
+#: Seconds in which a server must show that it still serves the timeline of the session.
+_TIMELINE_WAIT = 2.0
 
 #: A query of the store that reads nothing, but needs everything that the session has seen.
 EMPTY_QUERY = b'{"read":[]}'
@@ -180,6 +184,8 @@ class Session:
             try:
                 async for name, data in self._events(url, selection, since):
                     if name == "message":
+                        if data["position"]:
+                            await self._keep_timeline(url, data["position"])
                         failures = 0
                         earlier, since = since or "", data["position"]
                         if since:
@@ -223,7 +229,10 @@ class Session:
                         if field == b"event":
                             name = value.decode().strip()
                         elif field == b"data" and name == "failed":
-                            raise failure(url, 500, value)
+                            error = failure(url, 500, value)
+                            if error.code == "session_lost":
+                                await self._keep_timeline(url)
+                            raise error
                         elif field == b"data":
                             if name == "message":
                                 first_event_by = math.inf
@@ -367,8 +376,17 @@ class Session:
             response = await loop().http.request(
                 method, f"{url}/v1/{path}", data=body, headers=headers, ssl=self._tls, allow_redirects=False
             )
+            token = response.headers.get("Chinwag-Session")
+            try:
+                if response.status == 410:
+                    await self._keep_timeline(url)
+                elif token and sent:
+                    await self._keep_timeline(url, token, may_take_effect=method == "POST")
+            except BaseException:
+                response.close()
+                raise
             if adopts:
-                self._replace(sent | covered, response.headers.get("Chinwag-Session"))
+                self._replace(sent | covered, token)
             if response.status == 200:
                 return response
             error = failure(url, response.status, await response.read())
@@ -376,9 +394,37 @@ class Session:
             self.seen -= sent | covered
         raise error
 
+    async def _keep_timeline(self, url: str, token: str = "", may_take_effect: bool = False) -> None:
+        """Refuses a server of another timeline, as long as some server has that of the session."""
+        own = set(map(_timeline, self.seen))
+        others = [other for other in self.urls if other != url]
+        if not own or not others or (_timeline(token) if token else await self._timeline_at(url)) in own:
+            return
+        if own.intersection(await asyncio.gather(*map(self._timeline_at, others))):
+            message = f"{url} serves another timeline than this session: run `chinwag doctor`"
+            raise Error("no_cluster", message, 503, may_take_effect)
+
+    async def _timeline_at(self, url: str) -> str | None:
+        with suppress(Error), _translated(url):
+            async with (
+                asyncio.timeout(min(_TIMELINE_WAIT, self.timeout / len(self.urls) / 3)),
+                loop().http.get(
+                    f"{url}/v1/session", headers=self._headers, ssl=self._tls, allow_redirects=False
+                ) as response,
+            ):
+                if response.status == 200 and "Chinwag-Session" in response.headers:
+                    return _timeline(response.headers["Chinwag-Session"])
+        return None
+
     def _replace(self, earlier: Tokens, token: str | None) -> None:
         if token:
             self.seen = (self.seen - earlier) | {token}
+
+
+def _timeline(token: str) -> str:
+    """Returns the varint that follows the signature of a token. The first timeline has none."""
+    found = re.match("cw[1357].{65}((?:[89a-f].)*..)", token)
+    return found[1] if found else ""
 
 
 def failure(url: str, status: int, content: bytes) -> Error:
