@@ -142,7 +142,7 @@ fn guarded_write_takes_effect_only_during_its_lease() {
 fn restore_ends_the_sessions_that_saw_later_updates() {
     let plan = plan(
         "do 1000 0 update\nfault 2000 backup 1 0 0\ndo 3000 0 update\ndo 3300 0 query\n\
-         fault 4000 restore 0 0 300\ndo 6000 0 query",
+         fault 4000 restore 0 0 300\ndo 6000 0 query\ndo 6300 0 query",
     );
 
     assert_passes_with(&plan, &[Feature::Backup, Feature::Restore, Feature::LostSession]);

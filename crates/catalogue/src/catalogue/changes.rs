@@ -280,7 +280,7 @@ pub const RESTORE: Model = Model {
     purpose: "one of two members is restored, while a session uses both",
     changes: Changes::of(&[Restore(1).at(1)]),
     trials: true,
-    expected_size: (2_381, 25),
+    expected_size: (2_205, 25),
     ..REMOVE
 };
 
@@ -299,7 +299,7 @@ pub const RESTORE_FORCED: Model = Model {
     purpose: "one of two members is restored, during withdrawals at both",
     changes: Changes::of(&[Restore(1).at(1)]).with_gossip(&[(0, 1)]),
     trials: true,
-    expected_size: (2_559, 22),
+    expected_size: (2_429, 22),
     ..LEAVE_FORCED
 };
 
@@ -313,7 +313,7 @@ pub const RESTORE_AND_JOIN: Model = Model {
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
     trials: true,
-    expected_size: (993, 25),
+    expected_size: (994, 25),
     ..DEFAULTS
 };
 
@@ -375,6 +375,6 @@ pub const RESTORE_AFTER_REMOVE: Model = Model {
     scripts: &[],
     changes: Changes::of(&[Expel(0).at(2), Restore(2).at(2).after(1)]).with_gossip(&[(1, 2)]),
     trials: true,
-    expected_size: (218, 19),
+    expected_size: (198, 19),
     ..DEFAULTS
 };
