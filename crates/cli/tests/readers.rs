@@ -157,8 +157,8 @@ fn reader_keeps_an_update_that_a_restore_has_lost() {
     for id in site.cluster.ids() {
         site.cluster.run(id);
     }
-    let _reader = site.follow(&[]);
-    wait_until("the update is back", || site.read("lost").is_ok_and(|values| values == ["new"]));
+    let mut client = connect(&site.cluster.config, TIMEOUT);
+    assert_eq!(get(&mut client, "lost").unwrap(), ["new"]);
 }
 
 #[test]

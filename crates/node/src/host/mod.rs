@@ -1818,13 +1818,27 @@ mod tests {
         let own = host.cx.outbox.codec().instance;
         assert!(!ends_for_timeline(&mut host, Duration::ZERO, own, 1_000));
         let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
-        deliver(&mut host, Sender::Replica(PEER), &heartbeat).unwrap();
+        let bytes = config().codec.encode(Sender::Replica(PEER), &heartbeat).unwrap();
+        host.handle(6 * SECOND, Input::Message { from: address(1).into(), bytes: &bytes }).unwrap();
         let now = lose_peer(&mut host);
 
         let stops = [1_000, 2_000].map(|start| ends_for_timeline(&mut host, now, own, start));
 
         assert_eq!(stops, [false, true]);
         assert_eq!(host.status().conflicts, [(PEER, crate::wire::Conflict::OtherTimeline)]);
+    }
+
+    #[test]
+    fn last_packet_of_a_stopped_peer_shows_no_majority() {
+        let mut host = open(config(), TestStorage::default());
+        let own = host.cx.outbox.codec().instance;
+        assert!(!ends_for_timeline(&mut host, Duration::ZERO, own, 1_000));
+        let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
+        deliver(&mut host, Sender::Replica(PEER), &heartbeat).unwrap();
+
+        let now = lose_peer(&mut host);
+
+        assert!(ends_for_timeline(&mut host, now, own, 1_000));
     }
 
     #[test]

@@ -317,8 +317,8 @@ impl Peers {
     /// Handles the notice that the cluster was restored, and has the group `later`. Errors: this member has
     /// lost its majority, so the restore has replaced it.
     ///
-    /// If a majority is heard after the first notice, the restore has not replaced the cluster. This verdict
-    /// lasts, because otherwise the next restart of a peer would end this member.
+    /// If a majority is heard well after the first notice, the restore has not replaced the cluster. This
+    /// verdict lasts, because otherwise the next restart of a peer would end this member.
     pub fn on_later_timeline(
         &mut self,
         cx: &mut Context,
@@ -330,7 +330,9 @@ impl Peers {
         self.later_timeline.take_if(|(known, _)| *known < later.timeline());
         let (_, since) = *self.later_timeline.get_or_insert((later.timeline(), now));
 
-        if self.is_majority_with(|peer| peer.heard.is_some_and(|(at, _)| at > since)) {
+        // Earlier packets can be the last ones of peers that were stopped for the restore.
+        let settled = since + LOST_AFTER;
+        if self.is_majority_with(|peer| peer.heard.is_some_and(|(at, _)| at > settled)) {
             self.on_link_error(now, from, LinkError::Refused);
             let peer = &mut self.all[arrival.peer.index()];
             return Ok(peer.record_conflict(now, from, Conflict::OtherTimeline, &mut cx.observer));
