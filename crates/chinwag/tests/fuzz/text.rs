@@ -4,7 +4,7 @@ use super::bounded;
 use chinwag::{Config, RequestId, services::Store};
 use chinwag_node::{pool::parse_idempotency_key, protocol::ServiceTable, transport::KeyRole};
 use chinwag_runtime::{http::Tokens, net::KeyRing};
-use chinwag_simulator::{Plan, generate};
+use chinwag_simulator::Plan;
 use std::{fs, path::Path};
 use tempfile::NamedTempFile;
 
@@ -72,7 +72,7 @@ pub fn plan(bytes: &[u8]) -> bool {
 }
 
 pub fn plan_seeds() -> Vec<Vec<u8>> {
-    (0..8).map(|seed| generate::plan(seed, false).to_string().into_bytes()).collect()
+    (0..8).map(|seed| Plan::of_seed(seed).to_string().into_bytes()).collect()
 }
 
 fn decode<T>(bytes: &[u8], parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {

@@ -1668,7 +1668,7 @@ mod tests {
         wire::{InstanceId, Pace, ReaderPoll, Rejection},
     };
     use chinwag_proto::ClientId;
-    use fixtures::{MEMBERS, MS, PEER, TestStorage, address, config, update};
+    use fixtures::{MEMBERS, MS, PEER, SECOND, TestStorage, address, config, update};
 
     #[test]
     fn refusal_has_a_reply_and_a_metric() {
