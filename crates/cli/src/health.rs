@@ -97,14 +97,16 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
     if let Ok(survey) = survey {
-        let found =
-            survey.second_clusters().into_iter().chain(missed_revocations(&config, &survey));
-        problems.extend(found.map(|problem| (None, problem)));
-        if survey.check_one_cluster().is_ok()
-            && let Some(advice) = RestoreAdvice::find(&mut terminal, survey.clone())
-        {
-            problems.push((None, restore_steps::explain(&config, &survey, &advice)));
+        let mut found = missed_revocations(&config, &survey);
+        if let Err(error) = survey.check_one_cluster() {
+            found.push(error.message);
+        } else {
+            found.extend(survey.second_clusters());
+            if let Some(advice) = RestoreAdvice::find(&mut terminal, survey.clone()) {
+                found.push(restore_steps::explain(&config, &survey, &advice));
+            }
         }
+        problems.extend(found.into_iter().map(|problem| (None, problem)));
     }
     problems
         .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));
@@ -292,10 +294,15 @@ impl Probe<'_> {
         let since = reports.first().map_or(String::new(), |(by, lost)| {
             format!(", and has not answered {by:?} for {} s", lost.seconds)
         });
+        let remedy = if all.iter().any(|one| one.status.is_some()) {
+            "If a member is gone for good and a majority is left, run `chinwag remove`"
+        } else {
+            "If all members are gone for good, run `chinwag restore` with a data directory or a backup"
+        };
         format!(
             "does not answer at {name} within {wait:?}{since}. Check that `chinwag serve` runs there, that \
              this command uses the right key ring, and that no firewall drops UDP in between. A replica \
-             behind a NAT answers only at its own site. If a member is gone for good, run `chinwag remove`"
+             behind a NAT answers only at its own site. {remedy}"
         )
     }
 }

@@ -29,8 +29,9 @@ pub fn explain(config: &Config, survey: &Survey, advice: &RestoreAdvice) -> Stri
         source
     } else {
         lines.push(format!(
-            "The best data directory is that of the reader at {source}. Stop it, and restore a copy in the \
-             place of DIR.{suffix} below. If it has no --data-dir, first use `chinwag backup --replica`."
+            "The best data directory is that of the reader at {source}. Stop it after the members, and \
+             restore a copy of it in the place of the directory .{suffix} below. If it has no --data-dir, \
+             first save it with `chinwag backup FILE --replica NUMBER`."
         ));
         survey.address_of(*answering.first().unwrap_or(&members[0]))
     };
@@ -56,7 +57,7 @@ fn on_machines(address: &str, id: usize, suffix: &str) -> String {
         "Stop the clients and all members. At {address}, with its data directory DIR:
     mv DIR DIR.{suffix}
     chinwag restore DIR.{suffix} --config FILE --id {id} --data-dir DIR --keys OPERATOR_RING
-    chinwag serve --config FILE --id {id} --data-dir DIR
+    chinwag serve --config FILE --id {id} --data-dir DIR --keys RING
   On each other machine:
     mv DIR DIR.{suffix}
     chinwag serve --join {address} --listen HOST:PORT --data-dir DIR --keys RING"

@@ -180,7 +180,7 @@ fn commands_refuse_two_clusters_with_one_name() {
     cluster.configure(|_| {});
 
     wait_until("both answer in time", || {
-        said(&run(&cluster, &["remove", "rm0"])).1.contains("two clusters")
+        said(&run(&cluster, &["remove", "rm0"])).1.contains("another cluster")
     });
 }
 
@@ -318,8 +318,11 @@ fn commands_of_doctor_restore_a_lost_majority() {
         report = said(&run(&cluster, &["doctor", "--compare-ms", "0"])).1;
         report.contains("is that of rm1")
     });
-    let report =
-        report.replace("DIR", "rm1").replace("FILE", "rm0.toml").replace("OPERATOR_RING", "ring");
+    let report = report
+        .replace("DIR", "rm1")
+        .replace("FILE", "rm0.toml")
+        .replace("OPERATOR_", "")
+        .replace("RING", "ring");
     let arguments = |start: &str| -> Vec<_> {
         let line = report.lines().find(|line| line.trim().starts_with(start)).unwrap();
         line.split_whitespace().skip(1).collect()
@@ -360,6 +363,10 @@ fn restore_of_one_machine_leaves_the_majority_running() {
     wait_until("doctor and both members report it", || {
         let (code, report) = said(&run(&cluster, &["doctor", "--compare-ms", "0"]));
         code == Some(1) && report.matches("was restored and serves another timeline").count() == 2
+    });
+    wait_until("commands refuse to choose a side", || {
+        let (code, reason) = said(&run(&cluster, &["members"]));
+        code == Some(1) && reason.contains("begun by a later restore")
     });
     assert_eq!(elements(&cluster, "ann", "1"), set(["late"]));
 }

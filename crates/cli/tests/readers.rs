@@ -142,6 +142,15 @@ fn reader_keeps_an_update_that_a_restore_has_lost() {
         fs::rename(site.cluster.file(&format!("rm{id}")), site.cluster.file(&format!("old{id}")))
             .unwrap();
     }
+    let first = Config::read(&site.cluster.path(0)).unwrap();
+    let first = Config { readers: site.config().readers, ..first };
+    fs::write(site.cluster.file("first.toml"), toml_of(&first)).unwrap();
+    wait_until("the restore hears the reader, and reports its update", || {
+        let _ = fs::remove_dir_all(site.cluster.file("trial"));
+        let output =
+            site.run(&["restore", "monday", "--config", "first.toml", "--data-dir", "trial"]);
+        String::from_utf8_lossy(&output.stderr).contains("has further updates")
+    });
     text(&site.run(&["restore", "monday", "--config", "rm0.toml", "rm1.toml", "rm2.toml"]));
     for id in site.cluster.ids() {
         site.cluster.run(id);

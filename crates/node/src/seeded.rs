@@ -21,6 +21,8 @@ pub enum SeededBug {
     TrustsTokens,
     /// Replicas compare only the counts of their records, and no digests.
     ComparesOnlyCounts,
+    /// A write replaces only the values that its session has seen, and not all that its replica has.
+    SkipsCatchUp,
 }
 
 thread_local! {

@@ -126,7 +126,20 @@ fn writes_replace_the_latest_values_or_those_of_their_context() {
 
     assert_passes_with(&plan, &[Feature::ReplacingWrite, Feature::ContextWrite]);
     #[cfg(feature = "mutants")]
-    assert_violates(&plan, "replaces values that the context lacks", "a write with a context");
+    {
+        assert_violates(
+            &plan,
+            "replaces values that the context lacks",
+            "a write with a context keeps",
+        );
+
+        let _bug = chinwag_node::seeded::SeededBug::SkipsCatchUp.activate();
+        let end = run(&plan, None, false).end;
+        assert!(
+            matches!(&end, End::Violated(what) if what.starts_with("a write replaces all")),
+            "{end:?}"
+        );
+    }
 }
 
 #[test]

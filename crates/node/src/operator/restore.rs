@@ -29,7 +29,11 @@ impl RestoreAdvice {
             return None;
         }
 
+        // While clients write, a later answer has more updates. So the members must answer last.
         let mut replicas = survey.readers(env);
+        if !replicas.is_empty() {
+            survey.refresh(env);
+        }
         let members = survey.members().into_iter().rev();
         replicas.extend(members.filter_map(|name| survey.answer_at(name).cloned()));
 

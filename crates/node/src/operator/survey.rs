@@ -79,10 +79,18 @@ impl Survey {
             return Ok(());
         };
 
+        // Timestamps would mislead, because all counts jump in a restore.
+        let describe = |side: &Description, rival: &Description| {
+            let members = side.group.members().count();
+            let is_later = side.group.timeline() > rival.group.timeline();
+            let origin = if is_later { ", begun by a later restore" } else { "" };
+            format!("{} of {members} members in contact{origin}", side.heard.len() + 1)
+        };
         let reason = format!(
-            "two clusters or timelines have this name: {at} has the updates {:?}, and {other_at} has {:?}. \
-             Stop the side that you give up, and repeat the command",
-            one.replica_ts, other.replica_ts
+            "{at} ({}) serves another cluster or timeline than {other_at} ({}). Stop the side that you give \
+             up, and keep its data directories. Then replace its replicas with empty ones that --join",
+            describe(one, other),
+            describe(other, one)
         );
         Err(CommandError::new(1, reason))
     }

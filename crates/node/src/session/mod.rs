@@ -487,6 +487,12 @@ impl Session {
         self.guard.expect(timeline);
     }
 
+    /// Adds a timeline that the members have refused, as another session has learnt, and returns the latest
+    /// such timeline. The session changes to it only if it answers at most addresses of the members.
+    pub fn merge_refused_timeline(&mut self, timeline: Option<Timeline>) -> Option<Timeline> {
+        self.guard.merge_refused(timeline)
+    }
+
     /// Lets the session ignore all other timelines.
     pub fn pin_timeline(&mut self, timeline: Timeline) {
         self.guard.pin(timeline);

@@ -21,6 +21,11 @@ pub(super) struct TimelineGuard {
     pinned: Option<Timeline>,
     /// The timeline of the session until its first reply.
     expected: Option<Timeline>,
+    /// The other timeline that has answered last.
+    last_foreign: Option<Timeline>,
+    /// A timeline that the members of the session have refused. Their silence is no reason to change to it,
+    /// because a short outage would then move the session there for good.
+    refused: Option<Timeline>,
     search: Option<Search>,
     /// The earliest time for the next question to the members.
     ask_at: Duration,
@@ -45,6 +50,12 @@ impl TimelineGuard {
         self.expected = Some(timeline);
     }
 
+    /// Adds a timeline that another session knows to be refused, and returns the latest refused one.
+    pub fn merge_refused(&mut self, timeline: Option<Timeline>) -> Option<Timeline> {
+        self.refused = self.refused.max(timeline);
+        self.refused
+    }
+
     /// Returns whether the session may handle a reply. `status` is its content, if it is a member's status.
     pub fn admits(
         &mut self,
@@ -64,13 +75,16 @@ impl TimelineGuard {
         self.search.take_if(|search| search.own != own);
 
         if own == Some(issuer.timeline) {
-            if status
-                .is_some_and(|status| cx.replicas.has_majority(status) || refuses_timeline(status))
-            {
+            if status.is_some_and(refuses_timeline) {
+                self.merge_refused(self.last_foreign);
+            }
+            if status.is_some_and(|status| cx.replicas.has_majority(status)) {
                 self.search = None;
             }
             return true;
         }
+
+        self.last_foreign = Some(issuer.timeline);
 
         // A new session takes the first timeline that answers, unless nobody has joined that one yet.
         let is_alone = status.is_some_and(|status| status.links.is_empty());
@@ -93,7 +107,7 @@ impl TimelineGuard {
         if foreign.len() > others.len() {
             return true;
         }
-        if cx.now < self.ask_at {
+        if cx.now < self.ask_at || self.refused == self.last_foreign {
             return false;
         }
 

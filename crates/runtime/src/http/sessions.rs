@@ -62,6 +62,8 @@ pub struct Sessions {
     member_timeline: OnceLock<Timeline>,
     /// The timeline that a session has used last, in which new sessions begin.
     last_timeline: Mutex<Option<Timeline>>,
+    /// The latest timeline that the members have refused, as far as any session has learnt.
+    refused_timeline: Mutex<Option<Timeline>>,
     turns: Arc<Budget>,
     slow_turns: Arc<Budget>,
     /// The session that catches up holds the lock until it has the result.
@@ -107,6 +109,7 @@ impl Sessions {
             group: Mutex::default(),
             member_timeline: OnceLock::new(),
             last_timeline: Mutex::default(),
+            refused_timeline: Mutex::default(),
             slow_turns: Budget::new(SESSIONS_MAX / 2),
             service,
             config,
@@ -290,11 +293,14 @@ impl Sessions {
     /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a
     /// replica, each session learns the group from that replica.
     pub fn exchange_group(&self, client: &AsyncConnection) {
-        if self.member_timeline.get().is_none()
-            && let Some(timeline) = client.with_session(|session| session.timeline())
-        {
-            *self.last_timeline.lock().unwrap_or_else(PoisonError::into_inner) = Some(timeline);
+        if self.member_timeline.get().is_none() {
+            if let Some(timeline) = client.with_session(|session| session.timeline()) {
+                *self.last_timeline.lock().unwrap_or_else(PoisonError::into_inner) = Some(timeline);
+            }
+            let mut refused = self.refused_timeline.lock().unwrap_or_else(PoisonError::into_inner);
+            *refused = client.with_session(|session| session.merge_refused_timeline(*refused));
         }
+
         if self.in_process.is_some() {
             return;
         }

@@ -155,8 +155,12 @@ pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option
                        version, or start with an empty directory and --join";
         problem.to_owned()
     });
-    let other_version =
-        |reason| format!("{reason}. Another version has written this file. Use that version");
+    let other_version = |reason| {
+        format!(
+            "{reason}. Another version has written this file. Use that version, or stop all members \
+             and use `chinwag restore` with this directory"
+        )
+    };
     let value = intact
         .and_then(|text| from_toml(text).map_err(other_version))
         .map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason));

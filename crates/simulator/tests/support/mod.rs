@@ -36,7 +36,7 @@ pub const SEEDS_MAX: u64 = 1_000;
 /// Every change of a schedule changes the seeds that find a bug. A good hint only saves time, and the output
 /// names the best one.
 pub fn find(name: &str, hint: u64, property: &str) -> Plan {
-    find_in(|seed| Plan::of_seed(seed), name, hint, property)
+    find_in(Plan::of_seed, name, hint, property)
 }
 
 /// Does [`find`] among the plans of this generator. A plan counts only if it passes without the bug.

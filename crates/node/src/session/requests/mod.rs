@@ -462,6 +462,9 @@ impl Requests {
     ) -> Result<bool, ClientError> {
         let is_served = self.has_caught_up && Some(id) <= self.catch_up_serves;
         let replaces = self.replaces_latest && self.open[&id].kind != Kind::Fence;
+        #[cfg(feature = "mutants")]
+        let replaces = replaces && !crate::seeded::SeededBug::SkipsCatchUp.is_active();
+
         if self.catch_up.as_ref().map_or(self.needs_catch_up(), CatchUp::is_of_cluster) {
             return self.poll_catch_up(cx, Some(order), Scope::Cluster);
         }

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     host::fixtures::{COUNTER, add, total},
     protocol::ErasedAnswer,
-    wire::Description,
+    wire::{Conflict, Description},
 };
 use chinwag_proto::{Group, Member, MemberEpoch, MemberState};
 use std::collections::BTreeMap;
@@ -14,6 +14,8 @@ struct Cluster {
     timeline: u64,
     /// The port of a replica that was restored alone, beside the others.
     stray: Option<u16>,
+    /// The conflicts that each status reports.
+    conflicts: Vec<(ReplicaId, Conflict)>,
     /// The running replicas by the ports at which the session reaches them.
     running: BTreeMap<u16, MemberName>,
     now: Duration,
@@ -30,6 +32,7 @@ impl Cluster {
             group,
             timeline: 0,
             stray: None,
+            conflicts: Vec::new(),
             running: BTreeMap::new(),
             now: START,
             received: Vec::new(),
@@ -167,7 +170,11 @@ impl Cluster {
     }
 
     fn status(&self) -> Status {
-        Status { lag: vec![0; self.group.entries.len()], ..empty_status() }
+        Status {
+            lag: vec![0; self.group.entries.len()],
+            conflicts: self.conflicts.clone(),
+            ..empty_status()
+        }
     }
 
     fn receivers_of(&self, kind: &str) -> Vec<u16> {
@@ -373,6 +380,35 @@ fn session_leaves_its_timeline_only_without_a_majority() {
     cluster.running.retain(|port, _| *port == 3);
     cluster.finish(&mut session, all_statuses());
     assert_eq!(session.timeline(), Some(timeline_at(RESTORED)));
+}
+
+#[test]
+fn outage_moves_no_session_to_a_refused_timeline() {
+    let mut cluster = Cluster::founded_at(&[1, 2, 3]);
+    let mut session = configured(&[1, 2, 3], &[]);
+    cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+    cluster.stray = Some(3);
+    cluster.conflicts.push((ReplicaId(2), Conflict::OtherTimeline));
+    cluster.finish(&mut session, all_statuses());
+
+    cluster.running.retain(|port, _| *port == 3);
+    cluster.finish(&mut session, all_statuses());
+
+    assert_eq!(session.timeline(), Some(Timeline::FIRST));
+}
+
+#[test]
+fn new_session_begins_in_the_timeline_of_its_server() {
+    for prepare in [Session::pin_timeline, Session::expect_timeline] {
+        let mut cluster = Cluster { stray: Some(3), ..Cluster::founded_at(&[1, 2, 3]) };
+        cluster.running.remove(&2);
+        let mut session = configured(&[1, 2, 3], &[]);
+        prepare(&mut session, timeline_at(RESTORED));
+
+        cluster.run(&mut session, all_statuses());
+
+        assert_eq!(session.timeline(), Some(timeline_at(RESTORED)));
+    }
 }
 
 #[test]

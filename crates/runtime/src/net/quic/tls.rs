@@ -36,7 +36,7 @@ use rustls::{
 use std::sync::{Arc, LazyLock};
 
 /// The name of the application protocol in the handshake (ALPN).
-const PROTOCOL: &[u8] = b"chinwag/1";
+const PROTOCOL: &[u8] = b"chinwag/2";
 
 /// The first identifier of a connection has the longest size that QUIC allows: flags, the numbers of the root
 /// key and of the holder's key, random bytes, and the proof.
