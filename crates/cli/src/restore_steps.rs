@@ -17,8 +17,8 @@ pub fn explain(config: &Config, survey: &Survey, advice: &RestoreAdvice) -> Stri
         answering.len()
     )];
     let Some((source, best)) = &advice.best else {
-        let remedy = "No replica with intact data answers. Stop all, and run `chinwag restore` with a backup, \
-                      or with the result of `chinwag salvage`";
+        let remedy = "No replica with intact data answers. Stop all, and run `chinwag restore` with a \
+                      backup, or with the result of `chinwag salvage`";
         return format!("{}\n  {remedy}", lines[0]);
     };
 

@@ -142,7 +142,7 @@ fn reader_keeps_an_update_that_a_restore_has_lost() {
         fs::rename(site.cluster.file(&format!("rm{id}")), site.cluster.file(&format!("old{id}")))
             .unwrap();
     }
-    let first = Config::read(&site.cluster.path(0)).unwrap();
+    let first = Config::read(site.cluster.path(0)).unwrap();
     let first = Config { readers: site.config().readers, ..first };
     fs::write(site.cluster.file("first.toml"), toml_of(&first)).unwrap();
     wait_until("the restore hears the reader, and reports its update", || {

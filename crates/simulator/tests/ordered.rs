@@ -39,7 +39,7 @@ fn immediate_update_needs_all_replicas() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn crashes_of_leaders_reveal_a_bug_of_the_vote() {
-    let plans = || (0..100).map(|seed| generate::with_crashing_leaders(seed));
+    let plans = || (0..100).map(generate::with_crashing_leaders);
     let crashes = |plan| run(&plan, None, false).counts.faults.remove(&Kind::CrashLeader);
 
     assert!(plans().take(10).filter_map(crashes).sum::<u64>() > 10);

@@ -143,9 +143,8 @@ impl ReplicaBug {
 
     /// Runs one step with this bug.
     pub(super) fn step<S: Service>(self, step: &mut Step<'_, S>, input: Input<S>) {
-        match self {
-            Self::NeverHasNews => step.manager.partners.clear(),
-            _ => {}
+        if self == Self::NeverHasNews {
+            step.manager.partners.clear();
         }
         let is_pull = matches!(input, Input::Message(_, Message::Pull { .. }));
         match input {
