@@ -5,7 +5,9 @@
 //! removed replica, and restarts a reader as a member. The directory of a new replica is the number of its
 //! node. Unlike a host, a model also submits unwise commands.
 
-use super::{MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState, violation};
+use super::{
+    MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState, trials::Trial, violation,
+};
 use crate::{
     application::Application,
     changes::{Changes, GroupChange},
@@ -236,6 +238,13 @@ impl ReplicaNode {
         next.gossiped_to = 0;
         // A reader would repeat its poll.
         next.reader.clone_from(&local.reader);
+
+        if self.trials
+            && let Err((bit, failure)) = Trial::check_restore(self, &local.state, &next)
+        {
+            next.violations |= bit;
+            next.failure = Some(failure.into());
+        }
         next
     }
 

@@ -188,7 +188,7 @@ impl Trial<'_> {
     }
 
     /// Messages of removed members and of other timelines, and votes of other epochs, have no effect.
-    fn try_strangers(&self) -> Outcome {
+    pub(super) fn try_strangers(&self) -> Outcome {
         let replica = &self.after.replica;
         let group = self.node.group(replica);
         let is_removed = !self.is_member() && !self.node.is_reader();

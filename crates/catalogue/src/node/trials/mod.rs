@@ -79,6 +79,20 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
+    /// Does [`Trial::check`] for a restore that has led from `before` to `ghost`. No input causes a restore,
+    /// so only the trials that begin after it apply.
+    pub fn check_restore(
+        replica: &'a ReplicaNode,
+        before: &State,
+        ghost: &'a ReplicaNodeState,
+    ) -> Result<(), (u64, String)> {
+        let idle = Self::of(replica, &ghost.state, &Input::Clock(0), ghost);
+        let step = Self { before: before.clone(), ..idle };
+
+        step.try_strangers().map_err(|failure| (violation::EPOCH, failure))?;
+        step.try_restores().map_err(|failure| (violation::RESTORE, failure))
+    }
+
     /// Runs a step of the same replica from another state.
     fn run(&self, before: State, input: Input<Application>) -> Self {
         let mut after = before.clone();
