@@ -179,8 +179,6 @@ fn commands_tolerate_a_closed_pipe() {
         (update, 0),
         (query, 0),
         (with_config("status --timeout-ms 300"), 1),
-        (with_config("top --once --interval-ms 100"), 1),
-        (with_config("top --json --interval-ms 100"), 1),
         (vec!["verify".into(), data.clone()], 0),
         (vec!["dump".into(), data.clone()], 0),
         (vec!["dump".into(), "--json".into(), data], 0),

@@ -59,20 +59,19 @@ fn seed_that_once_failed_passes() {
 /// The bug, the seed at which the search begins, and the consequence.
 #[cfg(feature = "mutants")]
 const BUGS: &[(&str, u64, &str)] = &[
-    ("pool: numbers requests by loans", 9, "a client gets the result of its own request"),
-    ("pool: key omits the dependencies", 0, "the cluster accepts updates again"),
-    ("session: trusts every token", 11, "only updates with false dependencies stay blocked"),
+    ("pool: numbers requests by loans", 12, "a client gets the result of its own request"),
+    ("pool: key omits the dependencies", 1, "the cluster accepts updates again"),
+    ("session: trusts every token", 13, "only updates with false dependencies stay blocked"),
     ("stops collection at a blocked record", 2, "only blocked records stay in the logs"),
-    ("records updates while it leaves", 45, "no healthy replica stops"),
-    ("never resumes after a failed leave", 144, "every leave ends"),
-    ("reuses an entry without a gap", 195, "only updates with false dependencies stay blocked"),
+    ("records updates while it leaves", 47, "no healthy replica stops"),
+    ("never resumes after a failed leave", 191, "every leave ends"),
+    ("reuses an entry without a gap", 206, "only updates with false dependencies stay blocked"),
     ("keeps its votes in a new epoch", 2, "no healthy replica stops"),
-    ("keeps its value before a gap", 29, "the cluster accepts updates again"),
-    ("compares all records since its capture", 8, "no audit raises a false alarm"),
-    ("serves sessions with lost updates", 604, "a session that has seen a lost update"),
+    ("keeps its value before a gap", 267, "the cluster accepts updates again"),
+    ("compares all records since its capture", 20, "no audit raises a false alarm"),
     ("keeps its measured time after the tick of another leader", 9, "nothing expires early"),
     ("keeps its measured time after its own tick", 4, "nothing expires early"),
-    ("measures no time", 4, "every deadline eventually passes"),
+    ("measures no time", 0, "every deadline eventually passes"),
 ];
 
 #[test]
@@ -201,6 +200,24 @@ fn member_that_is_replaced_during_its_leave_reports_its_lost_update() {
     );
 
     assert_passes_with(&plan, &[Feature::LostMember, Feature::LostUpdate]);
+}
+
+/// The host refuses later queries before the protocol sees them, so this situation is rare in random runs.
+#[test]
+fn query_that_waits_for_an_update_is_refused_when_that_is_lost() {
+    let plan = plan(
+        "seed 4\nspares 1\nfaults_end_ms 40000\nfault 2000 isolate 0 0 12000\ndo 2010 0 update\n\
+         do 2010 1 update\nfault 4000 off 0 0 0\nfault 12000 remove-lost 0 0 0\ndo 12450 0 query\n\
+         do 12450 1 query",
+    );
+
+    assert_passes_with(&plan, &[Feature::LostUpdate]);
+    #[cfg(feature = "mutants")]
+    assert_violates(
+        &plan,
+        "serves sessions with lost updates",
+        "a session that has seen a lost update",
+    );
 }
 
 /// After a removal, the reader stops. After the loss of the majority, its directory is the best one.

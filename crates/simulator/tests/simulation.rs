@@ -56,30 +56,30 @@ const FINDS: &[(&str, u64, &str)] = &[
     ("retries with a new request number", 1, "an update is applied at most once"),
     ("assumes that sent messages arrive", 1, "a replica never overestimates the data of a peer"),
     ("scans blocked updates only once", 1, "nothing stays blocked once its dependencies are met"),
-    ("answers too early", 7, "read your writes"),
+    ("answers too early", 17, "read your writes"),
     ("records known updates again", 2, "the journal reproduces the replica"),
-    ("host: ignores its peers' reports", 12, "the cluster accepts updates again"),
-    ("storage: never syncs", 13, "sent data survives a power failure"),
-    ("wire: leaves out the dependencies", 16, "a read reflects everything its session has seen"),
+    ("host: ignores its peers' reports", 15, "the cluster accepts updates again"),
+    ("storage: never syncs", 14, "sent data survives a power failure"),
+    ("wire: leaves out the dependencies", 18, "a read reflects everything its session has seen"),
     ("wire: swaps timestamp entries", 1, "timestamps refer only to existing updates"),
-    ("disk: does not sync directories", 12, "written data can be read back"),
-    ("host: stops at an invalid message", 4, "a replica runs as long as its disk works"),
+    ("disk: does not sync directories", 18, "written data can be read back"),
+    ("host: stops at an invalid message", 23, "a replica runs as long as its disk works"),
     ("sends only its own records", 5, "idle replicas are equal"),
     (
         "ignores other clients' timestamps",
-        136,
+        143,
         "updates are applied after everything their clients had seen",
     ),
-    ("applies in key order", 676, "updates are applied in causal order"),
-    ("host: sends only the first message", 0, "every join ends"),
-    ("wire: every fragment is complete", 1_328, "every request is eventually answered"),
+    ("applies in key order", 713, "updates are applied in causal order"),
+    ("host: sends only the first message", 6, "every join ends"),
+    ("wire: every fragment is complete", 1_331, "every request is eventually answered"),
 ];
 
 /// The purpose of the special kinds of faults: the kind, the bug, the seed at which the search begins, and
 /// the violated property.
 const SPECIAL: [(Kind, &str, u64, &str); 4] = [
     (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
-    (Kind::Return, "client: reuses request numbers", 14, "every request"),
+    (Kind::Return, "client: reuses request numbers", 23, "every request"),
     (Kind::FalseDependencies, "accepts any dependencies", 10, "the log has no gaps"),
     (
         Kind::Renew,

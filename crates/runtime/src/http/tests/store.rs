@@ -118,13 +118,11 @@ fn schemas_of_all_bodies_come_from_the_types() {
         let target = reference.split('"').next().unwrap();
         assert!(api.pointer(target).is_some(), "{target}");
     }
-    let required =
-        ["Problem", "Recorded", "Notification", "Line"].map(|name| &schemas[name]["required"]);
+    let required = ["Problem", "Recorded", "Notification"].map(|name| &schemas[name]["required"]);
     let expected = json!([
         ["status", "code", "message", "may_take_effect"],
         ["id"],
         ["kind", "updates", "position"],
-        ["key", "values"],
     ]);
     assert_eq!(json!(required), expected);
 }
