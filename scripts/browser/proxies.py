@@ -116,7 +116,8 @@ def page_of_an_unlisted_origin(page, api, without_tokens):
         outcome = run(page, url, f"""const short = new Client(api, {{ token: '{FULL_TOKEN}', timeoutMs: 300 }});
             await fetch(`${{api}}/v1/update`, {{ method: 'POST', mode: 'no-cors', body: '{{"delete":"u//x"}}' }});
             return short.get('u//x').catch((error) => error.code);""")
-        assert outcome == "no_answer", outcome
+        # The time can run out between two attempts, or during one.
+        assert outcome in ("no_answer", "timeout"), outcome
     assert Client(without_tokens).get("u//x")
     print("ok a page of an unlisted origin can neither read nor write")
 
