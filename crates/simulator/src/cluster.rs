@@ -43,7 +43,7 @@ const FIRST_PORT: u16 = 4_000;
 /// A future event.
 enum Scheduled {
     /// A message arrives at an address.
-    Message { to: SocketAddr, from: SocketAddr, bytes: Vec<u8> },
+    Message { to: SocketAddr, from: Address, bytes: Vec<u8> },
     /// A connection transmits and delivers messages in this direction.
     Transmit((Endpoint, Endpoint)),
     /// A replica handles the messages that have arrived, and checks its timers.
@@ -352,23 +352,29 @@ impl<C: Checker> Cluster<C> {
             return self.transmit_by(link, self.now);
         }
         for (at, bytes) in self.network.send(self.now, link, &codec, parcel.bytes) {
-            self.at(at, Scheduled::Message { to, from, bytes });
+            self.at(at, Scheduled::Message { to, from: self.sender_at(from), bytes });
         }
     }
 
-    fn arrive(&mut self, to: SocketAddr, from: SocketAddr, bytes: Vec<u8>) {
+    /// Returns this address with the key of the process that has it now.
+    fn sender_at(&self, socket: SocketAddr) -> Address {
+        let sender = self.nodes.iter().find(|node| node_address(node.id) == socket);
+        let key = sender
+            .and_then(|node| node.key)
+            .map_or(SenderKey::OPERATOR, |id| SenderKey { id, role: KeyRole::Member });
+        Address { key, ..socket.into() }
+    }
+
+    fn arrive(&mut self, to: SocketAddr, from: Address, bytes: Vec<u8>) {
         if let Some(inbox) = self.external_clients.get_mut(&to) {
             self.has_external_event = true;
-            return inbox.push_back((from, bytes));
+            return inbox.push_back((from.socket, bytes));
         }
         let Some(place) = self.endpoint(to) else { return };
         if let Some(client) = place.checked_sub(self.nodes.len() as Endpoint) {
             return self.arrive_at_client(client, &bytes);
         }
-        let sender = self.nodes.iter().find(|node| node_address(node.id) == from);
-        let key = sender
-            .and_then(|node| node.key)
-            .map_or(SenderKey::OPERATOR, |id| SenderKey { id, role: KeyRole::Member });
+        let sender = self.nodes.iter().find(|node| node_address(node.id) == from.socket);
         let sender_version = sender.map(|node| node.service.version);
         let node = &mut self.nodes[usize::from(place)];
         if node.host.is_none() {
@@ -381,7 +387,7 @@ impl<C: Checker> Cluster<C> {
             self.counts.overflowed += 1;
             return;
         }
-        node.inbox.push_back((Address { key, ..from.into() }, bytes));
+        node.inbox.push_back((from, bytes));
         self.due(ReplicaId(place), self.now);
     }
 

@@ -49,11 +49,16 @@ fn small_campaign_exercises_every_feature() {
     assert_eq!(summary.pairs.len(), Feature::PAIRED.len().pow(2), "two features have not met");
 }
 
-/// A member moves back while a replica joins.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn seed_that_once_failed_passes() {
-    assert_eq!(run(&generate::end_to_end(204_255), None, false).end, End::Passed);
+fn seeds_that_once_failed_pass() {
+    for (seed, situation) in [
+        (204_255, "a member moves back while a replica joins"),
+        (700_613, "the only member moves before a joiner learns of its admission"),
+        (720_073, "a late packet of the restored machine reaches the other old member"),
+    ] {
+        assert_eq!(run(&generate::end_to_end(seed), None, false).end, End::Passed, "{situation}");
+    }
 }
 
 /// The bug, the seed at which the search begins, and the consequence.

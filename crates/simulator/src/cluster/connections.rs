@@ -45,7 +45,7 @@ impl<C: Checker> Cluster<C> {
             self.transmit_by(link, at);
         }
         for Parcel { from, to, bytes } in arrived {
-            self.arrive(to, from, bytes);
+            self.arrive(to, self.sender_at(from), bytes);
         }
     }
 

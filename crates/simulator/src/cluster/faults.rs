@@ -168,7 +168,7 @@ impl<C: Checker> Cluster<C> {
         let Ok(bytes) = self.codec.encode(Sender::FrontEnd(client), &packet) else { return };
         let to = node_address(id);
         let from = ([10, 2, 0, 1], 6_000).into();
-        self.at(self.now, Scheduled::Message { to, from, bytes });
+        self.at(self.now, Scheduled::Message { to, from: self.sender_at(from), bytes });
     }
 
     fn part(&mut self, fault: Fault, until: u64) {

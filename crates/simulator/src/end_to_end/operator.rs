@@ -643,7 +643,8 @@ fn follow_doctor(world: &mut EndToEnd) -> bool {
         survey.check_one_cluster()?;
         Ok(RestoreAdvice::find(console, survey))
     });
-    let Ok(Some(RestoreAdvice { best: Some((address, _)), .. })) = advice else { return false };
+    let Ok(Some(RestoreAdvice { best: Some((address, best)), .. })) = advice else { return false };
+    world.oracle.expect(!best.is_damaged, "`doctor` advises no damaged directory");
 
     let cluster = &world.cluster;
     let source = machines(cluster, |node| node_address(node.id).to_string() == address)[0];

@@ -140,10 +140,14 @@ impl User {
             self.gateway = (self.gateway + 1) % gateways.len();
         }
         let round_trip_ms = 2 * cluster.plan.settings.delay_ms;
+        // A catch-up waits for two round trips if a record is blocked, and the request takes a third. The
+        // ordered update of a fresh read adds its own one and a vote.
+        let round_trips = if matches!(call.request.body, Body::Query { .. }) { 5 } else { 3 };
         let timeout_ms = match call.purpose {
-            // Connections keep their delays after the faults. A keyed update needs a catch-up, which waits
-            // for two round trips if a record is blocked.
-            Purpose::Probe if cluster.network.has_connections() => 2_000 + 3 * round_trip_ms,
+            // Connections keep their delays after the faults.
+            Purpose::Probe if cluster.network.has_connections() => {
+                2_000 + round_trips * round_trip_ms
+            }
             Purpose::Probe => 2_000,
             _ => self.random.pick(&[round_trip_ms, 3 * round_trip_ms + 250, 2_000, 2_000, 30_000]),
         };

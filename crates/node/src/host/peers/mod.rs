@@ -330,9 +330,11 @@ impl Peers {
         self.later_timeline.take_if(|(known, _)| *known < later.timeline());
         let (_, since) = *self.later_timeline.get_or_insert((later.timeline(), now));
 
-        // Earlier packets can be the last ones of peers that were stopped for the restore.
+        // Earlier packets can be the last ones of peers that were stopped for the restore. So are all
+        // from the address that the restored member has now.
         let settled = since + LOST_AFTER;
-        if self.is_majority_with(|peer| peer.heard.is_some_and(|(at, _)| at > settled)) {
+        let is_sign_of_life = |(at, address)| at > settled && address != from;
+        if self.is_majority_with(|peer| peer.heard.is_some_and(is_sign_of_life)) {
             self.on_link_error(now, from, LinkError::Refused);
             let peer = &mut self.all[arrival.peer.index()];
             return Ok(peer.record_conflict(now, from, Conflict::OtherTimeline, &mut cx.observer));

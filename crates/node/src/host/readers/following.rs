@@ -141,7 +141,7 @@ impl Following {
         }
     }
 
-    /// Takes the address from which a member speaks, while none answers at its known one. A member that has
+    /// Notes the address from which a member speaks, while none answers at its known one. A member that has
     /// moved can need the vote of this new replica for the group record with its address.
     pub fn on_heard(&mut self, cx: &Context, id: ReplicaId, envelope: Envelope<'_>) {
         if !self.is_lost() {
@@ -150,8 +150,8 @@ impl Following {
         let generation = cx.outbox.codec().extensions_in(envelope.bytes).member_epoch.generation;
         let name = MemberName { id, generation };
         if let Some(member) = self.members.iter_mut().find(|member| member.name() == name) {
-            member.address = Some(envelope.from.socket);
-            member.heard = member.address;
+            // Only a timeout changes the address in use, so that the polls alternate between the two.
+            member.heard = Some(envelope.from.socket);
         }
     }
 
