@@ -56,6 +56,7 @@ fn seeds_that_once_failed_pass() {
         (204_255, "a member moves back while a replica joins"),
         (700_613, "the only member moves before a joiner learns of its admission"),
         (720_073, "a late packet of the restored machine reaches the other old member"),
+        (802_776, "a late poll from before its join is refused while a member leaves"),
     ] {
         assert_eq!(run(&generate::end_to_end(seed), None, false).end, End::Passed, "{situation}");
     }

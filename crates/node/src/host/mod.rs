@@ -584,17 +584,17 @@ impl Host {
     /// Tells a replica with a revoked key to end: as a member that was removed, or else because of its key.
     fn notify_revoked(&mut self, envelope: Envelope<'_>, packet: &Packet) -> Result<(), HostError> {
         let Sender::Replica(peer) = envelope.sender else { return Ok(()) };
+        let arrival = peers::Arrival::new(envelope, peer, packet);
         let claim = self.cx.outbox.codec().extensions_in(envelope.bytes).member_epoch;
+
         if peer != ReplicaId::READER
             && self.cx.machine.manager().relation(self.cx.machine.replica(), peer, claim)
                 == Relation::Removed
         {
-            let arrival = peers::Arrival::new(envelope, peer, packet);
             self.peers.verify_membership(&mut self.cx, &arrival, &self.group)?;
         } else if self.role.is_member() && !payload::is_notice(envelope.bytes) {
-            self.cx
-                .outbox
-                .queue_addressed(envelope.from, &Packet::KeyRevoked(envelope.from.key.id));
+            let notice = Packet::KeyRevoked { to: arrival.instance, key: envelope.from.key.id };
+            self.cx.outbox.queue_addressed(envelope.from, &notice);
         }
         Ok(())
     }
@@ -672,7 +672,10 @@ impl Host {
     fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
         let Envelope { sender, bytes, .. } = envelope;
         if let Sender::Replica(peer) = sender {
-            if matches!(packet, Packet::KeyRevoked(key) if self.key == Some(key)) {
+            if let Packet::KeyRevoked { to, key } = packet
+                && to == self.cx.outbox.codec().instance
+                && self.key == Some(key)
+            {
                 return Err(HostError::KeyRevoked);
             }
             // The sender can have the entry of this replica by now.
@@ -854,7 +857,7 @@ impl Host {
                 | Packet::SnapshotChunk(_)
                 | Packet::Superseded { .. }
                 | Packet::Losses(_)
-                | Packet::KeyRevoked(_)
+                | Packet::KeyRevoked { .. }
                 | Packet::GroupRequest(_)
                 | Packet::GroupReply(_)
                 | Packet::Removed { .. }

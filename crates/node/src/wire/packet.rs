@@ -146,8 +146,13 @@ pub enum Packet {
         result: Vec<u8>,
     },
 
-    /// The receiver must end if it has this key.
-    KeyRevoked(KeyId),
+    /// The receiver must end, because its key is revoked.
+    KeyRevoked {
+        /// The process that was heard. A later one can be a member that must still hand its updates over.
+        to: InstanceId,
+        /// The key with which it was heard.
+        key: KeyId,
+    },
     // `outline.rs` encodes the variants with data of the service. The skipped variants must be the last ones,
     // because serde counts them when it writes, but not when it reads.
     /// A message of the protocol.

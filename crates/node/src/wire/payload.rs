@@ -99,7 +99,7 @@ fn kind_and_name(packet: &Packet) -> (u8, &'static str) {
         Packet::GroupRequest(_) => (TO_PEER, "group request"),
         Packet::GroupReply(_) => (TO_PEER, "group reply"),
         Packet::Removed { .. } => (NOTICE, "removed"),
-        Packet::KeyRevoked(_) => (NOTICE, "key revoked"),
+        Packet::KeyRevoked { .. } => (NOTICE, "key revoked"),
         Packet::Rejected { .. } => (TO_PEER, "rejected"),
     }
 }

@@ -78,7 +78,7 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         | Packet::BackupRequest(_)
         | Packet::Rejected { .. }
         | Packet::Losses(_)
-        | Packet::KeyRevoked(_)
+        | Packet::KeyRevoked { .. }
         | Packet::LossesRequest
         | Packet::GroupRequest(GroupRequest::Probe { .. })
         | Packet::GroupReply(_)
