@@ -282,6 +282,8 @@ impl Probe<'_> {
                 "its name {name:?} has no address here. Correct `replicas` or the name server"
             );
         }
+
+        let name = net::with_addresses(name);
         let statuses = all.iter().filter_map(|one| Some((one.member, one.status.as_ref()?)));
         let reports =
             statuses.flat_map(|(by, status)| status.lost.iter().map(move |lost| (by, lost)));

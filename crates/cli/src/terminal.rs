@@ -10,7 +10,7 @@ use chinwag_node::{
 };
 use chinwag_proto::{MemberName, ReplicaId, Sender};
 use chinwag_runtime::{
-    net::{ReplicaTransport, Role, lookup},
+    net::{ReplicaTransport, Role, locate},
     settings::{self, MembersFile, key_file, replica_options},
 };
 use chinwag_services::Counter;
@@ -82,7 +82,7 @@ impl Environment for Terminal {
         to: MemberName,
         request: GroupRequest,
     ) -> Result<Option<GroupReply>, CommandError> {
-        let Some(address) = lookup(survey.address_of(to)) else { return Ok(None) };
+        let Some(address) = locate(survey.address_of(to)) else { return Ok(None) };
         let link = match self.link.take() {
             Some(link) if link.reaches(address) => link,
             _ => Link::open(&survey.settings, address)?,

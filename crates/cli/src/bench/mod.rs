@@ -257,7 +257,7 @@ fn addresses(config: &Config, at: Option<u16>) -> Result<Vec<SocketAddr>, CliErr
     let chosen = members.iter().filter(|name| at.is_none_or(|at| at == name.id.0));
     let address = |name: &MemberName| {
         let address = survey.address_of(*name);
-        net::lookup(address)
+        net::locate(address)
             .ok_or_else(|| CliError::usage(format!("{name}: {address:?} has no address")))
     };
     match (at, chosen.map(address).collect::<Result<Vec<_>, _>>()?) {

@@ -3,6 +3,7 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
+mod addresses;
 mod clock;
 mod keys;
 mod ports;
@@ -11,6 +12,7 @@ mod quic;
 mod resolve;
 mod socket;
 
+pub use addresses::{locate, lookup, with_addresses};
 pub use clock::{STOP_POLL, SystemClock};
 pub use keys::{Key, KeyFile, KeyRing, NamedKey, Role};
 pub use ports::free_addresses;
@@ -19,7 +21,6 @@ pub use quic::{
     CLIENT_CONNECTIONS_MAX, ClientOptions, ClientTransport, IN_PROCESS, InProcess, ReplicaOptions,
     ReplicaTransport, TransportDrop,
 };
-pub use resolve::lookup;
 pub(crate) use resolve::{AddressBook, Found, LOOKUP_POLL, Lookups, ProbeLookups};
 #[cfg(feature = "http")]
 pub(crate) use socket::listen;

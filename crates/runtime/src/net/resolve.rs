@@ -3,11 +3,12 @@
 //! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
 //! no other name.
 
+use super::addresses::{addresses_of, choose};
 use chinwag_node::{host::Host, wire::NameProbe};
 use chinwag_proto::{Group, ReplicaId};
 use std::{
     collections::BTreeMap,
-    net::{SocketAddr, ToSocketAddrs},
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -48,8 +49,14 @@ fn resolve(
             continue;
         }
         thread::spawn(move || {
+            let mut chosen = None;
             while !stop.load(Ordering::Relaxed) {
-                if let Some(address) = lookup_for(&name, is_ipv6)
+                // The address in use stays while it answers, or while none does.
+                let mut addresses = addresses_of(&name, is_ipv6);
+                addresses.sort_by_key(|address| Some(*address) != chosen);
+                chosen = choose(&addresses);
+
+                if let Some(address) = chosen
                     && sender.send((target, address)).is_err()
                 {
                     return;
@@ -142,8 +149,8 @@ impl ProbeLookups {
         }
         let name = probe.name.clone();
         let is_ipv6 = self.is_ipv6;
-        let started =
-            thread::Builder::new().name("lookup".into()).spawn(move || lookup_for(&name, is_ipv6));
+        let look_up = move || choose(&addresses_of(&name, is_ipv6));
+        let started = thread::Builder::new().name("lookup".into()).spawn(look_up);
         self.running.extend(started.ok().map(|thread| (probe, thread)));
     }
 
@@ -154,16 +161,6 @@ impl ProbeLookups {
     }
 }
 
-/// Returns the first address of a name, if it has one at present.
-pub fn lookup(name: &str) -> Option<SocketAddr> {
-    lookup_for(name, true)
-}
-
-/// Returns the first address of a name that a socket of this family can reach.
-fn lookup_for(name: &str, is_ipv6: bool) -> Option<SocketAddr> {
-    name.to_socket_addrs().ok()?.find(|address| is_ipv6 || address.is_ipv4())
-}
-
 /// The result of one lookup.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
@@ -171,6 +168,10 @@ pub(crate) struct Found {
     pub number: u16,
     pub name: String,
     pub address: Option<SocketAddr>,
+    /// Whether any address of the name needs a socket for IPv6.
+    pub has_ipv6: bool,
+    /// False for a guess among several addresses, which a further result follows.
+    is_final: bool,
 }
 
 /// The lookups of one client.
@@ -181,6 +182,8 @@ pub(crate) struct Lookups {
     /// The names of further members.
     learnt: Vec<(u16, String)>,
     running: Vec<(u16, String)>,
+    /// The last address for each number.
+    chosen: BTreeMap<u16, SocketAddr>,
     channel: (Sender<Found>, Receiver<Found>),
     /// Can the socket send to IPv6 addresses?
     pub is_ipv6: bool,
@@ -195,8 +198,9 @@ impl Lookups {
         let (literal, configured): (Vec<_>, Vec<_>) =
             numbered.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
         let found = literal.into_iter().map(|(number, name)| {
-            let address = name.parse().ok();
-            Found { number, name, address }
+            let address: Option<SocketAddr> = name.parse().ok();
+            let has_ipv6 = address.is_some_and(|address| address.is_ipv6());
+            Found { number, name, address, has_ipv6, is_final: true }
         });
         let mut lookups = Self { configured, only_loopback, ..Self::none() };
         lookups.begin(Duration::ZERO);
@@ -209,6 +213,7 @@ impl Lookups {
             configured: Vec::new(),
             learnt: Vec::new(),
             running: Vec::new(),
+            chosen: BTreeMap::new(),
             channel: channel(),
             is_ipv6: true,
             only_loopback: false,
@@ -243,11 +248,25 @@ impl Lookups {
         let sender = self.channel.0.clone();
         let is_ipv6 = self.is_ipv6;
         let (number, name) = numbered.clone();
+        let chosen = self.chosen.get(&number).copied();
+
         let started = thread::Builder::new().name("lookup".into()).spawn(move || {
-            let address = lookup_for(&name, is_ipv6);
-            // The client may have ended.
-            let _ = sender.send(Found { number, name, address });
+            let mut addresses = addresses_of(&name, is_ipv6);
+            addresses.sort_by_key(|address| Some(*address) != chosen);
+            let has_ipv6 = addresses.iter().any(SocketAddr::is_ipv6);
+            let report = |address, is_final| {
+                // The client may have ended.
+                let _ =
+                    sender.send(Found { number, name: name.clone(), address, has_ipv6, is_final });
+            };
+
+            // A new client must not wait for a replica that is distant or down.
+            if let [first, _, ..] = addresses[..] {
+                report(Some(first), false);
+            }
+            report(choose(&addresses), true);
         });
+
         // If no thread is left, the name is looked up next time.
         self.running.extend(started.is_ok().then_some(numbered));
     }
@@ -255,7 +274,8 @@ impl Lookups {
     /// Returns the results of the finished lookups.
     pub fn take(&mut self) -> Vec<Found> {
         let all: Vec<_> = self.channel.1.try_iter().collect();
-        for found in &all {
+        for found in all.iter().filter(|found| found.is_final) {
+            self.chosen.extend(found.address.map(|address| (found.number, address)));
             self.running.retain(|(number, name)| (*number, name) != (found.number, &found.name));
         }
         all
@@ -270,7 +290,8 @@ impl Lookups {
     pub fn must_wait(&self, found: &[Found], waited: Duration) -> bool {
         let has_one = found.iter().any(|found| found.address.is_some());
         let has_enough = has_one && waited >= FURTHER_NAMES_TIMEOUT;
-        !self.running.is_empty() && !has_enough
+        let has_result = |number| found.iter().any(|found| found.number == number);
+        !has_enough && !self.running.iter().all(|(number, _)| has_result(*number))
     }
 
     /// Returns when to begin or to take results, if the caller would otherwise wait until `end`.

@@ -11,7 +11,7 @@ pub use transport::{client_options, key_file, replica_options};
 use crate::{
     files::directory::read_if_there,
     files::replace_file,
-    net::{ClientOptions, ClientTransport, SystemClock, lookup},
+    net::{ClientOptions, ClientTransport, SystemClock, locate, with_addresses},
 };
 use chinwag_node::{
     config::{Config, ConfigError, address_problem, from_toml},
@@ -206,7 +206,7 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
     }
     let no_address =
         || io::Error::new(ErrorKind::HostUnreachable, "the name has no address at present");
-    let socket = lookup(address).ok_or_else(no_address)?;
+    let socket = locate(address).ok_or_else(no_address)?;
     if key_file.is_none() && !socket.ip().is_loopback() {
         let reason = "it is not on loopback, so anyone on the way could answer. Name the key ring of the \
                    cluster by --keys";
@@ -231,8 +231,10 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
             return Ok(description);
         }
     }
-    let reason =
-        "it does not answer. Check that the replica runs, and that both keys are from one ring";
+    let reason = format!(
+        "it does not answer. Check that the replica runs at {}, and that both keys are from one ring",
+        with_addresses(address)
+    );
     Err(io::Error::new(ErrorKind::TimedOut, reason))
 }
 

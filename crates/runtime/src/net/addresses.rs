@@ -1,0 +1,132 @@
+//! Chooses among the addresses of a host name, because a firewall is often open only for IPv4 or for IPv6.
+//!
+//! Each address gets a packet with a reserved version of QUIC, and the first one to answer wins. A replica
+//! replies with its versions (RFC 9000, section 6.3), which needs neither a key nor a connection.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
+    thread,
+    time::{Duration, Instant},
+};
+use tracing::debug;
+
+/// How long all addresses may be silent. This covers the round trip of a satellite link.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The head start of the first address, as in Happy Eyeballs (RFC 8305). The later pauses double.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
+
+const ANSWER_POLL: Duration = Duration::from_millis(2);
+
+/// Maximum number of addresses of one name that are tried.
+const ADDRESSES_MAX: usize = 16;
+
+/// A long header with a reserved version. Servers ignore it in a datagram of less than 1,200 bytes.
+const HEADER: [u8; 5] = [0xc0, 0x1a, 0x1a, 0x1a, 0x1a];
+const DATAGRAM_BYTES: usize = 1_200;
+
+/// Returns the first address of `host:port`, if it has one at present. To contact a replica, use [`locate`].
+pub fn lookup(name: &str) -> Option<SocketAddr> {
+    addresses_of(name, true).first().copied()
+}
+
+/// Returns the address of `host:port` at which a replica answers, or else the first one. Blocks for up to two
+/// seconds if the name has several addresses.
+pub fn locate(name: &str) -> Option<SocketAddr> {
+    choose(&addresses_of(name, true))
+}
+
+/// Returns `host:port` with its present addresses, for a message: `tokyo:4001 (2001:db8::1, 192.0.2.1)`.
+pub fn with_addresses(name: &str) -> String {
+    let all: Vec<_> = addresses_of(name, true).iter().map(|one| one.ip().to_string()).collect();
+    if all.is_empty() || name.parse::<SocketAddr>().is_ok() {
+        return name.into();
+    }
+    format!("{name} ({})", all.join(", "))
+}
+
+/// Returns the addresses of a name that a socket can reach. One for IPv6 also reaches IPv4.
+pub(super) fn addresses_of(name: &str, is_ipv6: bool) -> Vec<SocketAddr> {
+    let all = name.to_socket_addrs().into_iter().flatten();
+    all.filter(|address| is_ipv6 || address.is_ipv4()).take(ADDRESSES_MAX).collect()
+}
+
+/// Returns the address at which a replica answers first, or else the first one.
+pub(super) fn choose(addresses: &[SocketAddr]) -> Option<SocketAddr> {
+    if addresses.len() < 2 {
+        return addresses.first().copied();
+    }
+    first_to_answer(addresses, ANSWER_TIMEOUT).or(Some(addresses[0]))
+}
+
+fn first_to_answer(addresses: &[SocketAddr], timeout: Duration) -> Option<SocketAddr> {
+    let mut sockets: Vec<_> = addresses.iter().filter_map(|to| connect(*to).ok()).collect();
+    let mut datagram = HEADER.to_vec();
+    datagram.resize(DATAGRAM_BYTES, 0);
+
+    let began = Instant::now();
+    let mut send_at = Duration::ZERO;
+    while !sockets.is_empty() && began.elapsed() < timeout {
+        if began.elapsed() >= send_at {
+            let count = if send_at.is_zero() { 1 } else { sockets.len() };
+            for socket in &sockets[..count] {
+                // An address that cannot be reached merely stays silent.
+                let _ = socket.send(&datagram);
+            }
+            send_at = ATTEMPT_DELAY.max(send_at * 2);
+        }
+        thread::sleep(ANSWER_POLL);
+
+        for (index, socket) in sockets.iter().enumerate() {
+            match socket.recv(&mut [0; DATAGRAM_BYTES]) {
+                Ok(_) => return socket.peer_addr().ok(),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // The port is closed, so the next address need not wait.
+                Err(_) => {
+                    sockets.remove(index);
+                    send_at = Duration::ZERO;
+                    break;
+                }
+            }
+        }
+    }
+
+    debug!("no replica answers at {addresses:?}");
+    None
+}
+
+fn connect(to: SocketAddr) -> io::Result<UdpSocket> {
+    let any: IpAddr =
+        if to.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(to)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::{ReplicaOptions, ReplicaTransport};
+    use chinwag_proto::ReplicaId;
+
+    #[test]
+    fn replica_is_found_behind_a_closed_and_a_silent_address() {
+        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let closed = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let silent = UdpSocket::bind(any_port).unwrap();
+        let options = ReplicaOptions {
+            id: ReplicaId(0),
+            keys: None,
+            congestion_control: Default::default(),
+            request_bytes_max: 1_000,
+        };
+        let replica = ReplicaTransport::bind(any_port, options).unwrap();
+
+        let addresses = [closed, silent.local_addr().unwrap(), replica.address()];
+        let found = first_to_answer(&addresses, Duration::from_secs(60));
+
+        assert_eq!(found, Some(replica.address()));
+    }
+}
