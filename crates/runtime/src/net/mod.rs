@@ -24,3 +24,16 @@ pub use quic::{
 pub(crate) use resolve::{AddressBook, Found, LOOKUP_POLL, Lookups, ProbeLookups};
 #[cfg(feature = "http")]
 pub(crate) use socket::listen;
+
+use std::sync::LazyLock;
+use tokio::runtime::{Builder, Runtime};
+
+/// Returns the runtime for callers that have none. Its one thread starts with the first call, and never ends.
+pub(crate) fn background_runtime() -> &'static Runtime {
+    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(1).thread_name("chinwag").enable_all();
+        builder.build().expect("the system refuses a thread or a file descriptor")
+    });
+    &RUNTIME
+}
