@@ -2,42 +2,10 @@
 
 use crate::fuzz::{
     TARGETS,
-    messages::{codec, codec_of, named},
+    messages::{codec, named},
 };
-use chinwag::{Service, services::Store};
-use chinwag_node::wire::DecodeError;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
-use std::{collections::BTreeMap, fs, panic::catch_unwind, path::Path};
-
-fn corpus() -> BTreeMap<String, Vec<u8>> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus/message");
-    let files = fs::read_dir(directory).unwrap().map(Result::unwrap);
-    let read = |file: fs::DirEntry| {
-        (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())
-    };
-    files.map(read).collect()
-}
-
-fn outcome<S: Service>(bytes: &[u8]) -> &'static str {
-    codec_of::<S>().decode(bytes).map_or_else(DecodeError::reason, |_| "read")
-}
-
-/// The name of each file is the outcome of decoding it for one of the services.
-#[test]
-fn corpus_inputs_decode_as_recorded() {
-    use chinwag::services::{BulletinBoard, Counter, OrSet};
-    let corpus = corpus();
-    assert!(corpus.len() >= 14, "{:?}", corpus.keys());
-    for (name, bytes) in &corpus {
-        let outcomes = [
-            outcome::<Store>(bytes),
-            outcome::<Counter>(bytes),
-            outcome::<OrSet>(bytes),
-            outcome::<BulletinBoard>(bytes),
-        ];
-        assert!(outcomes.contains(&name.replace('-', " ").as_str()), "{name}: {outcomes:?}");
-    }
-}
+use std::{fs, panic::catch_unwind, path::Path};
 
 #[test]
 fn each_decoder_accepts_a_seed_and_withstands_damage() {
@@ -113,6 +81,6 @@ fn damaged(seeds: &[Vec<u8>], rng: &mut impl RngExt) -> Vec<u8> {
 fn many_strings() -> Vec<u8> {
     let answer = named("answer");
     let strings = [&answer[..answer.len() - 13], &[0xfa, 0x03], &[0; 1_012][..]].concat();
-    assert_eq!(outcome::<Store>(&strings), "read", "{answer:02x?}");
+    assert!(codec().decode(&strings).is_ok(), "{answer:02x?}");
     strings
 }

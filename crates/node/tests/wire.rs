@@ -5,13 +5,13 @@ use chinwag_node::{
     host::{Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
     protocol::{
         ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ReaderReply, Sequencing,
-        ServiceTable, Update,
+        Update,
     },
     storage::MemoryStorage,
     wire::{
-        COUNT_MAX, Chunk, ClusterId, Codec, DecodeError, HEADER_BYTES, INSTANCE_ID_BYTES, KIND_AT,
-        MESSAGE_BYTES_MAX, POLL_QUERY_BYTES_MAX, Packet, Poll, ReaderAnswer, ServiceTypes,
-        TRANSFER_ID_BYTES, WIRE_VERSION,
+        COUNT_MAX, Chunk, ClusterId, DecodeError, Flow, Header, MESSAGE_BYTES_MAX,
+        POLL_QUERY_BYTES_MAX, Packet, Poll, ReaderAnswer, ServiceTypes, TRANSFER_ID_BYTES,
+        payload::Kind,
     },
 };
 use chinwag_proto::{
@@ -34,7 +34,7 @@ fn damaged() -> impl Strategy<Value = Vec<u8>> {
         |(mut bytes, (flips, cut), extra)| {
             for (at, byte) in flips {
                 let at = at.index(bytes.len());
-                // Most of the damage is after the magic number, version and cluster, because the decoder
+                // Most of the damage is after the kind and the cluster, because the decoder
                 // rejects errors there at once.
                 let at =
                     if at < 12 && bytes.len() > 12 { 12 + at % (bytes.len() - 12) } else { at };
@@ -72,18 +72,12 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in vec(any::<u8>(), 0..1_300)) {
+    fn any_bytes_are_read_or_refused(valid in message(), bytes in vec(any::<u8>(), 0..1_300)) {
+        let (_, payload) = postcard::take_from_bytes::<Header>(&valid).unwrap();
+        let header = &valid[..valid.len() - payload.len()];
+
         let _ = codec().decode(&bytes);
-        let mut ours = codec().encode(Sender::Replica(ReplicaId(1)), &Packet::Message(
-            Message::Pull { replica_ts: GROUP.zero() },
-        )).unwrap();
-        ours.truncate(12);
-        ours.extend(&bytes[..bytes.len().min(1_188)]);
-        for (kind, version) in (0..=35).flat_map(|kind| [0, 1, 2, 4].map(|v| (kind, v))) {
-            ours[2] = version << 4 | WIRE_VERSION;
-            ours[3] = kind;
-            let _ = codec().decode(&ours);
-        }
+        let _ = codec().decode(&[header, &bytes].concat());
     }
 
     #[test]
@@ -175,9 +169,9 @@ fn deeply_nested_request_is_malformed() {
         Packet::Message(Message::Query { id, prev, query: ErasedQuery::new::<Nest>(Nest(None)) });
     let nests = hosts::codec_of::<Nest>(GROUP);
     let flat = nests.encode(Sender::FrontEnd(id.client), &query).unwrap();
-    let (head, query_and_types) = flat.split_at(flat.len() - 5);
+    let (head, query) = flat.split_at(flat.len() - 1);
 
-    let read = |depth| nests.decode(&[head, &vec![1; depth], query_and_types].concat()).err();
+    let read = |depth| nests.decode(&[head, &vec![1; depth], query].concat()).err();
 
     assert_eq!([100, 1_000_000].map(read), [None, Some(DecodeError::Data)]);
 }
@@ -187,23 +181,24 @@ fn invalid_message_is_rejected_with_its_reason() {
     let pull = Packet::Message(Message::Pull { replica_ts: GROUP.zero() });
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &pull).unwrap();
-    let changed = |at: usize, byte: u8| {
-        let mut bytes = good.clone();
-        bytes[at] = byte;
-        codec().decode(&bytes).unwrap_err()
-    };
-    let other = Codec::new(ClusterId::of("other", "kv"), GROUP, ServiceTable::of::<Store>());
+    let changed =
+        |change: fn(&mut Header)| codec().decode(&with_header(&good, change)).unwrap_err();
+    let beyond = GROUP.zero().with(ReplicaId(0), COUNT_MAX + 1);
+    let flow = Flow { number: 0, seen: 0, replica_ts: beyond, wanted: Default::default() };
+    let with_flow = with_header(&good, |header| header.flow = Some(flow));
+    let padded = |bytes| codec().decode(&[good.clone(), vec![0; bytes]].concat());
 
-    assert_eq!(changed(0, b'X'), DecodeError::Magic);
-    assert_eq!(changed(2, WIRE_VERSION - 1), DecodeError::Version);
-    assert_eq!(changed(2, 0x11), DecodeError::Version);
-    assert_eq!(changed(2, 0x10), DecodeError::Version);
-    assert_eq!(changed(3, 99), DecodeError::Kind);
-    assert_eq!(other.decode(&good).unwrap_err(), DecodeError::Cluster);
-    assert_eq!(changed(13, 16), DecodeError::Sender, "there is no rm16");
-    assert_eq!(changed(12, 1), DecodeError::Sender, "a client does not pull");
-    assert_eq!(codec().decode(&vec![0; MESSAGE_BYTES_MAX + 1]), Err(DecodeError::TooLong));
-    assert_eq!(codec().decode(&[]), Err(DecodeError::TooShort));
+    assert_eq!(changed(|header| header.cluster = ClusterId(0)), DecodeError::Cluster);
+    assert_eq!(
+        changed(|header| header.sender = Sender::Replica(ReplicaId(16))),
+        DecodeError::Sender
+    );
+    assert_eq!(changed(|header| header.epoch = COUNT_MAX + 1), DecodeError::Count);
+    assert_eq!(changed(|header| header.digests = vec![0; 10_000]), DecodeError::TooLong);
+    assert_eq!(codec().decode(&with_flow), Err(DecodeError::Count));
+    assert_eq!(padded(1), Err(DecodeError::Trailing));
+    assert_eq!(padded(MESSAGE_BYTES_MAX), Err(DecodeError::TooLong));
+    assert_eq!(codec().decode(&[]), Err(DecodeError::Malformed));
 }
 
 #[test]
@@ -263,9 +258,9 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
 fn message_of_a_later_version_is_only_counted() {
     let mut host = host();
     let from = SocketAddr::from(([127, 0, 0, 1], 7));
-    let pull = Packet::Message(Message::Pull { replica_ts: GROUP.zero() });
-    let mut bytes = codec().encode(Sender::Replica(ReplicaId(1)), &pull).unwrap();
-    bytes[2] = 0x11;
+    let forward = Packet::Message(Message::Sequencing(Sequencing::Forward(update())));
+    let bytes =
+        with_header(&codec().encode(PEER, &forward).unwrap(), |header| header.types.version += 16);
     let before = host.state().clone();
     host.handle_input(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
     assert_eq!((host.status().other_versions, host.status().dropped), (1, 1));
@@ -331,8 +326,7 @@ fn record_with_an_invalid_reference_is_rejected() {
     let packet = Packet::Message(Message::Gossip(gossip));
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &packet).unwrap();
-    // The fingerprint of the types stands between them.
-    let first = good.len() - 13 - 4 - INSTANCE_ID_BYTES;
+    let first = good.len() - 16;
     assert_eq!(good[first], 0x40, "its origin, and that its client waits for replies");
     let read = |flag| {
         let mut bytes = good.clone();
@@ -385,16 +379,10 @@ fn chunks_outside_of_a_snapshot_are_rejected() {
 #[test]
 fn client_cannot_disguise_a_packet_between_replicas() {
     let client = Sender::FrontEnd(ClientId(7));
-    let mut bytes = codec().encode(client, &Packet::LossesRequest).unwrap();
-    let peer = Sender::Replica(ReplicaId(1));
-    let of_peer = codec()
-        .encode(peer, &Packet::GroupReply(chinwag_node::wire::GroupReply::Submitted))
-        .unwrap();
-    assert_ne!(bytes[KIND_AT], of_peer[KIND_AT]);
+    let of_peer = Packet::GroupReply(chinwag_node::wire::GroupReply::Submitted);
+    let bytes = codec().encode(client, &of_peer).unwrap();
 
-    // The variant of the packet follows the flags, the sender and the variant of the outline.
-    let variant = HEADER_BYTES + 3;
-    bytes.splice(variant..=variant, of_peer[variant..variant + 2].iter().copied());
+    let bytes = with_header(&bytes, |header| header.kind = Kind::ToReplica);
 
     assert_eq!(codec().decode(&bytes), Err(DecodeError::Sender));
 }
@@ -402,12 +390,10 @@ fn client_cannot_disguise_a_packet_between_replicas() {
 #[test]
 fn client_cannot_disguise_gossip_as_a_request() {
     let client = Sender::FrontEnd(CLIENT);
-    let request = codec().encode(client, &Packet::LossesRequest).unwrap();
     let read = |rows| {
         let gossip = Gossip { table: vec![GROUP.zero(); rows], ..empty_gossip() };
         let bytes = codec().encode(client, &Packet::Message(Message::Gossip(gossip))).unwrap();
-        let end = bytes.len() - INSTANCE_ID_BYTES;
-        codec().decode(&[&request[..HEADER_BYTES], &bytes[HEADER_BYTES..end]].concat()).err()
+        codec().decode(&with_header(&bytes, |header| header.kind = Kind::ToReplica)).err()
     };
 
     assert_eq!(read(3), Some(DecodeError::Sender));
@@ -517,8 +503,9 @@ fn records_inside_an_outline_are_rejected() {
     let Update { id, period, time_ms, acknowledged, ref prev, .. } = record.update;
     let derived = [(record.origin, &record.ts, id, period, time_ms, acknowledged, prev, false)];
     let log = postcard::to_allocvec(&derived[..]).unwrap();
-    // The log follows the flags, the sender and two variants.
-    let at = HEADER_BYTES + 4;
+    // The log follows two variants.
+    let (_, payload) = postcard::take_from_bytes::<Header>(&good).unwrap();
+    let at = good.len() - payload.len() + 2;
 
     let read = codec().decode(&[&good[..at], &log, &good[at + 1..]].concat());
 
@@ -568,6 +555,13 @@ fn longest_admitted_update_is_accepted() {
 
 const CLIENT: ClientId = ClientId(7);
 const PEER: Sender = Sender::Replica(ReplicaId(1));
+
+/// Returns an encoded message with a change of its header.
+fn with_header(message: &[u8], change: impl FnOnce(&mut Header)) -> Vec<u8> {
+    let (mut header, payload) = postcard::take_from_bytes(message).unwrap();
+    change(&mut header);
+    [&postcard::to_allocvec(&header).unwrap(), payload].concat()
+}
 
 fn received(sender: Sender, packet: &Packet) -> Result<Packet, DecodeError> {
     codec().decode(&codec().encode(sender, packet).unwrap()).map(|(_, packet)| packet)

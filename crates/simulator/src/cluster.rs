@@ -348,7 +348,7 @@ impl<C: Checker> Cluster<C> {
             return;
         }
         if self.network.uses_connection(link) {
-            self.network.enqueue(link, &codec, parcel);
+            self.network.enqueue(link, parcel);
             return self.transmit_by(link, self.now);
         }
         for (at, bytes) in self.network.send(self.now, link, &codec, parcel.bytes) {

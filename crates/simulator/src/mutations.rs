@@ -92,16 +92,16 @@ pub fn switch_on(mutation: Mutation) -> Option<chinwag_node::seeded::Guard> {
 
 /// Returns the message as changed by the bug, or `None` if it can no longer be encoded.
 pub fn change(mutation: WireMutation, codec: &Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
-    let Ok((sender, packet)) = codec.decode(&bytes) else { return Some(bytes) };
+    let Ok((header, packet)) = codec.decode_with_header(&bytes) else { return Some(bytes) };
     let Packet::Message(message) = packet else { return Some(bytes) };
     let zero = codec.membership.zero();
     let changed = Packet::Message(change_message(mutation, message, &zero));
-    match (sender, codec.flow_in(&bytes)) {
+    match (header.sender, header.flow) {
         (Sender::Replica(id), Some(flow)) => {
             // This codec has no secret, so it names no receiver.
             codec.encode_for_peer(id, id, &changed, || flow, Vec::new()).ok()
         }
-        _ => codec.encode(sender, &changed).ok(),
+        _ => codec.encode(header.sender, &changed).ok(),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{plan::Settings, random::Random};
 use chinwag_node::{
     protocol::Message,
     transport::Link,
-    wire::{Codec, Packet},
+    wire::{Codec, Packet, payload},
 };
 use connection::{Connection, Path};
 use std::{
@@ -164,8 +164,8 @@ impl Network {
     }
 
     /// Queues a message on its connection. [`Network::advance`] transmits it.
-    pub fn enqueue(&mut self, link: (Endpoint, Endpoint), codec: &Codec, parcel: Parcel) {
-        let is_gossip = codec.flow_in(&parcel.bytes).is_some_and(|flow| flow.number > 0);
+    pub fn enqueue(&mut self, link: (Endpoint, Endpoint), parcel: Parcel) {
+        let is_gossip = payload::is_gossip(&parcel.bytes);
         self.stats.sent += 1;
         self.stats.connected += 1;
         self.stats.distant += u64::from(self.path(link).round_trip >= LONG_ROUND_TRIP);

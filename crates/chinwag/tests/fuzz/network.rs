@@ -1,7 +1,7 @@
 //! Bytes from the network: messages and tokens. The library for QUIC has fuzz targets of its own.
 
 use super::{
-    bounded, files,
+    bounded,
     messages::{GROUP, codec, codec_of, seeds},
     within,
 };
@@ -16,7 +16,7 @@ use chinwag_node::{
     protocol::{ErasedOp, ErasedQuery, Message, Update},
     session::{ClientSetup, Session},
     storage::MemoryStorage,
-    wire::Packet,
+    wire::{Packet, description},
 };
 use chinwag_proto::{ClientId, ReplicaManager, Sender, Serial};
 use std::{
@@ -45,12 +45,7 @@ pub fn message(bytes: &[u8]) -> bool {
 }
 
 pub fn message_seeds() -> Vec<Vec<u8>> {
-    seeds()
-        .into_iter()
-        .map(|(_, bytes)| bytes)
-        .chain([long_update()])
-        .chain(files("crates/chinwag/tests/corpus/message"))
-        .collect()
+    seeds().into_iter().map(|(_, bytes)| bytes).chain([long_update()]).collect()
 }
 
 fn decodes<S: Service>(bytes: &[u8]) -> bool {
@@ -114,7 +109,9 @@ pub fn replica(mut input: &[u8]) -> bool {
                 Err(error) => panic!("a message stops the replica: {error}"),
             };
             for (_, bytes) in output.messages {
-                codec().decode(&bytes).expect("the replica sends valid messages");
+                if description::read_reply(&bytes).is_none() {
+                    codec().decode(&bytes).expect("the replica sends valid messages");
+                }
             }
         }
     }

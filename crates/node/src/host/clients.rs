@@ -8,7 +8,6 @@ use super::{Context, Envelope};
 use crate::{
     protocol::{ManagerState, Message},
     transport::Address,
-    wire::{VERSION_AT, codec::service_version},
 };
 use chinwag_proto::{ClientId, Destination, HeldReplies, ReplicaId, RequestId, Sender, Timestamp};
 use std::{
@@ -59,11 +58,9 @@ impl Clients {
     }
 
     /// Remembers where to send replies, if the message is from a client. Clients have no configured address.
-    pub fn on_message(&mut self, envelope: Envelope<'_>, own_version: u32) {
-        if let Sender::FrontEnd(client) = envelope.sender {
-            let version =
-                service_version(envelope.bytes[VERSION_AT], own_version).unwrap_or(own_version);
-            self.set_address(client, envelope.from, version);
+    pub fn on_message(&mut self, envelope: Envelope<'_>) {
+        if let Sender::FrontEnd(client) = envelope.header.sender {
+            self.set_address(client, envelope.from, envelope.header.types.version);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::{
     },
     storage::{Checkpoint, MemoryStorage, Saved, Storage, StorageError},
     transport::Address,
-    wire::{ClusterId, Codec, Packet},
+    wire::{ClusterId, Codec, Header, Packet, payload::Kind},
 };
 use chinwag_proto::{
     ClientId, Membership, ReplicaId, ReplicaManager, RequestId, Rows, Sender, Serial,
@@ -74,8 +74,17 @@ pub fn store_change(number: u64, op: StoreOp) -> Change {
     }
 }
 
+pub fn header(sender: Sender) -> &'static Header {
+    Box::leak(Box::new(config().codec.header(sender, Kind::ToReplica)))
+}
+
 pub(super) fn from_client(now: Duration, client: ClientId) -> Envelope<'static> {
-    Envelope { now, sender: Sender::FrontEnd(client), from: address(9).into(), bytes: &[0; 40] }
+    Envelope {
+        now,
+        header: header(Sender::FrontEnd(client)),
+        from: address(9).into(),
+        bytes: &[0; 40],
+    }
 }
 
 /// Storage in memory that can be full or slow.

@@ -86,8 +86,8 @@ use crate::{
     transport::{Address, Link},
     wire::{
         AuditMessage, Chunk, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GroupReply,
-        GroupRequest, HeaderExtensions, LAGS_MAX, LinkError, Losses, NameProbe, Names, Packet,
-        Readiness, Schema, Status, description, group_bytes_max, payload,
+        GroupRequest, Header, LAGS_MAX, LinkError, Losses, NameProbe, Names, Packet, Readiness,
+        Schema, Status, description, group_bytes_max, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -194,7 +194,7 @@ pub struct Output {
 #[derive(Clone, Copy)]
 struct Envelope<'a> {
     now: Duration,
-    sender: Sender,
+    header: &'a Header,
     from: Address,
     bytes: &'a [u8],
 }
@@ -555,23 +555,23 @@ impl Host {
     /// `overtakes` tells whether earlier messages are still deferred.
     fn on_bytes(&mut self, from: Address, bytes: &[u8], overtakes: bool) -> Result<(), HostError> {
         let now = self.cx.now;
-        let dropped = match self.cx.outbox.codec().decode(bytes) {
+        let dropped = match self.cx.outbox.codec().decode_with_header(bytes) {
             decoded if self.group.settings.revoked.contains(&from.key.id) => {
-                if let Ok((sender, packet)) = decoded {
-                    self.notify_revoked(Envelope { now, sender, from, bytes }, &packet)?;
+                if let Ok((header, packet)) = &decoded {
+                    self.notify_revoked(Envelope { now, header, from, bytes }, packet)?;
                 }
                 Some(DropReason::NotPermitted)
             }
-            Ok((sender, packet)) if !rights::permits(from.key, sender, &packet) => {
-                self.on_forbidden(Envelope { now, sender, from, bytes }, &packet)
+            Ok((header, packet)) if !rights::permits(from.key, header.sender, &packet) => {
+                self.on_forbidden(Envelope { now, header: &header, from, bytes }, &packet)
             }
             Ok((_, Packet::Message(Message::Update(_) | Message::Gossip(_))))
                 if overtakes || self.cx.journal.is_behind() =>
             {
                 (!self.deferred.push(from, bytes)).then_some(DropReason::Overloaded)
             }
-            Ok((sender, packet)) => {
-                self.on_packet(Envelope { now, sender, from, bytes }, packet)?
+            Ok((header, packet)) => {
+                self.on_packet(Envelope { now, header: &header, from, bytes }, packet)?
             }
             Err(error) => self.on_undecodable(from, bytes, error),
         };
@@ -583,17 +583,17 @@ impl Host {
 
     /// Tells a replica with a revoked key to end: as a member that was removed, or else because of its key.
     fn notify_revoked(&mut self, envelope: Envelope<'_>, packet: &Packet) -> Result<(), HostError> {
-        let Sender::Replica(peer) = envelope.sender else { return Ok(()) };
+        let Sender::Replica(peer) = envelope.header.sender else { return Ok(()) };
         let arrival = peers::Arrival::new(envelope, peer, packet);
-        let claim = self.cx.outbox.codec().extensions_in(envelope.bytes).member_epoch;
+        let claim = envelope.header.member_epoch();
 
         if peer != ReplicaId::READER
             && self.cx.machine.manager().relation(self.cx.machine.replica(), peer, claim)
                 == Relation::Removed
         {
             self.peers.verify_membership(&mut self.cx, &arrival, &self.group)?;
-        } else if self.role.is_member() && !payload::is_notice(envelope.bytes) {
-            let notice = Packet::KeyRevoked { to: arrival.instance, key: envelope.from.key.id };
+        } else if self.role.is_member() && envelope.header.kind != payload::Kind::Notice {
+            let notice = Packet::KeyRevoked { to: envelope.header.instance, key: envelope.from.key.id };
             self.cx.outbox.queue_addressed(envelope.from, &notice);
         }
         Ok(())
@@ -647,13 +647,12 @@ impl Host {
         if error == DecodeError::Data
             && let Some(packet) = self.cx.outbox.codec().unreadable(bytes)
         {
-            match (packet.sender, packet.request) {
+            match (packet.header.sender, packet.request) {
                 (Sender::Replica(peer), None) => {
                     self.peers.on_unreadable(now, peer, &packet.problem)
                 }
-                (sender @ Sender::FrontEnd(_), Some(id)) => {
-                    self.clients
-                        .on_message(Envelope { now, sender, from, bytes }, self.service().version);
+                (Sender::FrontEnd(_), Some(id)) => {
+                    self.clients.on_message(Envelope { now, header: &packet.header, from, bytes });
                     self.refuse(id, Refusal::Encoding.into(), None);
                     return None;
                 }
@@ -670,7 +669,8 @@ impl Host {
 
     /// Verifies the sender of a packet, and passes the packet to the part that handles it.
     fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
-        let Envelope { sender, bytes, .. } = envelope;
+        let Envelope { header, bytes, .. } = envelope;
+        let sender = header.sender;
         if let Sender::Replica(peer) = sender {
             if let Packet::KeyRevoked { to, key } = packet
                 && to == self.cx.outbox.codec().instance
@@ -683,7 +683,7 @@ impl Host {
                 let codec = self.cx.outbox.codec();
                 if let Role::Member(member) = &mut self.role
                     && to == codec.instance
-                    && codec.is_of_same_history(bytes)
+                    && codec.is_of_same_history(header)
                 {
                     member.departure.on_notice(peer, members, kept, changes, &self.cx.machine)?;
                     return Ok(None);
@@ -696,7 +696,7 @@ impl Host {
                 let is_for_this = self.role.is_member()
                     && peer != ReplicaId::READER
                     && *to == codec.instance
-                    && !codec.names_other_cluster(bytes);
+                    && !codec.names_other_cluster(header);
                 if is_for_this && group.timeline() > codec.timeline {
                     return self
                         .peers
@@ -746,7 +746,8 @@ impl Host {
 
     /// Handles the packet of a peer at a member, or of a client at any replica.
     fn on_packet_of_peer_or_client(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
-        let Envelope { now, sender, from, .. } = envelope;
+        let Envelope { now, from, .. } = envelope;
+        let sender = envelope.header.sender;
         if let Sender::Replica(peer) = sender
             && let Some(reason) = self.verify_peer(envelope, peer, &packet)?
         {
@@ -924,11 +925,14 @@ impl Host {
         let now = self.cx.now;
         let Role::Reader(reader) = &mut self.role else { return Ok(()) };
         if let Some((from, bytes)) = reader.following.take_spooled(&mut self.cx, &self.installer)
-            && let Ok((sender, Packet::ReaderAnswer(answer))) =
-                self.cx.outbox.codec().decode(&bytes)
+            && let Ok((header, Packet::ReaderAnswer(answer))) =
+                self.cx.outbox.codec().decode_with_header(&bytes)
             && let Some(gossip) = reader.following.judge(&mut self.cx, &mut self.installer, *answer)
         {
-            self.on_followed_gossip(Envelope { now, sender, from, bytes: &bytes }, gossip)?;
+            self.on_followed_gossip(
+                Envelope { now, header: &header, from, bytes: &bytes },
+                gossip,
+            )?;
         }
         Ok(())
     }
@@ -1125,8 +1129,7 @@ impl Host {
         }
         // This member can have the earlier address of another one. Reports and votes for that one are wrong
         // here, but the reply to a heartbeat tells the peer of the move.
-        let HeaderExtensions { receiver, flow, .. } =
-            self.cx.outbox.codec().extensions_in(envelope.bytes);
+        let Header { receiver, flow, .. } = envelope.header;
         let is_for_this = receiver.is_none_or(|id| id == self.cx.machine.manager().id);
         if !is_for_this && !matches!(packet, Packet::Heartbeat { .. }) {
             return Ok(Some(DropReason::Unexpected));
@@ -1140,7 +1143,7 @@ impl Host {
         if let Some(reason) = self.peers.verify_history(&mut self.cx, &arrival)? {
             return Ok(Some(reason));
         }
-        self.peers.on_verified(&arrival, flow.filter(|_| is_for_this), &self.lifecycle);
+        self.peers.on_verified(&arrival, flow.clone().filter(|_| is_for_this), &self.lifecycle);
         Ok(None)
     }
 
@@ -1148,7 +1151,8 @@ impl Host {
 
     /// Passes a message to the protocol if it is admitted.
     fn on_message(&mut self, envelope: Envelope<'_>, message: Message) -> Handled {
-        let Envelope { sender, bytes, .. } = envelope;
+        let header = envelope.header;
+        let sender = header.sender;
         if self.installer.is_repairing() && matches!(sender, Sender::Replica(_)) {
             return Ok(Some(DropReason::Repairing));
         }
@@ -1157,9 +1161,9 @@ impl Host {
         {
             return Ok(Some(DropReason::NoMember));
         }
-        self.clients.on_message(envelope, self.service().version);
+        self.clients.on_message(envelope);
         let is_foreign = matches!(sender, Sender::FrontEnd(_))
-            && self.cx.outbox.codec().names_other_cluster(bytes);
+            && self.cx.outbox.codec().names_other_cluster(header);
         let is_installing = self.role.is_member() && self.installer.is_installing();
         let candidate =
             admission::Candidate { envelope, message: &message, is_foreign, is_installing };
@@ -1173,7 +1177,8 @@ impl Host {
 
     /// Passes an admitted message to the protocol, and notes which records it shows to be missing.
     fn accept(&mut self, envelope: Envelope<'_>, message: Message) -> Result<(), HostError> {
-        let Envelope { now, sender, .. } = envelope;
+        let now = envelope.now;
+        let sender = envelope.header.sender;
         let replica_ts = self.cx.machine.replica().replica_ts();
         let mut gossip = None;
         let mut report = None;
@@ -1218,12 +1223,13 @@ impl Host {
     fn repeat_early_gossip(&mut self) -> Result<(), HostError> {
         let now = self.cx.now;
         while let Some(early) = self.peers.take_early(self.cx.machine.replica().replica_ts()) {
-            let Ok((sender @ Sender::Replica(peer), packet)) =
-                self.cx.outbox.codec().decode(&early.bytes)
+            let Ok((header @ Header { sender: Sender::Replica(peer), .. }, packet)) =
+                self.cx.outbox.codec().decode_with_header(&early.bytes)
             else {
                 continue;
             };
-            let envelope = Envelope { now, sender, from: early.from.into(), bytes: &early.bytes };
+            let envelope =
+                Envelope { now, header: &header, from: early.from.into(), bytes: &early.bytes };
             // The digests of these records could not be compared before.
             let arrival = peers::Arrival::new(envelope, peer, &packet);
             if self.peers.verify_history(&mut self.cx, &arrival)?.is_none()

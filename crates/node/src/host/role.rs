@@ -126,7 +126,7 @@ impl Reader {
         member: ReplicaId,
         packet: Packet,
     ) -> Result<ReaderOutcome, HostError> {
-        self.following.on_heard(cx, member, envelope);
+        self.following.on_heard(member, envelope);
         Ok(match packet {
             Packet::ReaderAnswer(answer) => {
                 let gossip = self.following.on_answer(cx, installer, member, envelope, *answer);

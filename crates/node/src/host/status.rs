@@ -98,9 +98,8 @@ impl Statistics {
 impl Observer for Statistics {
     fn dropped(&mut self, reason: DropReason) {
         self.dropped += 1;
-        if let DropReason::Undecodable(
-            DecodeError::Version | DecodeError::ServiceVersion | DecodeError::Types { .. },
-        ) = reason
+        if let DropReason::Undecodable(DecodeError::ServiceVersion | DecodeError::Types { .. }) =
+            reason
         {
             self.other_versions += 1;
         }

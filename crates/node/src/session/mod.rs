@@ -44,7 +44,7 @@ use crate::{
     protocol::{FrontEndState, Message, Request},
     transport::Link,
     wire::{
-        Codec, HeaderExtensions, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, SessionError,
+        Codec, Header, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, SessionError,
         SessionToken, Since, Status, SubscribeError, Unreadable, description,
     },
 };
@@ -261,12 +261,14 @@ impl Session {
     }
 
     fn on_bytes(&mut self, now: Duration, from: Option<SocketAddr>, bytes: &[u8]) {
-        match self.setup.codec.decode(bytes) {
-            Ok((Sender::Replica(id), packet)) => self.on_packet(now, id, from, packet, bytes),
-            Ok((Sender::FrontEnd(_), Packet::Message(Message::Tell { ts, .. }))) => {
+        match self.setup.codec.decode_with_header(bytes) {
+            Ok((header @ Header { sender: Sender::Replica(id), .. }, packet)) => {
+                self.on_packet(now, id, from, packet, &header);
+            }
+            Ok((_, Packet::Message(Message::Tell { ts, .. }))) => {
                 self.requests.dispatcher_mut().observe(&ts);
             }
-            Ok((Sender::FrontEnd(_), _)) => {}
+            Ok(_) => {}
             Err(_) => match description::read_reply(bytes) {
                 Some(description) => self.replicas.on_description(from, description),
                 None => self.on_unreadable(bytes),
@@ -621,10 +623,8 @@ impl Session {
 
     /// Decodes a reply for a tool. Its sender has the number that its address has in this session.
     pub fn decode(&self, from: SocketAddr, bytes: &[u8]) -> Option<(ReplicaId, Packet)> {
-        let (Sender::Replica(id), packet) = self.setup.codec.decode(bytes).ok()? else {
-            return None;
-        };
-        let generation = self.setup.codec.extensions_in(bytes).member_epoch.generation;
+        let (header, packet) = self.setup.codec.decode_with_header(bytes).ok()?;
+        let Header { sender: Sender::Replica(id), generation, .. } = header else { return None };
         let directory = self.replicas.directory();
         Some((
             directory.id_of(directory.sender(MemberName { id, generation }, Some(from))?)?,
@@ -638,11 +638,10 @@ impl Session {
         id: ReplicaId,
         from: Option<SocketAddr>,
         packet: Packet,
-        bytes: &[u8],
+        header: &Header,
     ) {
-        let HeaderExtensions { secret, timeline, member_epoch, period, .. } =
-            self.setup.codec.extensions_in(bytes);
-        let name = MemberName { id, generation: member_epoch.generation };
+        let Header { secret, timeline, epoch, generation, period, .. } = *header;
+        let name = MemberName { id, generation };
         let Some(sender) = self.replicas.directory().sender(name, from) else { return };
         let is_reader = id == ReplicaId::READER;
         let issuer = secret.map(|secret| Issuer { secret, timeline });
@@ -671,11 +670,7 @@ impl Session {
         }
         if !matches!(verdict, Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)) {
             let entries = if is_reader { None } else { entries_in(&packet, self.setup.codec) };
-            self.on_sighting(
-                now,
-                sender,
-                SenderInfo { name, epoch: member_epoch.epoch, issuer, entries },
-            );
+            self.on_sighting(now, sender, SenderInfo { name, epoch, issuer, entries });
         }
         if verdict == Verdict::Accepted {
             let (requests, _, cx) = self.split(now);
@@ -730,7 +725,7 @@ impl Session {
         if self.replicas.on_reply(now, sender, sighting, self.setup.retry_after)
             && let Some(to) = self.replicas.address(sender)
         {
-            let bytes = description::request(self.requests.dispatcher().client_id());
+            let bytes = description::request();
             self.outbox.push_back(Transmit { to, bytes });
         }
     }
@@ -748,8 +743,9 @@ impl Session {
 
     /// Ends the wait for a request whose reply does not fit the types of this program.
     fn on_unreadable(&mut self, bytes: &[u8]) {
-        if let Some(Unreadable { sender: Sender::Replica(_), request: Some(id), problem }) =
+        if let Some(Unreadable { header, request: Some(id), problem }) =
             self.setup.codec.unreadable(bytes)
+            && matches!(header.sender, Sender::Replica(_))
         {
             self.requests.dispatcher_mut().on_unreadable_reply(id, problem);
         }

@@ -1,8 +1,4 @@
 //! The settings with which a party encodes messages. `encoding.rs` has the encoding itself.
-//!
-//! The header of a message has two versions: that of the wire format, and that of the service's types.
-//! Both share a byte. Its lower half is the wire version. Its upper half is the last hexadecimal digit of the
-//! service's version, from which a program of a near version infers the whole number.
 
 use crate::{
     protocol::ServiceTable,
@@ -35,7 +31,7 @@ pub struct Codec {
     pub(crate) records_max: usize,
     /// The size of the largest value, from which the limits of requests and answers follow.
     pub(crate) value_bytes_max: usize,
-    /// The sender's data directory and process, at the end of messages between replicas.
+    /// The sender's data directory and process, for messages between replicas.
     pub(crate) instance: InstanceId,
     /// The secret that a replica adds to its replies, and with which it signs positions.
     pub(crate) secret: Option<ClusterSecret>,
@@ -45,15 +41,8 @@ pub struct Codec {
     pub(crate) identity: Option<[u8; 8]>,
 }
 
-/// The version of the wire format. Messages of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 15;
-
-/// How many bits of the byte the wire version has.
-const WIRE_BITS: u8 = 4;
-const _: () = assert!(WIRE_VERSION < 1 << WIRE_BITS, "a higher version needs another header");
-
-/// How many versions a program may be behind another one and still know its version.
-pub const SERVICE_VERSIONS_APART_MAX: u32 = 7;
+/// The version of the wire format. The two ends of a connection agree on it in their handshake (ALPN).
+pub const WIRE_VERSION: u8 = 16;
 
 impl Codec {
     /// Reads and writes the messages of a cluster.
@@ -103,22 +92,4 @@ impl Codec {
     pub(crate) fn written(&self) -> u32 {
         self.service_version.unwrap_or(self.service.version)
     }
-}
-
-/// The byte in the header for this version of a service.
-pub(crate) fn version_byte(service_version: u32) -> u8 {
-    WIRE_VERSION | service_version.to_le_bytes()[0] << WIRE_BITS
-}
-
-/// The version of the service in this byte, for a program with the version `own`. `None`: the wire format is
-/// another one.
-pub(crate) fn service_version(byte: u8, own: u32) -> Option<u32> {
-    let is_wire = byte & ((1 << WIRE_BITS) - 1) == WIRE_VERSION;
-    let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(own.to_le_bytes()[0]) & 0xf);
-    let version = if ahead <= SERVICE_VERSIONS_APART_MAX {
-        own.saturating_add(ahead)
-    } else {
-        own.saturating_sub(16 - ahead)
-    };
-    is_wire.then_some(version)
 }

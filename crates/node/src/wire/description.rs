@@ -1,15 +1,10 @@
 //! The two messages with which a process learns a cluster from the address of one replica.
 //!
-//! The process knows neither the cluster nor its service yet. So these messages have the usual header with
-//! zeros in those places, and no [`Codec`](super::Codec) reads them.
+//! The process knows neither the cluster nor its service yet. So these messages have only their kind in the
+//! place of a header, and no [`Codec`](super::Codec) reads them.
 
-use super::{
-    KIND_AT, MAGIC, Writer,
-    codec::version_byte,
-    encoding::FROM_CLIENT,
-    payload::{DESCRIPTION, DESCRIPTION_REQUEST},
-};
-use chinwag_proto::{ClientId, Group, ReplicaId, Timestamp};
+use super::payload::Kind;
+use chinwag_proto::{Group, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -43,40 +38,27 @@ pub struct Description {
 }
 
 /// Encodes the request of a client.
-pub fn request(client: ClientId) -> Vec<u8> {
-    let mut out = header(DESCRIPTION_REQUEST);
-    out.put(&FROM_CLIENT).put(&client.0);
-    finish(out)
+pub fn request() -> Vec<u8> {
+    postcard::to_allocvec(&Kind::DescriptionRequest).expect("a kind can be encoded")
 }
 
 pub(crate) fn is_request(bytes: &[u8]) -> bool {
-    bytes.starts_with(&finish(header(DESCRIPTION_REQUEST)))
+    bytes == request()
 }
 
 /// Returns whether a message has the kind of a reply.
 pub fn is_reply(bytes: &[u8]) -> bool {
-    bytes.get(KIND_AT) == Some(&DESCRIPTION)
+    Kind::peek(bytes) == Some(Kind::Description)
 }
 
 /// Encodes the reply of a replica.
 pub(crate) fn reply(description: &Description) -> Vec<u8> {
-    let mut out = header(DESCRIPTION);
-    out.put(description);
-    finish(out)
+    postcard::to_allocvec(&(Kind::Description, description))
+        .expect("numbers and text can be encoded")
 }
 
 /// Returns the content of a reply, or `None` for any other message.
 pub fn read_reply(bytes: &[u8]) -> Option<Description> {
-    let content = bytes.strip_prefix(&finish(header(DESCRIPTION))[..])?;
+    let (Kind::Description, content) = postcard::take_from_bytes(bytes).ok()? else { return None };
     postcard::from_bytes(content).ok().filter(|found: &Description| found.group.is_sound())
-}
-
-fn header(kind: u8) -> Writer {
-    let mut out = Writer::default();
-    out.raw(&MAGIC).raw(&[version_byte(0), kind]).raw(&0u64.to_le_bytes());
-    out
-}
-
-fn finish(out: Writer) -> Vec<u8> {
-    out.finish().expect("numbers and text can be encoded")
 }

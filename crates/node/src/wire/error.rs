@@ -8,12 +8,8 @@ use chinwag_proto::{ServicePanic, ServiceTypes, encoding::DataError};
 pub enum DecodeError {
     /// Longer than any message of this kind may be.
     TooLong,
-    /// Shorter than a header.
+    /// The bytes end within a field of fixed size.
     TooShort,
-    /// The bytes are not a chinwag message.
-    Magic,
-    /// The protocol version is not supported.
-    Version,
     /// The message belongs to a cluster with another name, service or size.
     Cluster,
     /// The message has data of another version of the service, which this version cannot read.
@@ -25,7 +21,7 @@ pub enum DecodeError {
         /// The types of this program.
         ours: ServiceTypes,
     },
-    /// The kind of message is unknown.
+    /// The kind of a change in the journal is unknown.
     Kind,
     /// The sender is not a member of the cluster, or may not send this kind of message.
     Sender,
@@ -52,9 +48,7 @@ impl DecodeError {
     pub fn reason(self) -> &'static str {
         match self {
             Self::TooLong => "longer than allowed",
-            Self::TooShort => "shorter than a header",
-            Self::Magic => "not a chinwag message",
-            Self::Version => "of another version",
+            Self::TooShort => "truncated",
             Self::Cluster => "of another cluster",
             Self::ServiceVersion => "of another version of the service",
             Self::Types { .. } => "of the same version of the service with other types",

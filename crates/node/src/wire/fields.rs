@@ -58,9 +58,8 @@ pub(super) fn written_entries(ts: &Timestamp) -> usize {
         .fold(0, |length, (place, count)| if count > 0 { place + 1 } else { length })
 }
 
-/// Returns the size of an encoded record, in bytes. `has_order`: the message also has the number of ordered
-/// updates for each timestamp, and the barrier of each record.
-pub(crate) fn record_bytes(record: &LogRecord, has_order: bool) -> Result<usize, EncodeError> {
+/// Returns the size of an encoded record, in bytes, if none of its fields is left out.
+pub(crate) fn record_bytes(record: &LogRecord) -> Result<usize, EncodeError> {
     let RecordKey { origin, seq } = record.key();
     let Update { id, period, time_ms, acknowledged, prev, op } = &record.update;
     let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.client.0);
@@ -70,15 +69,17 @@ pub(crate) fn record_bytes(record: &LogRecord, has_order: bool) -> Result<usize,
     let counts = 1 + counts.map(number_bytes).sum::<usize>();
     let op = op.size().map_err(EncodeError::Service)?;
     let numbers = number_bytes(*period) + number_bytes(*time_ms);
-    let order = if has_order {
-        usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered())
-    } else {
-        0
-    };
+    let order =
+        usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered());
     Ok(head + serial(&id.serial) + serial(acknowledged) + numbers + counts + op + order)
 }
 
 impl Writer {
+    /// Returns a writer that gives each timestamp its number of ordered updates.
+    pub fn ordered() -> Self {
+        Self { ordered: true, ..Self::default() }
+    }
+
     pub fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> &mut Self {
         if let Err(error) = postcard::serialize_with_flavor(value, Append(&mut self.bytes)) {
             self.failed = Some(DataError::new(error));
@@ -312,13 +313,6 @@ impl<'a> Reader<'a> {
 
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (array, rest) = self.rest.split_first_chunk().ok_or(DecodeError::TooShort)?;
-        self.rest = rest;
-        Ok(*array)
-    }
-
-    /// Takes bytes from the end.
-    pub fn last<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (rest, array) = self.rest.split_last_chunk().ok_or(DecodeError::TooShort)?;
         self.rest = rest;
         Ok(*array)
     }

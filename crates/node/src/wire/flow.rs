@@ -1,11 +1,11 @@
 //! The fields with which two replicas control the flow of records between them. The protocol never sees them,
 //! and `host/peers/replication.rs` explains their use.
 
-use crate::wire::{DecodeError, Reader, Writer};
 use chinwag_proto::{ReplicaId, Timestamp};
+use serde::{Deserialize, Serialize};
 
 /// The state of one end, which accompanies its gossip, its pulls and its replies to heartbeats.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
     /// Counts the messages of gossip to the receiver since the sender's start, from 1. Zero in other
     /// messages.
@@ -19,7 +19,7 @@ pub struct Flow {
 }
 
 /// A set of origins: members, and the sequencer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origins(u32);
 
 impl Origins {
@@ -38,17 +38,4 @@ impl FromIterator<ReplicaId> for Origins {
 /// A reader has a higher number, but is no origin.
 fn bit(origin: ReplicaId) -> u32 {
     if origin == ReplicaId::SEQUENCER { 1 } else { 2_u32.unbounded_shl(origin.0.into()) }
-}
-
-impl Flow {
-    pub(super) fn write(&self, out: &mut Writer) {
-        let Self { number, seen, replica_ts, wanted } = self;
-        out.put(number).put(seen).timestamp(replica_ts).put(&wanted.0);
-    }
-
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (number, seen) = reader.take()?;
-        let replica_ts = reader.timestamp()?;
-        Ok(Self { number, seen, replica_ts, wanted: Origins(reader.take()?) })
-    }
 }

@@ -54,7 +54,6 @@ impl LinkError {
     pub(crate) fn of_decoding(error: DecodeError) -> Option<Self> {
         match error {
             DecodeError::Cluster => Some(Self::OtherCluster),
-            DecodeError::Version => Some(Self::OtherVersion),
             DecodeError::ServiceVersion => Some(Self::NewerService),
             DecodeError::Types { theirs, ours } => Some(Self::OtherTypes { theirs, ours }),
             _ => None,

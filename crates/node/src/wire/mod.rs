@@ -13,10 +13,9 @@ mod conflict;
 pub mod description;
 mod encoding;
 pub(crate) mod error;
-mod extensions;
 pub(crate) mod fields;
 mod flow;
-mod instance;
+mod header;
 pub(crate) mod limits;
 mod link_error;
 mod names;
@@ -42,14 +41,14 @@ pub use chunks::{
     TRANSFER_ID_BYTES, TransferId,
 };
 pub use cluster_id::{ClusterId, ENTRIES_MAX};
-pub use codec::{Codec, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
+pub use codec::{Codec, WIRE_VERSION};
 pub use comparison::{AuditMessage, NoDigest, ValueReport};
 pub use conflict::{Conflict, Rejection};
 pub use description::Description;
 pub use error::{DecodeError, EncodeError, StateError};
 pub use fields::COUNT_MAX;
 pub use flow::{Flow, Origins};
-pub use instance::{INSTANCE_ID_BYTES, InstanceId};
+pub use header::{Header, InstanceId};
 pub use limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
 pub use names::Names;
@@ -65,10 +64,8 @@ pub use status::{DATA_PROBLEM_BYTES_MAX, Divergence, PanicReport, PeerLink, Read
 pub use token::{SessionError, SessionToken};
 
 pub(crate) use encoding::Unreadable;
-pub(crate) use extensions::HeaderExtensions;
 pub(crate) use fields::{Reader, Writer};
 pub(crate) use notification::PROGRESS_INTERVAL_MIN;
-pub use packet::{HEADER_BYTES, KIND_AT, MAGIC, VERSION_AT};
 pub(crate) use poll::{Cursor, PollError, PollResult};
 pub(crate) use position::{ResumePoint, digest};
 pub(crate) use signature::Signature;

@@ -16,18 +16,6 @@ use std::net::SocketAddr;
 /// Maximum number of replicas whose lag a status reports.
 pub const LAGS_MAX: u16 = 64;
 
-/// The first bytes of every message.
-pub const MAGIC: [u8; 2] = *b"CW";
-
-/// Bytes before the sender.
-pub const HEADER_BYTES: usize = 12;
-
-/// The offset of the kind in the header.
-pub const KIND_AT: usize = 3;
-
-/// The offset of the byte with the versions in the header.
-pub const VERSION_AT: usize = 2;
-
 /// The sender and the receiver of a message. They decide which key may send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {

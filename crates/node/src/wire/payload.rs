@@ -2,67 +2,78 @@
 //! header, and `validate.rs` checks the decoded content.
 
 use crate::wire::{
-    Codec, DecodeError, Direction, KIND_AT, POLL_QUERY_BYTES_MAX, Packet, Reader,
+    Codec, DecodeError, Direction, POLL_QUERY_BYTES_MAX, Packet, Reader,
     outline::Outline,
     validate::{self, ensure},
 };
 use chinwag_proto::{Message, Sender, Service};
+use serde::{Deserialize, Serialize};
 
-// A kind has only the facts that are needed before decoding: the direction, the stream, the priority
-// and the extensions.
-const TO_REPLICA: u8 = 10;
-pub(super) const TO_CLIENT: u8 = 11;
-const TO_PEER: u8 = 12;
-const TO_PEER_WITH_FLOW: u8 = 13;
-const NOTICE: u8 = 14;
-const READ: u8 = 15;
-const GOSSIP: u8 = 5;
-const BACKUP_CHUNK: u8 = 20;
-pub(super) const DESCRIPTION_REQUEST: u8 = 33;
-pub(super) const DESCRIPTION: u8 = 34;
+/// The facts about a message that are needed before decoding: its direction, its stream and its priority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// Any other request of a client.
+    ToReplica,
+    /// A query or a request for the status.
+    Read,
+    /// A reply, which carries the secret of the cluster.
+    ToClient,
+    /// A part of a backup.
+    BackupChunk,
+    /// Any other message between replicas.
+    ToPeer,
+    /// A pull, or the reply to a heartbeat.
+    ToPeerWithFlow,
+    /// Tells a replica that it must end.
+    Notice,
+    /// Records for a peer.
+    Gossip,
+    /// Asks for a [`Description`](super::Description).
+    DescriptionRequest,
+    /// A [`Description`](super::Description).
+    Description,
+}
+
+impl Kind {
+    /// Returns the kind of an encoded message, or `None` if it begins with no known one.
+    pub fn peek(message: &[u8]) -> Option<Self> {
+        postcard::from_bytes(message).ok()
+    }
+
+    /// Returns who sends and who receives the messages of this kind.
+    pub fn direction(self) -> Direction {
+        match self {
+            Self::ToReplica | Self::Read | Self::DescriptionRequest => Direction::ToReplica,
+            Self::ToClient | Self::BackupChunk | Self::Description => Direction::ToClient,
+            Self::ToPeer | Self::ToPeerWithFlow | Self::Notice | Self::Gossip => {
+                Direction::BetweenReplicas
+            }
+        }
+    }
+}
 
 /// Maximum size of the outline of a client's packet, in bytes. The longest one is a poll, with its query, one
 /// timestamp and a few numbers. Decoding comes before validation, and can allocate many times the size of its
 /// input.
 const CLIENT_OUTLINE_BYTES_MAX: usize = POLL_QUERY_BYTES_MAX + 256;
 
-/// Returns the direction of the messages of this kind, or `None` for an unknown kind.
-pub fn direction(kind: u8) -> Option<Direction> {
-    match kind {
-        TO_REPLICA | READ | DESCRIPTION_REQUEST => Some(Direction::ToReplica),
-        TO_CLIENT | BACKUP_CHUNK | DESCRIPTION => Some(Direction::ToClient),
-        TO_PEER | NOTICE | TO_PEER_WITH_FLOW | GOSSIP => Some(Direction::BetweenReplicas),
-        _ => None,
-    }
-}
-
 /// Returns whether an encoded message is gossip.
 pub fn is_gossip(message: &[u8]) -> bool {
-    message.get(KIND_AT) == Some(&GOSSIP)
+    Kind::peek(message) == Some(Kind::Gossip)
 }
 
 /// Returns whether an encoded message is a query or a request for the status, which write nothing.
 pub fn is_read(message: &[u8]) -> bool {
-    message.get(KIND_AT) == Some(&READ)
+    Kind::peek(message) == Some(Kind::Read)
 }
 
 /// Returns whether an encoded message tells its receiver that it must end.
 pub fn is_notice(message: &[u8]) -> bool {
-    message.get(KIND_AT) == Some(&NOTICE)
-}
-
-/// Returns whether messages of this kind carry the secret of the cluster.
-pub(super) fn has_secret(kind: u8) -> bool {
-    kind == TO_CLIENT
-}
-
-/// Returns whether messages of this kind carry the state of the flow of records.
-pub(super) fn has_flow(kind: u8) -> bool {
-    matches!(kind, GOSSIP | TO_PEER_WITH_FLOW)
+    Kind::peek(message) == Some(Kind::Notice)
 }
 
 /// Returns the kind in the header of a packet.
-pub(super) fn kind(packet: &Packet) -> u8 {
+pub(super) fn kind(packet: &Packet) -> Kind {
     kind_and_name(packet).0
 }
 
@@ -71,49 +82,49 @@ pub(crate) fn name(packet: &Packet) -> &'static str {
     kind_and_name(packet).1
 }
 
-fn kind_and_name(packet: &Packet) -> (u8, &'static str) {
+fn kind_and_name(packet: &Packet) -> (Kind, &'static str) {
     match packet {
         Packet::Message(message) => (kind_of_message(message), message.kind()),
         // This packet is never sent. It results from decoding a request of another version of the service.
-        Packet::OtherVersion { .. } => (TO_REPLICA, "request of another version"),
-        Packet::Poll(_) => (TO_REPLICA, "poll"),
-        Packet::PollReply { .. } => (TO_CLIENT, "poll reply"),
-        Packet::ReaderAnswer(_) => (TO_PEER, "reader answer"),
-        Packet::StatusRequest { .. } => (READ, "status request"),
-        Packet::ValueRequest { .. } => (TO_REPLICA, "value request"),
-        Packet::BackupRequest(_) => (TO_REPLICA, "backup request"),
-        Packet::LossesRequest => (TO_REPLICA, "losses request"),
-        Packet::AnswerTooLarge { .. } => (TO_CLIENT, "answer too large"),
-        Packet::Declined { .. } => (TO_CLIENT, "declined"),
-        Packet::Status(..) => (TO_CLIENT, "status"),
-        Packet::ValueReport(..) => (TO_CLIENT, "value report"),
-        Packet::Losses(_) => (TO_CLIENT, "losses"),
-        Packet::BackupChunk(_) => (BACKUP_CHUNK, "backup part"),
-        Packet::Audit(_) => (TO_PEER, "audit"),
-        Packet::Heartbeat { .. } => (TO_PEER, "recovering"),
-        Packet::HeartbeatReply(_) => (TO_PEER_WITH_FLOW, "known"),
-        Packet::ReaderPoll(_) => (TO_PEER, "reader poll"),
-        Packet::SnapshotRequest(_) => (TO_PEER, "copy request"),
-        Packet::SnapshotChunk(_) => (TO_PEER, "copy part"),
-        Packet::Superseded { .. } => (NOTICE, "superseded"),
-        Packet::GroupRequest(_) => (TO_PEER, "group request"),
-        Packet::GroupReply(_) => (TO_PEER, "group reply"),
-        Packet::Removed { .. } => (NOTICE, "removed"),
-        Packet::KeyRevoked { .. } => (NOTICE, "key revoked"),
-        Packet::Rejected { .. } => (TO_PEER, "rejected"),
+        Packet::OtherVersion { .. } => (Kind::ToReplica, "request of another version"),
+        Packet::Poll(_) => (Kind::ToReplica, "poll"),
+        Packet::PollReply { .. } => (Kind::ToClient, "poll reply"),
+        Packet::ReaderAnswer(_) => (Kind::ToPeer, "reader answer"),
+        Packet::StatusRequest { .. } => (Kind::Read, "status request"),
+        Packet::ValueRequest { .. } => (Kind::ToReplica, "value request"),
+        Packet::BackupRequest(_) => (Kind::ToReplica, "backup request"),
+        Packet::LossesRequest => (Kind::ToReplica, "losses request"),
+        Packet::AnswerTooLarge { .. } => (Kind::ToClient, "answer too large"),
+        Packet::Declined { .. } => (Kind::ToClient, "declined"),
+        Packet::Status(..) => (Kind::ToClient, "status"),
+        Packet::ValueReport(..) => (Kind::ToClient, "value report"),
+        Packet::Losses(_) => (Kind::ToClient, "losses"),
+        Packet::BackupChunk(_) => (Kind::BackupChunk, "backup part"),
+        Packet::Audit(_) => (Kind::ToPeer, "audit"),
+        Packet::Heartbeat { .. } => (Kind::ToPeer, "recovering"),
+        Packet::HeartbeatReply(_) => (Kind::ToPeerWithFlow, "known"),
+        Packet::ReaderPoll(_) => (Kind::ToPeer, "reader poll"),
+        Packet::SnapshotRequest(_) => (Kind::ToPeer, "copy request"),
+        Packet::SnapshotChunk(_) => (Kind::ToPeer, "copy part"),
+        Packet::Superseded { .. } => (Kind::Notice, "superseded"),
+        Packet::GroupRequest(_) => (Kind::ToPeer, "group request"),
+        Packet::GroupReply(_) => (Kind::ToPeer, "group reply"),
+        Packet::Removed { .. } => (Kind::Notice, "removed"),
+        Packet::KeyRevoked { .. } => (Kind::Notice, "key revoked"),
+        Packet::Rejected { .. } => (Kind::ToPeer, "rejected"),
     }
 }
 
-fn kind_of_message(message: &Message<impl Service>) -> u8 {
+fn kind_of_message(message: &Message<impl Service>) -> Kind {
     match message {
-        Message::Update(_) | Message::Tell { .. } => TO_REPLICA,
-        Message::Query { .. } => READ,
+        Message::Update(_) | Message::Tell { .. } => Kind::ToReplica,
+        Message::Query { .. } => Kind::Read,
         Message::UpdateReply { .. } | Message::QueryReply { .. } | Message::Refused { .. } => {
-            TO_CLIENT
+            Kind::ToClient
         }
-        Message::Gossip(_) => GOSSIP,
-        Message::Pull { .. } => TO_PEER_WITH_FLOW,
-        Message::Sequencing(_) => TO_PEER,
+        Message::Gossip(_) => Kind::Gossip,
+        Message::Pull { .. } => Kind::ToPeerWithFlow,
+        Message::Sequencing(_) => Kind::ToPeer,
     }
 }
 
@@ -122,12 +133,14 @@ pub(super) fn read(
     codec: &Codec,
     reader: &mut Reader<'_>,
     sender: Sender,
-    kind: u8,
+    kind: Kind,
 ) -> Result<Packet, DecodeError> {
     let outline = read_outline(reader, sender, kind)?;
     let request = outline.request();
     let mut packet = match (outline.attach(reader), request) {
-        (Err(DecodeError::ServiceVersion), Some(id)) if matches!(kind, TO_REPLICA | READ) => {
+        (Err(DecodeError::ServiceVersion), Some(id))
+            if matches!(kind, Kind::ToReplica | Kind::Read) =>
+        {
             reader.remainder();
             Packet::OtherVersion { id, types: reader.types() }
         }
@@ -141,16 +154,15 @@ pub(super) fn read(
 pub(super) fn read_outline(
     reader: &mut Reader<'_>,
     sender: Sender,
-    kind: u8,
+    kind: Kind,
 ) -> Result<Outline<'static>, DecodeError> {
-    let is_request = direction(kind).ok_or(DecodeError::Kind)? == Direction::ToReplica;
+    let is_request = kind.direction() == Direction::ToReplica;
     ensure(is_request == matches!(sender, Sender::FrontEnd(_)), DecodeError::Sender)?;
-    ensure(kind != DESCRIPTION_REQUEST && kind != DESCRIPTION, DecodeError::Sender)?;
     let outline =
         if is_request { reader.take_at_most(CLIENT_OUTLINE_BYTES_MAX)? } else { reader.take()? };
     let found = match &outline {
         Outline::Message(message) => kind_of_message(message),
-        Outline::ReaderAnswer(..) => TO_PEER,
+        Outline::ReaderAnswer(..) => Kind::ToPeer,
         Outline::Whole(packet) => self::kind(packet),
     };
     // The transport has admitted the message by its kind. Without this check, a client could send a packet

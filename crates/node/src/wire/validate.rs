@@ -4,8 +4,8 @@
 use crate::{
     protocol::{Change, Gossip, Message, Proposal, ReaderReply, Sequencing, Update},
     wire::{
-        AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, LAGS_MAX,
-        LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, ValueReport,
+        AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, Header,
+        LAGS_MAX, LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, ValueReport,
         fields::written_entries,
     },
 };
@@ -18,6 +18,18 @@ use chinwag_proto::{
 const START_MAX: u64 = COUNT_MAX / 2;
 
 type Checked = Result<(), DecodeError>;
+
+/// Checks a header, and gives its timestamp the usual number of entries.
+pub(super) fn header(header: &mut Header, members: Membership) -> Checked {
+    if let Sender::Replica(id) = header.sender {
+        let is_member = id.0 < members.replicas.max(MEMBERS_MAX);
+        ensure(is_member || id == ReplicaId::READER, DecodeError::Sender)?;
+    }
+    if let Some(flow) = &mut header.flow {
+        timestamp(&mut flow.replica_ts, members)?;
+    }
+    count(header.epoch)
+}
 
 /// Checks a packet, and gives its derived timestamps their usual number of entries. [`request`] has already
 /// checked the identifier in a message of the protocol.

@@ -155,7 +155,7 @@ impl Environment for Console<'_> {
             // A real connection repeats lost packets.
             if self.now() >= repeat_at {
                 for to in silent.iter().filter(|to| Some(**to) != self.unreached) {
-                    self.world.cluster.send(self.address, *to, description::request(self.client));
+                    self.world.cluster.send(self.address, *to, description::request());
                 }
                 repeat_at = self.now() + self.timeout() / 6;
             }

@@ -95,7 +95,8 @@ impl Admission {
         lifecycle: &Lifecycle,
     ) -> Result<Decision, HostError> {
         let Candidate { envelope, message, is_foreign, is_installing } = *candidate;
-        let Envelope { now, sender, from, bytes } = envelope;
+        let Envelope { now, header, from, bytes } = envelope;
+        let sender = header.sender;
         let request = match message {
             Message::Update(Update { id, .. }) | Message::Query { id, .. } => Some(*id),
             _ => None,
@@ -125,7 +126,7 @@ impl Admission {
         }
         cx.observer.received(sender, message);
 
-        let is_lost = |prev| cx.outbox.codec().depends_on_lost(bytes, prev, cx.machine.replica());
+        let is_lost = |prev| cx.outbox.codec().depends_on_lost(header, prev, cx.machine.replica());
         let mut is_duplicate = false;
         let denial = match message {
             Message::Update(update) => {

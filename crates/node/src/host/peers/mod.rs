@@ -24,8 +24,7 @@ use crate::{
     protocol::{Gossip, ManagerState, Message, Sequencing},
     transport::{Link, canonical},
     wire::{
-        Conflict, Flow, HeaderExtensions, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet,
-        PeerLink, Rejection,
+        Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, Rejection,
     },
 };
 use chinwag_proto::{
@@ -125,6 +124,7 @@ struct Peer {
 /// replica always reach the peer first, that is never the case under load, and the log would keep growing.
 #[derive(Debug)]
 pub(super) struct EarlyGossip {
+    instance: InstanceId,
     ts: Timestamp,
     pub from: SocketAddr,
     pub bytes: Vec<u8>,
@@ -140,7 +140,7 @@ pub(super) struct Arrival<'a> {
 
 impl<'a> Arrival<'a> {
     pub fn new(envelope: Envelope<'a>, peer: ReplicaId, packet: &'a Packet) -> Self {
-        Self { envelope, peer, instance: InstanceId::of(envelope.bytes), packet }
+        Self { envelope, peer, instance: envelope.header.instance, packet }
     }
 
     fn time_and_address(&self) -> (Duration, SocketAddr) {
@@ -268,7 +268,7 @@ impl Peers {
         group: &Group,
     ) -> Result<Option<DropReason>, HostError> {
         let Arrival { envelope, peer, instance, packet } = *arrival;
-        let Envelope { now, from, bytes, .. } = envelope;
+        let Envelope { now, from, header, .. } = envelope;
         let manager = cx.machine.manager();
         let replica = cx.machine.replica();
         if peer == ReplicaId::READER {
@@ -277,16 +277,16 @@ impl Peers {
         let codec = *cx.outbox.codec();
         // A reader can have the last copy of its cluster, so only an empty one follows another cluster.
         let is_empty_reader = manager.is_reader() && replica.replica_ts().weight() == 0;
-        if codec.names_other_cluster(bytes) && !is_empty_reader {
+        if codec.names_other_cluster(header) && !is_empty_reader {
             return self.on_other_cluster(cx, arrival).map(Some);
         }
         if manager.is_reader() {
             return Ok(None);
         }
-        let HeaderExtensions { member_epoch, timeline, .. } = codec.extensions_in(bytes);
+        let member_epoch = header.member_epoch();
         match manager.relation(replica, peer, member_epoch) {
             Relation::Member => {}
-            _ if timeline < codec.timeline => {
+            _ if header.timeline < codec.timeline => {
                 if matches!(packet, Packet::Heartbeat { .. }) {
                     cx.outbox.queue_addressed(
                         from,
@@ -295,7 +295,7 @@ impl Peers {
                 }
                 return Ok(Some(DropReason::NoMember));
             }
-            Relation::Newer if codec.is_of_same_history(bytes) && peer != manager.id => {
+            Relation::Newer if codec.is_of_same_history(header) && peer != manager.id => {
                 self.add_newer(peer, member_epoch.generation, now);
             }
             Relation::Removed if codec.member_epoch.epoch > 0 && !manager.is_removed(replica) => {
@@ -417,7 +417,7 @@ impl Peers {
     ) -> Result<Option<DropReason>, HostError> {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
-        let digests = cx.outbox.codec().extensions_in(arrival.envelope.bytes).digests;
+        let digests = arrival.envelope.header.digests.clone();
         let Some(conflict) = peer.history.check(arrival, &digests, &cx.machine)? else {
             return Ok(None);
         };
@@ -443,7 +443,7 @@ impl Peers {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
         peer.heard = Some((now, from));
-        peer.early.take_if(|early| InstanceId::of(&early.bytes) != arrival.instance);
+        peer.early.take_if(|early| early.instance != arrival.instance);
         peer.replication.on_message(
             matches!(arrival.packet, Packet::Message(Message::Gossip(gossip)) if !gossip.log.is_empty()),
         );
@@ -699,7 +699,12 @@ impl Peers {
             peer.early.take_if(|early| ts.covers(&early.ts));
         } else if peer.early.is_none() {
             let bytes = envelope.bytes.to_vec();
-            peer.early = Some(EarlyGossip { ts, from: envelope.from.socket, bytes });
+            peer.early = Some(EarlyGossip {
+                ts,
+                instance: envelope.header.instance,
+                from: envelope.from.socket,
+                bytes,
+            });
         }
     }
 
@@ -976,7 +981,7 @@ impl Peer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, address, config};
+    use crate::host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, address, config, header};
     use chinwag_proto::Sender;
 
     /// The challenge is repeated, because after one lost message a copy would take the place of its
@@ -988,15 +993,12 @@ mod tests {
         let mut peers = Peers::new(&config(), 1, Duration::ZERO);
         peers.set_address(PEER, address(1));
         let packet = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
-        let bytes = &InstanceId { directory: 7, process: 2 }.bytes();
+        let mut header = header(Sender::Replica(PEER)).clone();
+        header.instance = InstanceId { directory: 7, process: 2 };
 
         for ms in 0..1_000 {
-            let envelope = Envelope {
-                now: ms * MS,
-                sender: Sender::Replica(PEER),
-                from: address(2).into(),
-                bytes,
-            };
+            let envelope =
+                Envelope { now: ms * MS, header: &header, from: address(2).into(), bytes: &[] };
             let arrival = Arrival::new(envelope, PEER, &packet);
             let dropped = peers.verify_identity(&mut parts, &arrival, &mut lifecycle);
             assert_eq!(dropped.unwrap(), Some(DropReason::Unconfirmed));

@@ -191,7 +191,7 @@ impl Replication {
             let is_due =
                 room > 0 && self.wanted.contains(key.origin) && key.seq > self.sent.get(key.origin);
             if is_due {
-                room = room.saturating_sub(record_bytes(record, true).unwrap_or(0) as u64);
+                room = room.saturating_sub(record_bytes(record).unwrap_or(0) as u64);
             }
             is_due
         });

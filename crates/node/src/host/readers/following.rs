@@ -143,12 +143,11 @@ impl Following {
 
     /// Notes the address from which a member speaks, while none answers at its known one. A member that has
     /// moved can need the vote of this new replica for the group record with its address.
-    pub fn on_heard(&mut self, cx: &Context, id: ReplicaId, envelope: Envelope<'_>) {
+    pub fn on_heard(&mut self, id: ReplicaId, envelope: Envelope<'_>) {
         if !self.is_lost() {
             return;
         }
-        let generation = cx.outbox.codec().extensions_in(envelope.bytes).member_epoch.generation;
-        let name = MemberName { id, generation };
+        let name = MemberName { id, generation: envelope.header.generation };
         if let Some(member) = self.members.iter_mut().find(|member| member.name() == name) {
             // Only a timeout changes the address in use, so that the polls alternate between the two.
             member.heard = Some(envelope.from.socket);

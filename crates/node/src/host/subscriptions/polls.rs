@@ -97,7 +97,7 @@ impl Polls {
         panics: &mut Vec<ServicePanic>,
     ) -> Option<DropReason> {
         let is_unknown =
-            codec.names_other_cluster(envelope.bytes) || !poll.is_issued_with(codec.secret);
+            codec.names_other_cluster(envelope.header) || !poll.is_issued_with(codec.secret);
         if lifecycle.awaits_data() {
             return Some(DropReason::Starting);
         }
@@ -119,7 +119,7 @@ impl Polls {
         replica: &Replica,
         panics: &mut Vec<ServicePanic>,
     ) -> Result<(), Refusal> {
-        if codec.depends_on_lost(envelope.bytes, &poll.ts, replica) {
+        if codec.depends_on_lost(envelope.header, &poll.ts, replica) {
             return Err(Refusal::Restored);
         }
         // A service migrates answers to an earlier version, but not the operations in a notification.
@@ -266,7 +266,12 @@ mod tests {
         let poll = Poll { id, types, ts, answer: Some(0), proof: 0, query, last_key: None };
         let from = SocketAddr::from(([10, 0, 0, 1], 1)).into();
         let sender = Sender::FrontEnd(id.client);
-        let envelope = Envelope { now: replica.now, sender, from, bytes: &[] };
+        let envelope = Envelope {
+            now: replica.now,
+            header: crate::host::fixtures::header(sender),
+            from,
+            bytes: &[],
+        };
         let polls = &mut replica.subscribers.polls;
         polls
             .hold(
