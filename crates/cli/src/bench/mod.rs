@@ -237,10 +237,6 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
         let options = ClientOptions { is_ipv6, ..settings::client_options(&config).map_err(io)? };
         let mut transport = ClientTransport::open(options).map_err(io)?;
         let first = client::random_client_id().map_err(io)?;
-        if transport.begin_session(first) != first {
-            let reason = "a named key has one session at a time: use the shared client key";
-            return Err(CliError::usage(reason));
-        }
         let work = (0..load.clients).map(work).collect::<Result<Vec<_>, _>>()?;
         let mut sessions: Sessions =
             Sessions::new(config.codec(service.table), addresses.clone(), work, first.0);

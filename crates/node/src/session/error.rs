@@ -1,6 +1,9 @@
 //! Errors of a client, and their guarantees about the effect of the request.
 
-use crate::{session::OPERATIONS_MAX, wire::EncodeError};
+use crate::{
+    session::OPERATIONS_MAX,
+    wire::{EncodeError, WIRE_VERSION},
+};
 use chinwag_proto::{Refusal, ReplicaId, RequestId, encoding::DataError};
 use std::{borrow::Cow, fmt};
 
@@ -78,6 +81,15 @@ pub enum ClientError {
     /// The request was refused, and has no effect. For an update, every copy that was sent was refused.
     #[error("refused, without effect: {}", explain(*.0))]
     Refused(Refusal),
+    /// The replicas speak another version of the protocol, so the request has no effect.
+    #[error(
+        "refused, without effect: the replica speaks version {replica} of the protocol, and this program \
+         version {WIRE_VERSION}. Upgrade the older program"
+    )]
+    OtherWireVersion {
+        /// The version of a replica.
+        replica: u8,
+    },
     /// The service refused the update because of its data, for this reason: see
     /// [`Service::refusal`](chinwag_proto::Service::refusal). It has no effect, and never will have.
     #[error("declined, without effect: {0}")]

@@ -64,10 +64,16 @@ pub trait Transport {
         false
     }
 
-    /// Returns whether the replica at this address has refused the key in the last attempt to connect.
+    /// Returns whether the replica at this address has refused the last connection, for its key or version.
     fn is_refused(&self, by: SocketAddr) -> bool {
         let _ = by;
         false
+    }
+
+    /// Returns the wire version of a replica that has refused the last connection because it has another one.
+    fn other_wire_version(&self, of: SocketAddr) -> Option<u8> {
+        let _ = of;
+        None
     }
 
     /// Stops sending to the holders of these keys. A replica still gets the notice that it must end.

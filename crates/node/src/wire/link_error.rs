@@ -24,8 +24,6 @@ pub enum LinkError {
     OneWay,
     /// The peer uses a key that this replica does not have.
     UnknownKey,
-    /// The peer uses another key with the same number.
-    OtherKey,
     /// The peer has no keys, but this replica has.
     WithoutKeys,
     /// The peer has keys, but this replica has none.
@@ -37,7 +35,12 @@ pub enum LinkError {
     /// The peer belongs to another cluster: its name or service differs.
     OtherCluster,
     /// The peer speaks another version of the protocol.
-    OtherVersion,
+    OtherVersion {
+        /// The wire version of the peer.
+        theirs: u8,
+        /// The wire version of this replica.
+        ours: u8,
+    },
     /// The peer has data of a newer version of the service.
     NewerService,
     /// The peer has the same version of the service, but other types.
@@ -92,11 +95,8 @@ impl fmt::Display for LinkError {
                  `replicas`, and that no firewall drops UDP towards it"
             }
             Self::UnknownKey => {
-                "it uses a key that is not in the key ring here. Issue the keys of both replicas again, \
-                 and send SIGHUP to both"
-            }
-            Self::OtherKey => {
-                "it has another key with the same number. Issue the keys of both from one key ring"
+                "it uses a key that is not in the key ring here, from another cluster or another step of a \
+                 rotation. Issue the keys of both from one key ring, and send SIGHUP to both"
             }
             Self::WithoutKeys => {
                 "it has no keys, but this replica has. Give each a key from one key ring by `key_file`"
@@ -115,7 +115,13 @@ impl fmt::Display for LinkError {
             Self::OtherCluster => {
                 "it belongs to another cluster. `cluster` and `service` must be equal"
             }
-            Self::OtherVersion => "it speaks another version of the protocol. Upgrade the older program",
+            Self::OtherVersion { theirs, ours } => {
+                return write!(
+                    f,
+                    "it speaks version {theirs} of the protocol, and this program version {ours}. Upgrade \
+                     the older program"
+                );
+            }
             Self::NewerService => {
                 "it runs a version of the service whose data this replica cannot read. Upgrade this replica"
             }

@@ -40,8 +40,7 @@ pub struct AsyncConnection {
     /// Wakes all futures after a message, and after a step that may have ended their operations or changed
     /// the next deadline.
     changed: Arc<Changes>,
-    /// The client identifier as the transport knows it: see `ClientTransport::begin_session`.
-    seed: ClientId,
+    id: ClientId,
     /// A copy outside the lock, because the child of a `fork` may find the lock held forever.
     process: Process,
     /// The number of reports of failed posts to any clone. It is outside the locks for the same reason.
@@ -65,11 +64,11 @@ impl AsyncConnection {
             sleep(LOOKUP_POLL).await;
         }
         let changed = Arc::new(Changes(Notify::new()));
-        let (connection, seed) = builder.open(addresses, Some(Arc::clone(&changed).into()))?;
+        let (connection, id) = builder.open(addresses, Some(Arc::clone(&changed).into()))?;
         Ok(Self {
             connection: Mutex::new(connection),
             changed,
-            seed,
+            id,
             process: Process::current(),
             failure_count: AtomicU64::new(0),
             last_failure: Mutex::new(None),
@@ -115,9 +114,7 @@ impl AsyncConnection {
     /// Begins another session that has seen nothing: see [`Session::restart`].
     pub fn restart(&self) {
         let connection = &mut *self.lock();
-        // The identifier depends on the name of the key, which a reload can change.
-        let client = connection.transport.begin_session(self.seed);
-        connection.session.restart(connection.clock.now(), client);
+        connection.session.restart(connection.clock.now(), self.id);
         connection.take_output();
         self.changed.0.notify_waiters();
     }
@@ -248,12 +245,7 @@ impl AsyncConnection {
     }
 
     /// Runs an operation of the session. Dropping the future cancels it.
-    pub async fn execute(&self, mut operation: Operation) -> Result<Output, ClientError> {
-        let mut _keyed = None;
-        if let Operation::Keyed { client, .. } = &mut operation {
-            *client = self.lock_in_own_process()?.transport.begin_session(*client);
-            _keyed = Some(KeyedTransport(self));
-        }
+    pub async fn execute(&self, operation: Operation) -> Result<Output, ClientError> {
         let id = self.lock_in_own_process()?.submit(operation);
         self.changed.0.notify_waiters();
         Call { owner: self, id: id?, has_ended: false }.result().await
@@ -322,14 +314,5 @@ impl Drop for Call<'_> {
         let Ok(mut connection) = self.owner.lock_in_own_process() else { return };
         let _ = connection.cancel(self.id);
         self.owner.changed.0.notify_waiters();
-    }
-}
-
-/// A connection whose transport has the identifier of a key. Dropping this value restores its own one.
-struct KeyedTransport<'a>(&'a AsyncConnection);
-
-impl Drop for KeyedTransport<'_> {
-    fn drop(&mut self) {
-        self.0.lock().transport.begin_session(self.0.seed);
     }
 }

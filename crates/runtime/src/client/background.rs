@@ -89,8 +89,8 @@ impl BackgroundSender {
         lookups.is_ipv6 = is_ipv6;
         let clock = ClientClock::of(config);
         let options = ClientOptions { is_ipv6, ..settings::client_options(config)? };
-        let mut transport = AnyTransport::open(&clock, options, None)?;
-        setup.client = transport.begin_session(clock.new_id()?);
+        let transport = AnyTransport::open(&clock, options, None)?;
+        setup.client = clock.new_id()?;
         let serial = Serial { incarnation: setup.incarnation.into(), number: 0 };
         let next = RequestId { client: setup.client, serial };
         let timeout = setup.give_up_after;

@@ -165,8 +165,8 @@ impl<C> ClientBuilder<C> {
         Addresses { clock: ClientClock::of(&self.config), lookups, found }
     }
 
-    /// Creates the session. Also returns its identifier as the transport knows it: see
-    /// `ClientTransport::begin_session`. With a `waker`, the session never waits for its transport.
+    /// Creates the session. Also returns its identifier.
+    /// With a `waker`, the session never waits for its transport.
     pub(super) fn open(
         self,
         addresses: Addresses,
@@ -190,11 +190,10 @@ impl<C> ClientBuilder<C> {
             || in_process.is_some() && listen.is_some_and(|own| own.starts_with('['));
         let options = ClientOptions { is_ipv6, is_async: waker.is_some(), in_process, ..options };
         let Addresses { clock, mut lookups, found } = addresses;
-        let mut transport =
-            AnyTransport::open(&clock, options, waker).map_err(ConnectError::System)?;
-        let seed = client_id.map_or_else(|| clock.new_id(), Ok).map_err(ConnectError::System)?;
+        let transport = AnyTransport::open(&clock, options, waker).map_err(ConnectError::System)?;
+        let client = client_id.map_or_else(|| clock.new_id(), Ok).map_err(ConnectError::System)?;
         let setup = ClientSetup {
-            client: transport.begin_session(seed),
+            client,
             incarnation: 0,
             codec: config.codec(service),
             replicas: vec![None; config.addresses().len()],
@@ -217,7 +216,7 @@ impl<C> ClientBuilder<C> {
         connection.continue_lookups(lookups, found);
         connection.members_file = self.members_file;
         connection.allow_background(config);
-        Ok((connection, seed))
+        Ok((connection, client))
     }
 }
 

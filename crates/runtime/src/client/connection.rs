@@ -334,19 +334,25 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         is_due
     }
 
-    /// Ends the requests of a client whose key all replicas refuse, which would otherwise wait in vain.
+    /// Ends the requests of a client that all replicas refuse, which would otherwise wait in vain.
     fn end_if_refused(&mut self, now: Duration) {
         let mut addresses = (0..self.session.number_count())
             .filter_map(|id| self.session.address_of(ReplicaId(id)))
             .peekable();
-        if addresses.peek().is_none() || !addresses.all(|at| self.transport.is_refused(at)) {
+        if addresses.peek().is_none() || !addresses.clone().all(|at| self.transport.is_refused(at))
+        {
             return;
         }
+        let reason = match addresses.find_map(|at| self.transport.other_wire_version(at)) {
+            Some(replica) => ClientError::OtherWireVersion { replica },
+            None => ClientError::Refused(Refusal::NotPermitted),
+        };
+
         for id in self.refusable.clone() {
             self.session.cancel(now, id);
             self.take_output();
             if let Some(Err(error @ ClientError::TimedOut)) = self.results.get_mut(&id) {
-                *error = ClientError::Refused(Refusal::NotPermitted);
+                *error = reason.clone();
             }
         }
     }

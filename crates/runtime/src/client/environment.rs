@@ -119,14 +119,6 @@ impl AnyTransport {
         }
         Ok(Self::Quic(transport))
     }
-
-    /// See [`ClientTransport::begin_session`].
-    pub(super) fn begin_session(&mut self, seed: ClientId) -> ClientId {
-        match self {
-            Self::Quic(transport) => transport.begin_session(seed),
-            Self::Virtual(_) => seed,
-        }
-    }
 }
 
 macro_rules! forward {
@@ -161,5 +153,9 @@ impl Transport for AnyTransport {
 
     fn is_refused(&self, by: SocketAddr) -> bool {
         forward!(self.is_refused(by))
+    }
+
+    fn other_wire_version(&self, of: SocketAddr) -> Option<u8> {
+        forward!(self.other_wire_version(of))
     }
 }

@@ -99,6 +99,7 @@ impl From<ClientError> for Problem {
             ClientError::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
             ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
             // The server neither posts nor forks.
+            ClientError::OtherWireVersion { .. } => (unavailable, "other_version"),
             ClientError::PostFailed { .. } | ClientError::Forked => (unavailable, "no_cluster"),
             ClientError::QueueFull => (unavailable, "overloaded"),
             ClientError::NoFence => (StatusCode::UNPROCESSABLE_ENTITY, "no_fence"),

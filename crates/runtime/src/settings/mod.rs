@@ -18,7 +18,7 @@ use chinwag_node::{
     operator::Surveyor,
     storage::{copy_name, read_either, with_checksum, without_checksum},
     transport::{Clock, Transport},
-    wire::{Description, description},
+    wire::{Description, LinkError, WIRE_VERSION, description},
 };
 use chinwag_proto::{ClientId, ReplicaId};
 use serde::{Serialize, de::DeserializeOwned};
@@ -215,11 +215,16 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
     let options = options_with_keys(key_file)?;
     let mut transport =
         ClientTransport::open(ClientOptions { is_ipv6: socket.is_ipv6(), ..options })?;
-    let client = transport.begin_session(ClientId(getrandom::u64().map_err(io::Error::other)?));
+    let client = ClientId(getrandom::u64().map_err(io::Error::other)?);
     let clock = SystemClock::default();
     while clock.now() < wait {
         transport.send(socket.into(), description::request(client))?;
         let Some((_, bytes)) = transport.receive(ASK_INTERVAL)? else {
+            if let Some(theirs) = transport.other_wire_version(socket) {
+                return Err(invalid(
+                    LinkError::OtherVersion { theirs, ours: WIRE_VERSION }.to_string(),
+                ));
+            }
             if transport.is_refused(socket) {
                 let reason = "it refuses this key, which is missing, revoked or of another cluster. The key \
                               of a removed member is revoked: issue one with a new name";

@@ -1,103 +1,258 @@
-//! Certificates, with which both ends of a connection prove their roles.
+//! X.509 certificates, with which both ends of a connection prove their roles. `key_ring.rs` stores them.
 //!
-//! Each *root key* in the operator's ring signs one certificate for each holder. A holder gets only its own
-//! secret and the public root key, so it can check all others, but cannot act as them.
+//! Each *root key* in the operator's ring is a certificate authority. A holder gets its own private key, its
+//! certificate and that of the root key. So it can check all others, but cannot act as them.
+//!
+//! The subject has the role, the number and the name of the key: `OU=member, UID=2817, CN=paris`.
 
-use chinwag_node::transport::SenderKey;
-use ring::{
-    hkdf,
-    signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey},
+use chinwag_node::transport::{KeyRole, SenderKey};
+use pem::Pem;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
 };
-use serde::{Deserialize, Serialize};
+use ring::digest::{SHA256, digest};
+use rustls::{
+    RootCertStore,
+    crypto::{
+        CryptoProvider,
+        ring::{cipher_suite, kx_group},
+    },
+    pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor, UnixTime},
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    sign::CertifiedKey,
+};
+use std::{
+    fmt,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+use x509_parser::{asn1_rs::Oid, parse_x509_certificate, x509::X509Name};
 
-/// The size of a signature of Ed25519.
-const SIGNATURE_BYTES: usize = 64;
+/// The labels of PEM blocks.
+const CERTIFICATE: &str = "CERTIFICATE";
+const PRIVATE_KEY: &str = "PRIVATE KEY";
 
-/// Random bytes from which keys are derived.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Secret(pub(super) [u8; 32]);
+/// The attributes `OU`, `UID` and `CN` of a subject (RFC 4519).
+const ROLE: &[u64] = &[2, 5, 4, 11];
+const NUMBER: &[u64] = &[0, 9, 2342, 19_200_300, 100, 1, 1];
+const NAME: &[u64] = &[2, 5, 4, 3];
 
-/// A public key of Ed25519.
-pub(crate) type PublicKey = [u8; 32];
+/// One cipher and one group, because both ends are this program.
+#[expect(deprecated, reason = "the other provider needs more tools than a compiler for C")]
+pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    Arc::new(CryptoProvider {
+        cipher_suites: vec![cipher_suite::TLS13_AES_128_GCM_SHA256],
+        kx_groups: vec![kx_group::X25519],
+        ..rustls::crypto::ring::default_provider()
+    })
+});
 
-/// The signed content of a certificate. Its encoding is followed by the signature.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Holder {
+/// One root key, with the certificate that it has issued to the holder of a ring.
+#[derive(Clone)]
+pub struct Key {
+    /// The number of the root key.
+    pub id: u16,
+    /// Whether new connections use this key.
+    pub primary: bool,
+    pub(crate) root: Root,
+    pub(crate) identity: Identity,
+    pub(crate) certified: Arc<CertifiedKey>,
+    /// The holder's private key, in PKCS #8.
+    pub(crate) private_key: Vec<u8>,
+}
+
+impl Key {
+    /// Creates a root key and the operator's certificate from their key pairs.
+    pub(super) fn of_operator(id: u16, root: &KeyPair, own: &KeyPair) -> Self {
+        let certificate = root_params(id, root).self_signed(root).expect("the fields are valid");
+        let root = Root::new(certificate.into(), Some(root.serialize_der()));
+        root.expect("the certificate is new").issue(SenderKey::OPERATOR, "", own)
+    }
+
+    /// Returns `None` unless the root key has signed the certificate, and the private key belongs to it.
+    fn new(root: Root, certificate: CertificateDer<'static>, private_key: Vec<u8>) -> Option<Self> {
+        let verifier = client_verifier(vec![root.anchor.clone()]);
+        verifier.verify_client_cert(&certificate, &[], UnixTime::now()).ok()?;
+
+        let identity = Identity::read(&certificate)?;
+        let encoded = PrivateKeyDer::Pkcs8(private_key.clone().into());
+        let certified = CertifiedKey::from_der(vec![certificate], encoded, &PROVIDER).ok()?.into();
+        Some(Self { id: root.id, primary: false, root, identity, certified, private_key })
+    }
+
+    /// Reads the blocks of one key, and returns `None` if one is missing or damaged.
+    pub(super) fn from_pem(blocks: &mut impl Iterator<Item = Pem>) -> Option<Self> {
+        let mut next =
+            |label| blocks.next().filter(|block| block.tag() == label).map(Pem::into_contents);
+
+        let certificate = next(CERTIFICATE)?;
+        let private_key = next(PRIVATE_KEY)?;
+        let root_certificate = next(CERTIFICATE)?;
+        let is_operator = Identity::read(&certificate)?.key.role == KeyRole::Operator;
+        let root_key = if is_operator { Some(next(PRIVATE_KEY)?) } else { None };
+
+        Self::new(Root::new(root_certificate.into(), root_key)?, certificate.into(), private_key)
+    }
+
+    pub(super) fn to_pem(&self) -> Vec<Pem> {
+        let mut blocks = vec![
+            Pem::new(CERTIFICATE, self.certified.cert[0].to_vec()),
+            Pem::new(PRIVATE_KEY, self.private_key.clone()),
+            Pem::new(CERTIFICATE, self.root.certificate.to_vec()),
+        ];
+        if let Some(key_pair) = &self.root.key_pair {
+            blocks.push(Pem::new(PRIVATE_KEY, key_pair.serialize_der()));
+        }
+        blocks
+    }
+}
+
+/// The certificate determines the private key and the root key.
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.primary == other.primary && self.certified.cert == other.certified.cert
+    }
+}
+
+impl Eq for Key {}
+
+/// Omits the secrets.
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let holder = format!("{} {}", self.identity.key.role, self.identity.name);
+        let primary = if self.primary { ", primary" } else { "" };
+        write!(f, "key {} ({}{primary})", self.id, holder.trim_end())
+    }
+}
+
+/// The certificate authority of a cluster.
+#[derive(Clone)]
+pub(crate) struct Root {
+    id: u16,
+    certificate: CertificateDer<'static>,
+    pub anchor: TrustAnchor<'static>,
+    /// Only the operator has the private key.
+    key_pair: Option<Arc<KeyPair>>,
+}
+
+impl Root {
+    fn new(certificate: CertificateDer<'static>, private_key: Option<Vec<u8>>) -> Option<Self> {
+        let mut store = RootCertStore::empty();
+        store.add(certificate.clone()).ok()?;
+        let anchor = store.roots.pop()?;
+
+        let (_, parsed) = parse_x509_certificate(&certificate).ok()?;
+        let id = attribute(parsed.subject(), NUMBER)?.parse().ok()?;
+
+        let key_pair = private_key.map(KeyPair::try_from).transpose().ok()?;
+        if let Some(pair) = &key_pair
+            && attribute(parsed.subject(), NAME)? != root_name(pair)
+        {
+            return None;
+        }
+        Some(Self { id, certificate, anchor, key_pair: key_pair.map(Arc::new) })
+    }
+
+    /// Certifies the key pair of a holder. Panics unless this root key is from the operator's ring.
+    pub(super) fn issue(&self, holder: SenderKey, name: &str, own: &KeyPair) -> Key {
+        let signer = self.key_pair.as_deref().expect("only the operator issues keys");
+
+        let mut params = params(&holder.role.to_string(), holder.id, name);
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if holder.role != KeyRole::Client {
+            let server_name = root_name(signer).try_into().expect("the name is ASCII");
+            params.subject_alt_names = vec![SanType::DnsName(server_name)];
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        let issuer = Issuer::new(root_params(self.id, signer), signer);
+        let certificate = params.signed_by(own, &issuer).expect("the fields are valid");
+
+        let mut root = self.clone();
+        if holder.role != KeyRole::Operator {
+            root.key_pair = None;
+        }
+        Key::new(root, certificate.into(), own.serialize_der()).expect("the certificate is new")
+    }
+}
+
+/// The holder of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Identity {
     pub key: SenderKey,
     /// Empty for the operator, and for the key that clients share.
     pub name: String,
-    pub public_key: PublicKey,
+    /// The name of the root key that has issued the certificate.
+    pub root_name: String,
 }
 
-/// Everything that a process needs for connections under one root key.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Credential {
-    pub root: PublicKey,
-    /// The secret for the proof in the first packet, which all holders share.
-    pub admission: Secret,
-    /// The seed of the holder's key pair.
-    pub secret: Secret,
-    pub certificate: Vec<u8>,
-}
+impl Identity {
+    /// Reads the subject and the issuer of a certificate, without verifying it.
+    pub fn read(certificate: &[u8]) -> Option<Self> {
+        let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+        let subject = parsed.subject();
 
-impl Secret {
-    /// Returns an independent secret for this purpose (HKDF, RFC 5869).
-    pub fn derive(&self, purpose: &[u8]) -> Self {
-        let mut derived = [0; 32];
-        let key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"chinwag keys 3").extract(&self.0);
-        key.expand(&[purpose], hkdf::HKDF_SHA256)
-            .and_then(|output| output.fill(&mut derived))
-            .expect("32 bytes can be derived");
-        Self(derived)
-    }
-
-    pub fn bytes(&self) -> &[u8; 32] {
-        &self.0
-    }
-
-    fn key_pair(&self) -> (Ed25519KeyPair, PublicKey) {
-        let pair = Ed25519KeyPair::from_seed_unchecked(&self.0).expect("any 32 bytes are a seed");
-        let public = pair.public_key().as_ref().try_into().expect("a public key has 32 bytes");
-        (pair, public)
+        let role = match attribute(subject, ROLE)? {
+            "client" => KeyRole::Client,
+            "reader" => KeyRole::Reader,
+            "member" => KeyRole::Member,
+            "operator" => KeyRole::Operator,
+            _ => return None,
+        };
+        Some(Self {
+            key: SenderKey { id: attribute(subject, NUMBER)?.parse().ok()?, role },
+            name: attribute(subject, NAME).unwrap_or_default().into(),
+            root_name: attribute(parsed.issuer(), NAME)?.into(),
+        })
     }
 }
 
-impl Credential {
-    /// Returns the credential of a holder under the root key with this secret. It is the same at each call.
-    pub fn issue(root_secret: &Secret, key: SenderKey, name: &str) -> Self {
-        let secret = root_secret.derive(b"holders").derive(&encode(&(key, name)));
-        let (_, public_key) = secret.key_pair();
-        let (signer, root) = root_secret.derive(b"root").key_pair();
-        let mut certificate = encode(&Holder { key, name: name.into(), public_key });
-        certificate.extend(signer.sign(&certificate).as_ref());
-        Self { root, admission: root_secret.derive(b"admission"), secret, certificate }
-    }
-
-    /// Returns whether the parts fit together, so that the file is not damaged.
-    pub fn is_sound(&self) -> bool {
-        let (_, own) = self.secret.key_pair();
-        Holder::verify(&self.certificate, &self.root).is_some_and(|holder| holder.public_key == own)
-    }
-
-    pub fn holder(&self) -> Holder {
-        Holder::unverified(&self.certificate).expect("a ring has only sound credentials")
-    }
+/// Returns a verifier that demands a certificate from one of these root keys.
+pub(crate) fn client_verifier(roots: Vec<TrustAnchor<'static>>) -> Arc<dyn ClientCertVerifier> {
+    let roots = Arc::new(RootCertStore { roots });
+    WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&PROVIDER))
+        .clear_root_hint_subjects()
+        .build()
+        .expect("a ring has a root key")
 }
 
-impl Holder {
-    /// Returns the content of a certificate, if this root key has signed it.
-    pub fn verify(certificate: &[u8], root: &PublicKey) -> Option<Self> {
-        let (content, signature) = certificate.split_last_chunk::<SIGNATURE_BYTES>()?;
-        UnparsedPublicKey::new(&ED25519, root).verify(content, signature).ok()?;
-        Self::unverified(content)
+/// Returns the fields that all certificates have.
+fn params(role: &str, number: u32, name: &str) -> CertificateParams {
+    let mut subject = DistinguishedName::new();
+    subject.push(DnType::from_oid(ROLE), role);
+    subject.push(DnType::from_oid(NUMBER), number.to_string());
+    if !name.is_empty() {
+        subject.push(DnType::from_oid(NAME), name);
     }
 
-    /// Returns the content of a certificate that was verified before.
-    pub fn unverified(certificate: &[u8]) -> Option<Self> {
-        postcard::from_bytes(certificate).ok()
-    }
+    // Neither a wrong clock nor a forgotten date may stop a cluster. The last second of 9999 means that a
+    // certificate does not expire (RFC 5280, section 4.1.2.5).
+    let mut params = CertificateParams::default();
+    params.not_before = date_time_ymd(1970, 1, 1);
+    params.not_after = date_time_ymd(9999, 12, 31) + Duration::from_secs(24 * 60 * 60 - 1);
+    params.distinguished_name = subject;
+    params
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, Vec::new()).expect("it has only text and numbers")
+fn root_params(id: u16, key_pair: &KeyPair) -> CertificateParams {
+    let mut params = params("root", id.into(), &root_name(key_pair));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params
+}
+
+/// Returns the unique name of a root key. It is also the server name of all replicas, so that their
+/// certificates do not depend on their addresses.
+fn root_name(key_pair: &KeyPair) -> String {
+    let hash = digest(&SHA256, key_pair.public_key_raw());
+    let start = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+    format!("{:032x}.chinwag", u128::from_be_bytes(*start))
+}
+
+fn attribute<'a>(name: &'a X509Name<'_>, oid: &[u64]) -> Option<&'a str> {
+    let oid = Oid::from(oid).ok()?;
+    name.iter_attributes().find(|attribute| *attribute.attr_type() == oid)?.as_str().ok()
 }

@@ -61,12 +61,6 @@ impl KeyFile {
         self.0.ring.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns the name to which the sessions with this key belong, if any.
-    pub(crate) fn session_name(&self) -> Option<String> {
-        let ring = self.0.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        ring.primary().credential.holder().session_name().map(String::from)
-    }
-
     /// Returns whether both values have the same keys, now and later.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)

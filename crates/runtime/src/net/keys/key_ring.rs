@@ -1,29 +1,28 @@
-//! The file of keys. `certificate.rs` computes the credentials for TLS from its secrets.
+//! The file of keys, in PEM (RFC 7468). `certificate.rs` issues and checks its certificates.
 //!
-//! ```toml
-//! [[keys]]
-//! id = 1
-//! primary = true      # the one for new connections; replicas accept all
-//! secret = ".."       # in the operator's ring: a root key, as 64 hexadecimal digits
-//! credential = ".."   # in any other ring: a certificate from this root key, with its secret
-//! ```
+//! For each root key, the file has the holder's certificate, the holder's private key, and the certificate of
+//! the root key. The primary key comes first. The operator's ring also has the private key after each root
+//! certificate, and begins with the list of named keys in TOML, which other readers of PEM skip.
 //!
 //! Keys are changed without downtime in three rounds over all files: add the new one, make it primary, remove
 //! the old one. At every moment, every replica then accepts the connections of all others.
 
-use super::{Credential, Holder, Secret, certificate::encode};
+use super::Key;
 use crate::files::directory::replace_within;
 use chinwag_node::{
     config::{from_secret_toml, secret_file_name},
     transport::{KeyRole, SenderKey},
 };
 use chinwag_proto::{KeyId, REVOKED_KEYS_MAX};
+use pem::{EncodeConfig, LineEnding};
+use rcgen::KeyPair;
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
     fs::File,
     io::{self, ErrorKind, Read},
     path::{Path, PathBuf},
+    sync::LazyLock,
 };
 
 /// Maximum number of named keys in a key ring, including the revoked ones.
@@ -55,39 +54,6 @@ impl fmt::Debug for NamedKey {
     }
 }
 
-/// One root key, as far as the holder of a ring has it.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Key {
-    /// The number of the root key, which each new connection names.
-    pub id: u16,
-    /// Whether new connections use this key.
-    pub primary: bool,
-    /// Only the operator's ring has the secret of the root key.
-    pub(super) secret: Option<Secret>,
-    pub(crate) credential: Credential,
-}
-
-impl Key {
-    fn of_operator(id: u16, primary: bool, secret: Secret) -> Self {
-        Self {
-            id,
-            primary,
-            secret: Some(secret),
-            credential: Credential::issue(&secret, SenderKey::OPERATOR, ""),
-        }
-    }
-}
-
-/// Omits the secrets.
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Holder { key, name, .. } = self.credential.holder();
-        let holder = format!("{} {name}", key.role);
-        let primary = if self.primary { ", primary" } else { "" };
-        write!(f, "key {} ({}{primary})", self.id, holder.trim_end())
-    }
-}
-
 /// The keys of an operator, a replica or a client. Exactly one is primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRing {
@@ -108,22 +74,12 @@ pub struct KeyRingError {
     pub kind: ErrorKind,
 }
 
+/// The text before the first block of PEM.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
-    keys: Vec<WrittenKey>,
+struct Preamble {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     named: Vec<NamedKey>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct WrittenKey {
-    id: u16,
-    #[serde(default)]
-    primary: bool,
-    secret: Option<String>,
-    credential: Option<String>,
 }
 
 impl KeyRing {
@@ -135,8 +91,13 @@ impl KeyRing {
     }
 
     /// Returns the ring of a cluster without keys. Everybody knows it, so it protects nothing.
-    pub(crate) fn public() -> Self {
-        Self { keys: vec![Key::of_operator(1, true, Secret([0; 32]))], named: Vec::new() }
+    pub(crate) fn public() -> &'static Self {
+        static PUBLIC: LazyLock<KeyRing> = LazyLock::new(|| {
+            let pair = key_pair(&[0; 32]);
+            let key = Key { primary: true, ..Key::of_operator(1, &pair, &pair) };
+            KeyRing { keys: vec![key], named: Vec::new() }
+        });
+        &PUBLIC
     }
 
     /// The keys, ascending by number.
@@ -149,19 +110,24 @@ impl KeyRing {
         self.keys.iter().find(|key| key.primary).expect("one key is primary")
     }
 
+    /// Returns the key from the root key with this name.
+    pub(crate) fn key_of_root(&self, name: &str) -> Option<&Key> {
+        self.keys.iter().find(|key| key.identity.root_name == name)
+    }
+
     /// Returns the role and the number that the holder of this ring proves.
     pub fn sender_key(&self) -> SenderKey {
-        self.primary().credential.holder().key
+        self.primary().identity.key
     }
 
     /// Adds a random root key to the operator's ring, and returns its number.
     pub fn add(&mut self) -> Result<u16, String> {
         self.check_operator()?;
-        let mut secret = [0; 32];
-        getrandom::fill(&mut secret).map_err(|error| format!("no randomness: {error}"))?;
         let last = self.keys.last().map_or(0, |key| key.id);
         let id = last.checked_add(1).ok_or("the numbers of keys are used up")?;
-        self.keys.push(Key::of_operator(id, self.keys.is_empty(), Secret(secret)));
+
+        let key = Key::of_operator(id, &random_key_pair()?, &random_key_pair()?);
+        self.keys.push(Key { primary: self.keys.is_empty(), ..key });
         self.problem().map_or(Ok(id), Err)
     }
 
@@ -190,20 +156,19 @@ impl KeyRing {
 
     pub(super) fn for_holder(&self, holder: SenderKey, name: &str) -> Result<Self, String> {
         self.check_operator()?;
-        let issue = |key: &Key| {
-            Some(Key {
-                secret: None,
-                credential: Credential::issue(&key.secret?, holder, name),
-                ..*key
-            })
-        };
-        Ok(Self { keys: self.keys.iter().filter_map(issue).collect(), named: Vec::new() })
+
+        let mut keys = Vec::new();
+        for key in &self.keys {
+            let issued = key.root.issue(holder, name, &random_key_pair()?);
+            keys.push(Key { primary: key.primary, ..issued });
+        }
+        Ok(Self { keys, named: Vec::new() })
     }
 
     /// Fails with the reason unless this is the operator's ring.
     pub fn check_operator(&self) -> Result<(), String> {
-        let Some(issued) = self.keys.iter().find(|key| key.secret.is_none()) else { return Ok(()) };
-        let role = issued.credential.holder().key.role;
+        let mut roles = self.keys.iter().map(|key| key.identity.key.role);
+        let Some(role) = roles.find(|role| *role != KeyRole::Operator) else { return Ok(()) };
         Err(format!(
             "this is the key of a {role}. Name the operator's ring, which `chinwag keygen` has made"
         ))
@@ -239,16 +204,30 @@ impl KeyRing {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        if text.contains("\nuse = ") {
-            return Err(
-                "the ring is from an earlier version. Make a new one with `chinwag keygen`".into(),
-            );
+        if text.contains("[[keys]]") {
+            let problem = "the ring is from an earlier version, and has no X.509 certificates. Move it away, \
+                           make a new one with `chinwag keygen`, and issue all keys again. The data stays valid";
+            return Err(problem.into());
         }
-        let written: Written = from_secret_toml(text)
+        let start = text.find("-----BEGIN").ok_or(
+            "this is no key ring, because it has no certificate in PEM. `chinwag keygen` makes a ring",
+        )?;
+        let Preamble { named } = from_secret_toml(&text[..start])
             .map_err(|reason| format!("not valid in a key ring: {reason}"))?;
-        let mut keys = written.keys.into_iter().map(read_key).collect::<Result<Vec<_>, _>>()?;
+
+        // The errors of the libraries are not shown, because they could quote a private key.
+        let damaged = "a certificate or a private key is damaged, missing, or not from chinwag. Copy the \
+                       whole file again, or repeat `chinwag keys issue`";
+        let mut blocks =
+            pem::parse_many(&text[start..]).map_err(|_| damaged)?.into_iter().peekable();
+        let mut keys = Vec::new();
+        while keys.is_empty() || blocks.peek().is_some() {
+            let key = Key::from_pem(&mut blocks).ok_or(damaged)?;
+            keys.push(Key { primary: keys.is_empty(), ..key });
+        }
+
         keys.sort_by_key(|key| key.id);
-        let ring = Self { keys, named: written.named };
+        let ring = Self { keys, named };
         ring.problem().map_or(Ok(ring), Err)
     }
 
@@ -264,16 +243,20 @@ impl KeyRing {
         if self.keys.is_empty() || self.keys.len() > KEYS_MAX {
             return Some(format!("a ring has 1 to {KEYS_MAX} keys, not {}", self.keys.len()));
         }
-        let primary = self.keys.iter().filter(|key| key.primary).count();
-        (primary != 1).then(|| format!("{primary} keys are primary; exactly one must be"))
+        None
     }
 
     /// Writes the file completely or not at all. Only its owner can read a new file; an existing file keeps
     /// its owner and its group, so that the service can still read its keys.
     pub fn write(&self, path: &Path) -> Result<(), KeyRingError> {
-        let keys = self.keys.iter().map(written_key).collect();
-        let written = Written { keys, named: self.named.clone() };
-        let text = toml::to_string(&written).expect("it has only text and numbers");
+        let mut blocks = self.primary().to_pem();
+        blocks.extend(self.keys.iter().filter(|key| !key.primary).flat_map(Key::to_pem));
+
+        let preamble = Preamble { named: self.named.clone() };
+        let mut text = toml::to_string(&preamble).expect("it has only text and numbers");
+        text +=
+            &pem::encode_many_config(&blocks, EncodeConfig::new().set_line_ending(LineEnding::LF));
+
         replace_within(0o640, path, text.as_bytes()).map_err(|e| KeyRingError {
             path: path.into(),
             problem: format!("cannot be written: {e}"),
@@ -282,33 +265,17 @@ impl KeyRing {
     }
 }
 
-fn read_key(WrittenKey { id, primary, secret, credential }: WrittenKey) -> Result<Key, String> {
-    if let Some(text) = secret {
-        let secret = from_hex(&text).and_then(|bytes| bytes.try_into().ok());
-        let secret =
-            secret.ok_or(format!("the secret of key {id} is not 64 hexadecimal digits"))?;
-        return Ok(Key::of_operator(id, primary, Secret(secret)));
-    }
-    let credential = credential.and_then(|text| postcard::from_bytes(&from_hex(&text)?).ok());
-    let credential = credential
-        .filter(Credential::is_sound)
-        .ok_or(format!("the credential of key {id} is damaged. Issue the key again"))?;
-    Ok(Key { id, primary, secret: None, credential })
+fn random_key_pair() -> Result<KeyPair, String> {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).map_err(|error| format!("no randomness: {error}"))?;
+    Ok(key_pair(&seed))
 }
 
-fn written_key(key: &Key) -> WrittenKey {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    WrittenKey {
-        id: key.id,
-        primary: key.primary,
-        secret: key.secret.map(|secret| hex(&secret.0)),
-        credential: key.secret.is_none().then(|| hex(&encode(&key.credential))),
-    }
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |c: &u8| u8::try_from(char::from(*c).to_digit(16)?).ok();
-    text.as_bytes().chunks(2).map(|two| Some(digit(&two[0])? << 4 | digit(two.get(1)?)?)).collect()
+/// Returns a key pair of Ed25519 in version 1 of PKCS #8 (RFC 8410). `KeyPair::generate_for` would use
+/// version 2, which OpenSSL 3.0 cannot read.
+fn key_pair(seed: &[u8; 32]) -> KeyPair {
+    let prefix = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+    KeyPair::try_from([&prefix[..], seed].concat()).expect("any 32 bytes are a seed")
 }
 
 /// The mode of a key ring that other users can read; none if it is private.

@@ -7,10 +7,10 @@ mod named;
 #[cfg(test)]
 mod tests;
 
-pub(super) use certificate::{Credential, Holder, PublicKey, Secret};
+pub use certificate::Key;
+pub(super) use certificate::{Identity, PROVIDER, client_verifier};
 pub use key_file::KeyFile;
-pub use key_ring::{Key, KeyRing, NamedKey};
-pub(super) use named::{session, write_seed, write_session};
+pub use key_ring::{KeyRing, NamedKey};
 
 /// The kind of process that reads a key ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

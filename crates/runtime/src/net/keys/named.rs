@@ -1,23 +1,12 @@
-//! Keys of single holders, and the sessions that belong to such a key. `key_ring.rs` stores them.
-//!
-//! A key alone would not stop a client from using the session of another one, because notifications and
-//! answers show the identifiers of sessions. So a request with a named key contains a *seed* in the place of
-//! its session, and the replica computes the session as a hash of the name and the seed.
+//! The operator's list of the keys that a ring has issued and revoked. `key_ring.rs` stores it.
 
-use super::{Holder, KeyRing, NamedKey};
-use chinwag_node::{
-    transport::{KeyRole, SenderKey},
-    wire::HEADER_BYTES,
-};
-use chinwag_proto::{ClientId, KeyId};
-use ring::digest::{SHA256, digest};
+use super::{KeyRing, NamedKey};
+use chinwag_node::transport::{KeyRole, SenderKey};
+use chinwag_proto::KeyId;
 use std::collections::BTreeSet;
 
 /// Maximum number of characters in the name of a key.
 pub const KEY_NAME_LENGTH_MAX: usize = 64;
-
-/// The size of an encoded session whose highest bit is set.
-const SESSION_BYTES: usize = 10;
 
 impl KeyRing {
     /// Returns the entries for the keys that this ring has issued.
@@ -85,45 +74,4 @@ impl KeyRing {
             }
         }
     }
-}
-
-impl Holder {
-    /// Returns the name to which the sessions of this holder belong. Members share theirs, so that a client
-    /// of the HTTP API can repeat an update at another one.
-    pub fn session_name(&self) -> Option<&str> {
-        (!self.name.is_empty() && self.key.role != KeyRole::Member).then_some(&self.name)
-    }
-}
-
-/// Returns the session for a seed. It does not depend on the secret, so sessions survive a key rotation.
-pub(crate) fn session(name: &str, seed: u64) -> ClientId {
-    let digest = digest(&SHA256, &[&seed.to_le_bytes(), name.as_bytes()].concat());
-    let hash = u64::from_le_bytes(*digest.as_ref().first_chunk().expect("a digest has 32 bytes"));
-    ClientId(hash | 1 << 63)
-}
-
-/// Replaces the session in a request by its seed. Returns `None` for a request of another session.
-pub(crate) fn write_seed(request: &mut [u8], name: &str, seed: u64) -> Option<()> {
-    let sender = sender(request).filter(|sender| **sender == encoded(session(name, seed)))?;
-    sender[..8].copy_from_slice(&seed.to_le_bytes());
-    Some(())
-}
-
-/// Replaces the seed in a request by its session. Returns `None` if the request is too short.
-pub(crate) fn write_session(request: &mut [u8], name: &str) -> Option<()> {
-    let sender = sender(request)?;
-    let [seed @ .., _, _] = *sender;
-    *sender = encoded(session(name, u64::from_le_bytes(seed)));
-    Some(())
-}
-
-/// The sender follows the header and one byte of flags.
-fn sender(request: &mut [u8]) -> Option<&mut [u8; SESSION_BYTES]> {
-    request.get_mut(HEADER_BYTES + 1..)?.first_chunk_mut()
-}
-
-fn encoded(session: ClientId) -> [u8; SESSION_BYTES] {
-    let mut bytes = [0; SESSION_BYTES];
-    postcard::to_slice(&session.0, &mut bytes).expect("every number of 64 bits fits");
-    bytes
 }

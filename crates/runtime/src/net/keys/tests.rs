@@ -18,17 +18,17 @@ fn name_keeps_its_key_until_it_is_revoked() {
     let old = issue(&mut ring);
 
     ring.add().unwrap();
-    assert_eq!(issue(&mut ring).primary(), old.primary());
+    assert_eq!(issue(&mut ring).sender_key(), old.sender_key());
     assert_eq!(ring.revoke("alice").unwrap(), [old.sender_key().id]);
 
     let new = issue(&mut ring);
     assert_ne!(new.sender_key(), old.sender_key());
-    assert!(new.primary().credential.secret != old.primary().credential.secret);
+    assert!(new.primary().private_key != old.primary().private_key);
 }
 
 #[test]
 fn earlier_ring_is_refused() {
-    let text = format!("[[keys]]\nid = 1\nuse = 'peer'\nprimary = true\nsecret = '{:064}'", 0);
+    let text = format!("[[keys]]\nid = 1\nprimary = true\nsecret = '{:064}'", 0);
 
     assert!(KeyRing::parse(&text).unwrap_err().contains("earlier version"));
 }

@@ -7,14 +7,10 @@ use super::{
     endpoint::{Endpoint, join_channel},
     inbox::{IN_PROCESS, Inbox},
     lock,
+    tls::Refused,
 };
-use crate::net::{
-    KeyFile, Process,
-    keys::{session, write_seed},
-    socket::UdpSocket,
-};
+use crate::net::{KeyFile, Process, socket::UdpSocket};
 use chinwag_node::transport::{Address, CongestionControl, Link, Transport};
-use chinwag_proto::ClientId;
 use std::{
     fmt, io, mem,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -57,8 +53,6 @@ pub struct ClientTransport {
     inbox: Arc<Inbox>,
     number: u32,
     options: ClientOptions,
-    /// The name of the key and the seed of the current session, for a client with a named key.
-    named: Option<(String, u64)>,
     /// Whether a message has gone to a connection since the last flush.
     has_queued: bool,
     process: Process,
@@ -93,22 +87,12 @@ impl ClientTransport {
             lock(&replica.sessions).insert(join_channel(0, number), Arc::clone(&inbox));
         }
         let process = Process::current();
-        Self { driver, inbox, number, options, named: None, has_queued: false, process }
+        Self { driver, inbox, number, options, has_queued: false, process }
     }
 
     /// Returns the address of the socket.
     pub fn address(&self) -> SocketAddr {
         self.driver.socket().address()
-    }
-
-    /// Begins a session, and returns the identifier that its requests must have.
-    ///
-    /// With the shared key, this is `seed`. With a named key, it is a hash of the name and `seed`, and
-    /// requests of all other sessions are refused from now on.
-    pub fn begin_session(&mut self, seed: ClientId) -> ClientId {
-        let name = self.options.keys.as_ref().and_then(KeyFile::session_name);
-        self.named = name.map(|name| (name, seed.0));
-        self.named.as_ref().map_or(seed, |(name, seed)| session(name, *seed))
     }
 
     /// Calls `waker` whenever a message arrives.
@@ -137,7 +121,7 @@ impl ClientTransport {
 }
 
 impl Transport for ClientTransport {
-    fn send(&mut self, to: Address, mut bytes: Vec<u8>) -> io::Result<()> {
+    fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
         self.check_process()?;
         if let Some(in_process) = self.options.in_process.as_ref()
             && to.socket == IN_PROCESS
@@ -145,9 +129,6 @@ impl Transport for ClientTransport {
             let from = Address { channel: join_channel(0, self.number), ..IN_PROCESS.into() };
             let is_taken = in_process.replica.push(from, bytes);
             return if is_taken { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
-        }
-        if let Some((name, seed)) = &self.named {
-            write_seed(&mut bytes, name, *seed).ok_or(io::ErrorKind::PermissionDenied)?;
         }
         let now = Instant::now();
         self.driver.with(|endpoint| endpoint.send_to_replica(now, self.number, to.socket, bytes));
@@ -179,7 +160,14 @@ impl Transport for ClientTransport {
     }
 
     fn is_refused(&self, by: SocketAddr) -> bool {
-        self.driver.with(|endpoint| endpoint.is_refused(by))
+        self.driver.with(|endpoint| endpoint.refused(by)).is_some()
+    }
+
+    fn other_wire_version(&self, of: SocketAddr) -> Option<u8> {
+        match self.driver.with(|endpoint| endpoint.refused(of))? {
+            Refused::Key => None,
+            Refused::Version(version) => Some(version),
+        }
     }
 
     fn take_back(&mut self, from: &[SocketAddr]) -> bool {

@@ -7,10 +7,10 @@ use super::{
     streams::{Arrival, STREAMS_MAX, Streams},
     tls,
 };
-use crate::net::keys::{Holder, PublicKey};
+use crate::net::keys::Identity;
 use bytes::Bytes;
 use chinwag_node::transport::{CongestionControl, Link, SILENCE_MAX};
-use quinn_proto::{ConnectionError, Event, TransportConfig, TransportErrorCode, VarInt};
+use quinn_proto::{ConnectionError, Event, TransportConfig, VarInt};
 use std::{
     net::SocketAddr,
     sync::Arc,
@@ -36,7 +36,7 @@ const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 
 /// The bytes in flight that flow control permits in all streams together.
-const WINDOW_BYTES: u32 = 64 << 20;
+pub(super) const WINDOW_BYTES: u32 = 64 << 20;
 
 /// The window of a client's connection at a replica, in each direction, beside its long messages.
 const CLIENT_WINDOW_BYTES: usize = 64 << 10;
@@ -73,17 +73,16 @@ pub(super) struct Connection {
     pub address: SocketAddr,
     /// Tells this connection from earlier ones with the same address. Never zero.
     pub number: u32,
-    /// The root key that both ends use.
-    pub root: PublicKey,
     /// The other end, after the handshake.
-    pub holder: Option<Holder>,
-    /// Whether the other end has refused the first packet.
-    pub is_refused: bool,
+    pub holder: Option<Identity>,
+    /// Why the connection has ended, unless this end has closed it.
+    pub error: Option<ConnectionError>,
     pub began_at: Instant,
     pub established_at: Option<Instant>,
     pub used_at: Instant,
     /// Whether this end has noticed the end of the connection.
     has_ended: bool,
+    is_rejected: bool,
     wait: Option<Wait>,
     received: u64,
     window_bytes: usize,
@@ -123,7 +122,6 @@ impl Connection {
         remote: Remote,
         address: SocketAddr,
         number: u32,
-        root: PublicKey,
     ) -> Self {
         let mut connection = Self {
             quic,
@@ -131,13 +129,13 @@ impl Connection {
             remote,
             address,
             number,
-            root,
             holder: None,
-            is_refused: false,
+            error: None,
             began_at: now,
             established_at: None,
             used_at: now,
             has_ended: false,
+            is_rejected: false,
             wait: None,
             received: 0,
             window_bytes: CLIENT_WINDOW_BYTES,
@@ -169,10 +167,11 @@ impl Connection {
             match event {
                 Event::Connected => {
                     self.established_at = Some(now);
-                    self.holder = tls::holder_of(&self.quic);
-                    self.streams.open(&mut self.quic);
+                    self.holder = tls::identity(self.quic.crypto_session().peer_identity());
                     return Some(Change::Established);
                 }
+                // A caller that was refused relies on having had no effect.
+                Event::Stream(_) if self.is_rejected => {}
                 Event::Stream(event) => {
                     let before = arrivals.len();
                     if self.streams.on_event(&mut self.quic, event, arrivals).is_err() {
@@ -180,13 +179,9 @@ impl Connection {
                     }
                     self.on_arrivals(now, arrivals.len() - before);
                 }
-                Event::ConnectionLost { reason: ConnectionError::ConnectionClosed(close) } => {
-                    self.is_refused = close.error_code == TransportErrorCode::CONNECTION_REFUSED;
+                Event::ConnectionLost { reason } => self.error = Some(reason),
+                Event::HandshakeDataReady | Event::DatagramReceived | Event::DatagramsUnblocked => {
                 }
-                Event::ConnectionLost { .. }
-                | Event::HandshakeDataReady
-                | Event::DatagramReceived
-                | Event::DatagramsUnblocked => {}
             }
         }
         if self.quic.is_closed() && !self.has_ended {
@@ -215,6 +210,12 @@ impl Connection {
     /// Ends the connection. Messages that are on their way are lost.
     pub fn close(&mut self, now: Instant) {
         self.quic.close(now, VarInt::default(), Bytes::new());
+    }
+
+    /// Ends a new connection without reading any of its messages.
+    pub fn reject(&mut self, now: Instant, rejection: tls::Rejection) {
+        self.is_rejected = true;
+        self.quic.close(now, rejection.close_code(), Bytes::new());
     }
 
     // ---- time ----

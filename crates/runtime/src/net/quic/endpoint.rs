@@ -6,14 +6,13 @@
 
 use super::{
     TransportDrop,
-    connection::{Change, Connection, Remote, settings},
+    connection::{Change, Connection, Remote, WINDOW_BYTES, settings},
     inbox::Inbox,
     streams::{Arrival, Limits, SharedMemory, Streams},
-    tls,
+    tls::{Caller, Hello, Refused, Rejection, Tls},
 };
 use crate::net::{
-    KeyFile, KeyRing,
-    keys::{PublicKey, Secret, write_session},
+    KeyFile,
     socket::{ReadBuffer, UdpSocket},
 };
 use chinwag_node::{
@@ -37,6 +36,7 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
+use tracing::debug;
 
 /// Maximum number of connections of clients at one replica. A further one closes the connection that was
 /// idle longest, of the IP address with the most.
@@ -113,10 +113,10 @@ struct Entry {
     wake_at: Option<Instant>,
 }
 
-pub(super) struct Keys {
+struct Keys {
     /// The source of the ring, and the version of it that was read. `None` for the public ring.
     file: Option<(KeyFile, u64)>,
-    ring: KeyRing,
+    tls: Tls,
 }
 
 /// The way to one replica.
@@ -127,8 +127,8 @@ struct Route {
     dialing: Option<ConnectionHandle>,
     /// Messages are lost until this time, because the last handshake has failed.
     paused_until: Option<Instant>,
-    /// Whether the replica has refused the key, and no further handshake has begun.
-    is_refused: bool,
+    /// Why the replica has refused the last connection, if no further handshake has begun.
+    refused: Option<Refused>,
     /// The messages that wait for a handshake, each with its session, and their total size.
     waiting: Vec<(u32, Vec<u8>)>,
     waiting_bytes: usize,
@@ -138,8 +138,9 @@ struct Route {
 
 struct Session {
     inbox: Arc<Inbox>,
-    /// The replicas that may have got a message of this session.
-    reached: BTreeSet<SocketAddr>,
+    /// The replicas that may have got a message of this session, each with the number of the connection if
+    /// there was only one.
+    reached: BTreeMap<SocketAddr, Option<u32>>,
 }
 
 /// The failures of an endpoint, for its operator.
@@ -165,15 +166,15 @@ impl Keys {
     pub fn read(file: Option<KeyFile>) -> Self {
         // The version is read first, so that a change in between is noticed later.
         let file = file.map(|file| (file.version(), file)).map(|(version, file)| (file, version));
-        let ring = file.as_ref().map_or_else(KeyRing::public, |(file, _)| file.ring());
-        Self { file, ring }
+        let tls = Tls::new(file.as_ref().map(|(file, _)| file.ring()));
+        Self { file, tls }
     }
 
-    /// Returns the secret with which a replica resets its connections from before a restart. No other replica
-    /// may have it, or that one could be made to reset a live connection.
-    pub fn reset_secret(&self, id: ReplicaId) -> Secret {
-        let own = if self.file.is_some() { id.0 } else { 0 };
-        self.ring.primary().credential.secret.derive(b"reset").derive(&own.to_le_bytes())
+    /// A caller has the windows of a client until it has proved to be a peer.
+    fn server_config(&self, congestion: CongestionControl) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::with_crypto(self.tls.server_config());
+        config.transport_config(settings(Remote::Client, congestion));
+        Arc::new(config)
     }
 }
 
@@ -190,16 +191,14 @@ impl Endpoint {
         if let Some(Serving { id, .. }) = serving {
             // After a restart, the replica must recognise the identifiers of its old connections and be able
             // to reset them. Otherwise their other ends would wait for `SILENCE_MAX`.
-            let secret = keys.reset_secret(id);
-            let seed = secret.derive(b"identifiers");
-            let seed = u64::from_le_bytes(*seed.bytes().first_chunk().expect("it has 32 bytes"));
+            let secret = keys.tls.restart_secret(id, "reset");
+            let seed = keys.tls.restart_secret(id, "identifiers");
+            let seed = u64::from_le_bytes(*seed.first_chunk().expect("it has 32 bytes"));
             config
-                .reset_key(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, secret.bytes())))
+                .reset_key(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &secret)))
                 .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(seed)))
                 .min_reset_interval(RESET_INTERVAL);
-            // These settings only read first packets. Each connection is accepted with those of its key.
-            let tls = tls::accepting(&keys.ring.primary().credential, false);
-            server = Some(Arc::new(ServerConfig::with_crypto(tls)));
+            server = Some(keys.server_config(congestion));
         }
         Self {
             quic: quinn_proto::Endpoint::new(
@@ -232,7 +231,7 @@ impl Endpoint {
 
     /// Delivers the messages for this session to an inbox. Returns false if the number is in use.
     pub fn add_session(&mut self, session: u32, inbox: &Arc<Inbox>) -> bool {
-        let new = || Session { inbox: Arc::clone(inbox), reached: BTreeSet::new() };
+        let new = || Session { inbox: Arc::clone(inbox), reached: BTreeMap::new() };
         Arc::ptr_eq(&self.sessions.entry(session).or_insert_with(new).inbox, inbox)
     }
 
@@ -243,7 +242,7 @@ impl Endpoint {
     /// See [`Transport::take_back`](chinwag_node::transport::Transport::take_back).
     pub fn take_back(&mut self, session: u32, from: &[SocketAddr]) -> bool {
         let reached = &self.sessions[&session].reached;
-        if from.iter().any(|address| reached.contains(&canonical(*address))) {
+        if from.iter().any(|address| reached.contains_key(&canonical(*address))) {
             return false;
         }
         for address in from {
@@ -272,7 +271,8 @@ impl Endpoint {
         let route = self.route(to);
         if let Some(handle) = route.current {
             if let Some(own) = self.sessions.get_mut(&session) {
-                own.reached.insert(to);
+                let number = self.connections[&handle].connection.number;
+                own.reached.entry(to).or_insert(Some(number)).take_if(|only| *only != number);
             }
             return self.send_on(now, handle, session, &bytes);
         }
@@ -330,7 +330,7 @@ impl Endpoint {
     fn transmit(&mut self, transmit: &Transmit, buffer: &[u8]) {
         if let Err(error) = self.socket.send(transmit, buffer) {
             let to = canonical(transmit.destination);
-            self.report(to, TransportDrop::NotSent);
+            self.report(to, TransportDrop::NotSent, LinkError::Unreachable);
             self.problems.send_error = Some(io::Error::new(error.kind(), format!("{to}: {error}")));
         }
     }
@@ -443,7 +443,7 @@ impl Endpoint {
 
     /// Passes a message to its receiver, if it has the direction of its connection. The host checks the role.
     fn deliver(&self, handle: ConnectionHandle, arrival: Arrival) -> Result<(), TransportDrop> {
-        let (session, mut bytes) = arrival?;
+        let (session, bytes) = arrival?;
         let Connection { remote, address, number, holder, .. } =
             &self.connections[&handle].connection;
         let holder = holder.as_ref().ok_or(TransportDrop::NotAllowed)?;
@@ -456,11 +456,6 @@ impl Endpoint {
         if bytes.get(KIND_AT).copied().and_then(direction).is_some_and(|found| found != allowed) {
             return Err(TransportDrop::NotAllowed);
         }
-        if *remote == Remote::Client
-            && let Some(name) = holder.session_name()
-        {
-            write_session(&mut bytes, name).ok_or(TransportDrop::NotAllowed)?;
-        }
         let receiver = self.sessions.get(&receiver).ok_or(TransportDrop::NoConnection)?;
         let is_taken =
             receiver.inbox.push(Address { socket: *address, channel, key: holder.key }, bytes);
@@ -471,20 +466,16 @@ impl Endpoint {
 
     fn dial(&mut self, now: Instant, to: SocketAddr) {
         let remote = if self.serving.is_some() { Remote::Peer } else { Remote::Replica };
-        let key = self.keys.ring.primary();
-        let identifier =
-            tls::first_identifier(key, self.keys.file.is_some(), self.serving.is_some());
-        let mut config = ClientConfig::new(tls::dialing(&key.credential));
-        config
-            .transport_config(settings(remote, self.congestion))
-            .initial_dst_cid_provider(Arc::new(move || identifier));
-        let Ok((handle, quic)) = self.quic.connect(now, config, self.socket.native(to), "chinwag")
+        let mut config = ClientConfig::new(self.keys.tls.client_config(caller(remote)));
+        config.transport_config(settings(remote, self.congestion));
+        let name = self.keys.tls.server_name();
+        let Ok((handle, quic)) = self.quic.connect(now, config, self.socket.native(to), name)
         else {
             self.route(to).discard_waiting();
-            return self.report(to, TransportDrop::NotSent);
+            return self.report(to, TransportDrop::NotSent, LinkError::Unreachable);
         };
-        self.add(now, handle, quic, remote, key.credential.root);
-        self.route(to).is_refused = false;
+        self.add(now, handle, quic, remote);
+        self.route(to).refused = None;
         self.route(to).dialing = Some(handle);
     }
 
@@ -495,31 +486,15 @@ impl Endpoint {
         incoming: Incoming,
         response: &mut Vec<u8>,
     ) -> Option<Transmit> {
-        let has_keys = self.keys.file.is_some();
-        let (credential, is_replica) =
-            match tls::admit(incoming.orig_dst_cid(), &self.keys.ring, has_keys) {
-                Ok(hello) if !hello.is_replica && self.revoked.contains(&hello.key) => {
-                    self.problems.count(TransportDrop::UnknownKey);
-                    return Some(self.quic.refuse(incoming, response));
-                }
-                Ok(hello) => (hello.credential.clone(), hello.is_replica),
-                Err(reason) => {
-                    self.report(canonical(incoming.remote_address()), reason);
-                    return Some(self.quic.refuse(incoming, response));
-                }
-            };
         if self.handshakes.len() >= HANDSHAKES_WITHOUT_RETRY_MAX && incoming.may_retry() {
             return Some(self.quic.retry(incoming, response).expect("`may_retry` allows it"));
         }
         if self.handshakes.len() >= HANDSHAKES_MAX {
             self.evict(now, self.handshakes.iter().copied().collect());
         }
-        let remote = if is_replica { Remote::Peer } else { Remote::Client };
-        let mut config = ServerConfig::with_crypto(tls::accepting(&credential, is_replica));
-        config.transport_config(settings(remote, self.congestion));
-        match self.quic.accept(incoming, now, response, Some(Arc::new(config))) {
+        match self.quic.accept(incoming, now, response, None) {
             Ok((handle, quic)) => {
-                self.add(now, handle, quic, remote, credential.root);
+                self.add(now, handle, quic, Remote::Client);
                 self.handshakes.insert(handle);
                 self.advance(now, handle);
                 None
@@ -537,7 +512,6 @@ impl Endpoint {
         handle: ConnectionHandle,
         quic: quinn_proto::Connection,
         remote: Remote,
-        root: PublicKey,
     ) {
         let mut number = self.last_number.wrapping_add(1);
         while number == 0 || self.clients.contains_key(&number) {
@@ -545,19 +519,51 @@ impl Endpoint {
         }
         self.last_number = number;
         let address = canonical(quic.remote_address());
+        let streams = self.streams(remote, address, number);
+        let connection = Connection::new(now, quic, streams, remote, address, number);
+        self.connections.insert(handle, Entry { connection, wake_at: None });
+        self.changed.insert(handle);
+    }
+
+    fn streams(&self, remote: Remote, address: SocketAddr, number: u32) -> Streams {
         let of_client = if remote == Remote::Client { self.serving } else { None };
         let message_bytes_max = of_client.map_or(MESSAGE_BYTES_MAX, |own| own.request_bytes_max);
         let share =
             of_client.map(|_| (Arc::clone(&self.client_memory), (machine(address.ip()), number)));
         let limits = Limits { message_bytes_max, has_gossip: remote == Remote::Peer };
-        let streams = Streams::new(limits, share);
-        let connection = Connection::new(now, quic, streams, remote, address, number, root);
-        self.connections.insert(handle, Entry { connection, wake_at: None });
-        self.changed.insert(handle);
+        Streams::new(limits, share)
+    }
+
+    /// Decides about a caller whose handshake has finished, and gives a peer its wider limits.
+    fn admit(&mut self, handle: ConnectionHandle) -> Result<(), Rejection> {
+        let Connection { quic, holder, address, number, .. } =
+            &self.connections[&handle].connection;
+        let hello = Hello::read(quic.crypto_session().handshake_data());
+        let (Some(hello), Some(holder)) = (hello, holder) else {
+            return Err(Rejection::UnknownKey);
+        };
+        self.keys.tls.admit(&hello, holder, &self.revoked)?;
+
+        if hello.caller == Caller::Peer {
+            let streams = self.streams(Remote::Peer, *address, *number);
+            let connection = self.connection(handle);
+            connection.remote = Remote::Peer;
+            connection.streams = streams;
+            connection.quic.set_send_window(WINDOW_BYTES.into());
+            connection.quic.set_receive_window(WINDOW_BYTES.into());
+        }
+        Ok(())
     }
 
     fn on_established(&mut self, now: Instant, handle: ConnectionHandle) {
         let was_accepted = self.handshakes.remove(&handle);
+        if was_accepted && let Err(rejection) = self.admit(handle) {
+            let address = self.connection(handle).address;
+            self.report(address, rejection.drop_reason(), rejection.link_error());
+            return self.connection(handle).reject(now, rejection);
+        }
+        let connection = self.connection(handle);
+        connection.streams.open(&mut connection.quic);
         if self.must_end(&self.connections[&handle].connection) {
             return self.connection(handle).close(now);
         }
@@ -607,19 +613,47 @@ impl Endpoint {
 
     fn on_ended(&mut self, handle: ConnectionHandle) {
         if self.handshakes.remove(&handle) {
-            self.problems.count(TransportDrop::HandshakeFailed);
+            self.on_failed_handshake(handle);
         }
-        let Connection { address, number, quic, began_at, is_refused, .. } =
+        let Connection { address, number, quic, began_at, error, .. } =
             &self.connections[&handle].connection;
         self.clients.remove(number);
         let Some(route) = self.routes.get_mut(address) else { return };
-        if route.current.take_if(|current| *current == handle).is_some() {
+
+        let refused =
+            error.as_ref().and_then(Refused::from_error).filter(|_| quic.side().is_client());
+        if refused.is_some() {
+            for session in self.sessions.values_mut() {
+                session.reached.retain(|_, only| *only != Some(*number));
+            }
+        }
+        if let Some(Refused::Version(theirs)) = refused {
+            self.problems
+                .link_errors
+                .insert(*address, Rejection::OtherVersion(theirs).link_error());
+        }
+
+        let was_current = route.current.take_if(|current| *current == handle).is_some();
+        let was_dialing = route.dialing.take_if(|dialing| *dialing == handle).is_some();
+        if was_current {
             route.round_trip = Some(quic.rtt());
         }
-        if route.dialing.take_if(|dialing| *dialing == handle).is_some() {
-            route.is_refused = *is_refused;
+        if was_dialing || was_current && refused.is_some() {
+            route.refused = refused;
             route.paused_until = Some(*began_at + REDIAL_INTERVAL);
             route.discard_waiting();
+        }
+    }
+
+    fn on_failed_handshake(&mut self, handle: ConnectionHandle) {
+        let Connection { address, quic, error, .. } = &self.connections[&handle].connection;
+        if let Some(hello) = Hello::read(quic.crypto_session().handshake_data())
+            && let Some(error) = error
+            && let Some(rejection) = self.keys.tls.explain(&hello, error)
+        {
+            self.report(*address, rejection.drop_reason(), rejection.link_error());
+        } else {
+            self.problems.count(TransportDrop::HandshakeFailed);
         }
     }
 
@@ -649,12 +683,15 @@ impl Endpoint {
         let Some((file, _)) = self.keys.file.as_ref().filter(has_changed) else { return };
         let keys = Keys::read(Some(file.clone()));
         let earlier = mem::replace(&mut self.keys, keys);
-        if earlier.ring.primary() != self.keys.ring.primary() {
+        if self.serving.is_some() {
+            self.quic.set_server_config(Some(self.keys.server_config(self.congestion)));
+        }
+        if !self.keys.tls.dials_like(&earlier.tls) {
             for route in self.routes.values_mut() {
                 route.current = None;
                 route.dialing = None;
                 route.paused_until = None;
-                route.is_refused = false;
+                route.refused = None;
             }
         }
         self.end_without_key(now);
@@ -666,8 +703,8 @@ impl Endpoint {
         self.end_without_key(now);
     }
 
-    pub fn is_refused(&self, by: SocketAddr) -> bool {
-        self.routes.get(&canonical(by)).is_some_and(|route| route.is_refused)
+    pub fn refused(&self, by: SocketAddr) -> Option<Refused> {
+        self.routes.get(&canonical(by))?.refused
     }
 
     fn end_without_key(&mut self, now: Instant) {
@@ -677,13 +714,11 @@ impl Endpoint {
         }
     }
 
-    /// Returns whether a replica no longer accepts the key of a connection. A revoked replica stays
-    /// connected, because it would keep serving without a notice.
+    /// Returns whether a replica no longer accepts the key of a connection.
     fn must_end(&self, connection: &Connection) -> bool {
-        let has_root =
-            self.keys.ring.keys().iter().any(|key| key.credential.root == connection.root);
-        self.serving.is_some()
-            && (!has_root || self.is_revoked(connection) && connection.remote != Remote::Peer)
+        let caller = caller(connection.remote);
+        let is_untrusted = |holder| !self.keys.tls.trusts(caller, holder, &self.revoked);
+        self.serving.is_some() && connection.holder.as_ref().is_some_and(is_untrusted)
     }
 
     fn is_revoked(&self, connection: &Connection) -> bool {
@@ -691,16 +726,9 @@ impl Endpoint {
     }
 
     /// Counts a failure with this address, and keeps its reason if the address belongs to a replica.
-    fn report(&mut self, address: SocketAddr, reason: TransportDrop) {
+    fn report(&mut self, address: SocketAddr, reason: TransportDrop, error: LinkError) {
+        debug!("no connection with {address}: {error}");
         self.problems.count(reason);
-        let error = match reason {
-            TransportDrop::MissingKey => LinkError::WithoutKeys,
-            TransportDrop::UnexpectedKey => LinkError::WithKeys,
-            TransportDrop::UnknownKey => LinkError::UnknownKey,
-            TransportDrop::WrongKey => LinkError::OtherKey,
-            TransportDrop::NotSent => LinkError::Unreachable,
-            _ => return,
-        };
         if self.routes.contains_key(&address) {
             self.problems.link_errors.insert(address, error);
         }
@@ -741,6 +769,10 @@ impl Route {
         self.waiting_bytes = 0;
         mem::take(&mut self.waiting)
     }
+}
+
+fn caller(remote: Remote) -> Caller {
+    if remote == Remote::Peer { Caller::Peer } else { Caller::Client }
 }
 
 /// Returns the channel of a session on the connection with this number. Number zero is this process.

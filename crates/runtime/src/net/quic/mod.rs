@@ -41,10 +41,10 @@ pub enum TransportDrop {
     MissingKey,
     /// A new connection has a key, but this replica has none.
     UnexpectedKey,
-    /// A new connection names a key that is revoked or not in the ring.
+    /// A new connection has a key that is revoked, or not from a root key in the ring.
     UnknownKey,
-    /// A new connection has another key than the one that it names.
-    WrongKey,
+    /// A new connection has another version of the protocol.
+    OtherVersion,
     /// A connection ended before its handshake was complete.
     HandshakeFailed,
     /// A connection was closed to make room for a new one.
@@ -69,7 +69,7 @@ impl TransportDrop {
             Self::MissingKey => "missing_key",
             Self::UnexpectedKey => "unexpected_key",
             Self::UnknownKey => "unknown_key",
-            Self::WrongKey => "wrong_key",
+            Self::OtherVersion => "other_wire_version",
             Self::HandshakeFailed => "handshake_failed",
             Self::ConnectionLimit => "connection_limit",
             Self::NotAllowed => "key_not_permitted",

@@ -5,7 +5,7 @@ use super::{
     streams::{Limits, SHORT_BYTES_MAX, Streams},
     *,
 };
-use crate::net::{KeyFile, KeyRing, Role, STOP_POLL, keys::Credential};
+use crate::net::{KeyFile, KeyRing, Role, STOP_POLL};
 use chinwag_node::{
     protocol::{Message, ServiceTable},
     transport::{Address, CongestionControl, KeyRole, SILENCE_MAX, Shares, Transport},
@@ -13,7 +13,6 @@ use chinwag_node::{
 };
 use chinwag_proto::{ClientId, Membership, ReplicaId, Sender};
 use chinwag_services::Counter;
-use quinn_proto::crypto::{ClientConfig, ServerConfig};
 use std::{
     net::{SocketAddr, UdpSocket},
     path::PathBuf,
@@ -80,16 +79,12 @@ fn message(sender: Sender, packet: &Packet, length: usize) -> Vec<u8> {
     bytes
 }
 
-fn request_of(session: ClientId, length: usize) -> Vec<u8> {
+fn request(length: usize) -> Vec<u8> {
     message(
-        Sender::FrontEnd(session),
+        Sender::FrontEnd(ClientId(1)),
         &Packet::StatusRequest { round: 1, hurries_gossip: true },
         length,
     )
-}
-
-fn request(length: usize) -> Vec<u8> {
-    request_of(ClientId(1), length)
 }
 
 fn reply(length: usize) -> Vec<u8> {
@@ -187,25 +182,25 @@ fn peer_is_answered_on_the_connection_that_it_opened() {
 }
 
 #[test]
-fn stranger_is_refused_before_a_handshake() {
+fn stranger_is_refused_with_the_reason() {
     let other = Keys::new();
     let mut rotated = Keys::new();
     rotated.0.add().and_then(|id| rotated.0.make_primary(id)).unwrap();
     let strangers = [
         (None, TransportDrop::MissingKey),
-        (other.of_clients(), TransportDrop::WrongKey),
+        (other.of_clients(), TransportDrop::UnknownKey),
         (rotated.issue("mallory"), TransportDrop::UnknownKey),
     ];
-    let mut replica = replica(Keys::new().of_replicas());
 
     for (keys, reason) in strangers {
+        let mut replica = replica(Keys::new().of_replicas());
         let mut stranger = client(keys);
         send(&mut stranger, replica.address(), request(0));
 
         expect_drop(&mut replica, reason);
         assert!(stranger.take_back(&[replica.address()]), "its request has no effect");
+        wait_until(|| stranger.is_refused(replica.address()));
     }
-    assert!(!replica.drops().contains_key(&TransportDrop::HandshakeFailed));
 }
 
 /// Returns the endpoint of a client that does nothing unless the test calls it.
@@ -265,41 +260,6 @@ fn peers_name_the_difference_of_their_keys() {
     assert_eq!(errors, expected.map(Some));
 }
 
-/// Runs only the handshake of TLS, without the proof in the first packet. Returns whether it succeeds.
-fn shakes_hands(dial: &Credential, accept: &Credential, is_replica: bool) -> bool {
-    use quinn_proto::{Side, transport_parameters::TransportParameters};
-    let parameters = TransportParameters::read(Side::Server, &mut &[1, 1, 1][..]).unwrap();
-    let mut ends = [
-        tls::dialing(dial).start_session(1, "chinwag", &parameters).unwrap(),
-        tls::accepting(accept, is_replica).start_session(1, &parameters),
-    ];
-    for turn in 0..4 {
-        // The messages of each key must arrive separately.
-        for _ in 0..3 {
-            let mut bytes = Vec::new();
-            ends[turn % 2].write_handshake(&mut bytes);
-            if ends[1 - turn % 2].read_handshake(&bytes).is_err() {
-                return false;
-            }
-        }
-    }
-    ends.iter().all(|end| !end.is_handshaking())
-}
-
-#[test]
-fn handshake_needs_the_certificate_and_the_secret_of_each_end() {
-    let mut ring = KeyRing::generate().unwrap();
-    let [client, member] = [KeyRole::Client, KeyRole::Member]
-        .map(|role| ring.issue(&role.to_string(), role).unwrap().primary().credential.clone());
-    let stolen = Credential { secret: client.secret, ..member.clone() };
-    let forged = Credential { root: member.root, ..KeyRing::public().primary().credential.clone() };
-
-    assert!(shakes_hands(&client, &member, false) && shakes_hands(&member, &member, true));
-    for impostor in [&client, &stolen, &forged] {
-        assert!(!shakes_hands(impostor, &member, true) && !shakes_hands(&client, impostor, false));
-    }
-}
-
 #[test]
 fn client_cannot_send_the_messages_of_a_peer() {
     let keys = Keys::new();
@@ -312,34 +272,17 @@ fn client_cannot_send_the_messages_of_a_peer() {
 }
 
 #[test]
-fn named_key_cannot_use_the_session_of_another_client() {
-    let mut keys = Keys::new();
-    let [mut alice, mut mallory] = ["alice", "mallory"].map(|name| client(keys.issue(name)));
-    let mut replica = replica(keys.of_replicas());
-    let session = alice.begin_session(ClientId(1));
-
-    // Without `begin_session`, the transport sends the bytes as they are.
-    let arrived = [&mut alice, &mut mallory].map(|client| {
-        send(client, replica.address(), request_of(session, 0));
-        receive(&mut replica).1 == request_of(session, 0)
-    });
-
-    assert_eq!(arrived, [true, false]);
-}
-
-#[test]
 fn revocation_closes_an_open_connection() {
     let mut keys = Keys::new();
     let mut alice = client(keys.issue("alice"));
     let mut replica = replica(keys.of_replicas());
-    let session = alice.begin_session(ClientId(1));
-    send(&mut alice, replica.address(), request_of(session, 0));
+    send(&mut alice, replica.address(), request(0));
     receive(&mut replica);
 
     replica.set_revoked(&keys.0.revoke("alice").unwrap().into_iter().collect());
 
     wait_until(|| {
-        send(&mut alice, replica.address(), request_of(session, 0));
+        send(&mut alice, replica.address(), request(0));
         assert_eq!(replica.receive(STOP_POLL).unwrap(), None);
         replica.drops().contains_key(&TransportDrop::UnknownKey)
     });
@@ -617,9 +560,9 @@ fn restarted_replica_resets_an_old_connection() {
 /// connection.
 #[test]
 fn each_replica_has_its_own_reset_secret() {
-    let keys = endpoint::Keys::read(Keys::new().of_replicas());
+    let keys = tls::Tls::new(Some(Keys::new().0));
 
-    let [first, second] = [0, 1].map(|id| keys.reset_secret(ReplicaId(id)));
+    let [first, second] = [0, 1].map(|id| keys.restart_secret(ReplicaId(id), "reset"));
 
     assert!(first != second);
 }

@@ -1,243 +1,294 @@
-//! Authenticates connections with TLS 1.3. Both ends show a certificate of `keys/certificate.rs`.
+//! Authenticates connections with mutual TLS 1.3. The verifiers of rustls check the certificates, which
+//! `keys/certificate.rs` issues.
 //!
-//! The identifier in the first packet of a connection names the root key, and proves that its sender has a
-//! ring with this key. So a replica turns a stranger away before it stores anything or uses public-key
-//! cryptography, as the first MAC of WireGuard does. This proof can be replayed, so it only saves work: TLS
-//! alone decides who the other end is.
+//! The caller names its root key as the server name (SNI), so that a replica can show the matching
+//! certificate during a rotation. The name of the application protocol (ALPN) has the caller's wire version,
+//! and says whether it is a client or a peer.
+//!
+//! In TLS 1.3, the caller finishes the handshake first. So it can be refused after it has begun to send, and
+//! [`Refused`] then tells it that the replica has read nothing.
 
 use super::TransportDrop;
-use crate::net::keys::{Credential, Holder, Key, KeyRing, PublicKey, Secret};
-use chinwag_node::transport::KeyRole;
-use chinwag_proto::KeyId;
+use crate::net::keys::{Identity, KeyRing, PROVIDER, client_verifier};
+use chinwag_node::{
+    transport::KeyRole,
+    wire::{LinkError, WIRE_VERSION},
+};
+use chinwag_proto::{KeyId, ReplicaId};
 use quinn_proto::{
-    ConnectionId,
-    crypto::rustls::{QuicClientConfig, QuicServerConfig},
+    ConnectionError, TransportErrorCode, VarInt,
+    crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig},
 };
 use ring::hmac;
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
-    client::{
-        Resumption,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    },
-    crypto::{
-        CryptoProvider,
-        ring::{cipher_suite, kx_group, sign},
-        verify_tls13_signature_with_raw_key,
-    },
-    pki_types::{CertificateDer, ServerName, UnixTime},
-    server::{
-        NoServerSessionStorage,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    AlertDescription, RootCertStore,
+    client::Resumption,
+    pki_types::CertificateDer,
+    server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
     sign::{CertifiedKey, SingleCertAndKey},
     version::TLS13,
 };
-use std::sync::{Arc, LazyLock};
+use std::{any::Any, collections::BTreeSet, sync::Arc};
 
-/// The name of the application protocol in the handshake (ALPN).
-const PROTOCOL: &[u8] = b"chinwag/2";
+/// The code with which a replica closes a new connection because of its key.
+const KEY_REFUSED: u32 = 0x100;
 
-/// The first identifier of a connection has the longest size that QUIC allows: flags, the numbers of the root
-/// key and of the holder's key, random bytes, and the proof.
-const IDENTIFIER_BYTES: usize = 20;
-const RANDOM_AT: usize = 7;
-const PROOF_AT: usize = 13;
-const HAS_KEYS: u8 = 1;
-const IS_REPLICA: u8 = 2;
+/// The code with which a replica closes a new connection of another wire version. It adds its own version.
+const VERSION_REFUSED: u32 = 0x200;
 
-/// The bytes before the key in the encodings of a public and of a private key of Ed25519 (RFC 8410).
-const PUBLIC_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
-const PRIVATE_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-
-/// One cipher and one group, because both ends are this program.
-#[expect(deprecated, reason = "the other provider needs more tools than a compiler for C")]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    Arc::new(CryptoProvider {
-        cipher_suites: vec![cipher_suite::TLS13_AES_128_GCM_SHA256],
-        kx_groups: vec![kx_group::X25519],
-        ..rustls::crypto::ring::default_provider()
-    })
-});
-
-/// The statements in the first packet of a connection.
-pub(super) struct Hello<'a> {
-    /// The own credential under the root key that the other end has chosen.
-    pub credential: &'a Credential,
-    /// The key that the other end claims to have.
-    pub key: KeyId,
-    pub is_replica: bool,
-}
-
-/// Returns the identifier for the first packet of a connection. `has_keys` is false for the public ring.
-pub(super) fn first_identifier(key: &Key, has_keys: bool, is_replica: bool) -> ConnectionId {
-    let mut identifier = [0; IDENTIFIER_BYTES];
-    identifier[0] = u8::from(has_keys) * HAS_KEYS + u8::from(is_replica) * IS_REPLICA;
-    identifier[1..3].copy_from_slice(&key.id.to_le_bytes());
-    identifier[3..RANDOM_AT].copy_from_slice(&key.credential.holder().key.id.to_le_bytes());
-    getrandom::fill(&mut identifier[RANDOM_AT..PROOF_AT]).expect("TLS needs random numbers too");
-    let proof = proof(&key.credential.admission, &identifier[..PROOF_AT]);
-    identifier[PROOF_AT..].copy_from_slice(&proof.as_ref()[..IDENTIFIER_BYTES - PROOF_AT]);
-    ConnectionId::new(&identifier)
-}
-
-/// Reads the first identifier of a connection, if its sender has a ring with a root key of this one.
-pub(super) fn admit<'a>(
-    identifier: &[u8],
-    ring: &'a KeyRing,
+/// The settings of TLS for one state of a key ring. A reload needs a new value.
+#[derive(Clone, Debug)]
+pub(super) struct Tls {
+    ring: KeyRing,
     has_keys: bool,
-) -> Result<Hello<'a>, TransportDrop> {
-    let Ok([flags @ 0..4, low, high, a, b, c, d, ..]) =
-        <[u8; IDENTIFIER_BYTES]>::try_from(identifier)
-    else {
-        return Err(TransportDrop::InvalidDatagram);
-    };
-    if (flags & HAS_KEYS != 0) != has_keys {
-        return Err(if has_keys {
-            TransportDrop::MissingKey
-        } else {
-            TransportDrop::UnexpectedKey
-        });
+}
+
+impl Tls {
+    /// Without a ring, connections use keys that everybody knows.
+    pub fn new(ring: Option<KeyRing>) -> Self {
+        Self { has_keys: ring.is_some(), ring: ring.unwrap_or_else(|| KeyRing::public().clone()) }
     }
-    let root = ring.keys().iter().find(|key| key.id == u16::from_le_bytes([low, high]));
-    let credential = &root.ok_or(TransportDrop::UnknownKey)?.credential;
-    let (signed, theirs) = identifier.split_at(PROOF_AT);
-    // All bytes are compared, so that the duration does not tell how many are right.
-    let ours = proof(&credential.admission, signed);
-    let difference = theirs.iter().zip(ours.as_ref()).fold(0, |all, (a, b)| all | (a ^ b));
-    if difference != 0 {
-        return Err(TransportDrop::WrongKey);
+
+    /// Returns the settings for accepting all callers. Each finished handshake must pass [`Tls::admit`].
+    ///
+    /// A replica resumes no session and takes no early data. So each connection proves its key again, and no
+    /// message can be replayed.
+    pub fn server_config(&self) -> Arc<QuicServerConfig> {
+        let roots = self.ring.keys().iter().map(|key| key.root.anchor.clone());
+        let mut config = rustls::ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_protocol_versions(&[&TLS13])
+            .expect("the cipher belongs to TLS 1.3")
+            .with_client_cert_verifier(client_verifier(roots.collect()))
+            .with_cert_resolver(Arc::new(CertificateByRoot(self.ring.clone())));
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+
+        // Other versions pass the handshake and fail in `admit`, because an alert of TLS could tell neither
+        // end which version the other one has.
+        let others = (0..=u8::MAX).filter(|version| *version != WIRE_VERSION);
+        for version in [WIRE_VERSION].into_iter().chain(others) {
+            config.alpn_protocols.extend(Caller::ALL.map(|caller| caller.protocol(version)));
+        }
+
+        Arc::new(config.try_into().expect("the cipher is the initial one of QUIC"))
     }
-    Ok(Hello {
-        credential,
-        key: KeyId::from_le_bytes([a, b, c, d]),
-        is_replica: flags & IS_REPLICA != 0,
-    })
-}
 
-/// Returns the settings of the end that dials.
-pub(super) fn dialing(own: &Credential) -> Arc<QuicClientConfig> {
-    let mut tls = rustls::ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
-        .with_protocol_versions(&[&TLS13])
-        .expect("the cipher belongs to TLS 1.3")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier { root: own.root, is_replica: true }))
-        .with_client_cert_resolver(certified(own));
-    tls.alpn_protocols = vec![PROTOCOL.into()];
-    tls.enable_sni = false;
-    tls.resumption = Resumption::disabled();
-    Arc::new(tls.try_into().expect("the cipher is the initial one of QUIC"))
-}
+    /// Returns the settings for dialing with the primary key. Connect with [`Tls::server_name`].
+    pub fn client_config(&self, caller: Caller) -> Arc<QuicClientConfig> {
+        let key = self.ring.primary();
+        let certificate = SingleCertAndKey::from(Arc::clone(&key.certified));
+        let mut config = rustls::ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_protocol_versions(&[&TLS13])
+            .expect("the cipher belongs to TLS 1.3")
+            .with_root_certificates(RootCertStore { roots: vec![key.root.anchor.clone()] })
+            .with_client_cert_resolver(Arc::new(certificate));
+        config.alpn_protocols = vec![caller.protocol(WIRE_VERSION)];
+        config.resumption = Resumption::disabled();
 
-/// Returns the settings of the end that accepts. `is_replica` is the claim of the other end.
-///
-/// It resumes no session and takes no early data. So each connection proves its key again, and no message
-/// can be replayed.
-pub(super) fn accepting(own: &Credential, is_replica: bool) -> Arc<QuicServerConfig> {
-    let mut tls = rustls::ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
-        .with_protocol_versions(&[&TLS13])
-        .expect("the cipher belongs to TLS 1.3")
-        .with_client_cert_verifier(Arc::new(Verifier { root: own.root, is_replica }))
-        .with_cert_resolver(certified(own));
-    tls.alpn_protocols = vec![PROTOCOL.into()];
-    tls.session_storage = Arc::new(NoServerSessionStorage {});
-    tls.send_tls13_tickets = 0;
-    Arc::new(tls.try_into().expect("the cipher is the initial one of QUIC"))
-}
+        Arc::new(config.try_into().expect("the cipher is the initial one of QUIC"))
+    }
 
-fn proof(secret: &Secret, signed: &[u8]) -> hmac::Tag {
-    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.bytes()), signed)
-}
+    /// Returns the name for which all replicas have a certificate from the primary root key.
+    pub fn server_name(&self) -> &str {
+        &self.ring.primary().identity.root_name
+    }
 
-fn certified(own: &Credential) -> Arc<SingleCertAndKey> {
-    let private = [PRIVATE_PREFIX, own.secret.bytes()].concat();
-    let private = sign::any_eddsa_type(&private.into()).expect("any 32 bytes are a seed");
-    Arc::new(CertifiedKey::new(vec![own.certificate.clone().into()], private).into())
-}
+    /// Returns whether connections that were dialed with the earlier settings may still get new messages.
+    pub fn dials_like(&self, earlier: &Self) -> bool {
+        self.ring.primary().identity == earlier.ring.primary().identity
+    }
 
-/// Returns the other end of a connection whose handshake is complete.
-pub(super) fn holder_of(connection: &quinn_proto::Connection) -> Option<Holder> {
-    let identity = connection.crypto_session().peer_identity()?;
-    Holder::unverified(identity.downcast_ref::<Vec<CertificateDer<'static>>>()?.first()?)
-}
-
-/// Accepts only the holders of certificates from one root key.
-#[derive(Debug)]
-struct Verifier {
-    root: PublicKey,
-    /// Whether the other end acts as a replica, which no client may.
-    is_replica: bool,
-}
-
-impl Verifier {
-    fn verify_key(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let holder =
-            Holder::verify(certificate, &self.root).ok_or(CertificateError::UnknownIssuer)?;
-        if self.is_replica && holder.key.role == KeyRole::Client {
-            return Err(CertificateError::InvalidPurpose.into());
+    /// Decides about a caller whose handshake has finished. After an error, read nothing from the connection,
+    /// and close it with [`Rejection::close_code`].
+    pub fn admit(
+        &self,
+        hello: &Hello,
+        identity: &Identity,
+        revoked: &BTreeSet<KeyId>,
+    ) -> Result<(), Rejection> {
+        if !self.trusts(hello.caller, identity, revoked) {
+            return Err(Rejection::UnknownKey);
+        }
+        if hello.caller == Caller::Peer && identity.key.role == KeyRole::Client {
+            return Err(Rejection::WrongRole);
+        }
+        if hello.version != WIRE_VERSION {
+            return Err(Rejection::OtherVersion(hello.version));
         }
         Ok(())
     }
+
+    /// Returns whether a replica keeps a connection after a reload or a revocation. A revoked peer stays
+    /// connected, because it would keep serving without a notice.
+    pub fn trusts(&self, caller: Caller, identity: &Identity, revoked: &BTreeSet<KeyId>) -> bool {
+        let is_revoked_client = caller == Caller::Client && revoked.contains(&identity.key.id);
+        self.ring.key_of_root(&identity.root_name).is_some() && !is_revoked_client
+    }
+
+    /// Explains why the handshake of a caller has failed, unless the reason is unrelated to keys.
+    pub fn explain(&self, hello: &Hello, error: &ConnectionError) -> Option<Rejection> {
+        if !is_about_certificate(error) {
+            None
+        } else if !self.has_keys {
+            Some(Rejection::UnexpectedKey)
+        } else if KeyRing::public().key_of_root(&hello.root_name).is_some() {
+            Some(Rejection::MissingKey)
+        } else {
+            Some(Rejection::UnknownKey)
+        }
+    }
+
+    /// Returns a secret for this purpose that survives a restart, so that a replica can reset its earlier
+    /// connections. No other replica may have it, or that one could be made to reset a live connection.
+    pub fn restart_secret(&self, id: ReplicaId, purpose: &str) -> [u8; 32] {
+        let own = if self.has_keys { id.0 } else { 0 };
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.ring.primary().private_key);
+        let secret = hmac::sign(&key, format!("{purpose} {own}").as_bytes());
+        secret.as_ref().try_into().expect("SHA-256 has 32 bytes")
+    }
 }
 
-/// The methods that the verifiers of both ends have in common.
-macro_rules! verifies_signatures {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            _message: &[u8],
-            _key: &CertificateDer<'_>,
-            _signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Err(rustls::PeerIncompatible::Tls12NotOffered.into())
-        }
+/// Returns the other end of a connection, from the `peer_identity` of its finished handshake.
+pub(super) fn identity(peer_identity: Option<Box<dyn Any>>) -> Option<Identity> {
+    let chain = peer_identity?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    Identity::read(chain.first()?)
+}
 
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            let holder = Holder::unverified(certificate).ok_or(CertificateError::BadEncoding)?;
-            let key = [PUBLIC_PREFIX, &holder.public_key].concat().into();
-            let algorithms = &PROVIDER.signature_verification_algorithms;
-            verify_tls13_signature_with_raw_key(message, &key, signature, algorithms)
-        }
+/// The kind of process that has dialed. The key of a replica permits both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Caller {
+    Client,
+    Peer,
+}
 
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            vec![SignatureScheme::ED25519]
+impl Caller {
+    const ALL: [Self; 2] = [Self::Client, Self::Peer];
+
+    /// Returns the name of the application protocol, such as `chinwag/15`.
+    pub fn protocol(self, version: u8) -> Vec<u8> {
+        match self {
+            Self::Client => format!("chinwag/{version}").into(),
+            Self::Peer => format!("chinwag-peer/{version}").into(),
         }
+    }
+}
+
+/// The claims in the first message of a caller.
+#[derive(Clone, Debug)]
+pub(super) struct Hello {
+    pub caller: Caller,
+    version: u8,
+    root_name: String,
+}
+
+impl Hello {
+    /// Reads the `handshake_data` of an accepted connection, which is known before the handshake ends.
+    pub fn read(handshake_data: Option<Box<dyn Any>>) -> Option<Self> {
+        let data = handshake_data?.downcast::<HandshakeData>().ok()?;
+        let protocol = data.protocol?;
+
+        let (_, version) = str::from_utf8(&protocol).ok()?.split_once('/')?;
+        let version = version.parse().ok()?;
+        let caller = Caller::ALL.into_iter().find(|caller| caller.protocol(version) == protocol)?;
+        Some(Self { caller, version, root_name: data.server_name.unwrap_or_default() })
+    }
+}
+
+/// Why a replica does not accept a caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rejection {
+    MissingKey,
+    UnexpectedKey,
+    /// The key is revoked, or does not come from a root key in the ring.
+    UnknownKey,
+    /// The holder of a client's key calls as a peer.
+    WrongRole,
+    /// The other end has this wire version.
+    OtherVersion(u8),
+}
+
+impl Rejection {
+    /// Returns the code for closing a connection that [`Tls::admit`] has rejected. Never use it for an
+    /// admitted connection, because it promises that no message had an effect.
+    pub fn close_code(self) -> VarInt {
+        if matches!(self, Self::OtherVersion(_)) {
+            (VERSION_REFUSED + u32::from(WIRE_VERSION)).into()
+        } else {
+            KEY_REFUSED.into()
+        }
+    }
+
+    /// Returns the reason under which the replica counts the connection.
+    pub fn drop_reason(self) -> TransportDrop {
+        match self {
+            Self::MissingKey => TransportDrop::MissingKey,
+            Self::UnexpectedKey => TransportDrop::UnexpectedKey,
+            Self::UnknownKey => TransportDrop::UnknownKey,
+            Self::WrongRole => TransportDrop::NotAllowed,
+            Self::OtherVersion(_) => TransportDrop::OtherVersion,
+        }
+    }
+
+    /// Returns the reason for the log and for `doctor`, in case the caller has the address of a peer.
+    pub fn link_error(self) -> LinkError {
+        match self {
+            Self::MissingKey => LinkError::WithoutKeys,
+            Self::UnexpectedKey => LinkError::WithKeys,
+            Self::UnknownKey | Self::WrongRole => LinkError::UnknownKey,
+            Self::OtherVersion(theirs) => LinkError::OtherVersion { theirs, ours: WIRE_VERSION },
+        }
+    }
+}
+
+/// A rejection as the caller sees it. The replica has read no message from the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refused {
+    Key,
+    /// The replica has this wire version.
+    Version(u8),
+}
+
+impl Refused {
+    /// Interprets the end of a dialed connection, during its handshake or after it.
+    pub fn from_error(error: &ConnectionError) -> Option<Self> {
+        let ConnectionError::ApplicationClosed(close) = error else {
+            return is_about_certificate(error).then_some(Self::Key);
+        };
+
+        let code = close.error_code.into_inner();
+        if code == u64::from(KEY_REFUSED) {
+            return Some(Self::Key);
+        }
+        let version = code.checked_sub(VERSION_REFUSED.into())?;
+        u8::try_from(version).ok().map(Self::Version)
+    }
+}
+
+/// Returns whether either end has rejected the certificate of the other one.
+fn is_about_certificate(error: &ConnectionError) -> bool {
+    let code = match error {
+        ConnectionError::TransportError(error) => error.code,
+        ConnectionError::ConnectionClosed(close) => close.error_code,
+        _ => return false,
     };
+    let alerts = [
+        AlertDescription::BadCertificate,
+        AlertDescription::CertificateRequired,
+        AlertDescription::CertificateUnknown,
+        AlertDescription::DecryptError,
+        AlertDescription::UnknownCA,
+        AlertDescription::UnsupportedCertificate,
+    ];
+    alerts.into_iter().any(|alert| code == TransportErrorCode::crypto(alert.into()))
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        key: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _revocations: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.verify_key(key).map(|()| ServerCertVerified::assertion())
+/// Chooses the certificate from the root key that the caller names, or else from the primary one.
+#[derive(Debug)]
+struct CertificateByRoot(KeyRing);
+
+impl ResolvesServerCert for CertificateByRoot {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let named = hello.server_name().and_then(|name| self.0.key_of_root(name));
+        Some(Arc::clone(&named.unwrap_or(self.0.primary()).certified))
     }
-
-    verifies_signatures!();
-}
-
-impl ClientCertVerifier for Verifier {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        key: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.verify_key(key).map(|()| ClientCertVerified::assertion())
-    }
-
-    verifies_signatures!();
 }
