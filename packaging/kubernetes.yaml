@@ -1,5 +1,5 @@
 # Three replicas. Build the Dockerfile, push the image, and set `image` below.
-# Create a key ring, and store it as a secret:
+# Create a key ring, and store it as a secret. Its certificates never need a renewal:
 #   chinwag keygen ring && kubectl create secret generic chinwag-ring --from-file=ring
 # Apply this file, and then create the cluster, once:
 #   kubectl exec chinwag-0 -- /usr/libexec/chinwag/start.sh init && kubectl delete pod chinwag-0

@@ -14,7 +14,7 @@ use chinwag_node::{
     session::KnownReplica,
     storage::REMEDY,
     transport::CongestionControl,
-    wire::{LinkError, LostPeer, Names, PanicReport, Readiness, Status},
+    wire::{LinkError, LostPeer, Names, PanicReport, Readiness, Status, WIRE_VERSION},
 };
 use chinwag_proto::{MemberName, ReplicaId};
 use chinwag_runtime::{client::QuicConnection, net};
@@ -68,6 +68,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
             name: address,
             status,
             took: start.elapsed(),
+            other_wire_version: client.other_wire_version(name.id),
         }
     });
     let asked: Vec<_> = asked.collect();
@@ -179,6 +180,7 @@ struct Probe<'a> {
     name: &'a str,
     status: Option<Status>,
     took: Duration,
+    other_wire_version: Option<u8>,
 }
 
 impl Probe<'_> {
@@ -276,6 +278,9 @@ impl Probe<'_> {
 
     /// Explains why the replica does not answer, and for how long it has not answered its peers.
     fn explain_no_answer(&self, all: &[Self], wait: Duration) -> String {
+        if let Some(theirs) = self.other_wire_version {
+            return LinkError::OtherVersion { theirs, ours: WIRE_VERSION }.to_string();
+        }
         let name = self.name;
         if net::lookup(name).is_none() {
             return format!(
@@ -314,7 +319,7 @@ fn missed_revocations(config: &Config, survey: &Survey) -> Vec<String> {
     let mut missed = keys::revoked_in(config);
     missed.retain(|key| !survey.group.settings.revoked.contains(&key.id));
     let report = |key: &net::NamedKey| {
-        format!("a revoked key still works. Run `chinwag keys revoke RING {}` again", key.name)
+        format!("a revoked key still works. Run `chinwag keys revoke RING {} --again`", key.name)
     };
     missed.iter().map(report).collect()
 }

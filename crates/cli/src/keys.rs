@@ -10,6 +10,7 @@ use chinwag_runtime::net::{Key, KeyRing, NamedKey};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -30,7 +31,7 @@ const REVOCATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Options of `chinwag keygen`.
 #[derive(Args)]
 pub struct KeygenArgs {
-    /// The new file. It permits everything, so keep it away from the replicas.
+    /// The new file, in PEM. It permits everything, so keep it away from the replicas.
     ring: PathBuf,
     /// Also issue a key for each of these members, in the file RING.NAME.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
@@ -104,6 +105,9 @@ enum KeysCommand {
         ring: PathBuf,
         /// The name of the holder.
         name: String,
+        /// Only repeat the earlier revocations of this name, and keep a newer key with the same name.
+        #[arg(long)]
+        again: bool,
     },
 }
 
@@ -193,22 +197,18 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
             );
             return Ok(());
         }
-        KeysCommand::Revoke { name, config, .. } => {
-            let keys = ring.revoke(name).map_err(problem)?;
-            let mut terminal =
-                Terminal::new(config_with(config, Some(path))?, REPLY_TIMEOUT, false);
-            let mut survey = Survey::take(&mut terminal)?;
-            if let Some(member) = keys.iter().find_map(|key| survey.group.holder_of(*key)) {
-                let reason = format!(
-                    "this is the key of {member}. Run `chinwag remove {member}`, or give it another key"
-                );
-                return Err(CliError::new(1, reason));
+        KeysCommand::Revoke { name, config, again, .. } => {
+            ring.check_operator().map_err(problem)?;
+            let mut keys = ring.named_keys().to_vec();
+            keys.retain(|key| key.name == *name && (key.revoked || !again));
+            if keys.is_empty() {
+                let kind = if *again { "revoked key" } else { "key" };
+                return Err(problem(format!(
+                    "no {kind} has the name {name:?}; `chinwag keys list` shows the names"
+                )));
             }
-            // With this note, `doctor` reports a revocation that does not reach the cluster.
-            ring.write(path).map_err(CliError::usage)?;
-            for key in keys.into_iter().rev() {
-                survey = Configure::Revoke(key).run(&mut terminal, survey, REVOCATION_TIMEOUT)?;
-            }
+
+            revoke(&mut ring, path, config, &keys)?;
             list_named(ring.named_keys().iter().filter(|key| key.name == *name), args.json);
             return Ok(());
         }
@@ -217,6 +217,38 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
         KeysCommand::Remove { id, .. } => ring.remove(*id).map_err(problem)?,
     }
     save_ring(&ring, path, args.json, added)
+}
+
+/// Revokes these keys of one name in the ring and in the cluster, except for that of a present member.
+fn revoke(
+    ring: &mut KeyRing,
+    path: &Path,
+    config: &Path,
+    keys: &[NamedKey],
+) -> Result<(), CliError> {
+    let config = config_with(config, Some(&path.to_owned()))?;
+    let mut terminal = Terminal::new(config, REPLY_TIMEOUT, false);
+    let mut survey = Survey::take(&mut terminal)?;
+
+    let mut ids: BTreeSet<_> = keys.iter().map(|key| key.id).collect();
+    if let Some(member) = ids.iter().find_map(|id| survey.group.holder_of(*id)) {
+        ids.retain(|id| survey.group.holder_of(*id).is_none());
+        if ids.is_subset(&survey.group.settings.revoked) {
+            let reason = format!(
+                "this is the key of {member}. Run `chinwag remove {member}`, or give it another key"
+            );
+            return Err(CliError::new(1, reason));
+        }
+        eprintln!("{member} keeps its present key, which ends with its removal");
+    }
+
+    // With this note, `doctor` reports a revocation that does not reach the cluster.
+    ring.note_revoked(&ids);
+    ring.write(path).map_err(CliError::usage)?;
+    for id in ids {
+        survey = Configure::Revoke(id).run(&mut terminal, survey, REVOCATION_TIMEOUT)?;
+    }
+    Ok(())
 }
 
 /// Fails if an issued key would overwrite anything but another issued key.

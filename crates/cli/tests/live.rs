@@ -201,7 +201,7 @@ fn live_page_follows_the_members() {
     let mut join = chinwag();
     join.current_dir(cluster.directory.path()).args(["serve", "--join", member, "--listen", &own]);
     let _new = Process::spawn(
-        join.args(["--data-dir", "new", "--keys", "keys.toml"]).stderr(Stdio::null()),
+        join.args(["--data-dir", "new", "--keys", "keys.pem"]).stderr(Stdio::null()),
     );
     cluster.until("rm3 has joined", |all| all["replicas"][3]["name"] == "rm3");
     let mut remove = chinwag();

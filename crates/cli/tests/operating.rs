@@ -342,7 +342,7 @@ fn files_are_private_with_any_umask() {
             left.extend((about.is_dir() && !path.ends_with("tables")).then_some(path));
         }
     }
-    for name in ["ann", "journal.1", "identity", "lock", "keys.toml"] {
+    for name in ["ann", "journal.1", "identity", "lock", "keys.pem"] {
         assert!(found.iter().any(|file| file == name), "{name}: {found:?}");
     }
 }

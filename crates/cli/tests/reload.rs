@@ -64,10 +64,9 @@ fn cluster_and_gateway_keep_the_last_valid_keys() {
     let servers = [cluster, gateway(), gateway()];
     // The second gateway opens its first session while the file is faulty.
     assert!(servers[..2].iter().all(Server::can_write));
-    let path = directory.path().join("chinwag-cluster/keys.toml");
+    let path = directory.path().join("chinwag-cluster/keys.pem");
     let mut ring = KeyRing::generate().unwrap();
 
-    // With a named key, the gateways' sessions also change their identifiers.
     let named = ring.issue("gateway", KeyRole::Client).unwrap();
     ring.write(&path).unwrap();
     servers[0].reload("has read its credentials");

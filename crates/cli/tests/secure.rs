@@ -1,7 +1,7 @@
 //! Replica processes with keys: they reject other processes that have wrong keys or none.
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, text, wait_until};
-use chinwag_node::{config::Config, session::ClientError, wire::Status};
+use chinwag_node::{config::Config, session::ClientError, transport::KeyRole, wire::Status};
 use chinwag_proto::{Refusal, ReplicaId};
 use chinwag_runtime::{
     client::{AsyncClient, Client},
@@ -142,6 +142,40 @@ fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
         });
         assert_eq!(cluster.exit(1).code(), Some(2));
     }
+}
+
+/// As after the restore of an older backup, only the ring knows that the first keys are revoked.
+#[test]
+fn old_key_is_revoked_although_its_name_is_reused() {
+    let mut cluster = Cluster::of::<Counter>(1).with_keys();
+    let mut ring = net::KeyRing::read(&cluster.file("ring")).unwrap();
+    for (name, role) in [("tokyo", KeyRole::Member), ("shop", KeyRole::Client)] {
+        let old = ring.issue(name, role).unwrap();
+        old.write(&cluster.file(&format!("old-{name}"))).unwrap();
+        ring.note_revoked(&[old.sender_key().id].into());
+        ring.issue(name, role).unwrap().write(&cluster.file(name)).unwrap();
+    }
+    ring.write(&cluster.file("ring")).unwrap();
+    cluster.configure(|_| {});
+    cluster.create::<Counter>();
+    let own = cluster.file("tokyo");
+    cluster.run_with(0, |serve| {
+        serve.arg("--keys").arg(&own);
+    });
+    wait_until("the member has announced its key", || {
+        cluster.call(&["members"]).stdout.starts_with(b"epoch 1")
+    });
+
+    text(&keys(&cluster, &["keys", "revoke"], &["tokyo"]));
+    text(&keys(&cluster, &["keys", "revoke"], &["shop", "--again"]));
+
+    let update = |file: &str| client_with(&cluster, Some(cluster.file(file)), TIMEOUT).update(1);
+    for name in ["tokyo", "shop"] {
+        let old = update(&format!("old-{name}"));
+        assert!(matches!(old, Err(ClientError::Refused(Refusal::NotPermitted))), "{old:?}");
+        update(name).unwrap();
+    }
+    assert_eq!(keys(&cluster, &["keys", "revoke"], &["tokyo"]).status.code(), Some(1));
 }
 
 /// The operator forgot the key ring of rm2 in a rotation.

@@ -37,9 +37,11 @@ pub fn key_ring(bytes: &[u8]) -> bool {
 pub fn key_ring_seeds() -> Vec<Vec<u8>> {
     let mut ring = KeyRing::generate().unwrap();
     let named = ring.issue("ann", KeyRole::Client).unwrap();
+    ring.add().and_then(|id| ring.make_primary(id)).unwrap();
+    let rotated = ring.issue("paris", KeyRole::Member).unwrap();
     let file = NamedTempFile::new().unwrap();
     let written = |ring: KeyRing| ring.write(file.path()).map(|()| fs::read(&file).unwrap());
-    [ring, named].map(|ring| written(ring).unwrap()).into()
+    [ring, named, rotated].map(|ring| written(ring).unwrap()).into()
 }
 
 pub fn api_tokens(bytes: &[u8]) -> bool {

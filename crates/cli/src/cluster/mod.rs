@@ -41,7 +41,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The key ring of a new cluster. It needs keys even on loopback, because other users of the machine can
 /// reach it.
-const KEYS: &str = "keys.toml";
+const KEYS: &str = "keys.pem";
 
 /// The extension of an empty file beside the configuration of a member that has left.
 const LEFT_EXTENSION: &str = "left";

@@ -333,8 +333,8 @@ impl Surveyor {
         survey.ok_or_else(|| {
             let silence = format!(
                 "no replica answers at {}. Check that `replicas` names a present member, and that this \
-                 command has the right key ring. For slow replicas or links, raise --timeout-ms. If all \
-                 members are lost, use `chinwag restore`",
+                 command has the right key ring and version. For slow replicas or links, raise \
+                 --timeout-ms. If all members are lost, use `chinwag restore`",
                 Vec::from_iter(asked).join(", ")
             );
             match refusal.or(problem) {

@@ -140,8 +140,7 @@ impl AsyncConnection {
     /// takes effect once.
     ///
     /// The update depends on exactly the updates that the session has seen. The session does not repeat it
-    /// after an error, and must have no other call meanwhile. Clients with different named keys share no
-    /// updates.
+    /// after an error, and must have no other call meanwhile.
     pub async fn update_with_key(
         &self,
         key: &IdempotencyKey,

@@ -228,6 +228,11 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.statuses_of(result).into_iter().nth(replica.index())?
     }
 
+    /// Returns the wire version of a replica that has refused this client because it has another one.
+    pub fn other_wire_version(&self, replica: ReplicaId) -> Option<u8> {
+        self.transport.other_wire_version(self.session.address_of(replica)?)
+    }
+
     /// Returns the members and the readers, as far as the replies so far have shown them.
     pub fn known_replicas(&self) -> Vec<KnownReplica> {
         self.session.known_replicas()

@@ -132,7 +132,7 @@ fn error_about_a_file_shows_no_secret() {
         "[[tokens]]\ntoken = S",
         "[[tokens]]\ntoken = 'S",
         "[[tokens]]\nname = 'S'\ntoken = 'shop'",
-        "[[keys]]\nuse = 'S'",
+        "[[named]]\nrole = 'S'\n-----BEGIN",
         "[[keys]]\nid = 'S'",
         "S = 1\nS = 2",
         "-----BEGIN PRIVATE KEY----- S\n",

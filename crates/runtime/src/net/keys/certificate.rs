@@ -256,3 +256,24 @@ fn attribute<'a>(name: &'a X509Name<'_>, oid: &[u64]) -> Option<&'a str> {
     let oid = Oid::from(oid).ok()?;
     name.iter_attributes().find(|attribute| *attribute.attr_type() == oid)?.as_str().ok()
 }
+
+#[cfg(test)]
+impl Key {
+    /// Returns the operator's certificates that a holder can sign: in its own name, and in that of the root.
+    pub(crate) fn forged_operators(&self) -> [CertifiedKey; 2] {
+        let Identity { key, name, root_name } = &self.identity;
+        let own = KeyPair::try_from(self.private_key.clone()).unwrap();
+        let issuers = [
+            params(&key.role.to_string(), key.id, name),
+            params("root", self.id.into(), root_name),
+        ];
+
+        issuers.map(|issuer| {
+            let mut params = params("operator", 0, "");
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+            let forged = params.signed_by(&own, &Issuer::new(issuer, &own)).unwrap();
+            let chain = vec![forged.into(), self.certified.cert[0].clone()];
+            CertifiedKey::new(chain, Arc::clone(&self.certified.key))
+        })
+    }
+}

@@ -40,23 +40,7 @@ impl KeyRing {
         self.problem().map_or_else(|| self.for_holder(SenderKey { id, role }, name), Err)
     }
 
-    /// Notes that the keys with this name are revoked, and returns their numbers for the cluster.
-    pub fn revoke(&mut self, name: &str) -> Result<Vec<KeyId>, String> {
-        self.check_operator()?;
-        let mut ids = Vec::new();
-        for key in self.named.iter_mut().filter(|key| key.name == name) {
-            key.revoked = true;
-            ids.push(key.id);
-        }
-        if ids.is_empty() {
-            return Err(format!(
-                "no key has the name {name:?}; `chinwag keys list` shows the names"
-            ));
-        }
-        Ok(ids)
-    }
-
-    /// Notes the keys that a cluster has revoked. Returns whether the ring has changed.
+    /// Notes that these keys are revoked. Returns whether the ring has changed.
     pub fn note_revoked(&mut self, revoked: &BTreeSet<KeyId>) -> bool {
         let before = self.named.clone();
         for key in &mut self.named {

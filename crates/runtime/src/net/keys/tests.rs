@@ -1,7 +1,9 @@
-//! Tests of the rings that the operator issues. `quic/tests.rs` has the handshakes.
+//! Tests of the rings that the operator issues. `quic/tests/handshakes.rs` has the handshakes.
 
 use super::*;
 use chinwag_node::transport::KeyRole;
+use rustls::pki_types::UnixTime;
+use std::time::Duration;
 
 #[test]
 fn only_the_operator_issues_keys() {
@@ -19,7 +21,7 @@ fn name_keeps_its_key_until_it_is_revoked() {
 
     ring.add().unwrap();
     assert_eq!(issue(&mut ring).sender_key(), old.sender_key());
-    assert_eq!(ring.revoke("alice").unwrap(), [old.sender_key().id]);
+    assert!(ring.note_revoked(&[old.sender_key().id].into()));
 
     let new = issue(&mut ring);
     assert_ne!(new.sender_key(), old.sender_key());
@@ -31,4 +33,43 @@ fn earlier_ring_is_refused() {
     let text = format!("[[keys]]\nid = 1\nprimary = true\nsecret = '{:064}'", 0);
 
     assert!(KeyRing::parse(&text).unwrap_err().contains("earlier version"));
+}
+
+#[test]
+fn certificate_is_valid_whatever_the_clock_says() {
+    let ring = KeyRing::generate().unwrap().issue("paris", KeyRole::Member).unwrap();
+    let Key { root, certified, .. } = ring.primary();
+    let verifier = client_verifier(vec![root.anchor.clone()]);
+    let end_of_9999 = 253_402_300_799;
+
+    for seconds in [0, end_of_9999] {
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+
+        verifier.verify_client_cert(&certified.cert[0], &[], now).unwrap();
+    }
+}
+
+#[test]
+fn issued_file_has_no_private_key_of_the_operator() {
+    let mut ring = KeyRing::generate().unwrap();
+
+    let issued = ring.issue("paris", KeyRole::Member).unwrap().primary().to_pem();
+
+    let operators = ring.primary().to_pem();
+    let shared: Vec<_> = issued.iter().filter(|block| operators.contains(block)).collect();
+    assert_eq!(shared.iter().map(|block| block.tag()).collect::<Vec<_>>(), ["CERTIFICATE"]);
+}
+
+#[test]
+fn ring_with_a_missing_or_foreign_block_is_refused() {
+    let [own, other] = [(); 2].map(|()| KeyRing::generate().unwrap().primary().to_pem());
+    let is_read = |blocks: &[_]| KeyRing::parse(&pem::encode_many(blocks)).is_ok();
+    assert!(is_read(&own));
+
+    for (at, foreign) in other.into_iter().enumerate() {
+        let mut mixed = own.clone();
+        mixed[at] = foreign;
+
+        assert!(!is_read(&mixed) && !is_read(&own[..at]), "block {at}");
+    }
 }

@@ -1,5 +1,7 @@
 //! Tests with real sockets on loopback: admission, delivery, and the limits for a hostile end.
 
+mod handshakes;
+
 use super::{
     endpoint::{Endpoint, split_channel},
     streams::{Limits, SHORT_BYTES_MAX, Streams},
@@ -279,7 +281,7 @@ fn revocation_closes_an_open_connection() {
     send(&mut alice, replica.address(), request(0));
     receive(&mut replica);
 
-    replica.set_revoked(&keys.0.revoke("alice").unwrap().into_iter().collect());
+    replica.set_revoked(&[keys.0.named_keys()[0].id].into());
 
     wait_until(|| {
         send(&mut alice, replica.address(), request(0));
