@@ -124,11 +124,8 @@ fn request_with_a_revoked_key_has_no_effect() {
 
         send(&mut revoked, replica.address(), request(0));
 
-        wait_until(|| {
-            let is_refused = revoked.is_refused(replica.address());
-            assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
-            is_refused
-        });
+        wait_until(|| revoked.is_refused(replica.address()));
+        assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
         assert!(revoked.take_back(&[replica.address()]));
     }
 }
