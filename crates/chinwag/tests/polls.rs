@@ -10,7 +10,7 @@ use chinwag_node::{
 use chinwag_proto::{Membership, Refusal, Sender, Service, ServiceTypes};
 use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService, ServiceTable};
 use chinwag_services::Counter;
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 const GROUP: Membership = Membership::of(1);
 
@@ -57,30 +57,16 @@ fn replies(host: &mut Host, now: Duration) -> Vec<Result<NotificationKind, Refus
 }
 
 #[test]
-fn each_address_gets_a_share_of_the_polls() {
+fn full_replica_refuses_only_new_subscribers() {
     let mut host = host();
-    let mut clients = 0..;
-    let mut held = |count: usize, ip: u8, ports: usize| {
-        for client in clients.by_ref().take(count) {
-            let from = SocketAddr::from(([10, 0, 0, ip], (client % ports) as u16));
-            host.handle_input(
-                MS,
-                Input::Message { from: from.into(), bytes: &poll(client, Counter::VERSION) },
-            )
-            .unwrap();
-        }
-        count
-            - replies(&mut host, MS)
-                .iter()
-                .filter(|reply| **reply == Err(Refusal::Overloaded))
-                .count()
-    };
 
-    let held = [held(POLLS_MAX, 1, 1), held(POLLS_MAX, 1, 60_000), held(10, 2, 1)];
+    for client in (0..=POLLS_MAX).chain([0]) {
+        give(&mut host, &poll(client, Counter::VERSION));
+    }
+    assert_eq!(replies(&mut host, MS), [Err(Refusal::Overloaded)]);
+
     give(&mut host, &update(GROUP, request(1), GROUP.zero(), 5));
-
-    assert_eq!(held, [POLLS_MAX / 2, POLLS_MAX / 8 * 3, 10]);
-    assert!(replies(&mut host, MS) == vec![Ok(NotificationKind::Changed); held.iter().sum()]);
+    assert!(replies(&mut host, MS) == vec![Ok(NotificationKind::Changed); POLLS_MAX]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use chinwag_proto::{
     ClientId, GroupAction, GroupCommand, Membership, Refusal, ReplicaId, RequestId, Sender, Serial,
     Timeline, Timestamp,
 };
-use chinwag_services::Counter;
+use chinwag_services::{Counter, Store, StoreQuery};
 use std::{net::SocketAddr, time::Duration};
 
 const GROUP: Membership = Membership::of(2);
@@ -101,36 +101,29 @@ fn refusal_for_a_missing_ordered_update_does_not_panic() {
 }
 
 #[test]
-fn waiting_queries_fill_only_their_own_share() {
-    let mut host = host();
-    let waiting_after = |host: &mut Host, clients: std::ops::Range<u64>, port, seconds| {
+fn large_waiting_queries_have_a_total_limit() {
+    let config = hosts::config_of::<Store>(0, GROUP);
+    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+    let codec = hosts::codec_of::<Store>(GROUP);
+    let query = ErasedQuery::new::<Store>(StoreQuery::Read(vec!["k".repeat(10_000); 100]));
+    let waiting_after = |host: &mut Host, clients: std::ops::Range<u64>, seconds| {
         for id in clients.map(hosts::request) {
-            let query = Message::Query {
-                id,
-                prev: Timestamp::from_iter([0, 9]),
-                query: ErasedQuery::new::<Counter>(()),
-            };
-            let bytes =
-                codec().encode(Sender::FrontEnd(id.client), &Packet::Message(query)).unwrap();
-            host.handle_input(
-                Duration::from_secs(seconds),
-                Input::Message { from: hosts::address(port).into(), bytes: &bytes },
-            )
-            .unwrap();
+            let prev = Timestamp::from_iter([0, 9]);
+            let packet = Packet::Message(Message::Query { id, prev, query: query.clone() });
+            let bytes = &codec.encode(Sender::FrontEnd(id.client), &packet).unwrap();
+            let input = Input::Message { from: hosts::address(7).into(), bytes };
+            host.handle_input(Duration::from_secs(seconds), input).unwrap();
         }
         host.state().causal.waiting.len()
     };
 
-    assert_eq!(waiting_after(&mut host, 0..10_000, 7, 1), 5_000);
-    assert_eq!(waiting_after(&mut host, 10_000..10_010, 8, 1), 5_010);
+    assert_eq!(waiting_after(&mut host, 0..2, 1), 2);
+    assert_eq!(waiting_after(&mut host, 0..70, 1), 67, "64 MiB, and repetitions count once");
+
     for seconds in [100, 200] {
         host.handle(Duration::from_secs(seconds), Input::Tick).unwrap();
     }
-    assert_eq!(
-        waiting_after(&mut host, 20_000..30_000, 7, 200),
-        5_000,
-        "dropped queries free their share"
-    );
+    assert_eq!(waiting_after(&mut host, 70..72, 200), 2, "dropped queries make room");
 }
 
 #[test]

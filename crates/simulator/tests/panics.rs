@@ -5,7 +5,7 @@ use crate::support::{
     hosts::{self, GOSSIP_INTERVAL, MS, address},
 };
 use chinwag_node::{
-    host::{Host, Input},
+    host::Input,
     protocol::{ErasedOp, Message, ServiceTable},
     session::{ClientError, Route},
     storage::Identity,
@@ -379,34 +379,6 @@ fn reload_keeps_other_updates_of_the_batch() {
     assert_eq!(host.state().replica.value().get::<Faulty>().sum, 128);
     drop(host);
     assert_eq!(open(false).state().replica.value().get::<Faulty>().sum, 128);
-}
-
-#[test]
-fn slow_reload_delays_only_its_own_client() {
-    let membership = Membership::of(1);
-    let config = hosts::config_of::<Faulty>(0, membership);
-    let host = &mut hosts::open(config, hosts::founded::<Faulty>(membership), Duration::ZERO);
-    let give = |host: &mut Host, at, port, number, amount| {
-        let bytes = &datagram(number, Op::Add(amount));
-        host.handle_input(at, Input::Message { from: address(port).into(), bytes }).unwrap();
-    };
-    let ask = |host: &mut Host, at, number, amount| {
-        give(host, at, CLIENT, number, amount);
-        let (_, reply) = host.commit(at).unwrap().messages.pop().unwrap();
-        outcome(hosts::codec_of::<Faulty>(membership).decode(&reply).unwrap().1)
-    };
-    let stored = ask(host, Duration::ZERO, 9, 4);
-
-    give(host, Duration::ZERO, CLIENT, 1, 300);
-    give(host, 500 * MS, CLIENT + 1, 2, 10);
-    give(host, 600 * MS, CLIENT + 1, 3, 2);
-    host.commit(600 * MS).unwrap();
-
-    let sum = host.state().replica.value().get::<Faulty>().sum;
-    assert_eq!(sum, 6, "other ports are refused only during the burst");
-    assert_eq!(ask(host, 600 * MS, 4, 1), Err(Refusal::Overloaded));
-    assert_eq!(ask(host, 600 * MS, 9, 4), stored, "a repetition");
-    assert!(ask(host, 3_600 * MS, 4, 1).is_ok());
 }
 
 #[test]

@@ -49,7 +49,7 @@ mod subscriptions;
 mod timers;
 
 use crate::protocol::ServiceTable;
-pub use admission::{Penalties, WAITING_UPDATES_MAX};
+pub use admission::WAITING_UPDATES_MAX;
 pub use audit::{
     CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, Comparison, FIRST_AUDIT_AFTER,
     VALUE_DIGEST_REST_FACTOR, Verdict,
@@ -316,7 +316,6 @@ impl Host {
 
     fn set_time(&mut self, now: Duration) {
         self.cx.now = now;
-        self.admission.on_time(now);
         self.retention.on_time(now);
     }
 
@@ -1346,9 +1345,6 @@ impl Host {
         let rollback = self.cx.machine.roll_back(interrupted, &mut self.cx.journal)?;
         if let Some(id) = rollback.failed_update {
             self.refuse(id, Refusal::ServiceFailed.into(), None);
-            if let Some((address, _)) = self.clients.route(id.client) {
-                self.admission.on_reload(now, address);
-            }
         }
         if let Some(timers) = rollback.restart_timers {
             self.timers.start_due(now, timers);

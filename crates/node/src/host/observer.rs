@@ -256,8 +256,7 @@ pub enum DropReason {
     Diverged,
     /// A message of a peer arrived while a repair replaces the value of this replica.
     Repairing,
-    /// A request would exceed the share of its address, or its client must pause after a panic of the
-    /// service, or too many records wait behind a failed one.
+    /// Too many requests or subscribers wait, or too many records wait behind a failed one.
     Overloaded,
     /// A request was refused for its content or its session, and its client got the reason.
     Refused,

@@ -1,10 +1,6 @@
 //! Access to the API: by a token, or from programs on this machine.
 
-use crate::http::{
-    budget::{Client, anonymous},
-    origins,
-    problem::Problem,
-};
+use crate::http::problem::Problem;
 use axum::{
     extract::FromRequestParts,
     http::{
@@ -20,13 +16,7 @@ use chinwag_node::{
 use chinwag_proto::{Keys, Service};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
-use std::{
-    collections::BTreeMap,
-    fmt, fs, io,
-    net::{IpAddr, Ipv4Addr},
-    path::Path,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, fmt, fs, io, net::IpAddr, path::Path, sync::Arc};
 
 /// Minimum number of characters in a token, so that it cannot be guessed.
 pub const TOKEN_LENGTH_MIN: usize = 16;
@@ -44,7 +34,7 @@ struct TokenFile {
 #[serde(deny_unknown_fields)]
 struct Token {
     /// Tokens with the same name share their idempotency keys and their limits.
-    name: Arc<str>,
+    name: String,
     /// The token that the client sends in `Authorization: Bearer`.
     token: Secret,
     #[serde(default)]
@@ -91,7 +81,6 @@ impl fmt::Debug for Secret {
 #[derive(Clone, Debug)]
 pub struct Rights {
     token: Option<Arc<Token>>,
-    client: Client,
 }
 
 impl Tokens {
@@ -157,24 +146,7 @@ impl Rights {
                 None
             }
         };
-        let address = anonymous(from.unwrap_or(Ipv4Addr::UNSPECIFIED.into())).1;
-        let name = token.as_ref().map(|token| Arc::clone(&token.name)).unwrap_or_default();
-        Ok(Self { token, client: (Some(name), address) })
-    }
-
-    /// Returns the present rights of the same token, for a request that can last without end.
-    pub fn renewed(&self, tokens: Option<&Tokens>) -> Result<Self, Problem> {
-        let (Some(earlier), Some(tokens)) = (&self.token, tokens) else { return Ok(self.clone()) };
-        let Some(token) = tokens.0.get(&earlier.token) else {
-            let reason = "the token was revoked during the request";
-            return Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", reason));
-        };
-        Ok(Self { token: Some(Arc::clone(token)), client: self.client.clone() })
-    }
-
-    /// Returns the client whose shares the request uses.
-    pub fn client(&self) -> &Client {
-        &self.client
+        Ok(Self { token })
     }
 
     /// Returns the name of the token, which is empty on a server without tokens.
@@ -207,7 +179,7 @@ impl<T: Sync> FromRequestParts<T> for Rights {
 
     async fn from_request_parts(head: &mut Parts, _: &T) -> Result<Self, Problem> {
         let rights = head.extensions.get::<Result<Self, Problem>>();
-        rights.expect("every request has passed the admission").clone()
+        rights.expect("every request has passed the middleware").clone()
     }
 }
 
@@ -252,7 +224,7 @@ fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
         return refused("without tokens, use the API as `localhost` or 127.0.0.1");
     }
     let is_foreign = headers.contains_key(ORIGIN) && authority(ORIGIN) != Some(host);
-    if is_foreign && origins::allowed(allowed, headers).is_none() {
+    if is_foreign && !allowed.iter().any(|origin| headers[ORIGIN] == origin.as_str()) {
         refused(
             "a page of another site made this request. To allow its origin, add it to `api_origins`",
         )
@@ -292,8 +264,7 @@ mod tests {
     #[test]
     fn rights_depend_on_the_key_prefix() {
         let token = "name = 'a'\ntoken = '0123456789abcdef'\nread = ['']\nwrite = ['carts/']";
-        let rights =
-            Rights { token: Some(from_secret_toml(token).unwrap()), client: (None, [0; 4].into()) };
+        let rights = Rights { token: Some(from_secret_toml(token).unwrap()) };
         let may_send =
             |op| rights.check_update(&ErasedOp::new::<chinwag_services::Store>(op)).is_ok();
         assert!(rights.check_read(&[Keys::ALL]).is_ok());

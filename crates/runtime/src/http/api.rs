@@ -3,11 +3,9 @@
 
 use crate::{
     http::{
-        admission::Admission,
-        budget::Budget,
         credentials::{Credentials, Settings},
-        listener::{Listener, Listening},
-        pages, readiness,
+        listener::{HttpService, Listener, Listening},
+        middleware, pages, readiness,
         routes::routes,
         sessions::Sessions,
     },
@@ -15,16 +13,9 @@ use crate::{
     settings,
     telemetry::ApiMetrics,
 };
-use axum::{
-    Router,
-    extract::{Request, State},
-    handler::Handler,
-    response::Response,
-    routing::any,
-};
+use axum::{Router, routing::any_service};
 use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceTable};
 use hyper::server::conn::http1;
-use hyper_util::service::TowerToHyperService;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
     io,
@@ -36,8 +27,11 @@ use std::{
 use tokio::{net::TcpSocket, runtime};
 use tracing::{info, warn};
 
-/// Maximum number of open connections. A further one closes a connection of the client with the most.
+/// Maximum number of open connections.
 const CONNECTIONS_MAX: usize = 16_384;
+
+/// The part of the connections that is for clients that have not sent a valid token yet.
+const ANONYMOUS_MAX: usize = 2_048;
 
 /// File descriptors that connections leave for the cluster, health pages and the journal.
 const DESCRIPTORS_RESERVED: usize = 384;
@@ -51,17 +45,16 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the server discards the rest of a refused request, so that its client can read the response.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// Maximum size of the head of a request, in bytes. It leaves room for many session tokens.
-const HEAD_BYTES_MAX: usize = 256 << 10;
+/// Maximum size of the head of a request, in bytes. Every connection can have a buffer of this size.
+const HEAD_BYTES_MAX: usize = 32 << 10;
 
 /// The stack of each thread, in bytes. JSON of erased data takes many frames for each level of nesting.
 const STACK_BYTES: usize = 32 << 20;
 
 /// The HTTP API of a cluster.
 pub struct Api {
-    admission: Arc<Admission>,
+    service: HttpService,
     credentials: Arc<Credentials>,
-    memory: Arc<Budget>,
     metrics: ApiMetrics,
     sessions: Arc<Sessions>,
     /// The sessions, if no replica runs in this process.
@@ -96,27 +89,11 @@ impl Api {
             in_process,
             metrics.clone(),
         ));
-        let memory = Arc::clone(sessions.memory());
-        let body_bytes_max = sessions.body_bytes_max();
         let readiness = readiness::route(Arc::clone(&sessions), settings.pages.clone());
         let of_gateway = subscriptions.is_none().then(|| Arc::clone(&sessions));
         let routes = routes(Arc::clone(&sessions), subscriptions).merge(readiness);
-        let admission = Admission::new(
-            service,
-            routes,
-            Arc::clone(&credentials),
-            Arc::clone(&memory),
-            body_bytes_max,
-            metrics.clone(),
-        );
-        Ok(Self {
-            admission: Arc::new(admission),
-            credentials,
-            memory,
-            metrics,
-            sessions,
-            of_gateway,
-        })
+        let service = middleware::wrap(routes, &sessions);
+        Ok(Self { service, credentials, metrics, sessions, of_gateway })
     }
 
     /// Lets the API of a member ignore the replicas of other timelines.
@@ -131,7 +108,7 @@ impl Api {
 
     /// Returns a router for the paths below `/v1`.
     pub(crate) fn router(&self) -> Router {
-        Router::new().route("/v1/{*path}", any(respond)).with_state(Arc::clone(&self.admission))
+        Router::new().route("/v1/{*path}", any_service(self.service.clone()))
     }
 
     /// Returns a flag that is set whenever the API has taken a request of [`Settings::reload`].
@@ -164,17 +141,21 @@ impl Api {
         }
         let socket = TcpListener::bind(at)
             .map_err(|error| io::Error::new(error.kind(), format!("{at}: {error}")))?;
+
         let mut http = http1::Builder::new();
         http.header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+        let connections_max = connections_max();
+        let anonymous_max = ANONYMOUS_MAX.min(connections_max.div_ceil(4));
         let listener = Listener {
-            service: TowerToHyperService::new(respond.with_state(Arc::clone(&self.admission))),
+            service: self.service.clone(),
             http,
-            connections_max: connections_max(),
+            anonymous_max,
+            authenticated_max: connections_max - anonymous_max,
             send_timeout: SEND_TIMEOUT,
             linger: LINGER,
-            memory: Arc::clone(&self.memory),
             credentials: Some(Arc::clone(&self.credentials)),
         };
+
         let runtime = runtime::Builder::new_multi_thread()
             .thread_name("api")
             .thread_stack_size(STACK_BYTES)
@@ -188,10 +169,6 @@ impl Api {
         info!("the HTTP API is at {scheme}://{}/v1", listening.address());
         Ok(listening)
     }
-}
-
-async fn respond(State(admission): State<Arc<Admission>>, request: Request) -> Response {
-    admission.respond(request).await
 }
 
 /// Reloads on a thread of its own, because reading a file can block. The thread ends with the credentials.

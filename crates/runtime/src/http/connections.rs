@@ -1,161 +1,96 @@
-//! The open connections by client, and the choice of one to close when there are too many.
+//! Limits the open connections of a server. `listener.rs` accepts and serves them.
+//!
+//! A connection is *anonymous* until it has sent a valid token, and counts for its address. Afterwards it
+//! counts only for its token, because all clients of a reverse proxy have the same address.
 
-use crate::http::budget::Client;
+use crate::http::quota::{Permit, Quota};
+use chinwag_node::transport::machine;
 use std::{
-    cmp::Reverse,
-    collections::BTreeMap,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
+    collections::VecDeque,
+    net::IpAddr,
+    ptr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
-use tokio::sync::oneshot;
-
-/// Maximum number of connections without an accepted request, including those in a TLS handshake.
-const ANONYMOUS_MAX: usize = 2_048;
-
-/// On a full server, anonymous clients keep one in this number of connections, because every client begins
-/// as one.
-const ANONYMOUS_ONE_IN: usize = 8;
+use tokio::sync::Notify;
+use tracing::debug;
 
 /// The open connections of a server.
 pub struct Connections {
-    count_max: usize,
-    table: Mutex<Table>,
+    anonymous_max: usize,
+    /// The oldest is first.
+    anonymous: Mutex<VecDeque<Anonymous>>,
+    authenticated: Quota,
 }
 
-/// Dropping this value closes a connection.
-type Closer = oneshot::Sender<()>;
-
-#[derive(Default)]
-struct Table {
-    /// The connections of each client by their numbers, which rise with time. Invariant: no map is empty.
-    clients: BTreeMap<Client, BTreeMap<u64, Closer>>,
-    /// The number of connections for each name of a token, and for anonymous clients.
-    counts: BTreeMap<Option<Arc<str>>, usize>,
-    opened: u64,
+struct Anonymous {
+    address: IpAddr,
+    connection: Weak<Connection>,
 }
 
-/// The state of one connection, which its socket and its requests share.
+/// The place of one connection, which is free again when this value is dropped.
 pub struct Connection {
     all: Arc<Connections>,
-    number: u64,
-    client: Mutex<Client>,
-    is_in_request: AtomicBool,
-    /// The bytes that have arrived since the last request ended.
-    head_bytes: AtomicUsize,
+    /// The name of the last token on this connection, with its permit.
+    owner: Mutex<Option<(String, Permit)>>,
+    evicted: Notify,
 }
 
 impl Connections {
-    pub fn new(count_max: usize) -> Arc<Self> {
-        Arc::new(Self { count_max, table: Mutex::default() })
+    /// Sets both limits. One address or one token can have three quarters of its kind of connections.
+    pub fn new(anonymous_max: usize, authenticated_max: usize) -> Arc<Self> {
+        let authenticated = Quota::new(authenticated_max);
+        Arc::new(Self { anonymous_max, anonymous: Mutex::default(), authenticated })
     }
 
-    /// Adds the connection of an anonymous client, and closes another one if there is no room. The receiver
-    /// completes when the new connection must close.
-    pub fn open(self: &Arc<Self>, client: Client) -> (Connection, oneshot::Receiver<()>) {
-        let mut table = lock(&self.table);
-        if let Some((other, number)) = table.first_to_close(self.count_max) {
-            table.remove(&other, number);
-        }
-        let (closer, closed) = oneshot::channel();
-        table.opened += 1;
-        let number = table.opened;
-        table.insert(&client, number, closer);
-        let connection = Connection {
-            all: Arc::clone(self),
-            number,
-            client: Mutex::new(client),
-            is_in_request: AtomicBool::new(false),
-            head_bytes: AtomicUsize::new(0),
-        };
-        (connection, closed)
-    }
-}
+    /// Adds an anonymous connection. At a limit, it evicts the oldest one, because otherwise idle connections
+    /// would lock out everybody behind the same proxy.
+    pub fn open(self: &Arc<Self>, from: IpAddr) -> Arc<Connection> {
+        let address = machine(from);
+        let mut anonymous = lock(&self.anonymous);
+        anonymous.retain(|other| other.connection.strong_count() > 0);
 
-impl Table {
-    /// Chooses anonymous clients or the token with the most connections, and then its address with the most.
-    fn first_to_close(&self, count_max: usize) -> Option<(Client, u64)> {
-        let anonymous = self.counts.get(&None).copied().unwrap_or(0);
-        if anonymous < ANONYMOUS_MAX && self.counts.values().sum::<usize>() < count_max {
-            return None;
-        }
-        let token = if anonymous >= (count_max / ANONYMOUS_ONE_IN).clamp(1, ANONYMOUS_MAX) {
-            &None
+        let from_address = anonymous.iter().filter(|other| other.address == address).count();
+        let oldest = if from_address >= self.anonymous_max - self.anonymous_max / 4 {
+            anonymous.iter().position(|other| other.address == address)
+        } else if anonymous.len() >= self.anonymous_max {
+            Some(0)
         } else {
-            self.counts.iter().max_by_key(|(token, count)| (token.is_some(), **count))?.0
+            None
         };
-        let addresses = self.clients.iter().filter(|(client, _)| client.0 == *token);
-        let (client, open) =
-            addresses.max_by_key(|(_, open)| (open.len(), Reverse(open.keys().next())))?;
-        Some((client.clone(), *open.keys().next()?))
-    }
-
-    fn insert(&mut self, client: &Client, number: u64, closer: Closer) {
-        self.clients.entry(client.clone()).or_default().insert(number, closer);
-        *self.counts.entry(client.0.clone()).or_default() += 1;
-    }
-
-    fn remove(&mut self, client: &Client, number: u64) -> Option<Closer> {
-        let open = self.clients.get_mut(client)?;
-        let closer = open.remove(&number)?;
-        if open.is_empty() {
-            self.clients.remove(client);
+        if let Some(oldest) = oldest.and_then(|index| anonymous.remove(index))
+            && let Some(connection) = oldest.connection.upgrade()
+        {
+            debug!("closing an HTTP connection from {}: too many have no token", oldest.address);
+            connection.evicted.notify_one();
         }
-        let count = self.counts.get_mut(&client.0)?;
-        *count -= 1;
-        if *count == 0 {
-            self.counts.remove(&client.0);
-        }
-        Some(closer)
+
+        let connection = Arc::new(Connection {
+            all: Arc::clone(self),
+            owner: Mutex::default(),
+            evicted: Notify::new(),
+        });
+        anonymous.push_back(Anonymous { address, connection: Arc::downgrade(&connection) });
+        connection
     }
 }
 
 impl Connection {
-    /// Returns the client of the last accepted request, or an anonymous one.
-    pub fn client(&self) -> Client {
-        lock(&self.client).clone()
-    }
-
-    /// Counts the connection for this client from now on.
-    pub fn assign(&self, new: &Client) {
-        let mut client = lock(&self.client);
-        if *client == *new {
-            return;
+    /// Counts the connection for the token with this name. Returns false if that would exceed a limit.
+    pub fn try_assign(&self, name: &str) -> bool {
+        let mut owner = lock(&self.owner);
+        if owner.as_ref().is_some_and(|(current, _)| current == name) {
+            return true;
         }
-        let mut table = lock(&self.all.table);
-        if let Some(closer) = table.remove(&client, self.number) {
-            table.insert(new, self.number, closer);
-        }
-        client.clone_from(new);
+
+        let Some(permit) = self.all.authenticated.try_acquire(name, 1) else { return false };
+        *owner = Some((name.to_owned(), permit));
+        lock(&self.all.anonymous).retain(|other| !ptr::eq(other.connection.as_ptr(), self));
+        true
     }
 
-    /// Runs the handler of a request. Bytes that arrive meanwhile belong to its body.
-    pub async fn during_request<T>(&self, handler: impl Future<Output = T>) -> T {
-        self.head_bytes.store(0, Ordering::Relaxed);
-        self.is_in_request.store(true, Ordering::Relaxed);
-        let response = handler.await;
-        self.is_in_request.store(false, Ordering::Relaxed);
-        response
-    }
-
-    /// Counts received bytes.
-    pub fn on_read(&self, bytes: usize) {
-        if !self.is_in_request.load(Ordering::Relaxed) {
-            self.head_bytes.fetch_add(bytes, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns the size of the unfinished head or TLS handshake.
-    pub fn head_bytes(&self) -> usize {
-        self.head_bytes.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        let client = self.client();
-        lock(&self.all.table).remove(&client, self.number);
+    /// Completes when the connection must close to make room for a new one.
+    pub async fn evicted(&self) {
+        self.evicted.notified().await;
     }
 }
 

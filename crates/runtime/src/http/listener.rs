@@ -2,20 +2,17 @@
 //! run a listener with its own threads, so that a health probe never waits for the API.
 
 use crate::http::{
-    budget::{Budget, anonymous},
     connections::{Connection, Connections},
     credentials::Credentials,
-    socket::Socket,
 };
-use axum::{extract::ConnectInfo, response::Response};
+use axum::{
+    body::Body,
+    extract::{ConnectInfo, Request},
+    response::Response,
+};
 use chinwag_node::transport::canonical;
 use futures_util::future::select;
-use hyper::{
-    Request,
-    body::Incoming,
-    server::conn::http1,
-    service::{Service, service_fn},
-};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{
     convert::Infallible,
@@ -27,13 +24,15 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncWrite, copy, sink},
     net::{TcpListener, TcpStream},
     runtime::Runtime,
     sync::{Semaphore, oneshot},
     task,
     time::{sleep, timeout},
 };
+use tower::{ServiceExt, util::BoxCloneSyncService};
+use tracing::debug;
 
 /// How long a client can take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,21 +43,23 @@ const TLS_BUFFER_BYTES: usize = 16 << 10;
 /// The pause after an error of the listening socket, for example because all file descriptors are in use.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
+/// A service that answers the requests of a server.
+pub(super) type HttpService = BoxCloneSyncService<Request, Response, Infallible>;
+
 /// The settings of a server, which all of its connections share.
-pub(super) struct Listener<T> {
-    /// Answers the requests. A router for a single handler would cost 3 % more instructions.
-    pub service: T,
+pub(super) struct Listener {
+    pub service: HttpService,
     /// The settings of the protocol, including the limits for the head of a request.
     pub http: http1::Builder,
-    /// Maximum number of open connections. A further one closes a connection of the client with the most.
-    pub connections_max: usize,
-    /// How long a client can accept no bytes of a response. Then the connection ends.
+    /// Maximum number of connections that have not sent a valid token.
+    pub anonymous_max: usize,
+    /// Maximum number of the other connections.
+    pub authenticated_max: usize,
+    /// How long a client can accept no bytes of a response. Then Linux ends the connection.
     pub send_timeout: Duration,
     /// How long the server reads after its last response. To close a socket with unread data resets the
     /// connection, and the client can then lose the response.
     pub linger: Duration,
-    /// The memory for long heads.
-    pub memory: Arc<Budget>,
     /// The source of the certificate, for a server that can use TLS.
     pub credentials: Option<Arc<Credentials>>,
 }
@@ -97,13 +98,7 @@ impl Drop for Listening {
     }
 }
 
-impl<T> Listener<T>
-where
-    T: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send>
-        + Send
-        + Sync
-        + 'static,
-{
+impl Listener {
     /// Serves on this socket, with a thread of its own and the threads of the runtime.
     pub fn start(mut self, socket: net::TcpListener, runtime: Runtime) -> io::Result<Listening> {
         let address = socket.local_addr()?;
@@ -112,7 +107,7 @@ where
             let _inside = runtime.enter();
             TcpListener::from_std(socket)?
         };
-        // Without `writev`, hyper would copy each response into a buffer that has no lease.
+        // Without `writev`, hyper would copy each response into a buffer that has no permit.
         self.http.timer(TokioTimer::new()).writev(true);
         let (stop, stopped) = oneshot::channel();
         let thread = thread::Builder::new().name("http".into()).spawn(move || {
@@ -125,9 +120,10 @@ where
     }
 
     async fn accept(self: Arc<Self>, socket: TcpListener) {
-        let connections = Connections::new(self.connections_max);
+        let connections = Connections::new(self.anonymous_max, self.authenticated_max);
         // One more, for the connection that displaces another one.
-        let descriptors = Arc::new(Semaphore::new(self.connections_max + 1));
+        let descriptors = Arc::new(Semaphore::new(self.anonymous_max + self.authenticated_max + 1));
+
         loop {
             let descriptor =
                 Arc::clone(&descriptors).acquire_owned().await.expect("it is never closed");
@@ -135,10 +131,12 @@ where
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let (connection, closed) = connections.open(anonymous(from.ip()));
+
+            let connection = connections.open(from.ip());
             let listener = Arc::clone(&self);
             tokio::spawn(async move {
-                select(closed, pin!(listener.serve(stream, from, Arc::new(connection)))).await;
+                select(pin!(connection.evicted()), pin!(listener.serve(stream, from, &connection)))
+                    .await;
                 drop(descriptor);
             });
             // Otherwise a burst of connections could close one whose request has arrived but was not read.
@@ -146,22 +144,34 @@ where
         }
     }
 
-    async fn serve(&self, stream: TcpStream, from: SocketAddr, connection: Arc<Connection>) {
-        let Ok(to) = stream.local_addr() else { return };
+    async fn serve(&self, mut socket: TcpStream, from: SocketAddr, connection: &Arc<Connection>) {
+        let Ok(to) = socket.local_addr() else { return };
         let ends = (ConnectInfo(canonical(from)), LocalAddress(canonical(to)));
-        let memory = Arc::clone(&self.memory);
-        let mut socket = Socket::new(stream, Arc::clone(&connection), memory, self.send_timeout);
+
+        let _ = socket.set_nodelay(true);
+        #[cfg(target_os = "linux")]
+        {
+            let options = socket2::SockRef::from(&socket);
+            let _ = options.set_tcp_user_timeout(Some(self.send_timeout));
+            // Otherwise, the kernel buffers megabytes for each client that does not read.
+            let _ = options.set_tcp_notsent_lowat(32 << 10);
+        }
+
         let tls = self.credentials.as_ref().and_then(|credentials| credentials.tls());
         let has_responded = if let Some(tls) = tls {
             let handshake = timeout(HANDSHAKE_TIMEOUT, tls.accept(&mut socket));
-            let Ok(Ok(mut stream)) = handshake.await else { return };
+            let Ok(Ok(mut stream)) = handshake.await else {
+                debug!("the TLS handshake of the HTTP client at {from} failed or took too long");
+                return;
+            };
             stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_BYTES));
-            self.serve_requests(stream, ends, &connection).await
+            self.serve_requests(stream, ends, connection).await
         } else {
-            self.serve_requests(&mut socket, ends, &connection).await
+            self.serve_requests(&mut socket, ends, connection).await
         };
+
         if has_responded {
-            let _ = timeout(self.linger, socket.drain()).await;
+            let _ = timeout(self.linger, copy(&mut socket, &mut sink())).await;
         }
     }
 
@@ -176,7 +186,7 @@ where
             request.extensions_mut().insert(from);
             request.extensions_mut().insert(to);
             request.extensions_mut().insert(Arc::clone(connection));
-            connection.during_request(self.service.call(request))
+            self.service.clone().oneshot(request.map(Body::new))
         });
         // Errors are not logged, because they affect only this connection, and its client can retry.
         let result = self.http.serve_connection(TokioIo::new(stream), service).await;
@@ -187,21 +197,20 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::handler::Handler;
-    use hyper_util::service::TowerToHyperService;
+    use crate::http::tests::common::wait_until;
+    use axum::{body::Bytes, handler::Handler};
+    use futures_util::stream::repeat_with;
     use std::io::{Read, Write};
 
-    /// Without tokens, this address decides whether a client is served.
-    #[test]
-    fn handler_gets_the_address_of_the_client() {
-        let echo = async |ConnectInfo(from): ConnectInfo<SocketAddr>| from.to_string();
+    /// Starts a server, and sends one request to it.
+    fn request(service: HttpService, send_timeout: Duration) -> (Listening, net::TcpStream) {
         let listener = Listener {
-            service: TowerToHyperService::new(echo.with_state(())),
+            service,
             http: http1::Builder::new(),
-            connections_max: 1,
-            send_timeout: HANDSHAKE_TIMEOUT,
+            anonymous_max: 1,
+            authenticated_max: 0,
+            send_timeout,
             linger: Duration::ZERO,
-            memory: Budget::new(1 << 30),
             credentials: None,
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -210,9 +219,35 @@ mod tests {
 
         let mut stream = net::TcpStream::connect(server.address()).unwrap();
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+        (server, stream)
+    }
+
+    /// Without tokens, this address decides whether a client is served.
+    #[test]
+    fn handler_gets_the_address_of_the_client() {
+        let echo = async |ConnectInfo(from): ConnectInfo<SocketAddr>| from.to_string();
+
+        let (_server, mut stream) =
+            request(HttpService::new(echo.with_state(())), HANDSHAKE_TIMEOUT);
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
 
         assert!(response.ends_with(&stream.local_addr().unwrap().to_string()), "{response}");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn client_that_never_reads_loses_its_connection() {
+        let (sender, connections) = std::sync::mpsc::channel();
+        let endless = move |request: Request| async move {
+            let connection: &Arc<Connection> = request.extensions().get().unwrap();
+            sender.send(Arc::downgrade(connection)).unwrap();
+            Body::from_stream(repeat_with(|| io::Result::Ok(Bytes::from_static(&[0; 10_000]))))
+        };
+
+        let _open = request(HttpService::new(endless.with_state(())), Duration::from_millis(100));
+
+        let connection = connections.recv().unwrap();
+        wait_until("the connection has ended", || connection.strong_count() == 0);
     }
 }

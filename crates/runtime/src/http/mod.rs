@@ -7,25 +7,23 @@
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod access;
-mod admission;
 mod api;
 mod bodies;
-mod budget;
 mod connections;
 mod credentials;
 mod data_page;
 mod description;
 mod idempotency;
 mod listener;
-mod origins;
+mod middleware;
 pub mod pages;
 mod preconditions;
 mod problem;
+mod quota;
 mod readiness;
 mod routes;
 mod seen;
 mod sessions;
-mod socket;
 mod store;
 mod strict;
 mod versions;

@@ -1,13 +1,10 @@
 //! Serves simple pages: the metrics and health of a replica, and `chinwag cluster --watch`.
 //!
 //! Each connection carries one request. When [`CONNECTIONS_MAX`] connections are open, the next one closes
-//! the oldest of the address that has the most. So a probe never waits for idle or slow clients.
+//! the oldest. So a probe never waits for idle or slow clients.
 
 use crate::{
-    http::{
-        budget::Budget,
-        listener::{Listener, Listening, LocalAddress},
-    },
+    http::listener::{HttpService, Listener, Listening, LocalAddress},
     net,
     telemetry::{
         ApiMetrics, OPENMETRICS,
@@ -23,7 +20,6 @@ use axum::{
     routing::get,
 };
 use hyper::server::conn::http1;
-use hyper_util::service::TowerToHyperService;
 use std::{
     future, io,
     net::{SocketAddr, TcpListener},
@@ -173,13 +169,12 @@ fn start<F: Future<Output = Response> + Send + 'static>(
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX);
     let listener = Listener {
-        service: TowerToHyperService::new(Router::new().fallback(handler)),
+        service: HttpService::new(Router::new().fallback(handler)),
         http,
-        connections_max: CONNECTIONS_MAX,
+        anonymous_max: CONNECTIONS_MAX,
+        authenticated_max: 0,
         send_timeout: TRANSFER_TIMEOUT,
         linger: TRANSFER_TIMEOUT,
-        // The other limits already bound the memory.
-        memory: Budget::new(1 << 30),
         credentials: None,
     };
     listener.start(socket, runtime::Builder::new_current_thread().enable_all().build()?)

@@ -1,14 +1,21 @@
 //! Errors as clients of the API get them.
 
 use axum::{
-    http::{StatusCode, header::CONTENT_TYPE},
+    http::{
+        StatusCode,
+        header::{CONTENT_TYPE, RETRY_AFTER},
+    },
     response::{IntoResponse, Response},
 };
 use chinwag_node::{protocol::ServiceTable, session::ClientError, wire::SessionError};
 use chinwag_proto::Refusal;
 use chinwag_reflect::json;
 use serde::{Deserialize, Serialize};
-use std::{borrow::Cow, time::Duration};
+use std::borrow::Cow;
+use tracing::debug;
+
+/// How long a client should wait after the error `overloaded`, in seconds.
+const RETRY_AFTER_S: u16 = 1;
 
 /// An error: `{"status":504,"code":"outcome_unknown","message":"…","may_take_effect":true}`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -39,19 +46,17 @@ impl Problem {
         Self::new(StatusCode::GONE, "session_lost", message)
     }
 
-    /// Returns the error for a client whose updates must pause for this time.
-    pub fn penalty(wait: Duration, may_take_effect: bool) -> Self {
-        let seconds = wait.as_secs() + 1;
-        let reason =
-            format!("updates of this client made the service panic. Try again in {seconds} s");
-        Self { may_take_effect, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", reason) }
+    /// Logs and returns the error for a token that has met a limit, such as that of "open connections".
+    pub fn overloaded(token_name: &str, what: &str) -> Self {
+        debug!("refusing an HTTP request of the token {token_name:?}: too many {what}");
+        let reason = format!("this token or the whole server has too many {what}. Try again later");
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", reason)
     }
 
-    /// Returns the error for a client that has no room for a body or a response.
-    pub fn no_memory() -> Self {
-        let reason = "this client has used up its share of the server's memory. Read the open responses, or \
-                   send fewer large requests at a time";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", reason)
+    /// Returns the error for a body that could not be read within its limit.
+    pub fn body_too_large(bytes_max: usize) -> Self {
+        let reason = format!("the body is incomplete, or has more than {bytes_max} bytes");
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", reason)
     }
 
     /// Adds the header, parameter or key that caused the error.
@@ -143,7 +148,12 @@ impl IntoResponse for Problem {
         let status = StatusCode::from_u16(self.status).expect("it was made from a status code");
         let mut text = json::write(&self).expect("text and numbers can be written");
         text.push(b'\n');
-        (status, [(CONTENT_TYPE, "application/json")], text).into_response()
+
+        let mut response = (status, [(CONTENT_TYPE, "application/json")], text).into_response();
+        if self.code == "overloaded" {
+            response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_S.into());
+        }
+        response
     }
 }
 

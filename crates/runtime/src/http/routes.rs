@@ -3,7 +3,9 @@
 use crate::http::{
     access::Rights,
     bodies::{Answered, Empty, Recorded, Replica, Replicas},
-    data_page, description, idempotency, preconditions,
+    data_page, description, idempotency,
+    middleware::BODY_TIMEOUT,
+    preconditions,
     problem::Problem,
     seen::{self, Seen},
     sessions::{Api, Session, Sessions},
@@ -32,13 +34,12 @@ use chinwag_reflect::json;
 use chinwag_services::Store;
 use futures_util::StreamExt;
 use std::{
+    error::Error,
+    iter::successors,
     sync::{Arc, LazyLock},
     time::Duration,
 };
-use tokio::time::timeout;
-
-/// How long a client can take to send the body of a request.
-pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+use tower_http::timeout::TimeoutError;
 
 /// How long the server waits for the status of the replicas.
 pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -149,7 +150,7 @@ pub async fn change(
         let problem = idempotency::session_required(&token);
         return Ok(seen.with_token(token).mark(problem.into_response()));
     };
-    let (session, result) = session.send_update(rights.client().clone(), operation).await?;
+    let (session, result) = session.send_update(operation).await;
     let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
     let needs_token = reveals_data(&result) || is_expired;
     let done = match result {
@@ -276,28 +277,23 @@ pub fn written(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
     })
 }
 
+/// Reads the body of a request. `middleware.rs` limits its duration, and its size to `bytes_max`.
 pub async fn content(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
-    match timeout(BODY_TIMEOUT, collect(body, bytes_max)).await {
-        Ok(Some(bytes)) => Ok(bytes),
-        Ok(None) => {
-            let reason = format!("the body is incomplete, or has more than {bytes_max} bytes");
-            Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", reason))
-        }
-        Err(_) => {
-            let reason = format!("the body did not arrive within {BODY_TIMEOUT:?}");
-            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", reason))
-        }
-    }
-}
+    let mut bytes = Vec::with_capacity(body.size_hint().lower().try_into().unwrap_or(0));
 
-/// Copies each part of a body at once, because a part of one byte can keep a whole buffer in memory.
-async fn collect(body: Body, bytes_max: usize) -> Option<Vec<u8>> {
-    let declared = usize::try_from(body.size_hint().lower()).ok()?;
-    let mut bytes = Vec::with_capacity(declared.min(bytes_max));
+    // Copy each part at once, because a part of one byte can keep a whole buffer in memory.
     let mut parts = body.into_data_stream();
     while let Some(part) = parts.next().await {
-        let part = part.ok().filter(|part| bytes.len() + part.len() <= bytes_max)?;
-        bytes.extend_from_slice(&part);
+        bytes.extend_from_slice(&part.map_err(|error| body_error(&error, bytes_max))?);
     }
-    Some(bytes)
+    Ok(bytes)
+}
+
+fn body_error(error: &axum::Error, bytes_max: usize) -> Problem {
+    let mut causes = successors(error.source(), |&cause| cause.source());
+    if causes.any(<dyn Error>::is::<TimeoutError>) {
+        let reason = format!("the body did not arrive within {BODY_TIMEOUT:?}");
+        return Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", reason);
+    }
+    Problem::body_too_large(bytes_max)
 }

@@ -7,9 +7,9 @@ use crate::{
     client::{AsyncConnection, ClientBuilder, ConnectError},
     http::{
         access::Rights,
-        budget::{Budget, Client, Lease},
         credentials::Credentials,
         problem::Problem,
+        quota::{Permit, Quota},
     },
     net::InProcess,
     telemetry::ApiMetrics,
@@ -17,34 +17,30 @@ use crate::{
 use axum::{extract::State, http::StatusCode};
 use chinwag_node::{
     config::Config,
-    host::Penalties,
     pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
     protocol::ServiceTable,
     session::{ClientError, KnownGroup, Operation, Output},
     wire::VALUE_BYTES_DEFAULT,
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, Timeline};
+use chinwag_proto::{Order, ReplicaId, Timeline};
 use std::{
-    future::poll_fn,
     ops::Deref,
     panic::resume_unwind,
-    pin::pin,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-    task::Poll,
     time::Instant,
 };
-use tokio::time::{sleep, timeout};
 
 pub type Api = State<Arc<Sessions>>;
 
 /// Maximum number of requests in progress at the cluster. Further ones wait for their turn.
 pub const SESSIONS_MAX: usize = 512;
 
-/// The memory for long heads, bodies, responses and events, as a multiple of the largest value.
-const MEMORY_VALUES: usize = 128;
+/// The memory for the bodies of requests, as a multiple of the largest value.
+const REQUEST_MEMORY_VALUES: usize = 64;
 
-/// After an update has made the service panic, its client waits for this multiple of the request's duration.
-const PENALTY_FACTOR: u32 = 10;
+/// The memory for responses and events, as a multiple of the largest value. It is separate from that for
+/// requests, so that a queue of large writes fails no read.
+const RESPONSE_MEMORY_VALUES: usize = 128;
 
 /// The sessions of one server.
 pub struct Sessions {
@@ -53,7 +49,8 @@ pub struct Sessions {
     credentials: Arc<Credentials>,
     /// The replica of `config`, if it runs in this process.
     in_process: Option<InProcess>,
-    memory: Arc<Budget>,
+    request_memory: Quota,
+    response_memory: Quota,
     metrics: ApiMetrics,
     pool: Mutex<Pool<Own>>,
     /// The newest group that a session of a gateway has learnt.
@@ -64,12 +61,10 @@ pub struct Sessions {
     last_timeline: Mutex<Option<Timeline>>,
     /// The latest timeline that the members have refused, as far as any session has learnt.
     refused_timeline: Mutex<Option<Timeline>>,
-    turns: Arc<Budget>,
-    slow_turns: Arc<Budget>,
+    turns: Quota,
+    slow_turns: Quota,
     /// The session that catches up holds the lock until it has the result.
     catch_ups: [tokio::sync::Mutex<SharedCatchUp>; SharedCatchUp::KINDS],
-    /// The times count from `started`.
-    penalties: Mutex<Penalties<Client>>,
     started: Instant,
 }
 
@@ -86,10 +81,8 @@ impl Reusable for Own {
 pub struct Session {
     own: Option<Own>,
     home: Arc<Sessions>,
-    /// Whether a replica may refuse the updates from this session, so that no other client must get it.
-    is_penalised: bool,
-    _turn: Lease,
-    _slow_turn: Option<Lease>,
+    _turn: Permit,
+    _slow_turn: Option<Permit>,
 }
 
 impl Sessions {
@@ -100,26 +93,23 @@ impl Sessions {
         in_process: Option<InProcess>,
         metrics: ApiMetrics,
     ) -> Self {
-        let turns = Budget::new(SESSIONS_MAX);
-        let memory = Budget::new(
-            MEMORY_VALUES * config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT),
-        );
+        let value_bytes = config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT);
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
             group: Mutex::default(),
             member_timeline: OnceLock::new(),
             last_timeline: Mutex::default(),
             refused_timeline: Mutex::default(),
-            slow_turns: Budget::new(SESSIONS_MAX / 2),
+            slow_turns: Quota::new(SESSIONS_MAX / 2),
             service,
             config,
             credentials,
             in_process,
-            memory,
+            request_memory: Quota::new(REQUEST_MEMORY_VALUES * value_bytes),
+            response_memory: Quota::new(RESPONSE_MEMORY_VALUES * value_bytes),
             metrics,
-            turns,
+            turns: Quota::new(SESSIONS_MAX),
             catch_ups: Default::default(),
-            penalties: Mutex::default(),
             started: Instant::now(),
         }
     }
@@ -129,9 +119,14 @@ impl Sessions {
         &self.credentials
     }
 
-    /// The budget for the buffers of all connections, in bytes.
-    pub fn memory(&self) -> &Arc<Budget> {
-        &self.memory
+    /// The memory for the bodies of requests, in bytes.
+    pub fn request_memory(&self) -> &Quota {
+        &self.request_memory
+    }
+
+    /// The memory for responses and events that are not sent yet, in bytes.
+    pub fn response_memory(&self) -> &Quota {
+        &self.response_memory
     }
 
     /// The metrics of the API.
@@ -159,43 +154,8 @@ impl Sessions {
         self.pool().note_served(&session.seen());
     }
 
-    /// Runs an update of a client, but not while the client has a penalty. So a burst of updates that make
-    /// the service panic is not repeated at the other replicas.
-    ///
-    /// Errors: the penalty lasts longer than a request may.
-    async fn between_penalties<T>(
-        &self,
-        client: &Client,
-        update: impl Future<Output = T>,
-    ) -> Result<T, Problem> {
-        let end = Instant::now() + ANSWER_TIMEOUT;
-        let mut update = pin!(update);
-        let mut has_begun = false;
-        loop {
-            let polled = poll_fn(|context| {
-                let wait = self.penalties().wait(self.started.elapsed(), client);
-                if !wait.is_zero() {
-                    return Poll::Ready(Err(wait));
-                }
-                has_begun = true;
-                update.as_mut().poll(context).map(Ok)
-            });
-            match polled.await {
-                Ok(result) => return Ok(result),
-                Err(wait) if Instant::now() + wait > end => {
-                    return Err(Problem::penalty(wait, has_begun));
-                }
-                Err(wait) => sleep(wait).await,
-            }
-        }
-    }
-
     fn pool(&self) -> MutexGuard<'_, Pool<Own>> {
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn penalties(&self) -> MutexGuard<'_, Penalties<Client>> {
-        self.penalties.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.
@@ -224,13 +184,7 @@ impl Sessions {
             })?,
         };
         self.exchange_group(&own);
-        Ok(Session {
-            own: Some(own),
-            home: Arc::clone(self),
-            is_penalised: false,
-            _turn: turn,
-            _slow_turn: None,
-        })
+        Ok(Session { own: Some(own), home: Arc::clone(self), _turn: turn, _slow_turn: None })
     }
 
     /// Does the work that a request needs before it is sent.
@@ -328,11 +282,9 @@ impl Sessions {
     }
 }
 
-async fn take_turn(turns: &Arc<Budget>, rights: &Rights) -> Result<Lease, Problem> {
-    timeout(ANSWER_TIMEOUT, turns.take(rights.client(), 1)).await.map_err(|_| {
-        let reason = "this client has too many requests in progress here. Try again later";
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", reason)
-    })
+async fn take_turn(turns: &Quota, rights: &Rights) -> Result<Permit, Problem> {
+    let turn = turns.acquire(rights.owner(), 1, ANSWER_TIMEOUT).await;
+    turn.ok_or_else(|| Problem::overloaded(rights.owner(), "requests in progress"))
 }
 
 impl Session {
@@ -345,36 +297,13 @@ impl Session {
         Ok(())
     }
 
-    /// Sends an update, and returns the session with the result. If the update makes the service panic, a
-    /// replica has to reload its value, and the client gets a penalty.
+    /// Sends an update, and returns the session with the result.
     ///
-    /// The update runs in its own task, so that closing the connection avoids no penalty.
-    pub async fn send_update(
-        mut self,
-        client: Client,
-        operation: Operation,
-    ) -> Result<(Self, Result<Output, ClientError>), Problem> {
+    /// The update runs in its own task, so that it counts for its token even if the client disconnects.
+    pub async fn send_update(self, operation: Operation) -> (Self, Result<Output, ClientError>) {
         let task = tokio::spawn(async move {
-            let home = Arc::clone(&self.home);
-            let mut sent = Instant::now();
-            let update = async {
-                sent = Instant::now();
-                self.execute(operation).await
-            };
-            let result = home.between_penalties(&client, update).await?;
-            if let Err(
-                ClientError::Refused(Refusal::ServiceFailed)
-                | ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. },
-            ) = result
-            {
-                home.penalties().add(
-                    home.started.elapsed(),
-                    client,
-                    sent.elapsed() * PENALTY_FACTOR,
-                );
-                self.is_penalised = true;
-            }
-            Ok((self, result))
+            let result = self.execute(operation).await;
+            (self, result)
         });
         task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
     }
@@ -390,9 +319,7 @@ impl Deref for Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        if let Some(own) = self.own.take()
-            && !self.is_penalised
-        {
+        if let Some(own) = self.own.take() {
             self.home.exchange_group(&own);
             self.home.pool().give_back(own);
         }

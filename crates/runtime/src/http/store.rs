@@ -30,7 +30,7 @@ use chinwag_services::{
 use serde::Deserialize;
 
 /// The header with the context of a read.
-const CONTEXT: &str = "chinwag-context";
+pub const CONTEXT: &str = "chinwag-context";
 
 /// The media type of a value that is not text.
 const BYTES: &str = "application/octet-stream";

@@ -4,9 +4,7 @@
 //! A route accepts only the input that `openapi.json` lists for it, and a path that is missing there accepts
 //! none. So a new route is strict without code of its own.
 
-use crate::http::{
-    problem::Problem, routes::BODY_TIMEOUT, seen::SESSION, versions::SERVICE_VERSION,
-};
+use crate::http::{problem::Problem, seen::SESSION, versions::SERVICE_VERSION};
 use axum::{
     body::{HttpBody, to_bytes},
     extract::Request,
@@ -20,7 +18,6 @@ use axum::{
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use std::{collections::BTreeMap, mem, sync::LazyLock};
-use tokio::time::timeout;
 
 /// The description of the API, which a test compares with the paths and methods.
 pub const DESCRIPTION: &str = include_str!("openapi.json");
@@ -81,7 +78,7 @@ pub async fn refuse_unknown_input(mut request: Request, next: Next) -> Result<Re
         check_encoding(request.headers())?;
     } else if !request.body().is_end_stream() {
         let empty = to_bytes(mem::take(request.body_mut()), 0);
-        if !matches!(timeout(BODY_TIMEOUT, empty).await, Ok(Ok(_))) {
+        if empty.await.is_err() {
             return Err(Problem::invalid("this request takes no body: see /v1/openapi.json"));
         }
     }

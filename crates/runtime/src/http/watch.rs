@@ -4,10 +4,10 @@ use crate::{
     client::AsyncConnection,
     http::{
         access::Rights,
-        admission::BODY_BYTES_FREE,
         bodies::{self, Empty, PrefixEvent},
-        budget::Lease,
+        middleware::BODY_BYTES_FREE,
         problem::Problem,
+        quota::Permit,
         seen::Seen,
         sessions::{Api, Sessions},
         store::{of_store, to_store},
@@ -299,7 +299,7 @@ struct Watcher {
 impl Watcher {
     /// Returns the next event, or a comment after a quiet time. An error is the reason to end the response.
     async fn next(&mut self) -> Result<Bytes, End> {
-        let mut reserved: Option<Lease> = None;
+        let mut reserved: Option<Permit> = None;
         loop {
             let Ok(next) = timeout(KEEP_ALIVE_INTERVAL, self.receive()).await else {
                 return Ok(Bytes::from_static(b":\n\n"));
@@ -307,9 +307,10 @@ impl Watcher {
             let (mut event, after) = next?;
             let bytes = event.len();
             if bytes > BODY_BYTES_FREE {
-                let lease = reserved.take().filter(|lease| lease.amount() >= bytes);
-                let Some(lease) =
-                    lease.or_else(|| self.api.memory().try_take(self.rights.client(), bytes))
+                let memory = self.api.response_memory();
+                let permit = reserved.take().filter(|permit| permit.amount() >= bytes);
+                let Some(permit) =
+                    permit.or_else(|| memory.try_acquire(self.rights.owner(), bytes))
                 else {
                     // A new subscription would not report the end of this isolation.
                     if self.is_isolated {
@@ -323,7 +324,7 @@ impl Watcher {
                     self.resume().map_err(|error| error.to_string())?;
                     continue;
                 };
-                event = lease.attach(event);
+                event = permit.attach(event);
             }
             self.since = after;
             return Ok(event);
@@ -374,12 +375,10 @@ impl Watcher {
         Arc::new(copy)
     }
 
-    async fn wait_for_memory(&mut self, bytes: usize) -> Result<Lease, String> {
-        let lease =
-            timeout(MEMORY_TIMEOUT, self.api.memory().take(self.rights.client(), bytes)).await;
-        lease.map_err(|_| {
-            format!("an event of {bytes} bytes exceeds this client's share of the memory")
-        })
+    async fn wait_for_memory(&mut self, bytes: usize) -> Result<Permit, String> {
+        let memory = self.api.response_memory();
+        let permit = memory.acquire(self.rights.owner(), bytes, MEMORY_TIMEOUT).await;
+        permit.ok_or_else(|| format!("the server has no memory for an event of {bytes} bytes"))
     }
 
     fn resume(&mut self) -> Result<(), SubscribeError> {

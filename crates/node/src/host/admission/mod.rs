@@ -8,23 +8,14 @@
 //! The log grows while a member is slow, or while no majority answers: see `retention.rs`.
 //! Only the disk limits it, because its records are in a table.
 
-mod penalties;
 mod waiting;
-
-use crate::protocol::ErasedService;
-pub use penalties::Penalties;
 
 use super::{
     Context, DropReason, Envelope, HostError, Observer, lifecycle::Lifecycle,
     state_machine::StateMachine,
 };
-use crate::{
-    protocol::{Message, Replica, Update},
-    transport::Address,
-};
+use crate::protocol::{ErasedService, Message, Replica, Update};
 use chinwag_proto::{Order, Refusal, RequestId, Sender, Service, ServicePanic, UpdateClass};
-use penalties::ReloadPenalties;
-use std::time::Duration;
 use waiting::WaitingRequests;
 
 /// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
@@ -42,7 +33,6 @@ const BLOCKED_RECORDS_FACTOR: usize = 20;
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     waiting: WaitingRequests,
-    penalties: ReloadPenalties,
 }
 
 /// A message from a client or a verified peer.
@@ -95,7 +85,7 @@ impl Admission {
         lifecycle: &Lifecycle,
     ) -> Result<Decision, HostError> {
         let Candidate { envelope, message, is_foreign, is_installing } = *candidate;
-        let Envelope { now, header, from, bytes } = envelope;
+        let Envelope { now, header, bytes, .. } = envelope;
         let sender = header.sender;
         let request = match message {
             Message::Update(Update { id, .. }) | Message::Query { id, .. } => Some(*id),
@@ -136,7 +126,7 @@ impl Admission {
                 if !is_duplicate && is_lost(&update.prev) {
                     return refuse(Refusal::Restored.into());
                 }
-                self.check_update(envelope, update, class, &cx.machine)
+                Self::check_update(update, class, &cx.machine)
             }
             Message::Query { prev, .. } => is_lost(prev).then(|| Refusal::Restored.into()),
             _ => is_full_after_failure(message, &cx.machine).then(|| Refusal::Overloaded.into()),
@@ -144,7 +134,7 @@ impl Admission {
         if let Some(denial) = denial {
             return refuse(denial);
         }
-        if !self.waiting.try_reserve(now, cx.machine.state(), from, message, bytes.len()) {
+        if !self.waiting.try_reserve(cx.machine.state(), message, bytes.len()) {
             return refuse(Refusal::Overloaded.into());
         }
         // A duplicate adds nothing to the journal.
@@ -157,13 +147,7 @@ impl Admission {
     /// Returns the first reason to refuse an update.
     ///
     /// A refusal promises that the update has no effect, so only a new one may be refused for a limit.
-    fn check_update(
-        &self,
-        envelope: Envelope<'_>,
-        update: &Update,
-        class: UpdateClass,
-        machine: &StateMachine,
-    ) -> Option<Denial> {
+    fn check_update(update: &Update, class: UpdateClass, machine: &StateMachine) -> Option<Denial> {
         let replica = machine.replica();
         let is_duplicate = class == UpdateClass::Duplicate;
         // The host needs the order before the handler validates the operation.
@@ -172,9 +156,6 @@ impl Admission {
         else {
             return Some(Refusal::Invalid.into());
         };
-        if !is_duplicate && self.penalties.refuses(envelope.now, envelope.from) {
-            return Some(Refusal::Overloaded.into());
-        }
         if matches!(
             class,
             UpdateClass::ReadOnly | UpdateClass::OutsideWindow | UpdateClass::Implausible
@@ -197,16 +178,6 @@ impl Admission {
             return Some(Denial::BLOCKED);
         }
         None
-    }
-
-    /// Records that an update from this address has made the replica reload its value, beginning at `since`.
-    pub fn on_reload(&mut self, since: Duration, client: Address) {
-        self.penalties.on_reload(since, client);
-    }
-
-    /// Charges a client for its reload. The host reads no clock, so its next call tells the duration.
-    pub fn on_time(&mut self, now: Duration) {
-        self.penalties.on_time(now);
     }
 }
 
@@ -258,9 +229,10 @@ mod tests {
     use super::*;
     use crate::host::{
         HostConfig,
-        fixtures::{MEMBERS, MS, Parts, SECOND, address, config, from_client, update},
+        fixtures::{MEMBERS, Parts, SECOND, config, from_client, update},
     };
     use chinwag_proto::{ClientId, ReplicaId};
+    use std::time::Duration;
 
     struct Fixture {
         admission: Admission,
@@ -294,24 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn limits_refuse_new_updates_but_no_duplicates() {
-        type ReachLimit = fn(&mut Fixture);
-        let limits: [(Refusal, ReachLimit); 2] = [
-            (Refusal::DiskFull, |host| host.parts.storage().is_full = true),
-            (Refusal::Overloaded, |host| {
-                host.admission.on_reload(Duration::ZERO, address(9).into());
-                host.admission.on_time(500 * MS);
-            }),
-        ];
-        for (reason, reach_limit) in limits {
-            let mut host = Fixture::new(&config());
-            host.parts.record(update(1, 0));
+    fn full_disk_refuses_new_updates_but_no_duplicates() {
+        let mut host = Fixture::new(&config());
+        host.parts.record(update(1, 0));
 
-            reach_limit(&mut host);
+        host.parts.storage().is_full = true;
 
-            assert_eq!(host.denial(update(2, 0)), Some(reason.into()));
-            assert_eq!(host.denial(update(1, 0)), None, "{reason:?}");
-        }
+        assert_eq!(host.denial(update(2, 0)), Some(Refusal::DiskFull.into()));
+        assert_eq!(host.denial(update(1, 0)), None);
     }
 
     #[test]

@@ -1,80 +1,47 @@
-//! Gives each address a share of the memory for queries and ordered updates that wait. The protocol holds
-//! these requests, and limits only their total number.
+//! Limits the total size of the queries and ordered updates that wait. The protocol holds these requests, and
+//! limits only their number.
 
-use crate::{
-    protocol::{ErasedService, ManagerState, Message},
-    transport::{Address, Shares},
-};
-use chinwag_proto::{Order, RequestId, Service, WAITING_QUERIES_MAX};
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use crate::protocol::{ErasedService, ManagerState, Message};
+use chinwag_proto::{Order, RequestId, Service};
+use std::collections::BTreeMap;
 
-/// Maximum total size of the waiting requests, in bytes.
-const WAITING_BYTES_MAX: usize = 128 << 20;
+/// Maximum total size of the large requests that wait, in bytes.
+const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// A shorter request counts with this size, so that a share of the bytes is also a share of the places.
-const REQUEST_BYTES_MIN: usize = WAITING_BYTES_MAX / WAITING_QUERIES_MAX;
+/// A request up to this size is not counted, in bytes, because the limit of the protocol is enough for it.
+const SMALL_REQUEST_BYTES: usize = 8 << 10;
 
-/// An IP address can hold this multiple of the free memory, which is three quarters of all.
-const ADDRESS_FACTOR: usize = 3;
-
-/// The interval between searches for ended requests during a series of refusals.
-const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The origins and sizes of the requests that may still wait.
-#[derive(Debug)]
+/// The large requests that may still wait.
+#[derive(Debug, Default)]
 pub(super) struct WaitingRequests {
-    requests: BTreeMap<RequestId, ((IpAddr, Address), usize)>,
-    shares: Shares<IpAddr, Address>,
-    sweep_from: Duration,
-}
-
-impl Default for WaitingRequests {
-    fn default() -> Self {
-        let shares = Shares::new(WAITING_BYTES_MAX, ADDRESS_FACTOR);
-        Self { requests: BTreeMap::new(), shares, sweep_from: Duration::ZERO }
-    }
+    sizes: BTreeMap<RequestId, usize>,
+    /// The sum of `sizes`.
+    total: usize,
 }
 
 impl WaitingRequests {
-    /// Counts a message of this size if it has to wait. Returns false if it exceeds the share of its address.
-    pub fn try_reserve(
-        &mut self,
-        now: Duration,
-        state: &ManagerState,
-        from: Address,
-        message: &Message,
-        bytes: usize,
-    ) -> bool {
-        let Some(id) = must_wait(state, message) else { return true };
-        let client = (from.machine(), from);
-        let bytes = bytes.max(REQUEST_BYTES_MIN);
-        if self.requests.get(&id).is_some_and(|(_, counted)| *counted >= bytes) {
+    /// Counts a message of this size if it has to wait. Returns false if there is no room for it.
+    pub fn try_reserve(&mut self, state: &ManagerState, message: &Message, bytes: usize) -> bool {
+        if bytes <= SMALL_REQUEST_BYTES {
             return true;
         }
-        if !self.shares.take(&client, bytes) {
-            self.sweep(now, state);
-            if !self.shares.take(&client, bytes) {
-                return false;
-            }
-        }
-        self.sweep_from = now;
-        if let Some((earlier, bytes)) = self.requests.insert(id, (client, bytes)) {
-            self.shares.release(&earlier, bytes);
-        }
-        true
-    }
+        let Some(id) = must_wait(state, message) else { return true };
 
-    fn sweep(&mut self, now: Duration, state: &ManagerState) {
-        if now < self.sweep_from {
-            return;
+        if self.total + bytes > WAITING_BYTES_MAX {
+            self.sizes.retain(|id, _| {
+                state.causal.waiting.contains_key(id) || state.sequencer.requests.contains_key(id)
+            });
+            self.total = self.sizes.values().sum();
         }
-        self.sweep_from = now + SWEEP_INTERVAL;
-        let waits = |id: &RequestId| {
-            state.causal.waiting.contains_key(id) || state.sequencer.requests.contains_key(id)
-        };
-        for (_, (client, bytes)) in self.requests.extract_if(.., |id, _| !waits(id)) {
-            self.shares.release(&client, bytes);
+
+        // A repeated request counts once, with its largest size.
+        let added = bytes.saturating_sub(self.sizes.get(&id).copied().unwrap_or(0));
+        if self.total + added > WAITING_BYTES_MAX {
+            return false;
         }
+        *self.sizes.entry(id).or_default() += added;
+        self.total += added;
+        true
     }
 }
 

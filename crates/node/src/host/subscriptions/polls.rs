@@ -8,7 +8,7 @@ use super::{
 use crate::{
     host::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox},
     protocol::{ErasedQuery, ErasedService, Replica},
-    transport::{Address, Shares},
+    transport::Address,
     wire::{
         Codec, Cursor, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, PollError,
         PollResult, Reader,
@@ -17,7 +17,7 @@ use crate::{
 use chinwag_proto::{
     ClientId, Keys, Refusal, RequestId, ServicePanic, ServiceTypes, Timestamp, encoding,
 };
-use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 /// Maximum number of subscribers in other processes.
 pub const POLLS_MAX: usize = 12_000;
@@ -25,18 +25,12 @@ pub const POLLS_MAX: usize = 12_000;
 /// Room for the header of a reply, the identifier of its poll and the length of its result, in bytes.
 const REPLY_OVERHEAD: usize = 120;
 
-/// An IP address can hold this multiple of the free places, which is seven eighths of all. A gateway has many
-/// subscribers at one address.
-const ADDRESS_FACTOR: usize = 7;
-
 /// How often an idle replica looks for polls that it has held long enough.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The polls that a replica holds, one for each client.
 pub(super) struct Polls {
     held: Schedule<ClientId, HeldPoll>,
-    /// The number of held polls, by IP address and session.
-    shares: Shares<IpAddr, Address>,
     /// The held polls by their `until`, without those that were queued because they have expired.
     expiries: BTreeSet<(Duration, ClientId)>,
     expire_at: Duration,
@@ -56,9 +50,8 @@ struct HeldPoll {
 impl Polls {
     pub fn new() -> Self {
         let (expiries, replies) = Default::default();
-        let shares = Shares::new(POLLS_MAX, ADDRESS_FACTOR);
         let (expire_at, released_until) = Default::default();
-        Self { held: Schedule::new(), shares, expiries, expire_at, released_until, replies }
+        Self { held: Schedule::new(), expiries, expire_at, released_until, replies }
     }
 
     /// Returns when to call [`Polls::reply`] again, or `None` if no poll is held.
@@ -134,14 +127,8 @@ impl Polls {
         };
         let client = poll.id.client;
         let address = envelope.from;
-        let earlier = self.held.get(client).map(|held| held.address);
-        if earlier != Some(address) {
-            if !self.shares.take(&(address.machine(), address), 1) {
-                return Err(Refusal::Overloaded);
-            }
-            if let Some(earlier) = earlier {
-                self.shares.release(&(earlier.machine(), earlier), 1);
-            }
+        if self.held.len() >= POLLS_MAX && self.held.get(client).is_none() {
+            return Err(Refusal::Overloaded);
         }
         let until = envelope.now + POLL_HELD_FOR;
         if let Some(earlier) = self.held.get(client) {
@@ -191,7 +178,6 @@ impl Polls {
                     Due::Failed(reason) => Some(encode_error(PollError::Refused(reason))),
                 };
                 self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
-                self.shares.release(&(held.address.machine(), held.address), 1);
                 self.expiries.remove(&(held.until, held.id.client));
                 None
             });

@@ -127,11 +127,12 @@ fn encrypted() -> (Cluster, StreamOwned<ClientConnection, TcpStream>) {
 fn early_error_reaches_a_client_with_tls() {
     let (_cluster, mut stream) = encrypted();
     let body = "bad\n".repeat(2 << 20);
-    let head = "POST /v1/update?unknown HTTP/1.1\r\nHost: localhost\r\nContent-Length";
+    let head = "POST /v1/update HTTP/1.1\r\nHost: localhost\r\nContent-Length";
 
     write!(stream, "{head}: {}\r\n\r\n{body}", body.len()).unwrap();
 
-    assert_eq!(BufReader::new(stream).lines().next().unwrap().unwrap(), "HTTP/1.1 400 Bad Request");
+    let status = BufReader::new(stream).lines().next().unwrap().unwrap();
+    assert_eq!(status, "HTTP/1.1 413 Payload Too Large");
 }
 
 #[test]

@@ -20,10 +20,13 @@ fn only_listed_origin_uses_an_api_without_tokens() {
     assert_eq!((listed.status, listed.header("access-control-allow-origin")), (200, APP));
     assert_eq!(
         listed.header("access-control-expose-headers"),
-        "Chinwag-Session, Chinwag-Service-Version, Chinwag-Context, ETag"
+        "chinwag-session,chinwag-service-version,chinwag-context,etag,retry-after"
     );
     assert_eq!((other.status, other.header("access-control-allow-origin")), (403, ""));
-    assert_eq!([listed.header("vary"), other.header("vary")], ["Origin"; 2]);
+    assert_eq!(
+        [listed.header("vary"), other.header("vary")],
+        ["origin, access-control-request-headers"; 2]
+    );
 }
 
 #[test]
@@ -46,9 +49,23 @@ fn preflight_needs_no_token_and_gives_no_rights() {
 
     let allowed = ["origin", "methods", "headers", "credentials"]
         .map(|name| listed.header(&format!("access-control-allow-{name}")));
-    assert_eq!(allowed, [APP, "GET, HEAD, POST, PUT, DELETE", "authorization,if-match", ""]);
-    assert_eq!([listed.status, other.status], [204, 403]);
+    assert_eq!(allowed, [APP, "GET,HEAD,POST,PUT,DELETE", "authorization,if-match", ""]);
+    assert_eq!((listed.status, other.header("access-control-allow-origin")), (200, ""));
     assert_eq!((put.status, put.header("access-control-allow-origin")), (401, APP));
+}
+
+#[test]
+fn page_can_read_the_refusal_of_a_large_body() {
+    let cluster = Cluster::start::<Store>(1, &for_the_app());
+    let body = "v".repeat((2 << 20) + 1);
+
+    for framing in [("Content-Length", &*body.len().to_string()), ("Transfer-Encoding", "chunked")]
+    {
+        let put = cluster.ask(0, "PUT kv/door", &[("Origin", APP), framing], &body);
+
+        assert_eq!((put.status, put.header("access-control-allow-origin")), (413, APP));
+        assert_eq!(put.body["message"], "the body is incomplete, or has more than 2097152 bytes");
+    }
 }
 
 #[test]

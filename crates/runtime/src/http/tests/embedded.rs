@@ -9,8 +9,6 @@ use axum::{
     http::Request,
 };
 use chinwag_services::Store;
-use hyper::service::Service;
-use hyper_util::service::TowerToHyperService;
 use std::{
     fs,
     net::{SocketAddr, TcpListener},
@@ -19,6 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
+use tower::ServiceExt;
 
 const TOKEN: &str = "0123456789abcdef";
 
@@ -45,7 +44,6 @@ fn with_routers(
     let app = Router::new()
         .nest("/{tenant}", server.api_router().unwrap())
         .merge(server.monitoring_router());
-    let app = TowerToHyperService::new(app);
     let stop = server.stop_flag();
     let running = thread::spawn(|| server.run());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -60,7 +58,8 @@ fn with_routers(
         }
         let body = if method == "PUT" { "open" } else { "" };
         runtime.block_on(async {
-            let response = app.call(request.body(Body::from(body)).unwrap()).await.unwrap();
+            let request = request.body(Body::from(body)).unwrap();
+            let response = app.clone().oneshot(request).await.unwrap();
             let status = response.status().as_u16();
             let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
             (status, String::from_utf8(body.into()).unwrap())

@@ -4,122 +4,55 @@ use super::{
     common::{Cluster, begin, read_until},
     credentials::{Files, bearer},
 };
-use crate::http::{
-    budget::{Budget, Client, anonymous},
-    connections::Connections,
-    sessions::SESSIONS_MAX,
-    socket::Socket,
-};
+use crate::http::{connections::Connections, quota::Quota, sessions::SESSIONS_MAX};
 use chinwag_proto::ReplicaId;
 use chinwag_services::Store;
 use futures_util::FutureExt;
 use serde_json::json;
-use std::{
-    future::poll_fn,
-    io::{ErrorKind, Write},
-    iter::from_fn,
-    net::TcpStream,
-    pin::{Pin, pin},
-    sync::Arc,
-    time::Duration,
-};
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpListener,
-    runtime::Runtime,
-    sync::oneshot::error::TryRecvError,
-    time::timeout,
-};
+use std::{iter::from_fn, pin::pin, time::Duration};
 
-fn client(token: &str, address: u8) -> Client {
-    (Some(token.into()), [10, 0, 0, address].into())
-}
-
-#[test]
-fn each_token_and_address_gets_a_share() {
-    let budget = Budget::new(64);
-    let take_all = |client| from_fn(|| budget.take(&client, 1).now_or_never()).collect::<Vec<_>>();
-
-    let held = [client("a", 1), client("a", 2), client("a", 3), client("b", 1)].map(take_all);
-
-    assert_eq!(held.each_ref().map(Vec::len), [32, 16, 0, 8]);
-}
-
-#[test]
-fn client_waits_only_behind_its_own_requests() {
-    let budget = Budget::new(64);
-    let greedy = client("a", 1);
-    let held = budget.try_take(&greedy, 32);
-    let mut queued = pin!(budget.take(&greedy, 1));
+#[tokio::test]
+async fn token_waits_only_behind_its_own_requests() {
+    let quota = Quota::new(64);
+    let held = quota.try_acquire("greedy", 48);
+    let mut queued = pin!(quota.acquire("greedy", 1, Duration::MAX));
 
     assert!(queued.as_mut().now_or_never().is_none());
-    assert!(budget.take(&client("b", 1), 1).now_or_never().is_some());
+    assert!(quota.try_acquire("modest", 16).is_some());
+    assert!(quota.try_acquire("modest", 17).is_none());
+
     drop(held);
-    assert!(queued.now_or_never().is_some());
+    assert!(queued.await.is_some());
 }
 
 #[test]
-fn full_server_closes_connections_of_the_greediest() {
-    for greedy in [client("b", 1), client("a", 2), anonymous([10, 0, 0, 1].into())] {
-        let connections = Connections::new(32);
-        let open = |client: &Client| {
-            let (connection, closed) = connections.open(anonymous(client.1));
-            connection.assign(client);
-            (connection, closed)
-        };
-        let mut all = vec![open(&client("a", 1)), open(&anonymous([10, 0, 0, 9].into()))];
+fn strangers_evict_their_own_connections_first() {
+    let connections = Connections::new(4, 4);
+    let open = |address| connections.open([10, 0, 0, address].into());
+    let with_token = open(1);
+    assert!(with_token.try_assign("shop"));
 
-        all.extend((0..100).map(|_| open(&greedy)));
+    let all = [with_token, open(2), open(1), open(1), open(1), open(1)];
+    let newly_evicted = || all.iter().position(|one| one.evicted().now_or_never().is_some());
 
-        let left: Vec<_> =
-            (0..102).filter(|at| all[*at].1.try_recv() == Err(TryRecvError::Empty)).collect();
-        assert_eq!(left, (0..2).chain(72..102).collect::<Vec<_>>(), "{greedy:?}");
-    }
-}
-
-/// Repeats an operation on a socket with little memory, whose client sends a long head and never reads.
-fn first_error(operation: impl AsyncFn(&mut Socket) -> std::io::Result<()>) -> ErrorKind {
-    Runtime::new().unwrap().block_on(async {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        client.write_all(&[b'x'; 40_000]).unwrap();
-        let (stream, from) = listener.accept().await.unwrap();
-        let connection = Arc::new(Connections::new(1).open(anonymous(from.ip())).0);
-        let mut socket = Socket::new(stream, connection, Budget::new(50_000), Duration::ZERO);
-        loop {
-            if let Err(error) =
-                timeout(Duration::from_secs(60), operation(&mut socket)).await.unwrap()
-            {
-                return error.kind();
-            }
-        }
-    })
+    assert_eq!([newly_evicted(), newly_evicted()], [Some(2), None]);
+    open(3);
+    assert_eq!([newly_evicted(), newly_evicted()], [Some(1), None], "the total has a limit too");
 }
 
 #[test]
-fn long_head_without_room_ends_its_connection() {
-    let error = first_error(async |socket| {
-        poll_fn(|context| {
-            Pin::new(&mut *socket).poll_read(context, &mut ReadBuf::new(&mut [0; 1_000]))
-        })
-        .await
-    });
+fn token_cannot_take_all_connections() {
+    let connections = Connections::new(4, 4);
+    let all = [1, 2, 3, 4].map(|address| connections.open([10, 0, 0, address].into()));
 
-    assert_eq!(error, ErrorKind::OutOfMemory);
+    assert_eq!(all.each_ref().map(|one| one.try_assign("greedy")), [true, true, true, false]);
+    assert!(all[0].try_assign("modest"));
+    assert!(all[3].try_assign("greedy"), "a reused connection counts for its last token");
 }
 
+/// The quota fills with unread responses. A watcher of that token then waits, and loses no update.
 #[test]
-fn client_that_never_reads_loses_its_connection() {
-    let error = first_error(async |socket| {
-        poll_fn(|context| Pin::new(&mut *socket).poll_write(context, &[0; 10_000])).await.map(drop)
-    });
-
-    assert_eq!(error, ErrorKind::TimedOut);
-}
-
-/// The share fills with unread responses. A watcher of that token then waits, and loses no update.
-#[test]
-fn unread_responses_fill_only_their_own_share() {
+fn unread_responses_fill_only_their_own_quota() {
     let files = Files::new(&[("greedy", ""), ("modest", "")]);
     let cluster = Cluster::start::<Store>(1, &files.settings);
     let put = |key: &str, text: &str| {
@@ -137,7 +70,13 @@ fn unread_responses_fill_only_their_own_share() {
 
     let accepted = |token| {
         let mut response = get(token, "kv/a");
-        read_until(&mut response, "HTTP").contains("200").then_some(response)
+        let status = read_until(&mut response, "HTTP");
+        if status.contains("200") {
+            return Some(response);
+        }
+        assert_eq!(status, "HTTP/1.1 503 Service Unavailable");
+        assert_eq!(read_until(&mut response, "retry-after"), "retry-after: 1");
+        None
     };
     let unread: Vec<_> = from_fn(|| accepted("greedy")).take(30).collect();
     put("b", &large);
@@ -166,7 +105,7 @@ fn requests_without_a_majority_leave_room_for_others() {
         == true
     {}
 
-    let waiting: Vec<_> = (0..SESSIONS_MAX / 2 + 20)
+    let waiting: Vec<_> = (0..SESSIONS_MAX * 3 / 4 + 20)
         .map(|_| begin(&cluster.urls[0], "POST update", &token, &lock))
         .collect();
 

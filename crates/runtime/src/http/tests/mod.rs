@@ -2,7 +2,7 @@
 
 mod access;
 mod browsers;
-mod common;
+pub(super) mod common;
 mod conditions;
 mod credentials;
 mod embedded;

@@ -1,14 +1,9 @@
 //! A service that panics or refuses an operation, over HTTP.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
-use crate::http::Settings;
 use chinwag_proto::{AppliedUpdate, Order, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::{thread, time::Duration};
-
-/// An amount whose update takes long.
-const SLOW: u8 = 255;
 
 /// A sum that overflows above 255. A query divides it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,10 +24,6 @@ impl Service for Stock {
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, u8>) {
-        if *update.op == SLOW {
-            // This stands for the reload of a large value.
-            thread::sleep(Duration::from_millis(1_500));
-        }
         self.0 = self.0.checked_add(*update.op).expect("a secret");
     }
 
@@ -74,29 +65,4 @@ fn watch_ends_with_an_error_after_a_panic() {
         assert!(read_until(failed, "data:").contains("service_failed"));
     }
     assert_ne!(read_until(&mut other, "\"answer\":33"), "");
-}
-
-#[test]
-fn slow_panic_delays_only_its_own_client() {
-    let directory = tempfile::tempdir().unwrap();
-    let tokens = directory.path().join("tokens.toml");
-    let entry =
-        |name| format!("[[tokens]]\nname = '{name}'\ntoken = '{name:x<16}'\nwrite = ['']\n");
-    std::fs::write(&tokens, entry("ann") + &entry("bob")).unwrap();
-    let settings = Settings { tokens: Some(tokens), ..open_to_all() };
-    let cluster = Cluster::start::<Stock>(1, &settings);
-    let add = |name: &str, amount: u8| {
-        let token = format!("Bearer {name:x<16}");
-        cluster.ask(0, "POST update", &[("Authorization", &token)], &amount.to_string())
-    };
-    assert_eq!(add("ann", 1).status, 200);
-
-    assert_eq!(add("ann", SLOW).body["code"], "service_failed");
-
-    let refused = add("ann", 1).body;
-    assert_eq!(
-        (&refused["code"], &refused["may_take_effect"]),
-        (&json!("overloaded"), &json!(false))
-    );
-    assert_eq!(add("bob", 1).status, 200);
 }

@@ -1,0 +1,89 @@
+//! Limits the use of a resource, in total and for each token.
+//!
+//! The concurrency limit of `tower` does not fit here, because it knows neither tokens nor sizes, and ends
+//! before the response is sent.
+
+use axum::body::Bytes;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+
+/// A resource, such as memory, of which one token can hold three quarters.
+pub struct Quota {
+    total: Arc<Semaphore>,
+    token_max: usize,
+    /// The keys are names from the token file, so clients cannot add any.
+    tokens: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+}
+
+/// A part of a [`Quota`], which is free again when this value is dropped.
+pub struct Permit {
+    total: OwnedSemaphorePermit,
+    _token: OwnedSemaphorePermit,
+}
+
+impl Quota {
+    pub fn new(total: usize) -> Self {
+        Self {
+            total: Arc::new(Semaphore::new(total)),
+            token_max: total - total / 4,
+            tokens: Mutex::default(),
+        }
+    }
+
+    /// Takes an amount for the token with this name. Returns `None` if it does not become free in time.
+    pub async fn acquire(&self, name: &str, amount: usize, wait: Duration) -> Option<Permit> {
+        let amount = u32::try_from(amount).ok()?;
+
+        let acquire = async {
+            // In this order, the excess requests of one token never queue in front of other tokens.
+            let token = self.semaphore(name).acquire_many_owned(amount).await.ok()?;
+            let total = Arc::clone(&self.total).acquire_many_owned(amount).await.ok()?;
+            Some(Permit { total, _token: token })
+        };
+        timeout(wait, acquire).await.ok()?
+    }
+
+    /// Takes an amount for the token with this name, if it is free now.
+    pub fn try_acquire(&self, name: &str, amount: usize) -> Option<Permit> {
+        let amount = u32::try_from(amount).ok()?;
+
+        let token = self.semaphore(name).try_acquire_many_owned(amount).ok()?;
+        let total = Arc::clone(&self.total).try_acquire_many_owned(amount).ok()?;
+        Some(Permit { total, _token: token })
+    }
+
+    fn semaphore(&self, name: &str) -> Arc<Semaphore> {
+        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || Arc::new(Semaphore::new(self.token_max));
+        Arc::clone(tokens.entry(name.to_owned()).or_insert_with(new))
+    }
+}
+
+impl Permit {
+    pub fn amount(&self) -> usize {
+        self.total.num_permits()
+    }
+
+    /// Returns the same bytes, which keep this permit until they are sent or dropped.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(CountedBytes { bytes, _permit: self })
+    }
+}
+
+struct CountedBytes {
+    bytes: Bytes,
+    _permit: Permit,
+}
+
+impl AsRef<[u8]> for CountedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
