@@ -37,8 +37,8 @@ SIZES = {
     "expiring_keys": (10**6, 200), "ttl_s": (300, 2), "fill_clients": (512, 8),
 }
 
-WITH_SERVERS = [loopback.one_replica, loopback.three_replicas, loopback.instructions, operation.soak, operation.expiry,
-                operation.subscribers, operation.members]
+WITH_SERVERS = [loopback.one_replica, loopback.three_replicas, loopback.clones, loopback.instructions, operation.soak,
+                operation.expiry, operation.subscribers, operation.members]
 # The parts of `size.py`, each with the systems that it measures.
 BY_SIZE = {size.keys: [Chinwag, Valkey, Etcd], size.large: [Chinwag, Etcd]} | {
     part: [Chinwag] for part in [size.limit, size.churn, size.backlog, size.watches, size.counter, size.collections,

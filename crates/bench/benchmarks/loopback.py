@@ -58,6 +58,23 @@ def three_replicas(bench, options):
         yield from ycsb("three replicas", *servers, options)
 
 
+def clones(bench, options):
+    """the clones of one Rust client, beside separate clients"""
+    server = Chinwag.started(bench)
+    fill([server], FEW_KEYS)
+    clients = max(options.clients)
+
+    for name, work in ("durable updates", "put"), ("queries", "get"), ("YCSB A", "ycsb"):
+        rates = {1: [], 0: []}
+        for are_clones in options.rounds * [1, 0]:
+            figures = server.load(work, first=next(SAMPLES), clients=clients, clones=are_clones, keys=FEW_KEYS,
+                                  ms=options.sample_ms)
+            rates[are_clones].append(figures["per_second"])
+            server.wait_until_idle()
+        shared, separate = map(statistics.median, rates.values())
+        yield Row(f"{name}, {clients} clones", shared, "per s", "separate clients", separate, at_least=0.9)
+
+
 def instructions(bench, options):
     """the instructions of one replica for a request of one client, without those of the kernel"""
     counts = bench.directory / "instructions"

@@ -23,7 +23,7 @@
 mod peers;
 
 use chinwag::{
-    AsyncClient, Config, ReplicaId, Route,
+    Config, ReplicaId, Route,
     services::{Blob, ElementPage, Page, Store, StoreOp, StoreQuery},
 };
 use peers::Peer;
@@ -78,7 +78,7 @@ struct Load {
 }
 
 enum Client {
-    Chinwag(AsyncClient<Store>),
+    Chinwag(chinwag::Client<Store>),
     Peer(Peer),
 }
 
@@ -165,7 +165,7 @@ impl Load {
         {
             return Ok(Client::Chinwag(first.clone()));
         }
-        let client = AsyncClient::<Store>::connect(&Config::read(&self.address)?).await?;
+        let client = chinwag::Client::<Store>::connect(&Config::read(&self.address)?).await?;
         client.set_timeout(TIMEOUT);
         client.set_route(Route::Only(ReplicaId(self.replica)));
         // A probe that had seen all updates would wait for them at a replica that is behind.
@@ -218,7 +218,7 @@ impl Load {
         }
     }
 
-    async fn send(&self, client: &AsyncClient<Store>, n: u64) -> Result<()> {
+    async fn send(&self, client: &chinwag::Client<Store>, n: u64) -> Result<()> {
         let index = self.key_index(n);
         let key = key_of(index);
         match self.work_of(n) {
@@ -282,7 +282,7 @@ impl Load {
         Ok(())
     }
 
-    async fn churn(&self, client: &AsyncClient<Store>, n: u64) -> Result<()> {
+    async fn churn(&self, client: &chinwag::Client<Store>, n: u64) -> Result<()> {
         let draw = |purpose: u64, choices: u64| mix(mix(n) ^ purpose) % choices;
         // Each key has one writer, so that its updates have one order. Some keys are written only once,
         // because a later write would hide the loss of an old value.

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | define replicated data | [`Service`], with the types of [`data`]; or one of the [`services`] | |
 //! | keep more data than fit into memory | [`Table`] | |
-//! | send updates and queries | [`Client`], or `AsyncClient` | `tokio` for the latter |
+//! | send updates and queries | [`Client`], or [`blocking::Client`] | |
 //! | follow changes | [`subscription`] | |
 //! | run a replica in your process | [`Server`] | `http` for its HTTP API |
 //! | test a service | [`testing`] | `testing`, `checker` |
@@ -62,10 +62,8 @@ pub use chinwag_proto::{
     Refresh, Refusal, ReplicaId, RequestId, Service, StaleCopy, Table, Tables, Timestamp, TupleKey,
 };
 pub use chinwag_reflect::erased::migrations_from;
-#[cfg(feature = "tokio")]
-pub use chinwag_runtime::client::{AsyncClient, AsyncLease};
 pub use chinwag_runtime::{
-    client::{Client, ClientBuilder, ConnectError, Lease, LeaseError},
+    client::{Client, ClientBuilder, ConnectError, Lease, LeaseError, blocking},
     server::{Server, ServerError, ServerOptions},
     settings::fetch_config,
 };

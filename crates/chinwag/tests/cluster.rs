@@ -5,16 +5,18 @@ use crate::{
     mistakes::{Inventory, Op},
 };
 use chinwag::{
-    AsyncLease, Client, ClientError, Lease, LeaseError, ReplicaId, Route, Service,
+    ClientError, LeaseError, ReplicaId, Route, Service,
+    blocking::{Client, Lease},
     services::{Condition, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     subscription::Since,
     testing::Cluster,
 };
 use std::{thread, time::Duration};
+use tokio::task::JoinSet;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn set(client: &mut Client<Store>, value: &str) {
+fn set(client: &Client<Store>, value: &str) {
     client
         .update(StoreOp::SetField {
             key: "flags".into(),
@@ -24,7 +26,7 @@ fn set(client: &mut Client<Store>, value: &str) {
         .unwrap();
 }
 
-fn flag(client: &mut Client<Store>) -> Option<String> {
+fn flag(client: &Client<Store>) -> Option<String> {
     let StoreAnswer::Values(values) = client.query(StoreQuery::Get("flags".into())).unwrap() else {
         return None;
     };
@@ -36,14 +38,14 @@ fn flag(client: &mut Client<Store>) -> Option<String> {
 fn isolated_replica_serves_and_catches_up() {
     let cluster = Cluster::<Store>::new(3);
     cluster.isolate(0);
-    set(&mut cluster.client_at(0), "on");
+    set(&cluster.client_at(0), "on");
     cluster.advance(SECOND * 5);
-    let during = flag(&mut cluster.client_at(1));
+    let during = flag(&cluster.client_at(1));
 
     cluster.heal();
     cluster.assert_converged();
 
-    assert_eq!([during, flag(&mut cluster.client_at(1))], [None, Some("on".into())]);
+    assert_eq!([during, flag(&cluster.client_at(1))], [None, Some("on".into())]);
 }
 
 #[test]
@@ -51,7 +53,7 @@ fn isolated_replica_serves_and_catches_up() {
 fn partition_prevents_convergence() {
     let cluster = Cluster::<Store>::new(2);
     cluster.isolate(0);
-    set(&mut cluster.client_at(0), "on");
+    set(&cluster.client_at(0), "on");
 
     cluster.assert_converged();
 }
@@ -59,13 +61,13 @@ fn partition_prevents_convergence() {
 #[test]
 fn client_fails_over_and_a_restart_loses_nothing() {
     let cluster = Cluster::<Store>::new(3);
-    let mut client = cluster.client();
-    set(&mut client, "on");
+    let client = cluster.client();
+    set(&client, "on");
     cluster.assert_converged();
 
     for replica in 0..3 {
         cluster.crash(replica);
-        assert_eq!(flag(&mut client), Some("on".into()));
+        assert_eq!(flag(&client), Some("on".into()));
         cluster.restart(replica);
         cluster.advance(SECOND);
     }
@@ -79,10 +81,10 @@ fn each_partition_is_a_side_of_its_own() {
     cluster.partition(&[0, 1]);
     cluster.isolate(2);
 
-    set(&mut cluster.client_at(0), "on");
+    set(&cluster.client_at(0), "on");
     cluster.advance(SECOND * 5);
 
-    let has_update = [0, 1, 2, 3].map(|replica| flag(&mut cluster.client_at(replica)).is_some());
+    let has_update = [0, 1, 2, 3].map(|replica| flag(&cluster.client_at(replica)).is_some());
     assert_eq!(has_update, [true, true, false, false]);
 }
 
@@ -92,7 +94,7 @@ fn delay_holds_back_gossip() {
     cluster.set_delay(SECOND * 2);
     let began = cluster.now();
 
-    set(&mut cluster.client_at(0), "on");
+    set(&cluster.client_at(0), "on");
     cluster.assert_converged();
 
     assert!(cluster.now() >= began + SECOND * 2);
@@ -102,7 +104,7 @@ fn delay_holds_back_gossip() {
 fn later_ordered_write_wins() {
     let cluster = Cluster::<Store>::new(3);
     cluster.isolate(2);
-    set(&mut cluster.client_at(2), "on");
+    set(&cluster.client_at(2), "on");
     cluster.advance(SECOND);
     let change =
         StoreOp::SetField { key: "flags".into(), field: "beta".into(), value: "off".into() };
@@ -112,34 +114,34 @@ fn later_ordered_write_wins() {
 
     cluster.heal();
     cluster.assert_converged();
-    assert_eq!(flag(&mut cluster.client()), Some("off".into()));
+    assert_eq!(flag(&cluster.client()), Some("off".into()));
 }
 
 #[test]
 fn later_write_of_an_old_session_wins() {
     let cluster = Cluster::<Store>::new(3);
-    let [mut ann, mut bob] = [0, 1].map(|replica| cluster.client_at(replica));
-    set(&mut ann, "new");
+    let [ann, bob] = [0, 1].map(|replica| cluster.client_at(replica));
+    set(&ann, "new");
     for _ in 0..3 {
-        set(&mut bob, "on");
+        set(&bob, "on");
     }
     cluster.advance(SECOND);
 
-    set(&mut ann, "off");
+    set(&ann, "off");
 
     cluster.assert_converged();
-    assert_eq!([flag(&mut ann), flag(&mut bob)], [Some("off".into()), Some("off".into())]);
+    assert_eq!([flag(&ann), flag(&bob)], [Some("off".into()), Some("off".into())]);
 }
 
 #[test]
 fn repetition_at_another_replica_keeps_its_time() {
     let cluster = Cluster::<Store>::new(2);
-    let mut client = cluster.client_at(0);
-    set(&mut client, "first");
+    let client = cluster.client_at(0);
+    set(&client, "first");
     cluster.assert_converged();
     cluster.isolate(0);
     // After the catch-up, the request reaches rm0, but its reply comes too late.
-    client.set_timeout(Duration::from_micros(3_500));
+    client.set_timeout(Duration::from_millis(3));
     let update = StoreOp::Put { key: "door".into(), value: "open".into() };
     assert!(matches!(client.update(update), Err(ClientError::OutcomeUnknown { .. })));
     client.set_route(Route::Only(ReplicaId(1)));
@@ -156,8 +158,8 @@ fn repetition_at_another_replica_keeps_its_time() {
 fn write_replaces_all_that_its_replica_has_without_asking_others() {
     let cluster = Cluster::<Store>::new(3);
     let put = |value: &str| StoreOp::Put { key: "door".into(), value: value.into() };
-    let [mut ann, mut bob, mut eve] = [0, 0, 1].map(|replica| cluster.client_at(replica));
-    for client in [&mut ann, &mut eve, &mut bob] {
+    let [ann, bob, eve] = [0, 0, 1].map(|replica| cluster.client_at(replica));
+    for client in [&ann, &eve, &bob] {
         client.update(put("old")).unwrap();
         cluster.assert_converged();
     }
@@ -175,7 +177,7 @@ fn write_replaces_all_that_its_replica_has_without_asking_others() {
 #[test]
 fn ordered_update_returns_its_outcome() {
     let cluster = Cluster::<Inventory>::new(3);
-    let mut client = cluster.client();
+    let client = cluster.client();
     let mut outcome =
         |op| client.update(op).map(|done| done.outcome).map_err(|error| error.to_string());
 
@@ -197,7 +199,7 @@ fn ordered_update_returns_its_outcome() {
 fn posted_updates_outlast_an_outage_in_the_same_way_in_each_run() {
     let run = || {
         let cluster = Cluster::<Todo>::new(1);
-        let mut client = cluster.client();
+        let client = cluster.client();
         client.post(todo::Op::Add("milk".into())).unwrap();
         cluster.advance(SECOND);
         assert_eq!(texts(&cluster.value(0)), ["milk"]);
@@ -218,9 +220,9 @@ fn posted_updates_outlast_an_outage_in_the_same_way_in_each_run() {
 #[test]
 fn lease_lasts_in_virtual_time_until_the_majority_is_lost() {
     let cluster = Cluster::<Store>::new(3);
-    let mut client = cluster.client();
-    let mut acquire =
-        || Lease::acquire(&cluster.config(), &mut client, "printer", SECOND * 5, Some(SECOND * 20));
+    let client = cluster.client();
+    let acquire =
+        || Lease::acquire(&cluster.config(), &client, "printer", SECOND * 5, Some(SECOND * 20));
     let lease = acquire().unwrap();
 
     assert!(matches!(acquire(), Err(LeaseError::Taken(_))));
@@ -229,18 +231,17 @@ fn lease_lasts_in_virtual_time_until_the_majority_is_lost() {
     cluster.crash(1);
     cluster.advance(SECOND * 5);
 
-    assert!(matches!(lease.release(&mut client), Err(LeaseError::Lost(_))));
+    assert!(matches!(lease.release(&client), Err(LeaseError::Lost(_))));
 }
 
 #[test]
 fn threads_take_turns_with_a_lease() {
     let cluster = Cluster::<Store>::new(3);
-    let work = |mut client: Client<Store>| {
-        let lease =
-            Lease::acquire(&cluster.config(), &mut client, "lock", SECOND * 5, None).unwrap();
-        let before = flag(&mut client).unwrap_or_default();
-        set(&mut client, &(before + "x"));
-        lease.release(&mut client).unwrap();
+    let work = |client: Client<Store>| {
+        let lease = Lease::acquire(&cluster.config(), &client, "lock", SECOND * 5, None).unwrap();
+        let before = flag(&client).unwrap_or_default();
+        set(&client, &(before + "x"));
+        lease.release(&client).unwrap();
     };
 
     thread::scope(|scope| {
@@ -250,13 +251,13 @@ fn threads_take_turns_with_a_lease() {
     });
 
     cluster.assert_converged();
-    assert_eq!(flag(&mut cluster.client()), Some("xxx".into()));
+    assert_eq!(flag(&cluster.client()), Some("xxx".into()));
 }
 
 #[test]
 fn subscriber_gets_the_update_of_another_thread() {
     let cluster = Cluster::<Todo>::new(2);
-    let [mut reader, mut writer] = [0, 1].map(|replica| cluster.client_at(replica));
+    let [reader, writer] = [0, 1].map(|replica| cluster.client_at(replica));
     reader.subscribe(&(), Since::Now).unwrap();
 
     let writer = thread::spawn(move || writer.update(todo::Op::Add("milk".into())).unwrap().id);
@@ -265,25 +266,79 @@ fn subscriber_gets_the_update_of_another_thread() {
     assert_eq!(first, Some((writer.join().unwrap(), "milk".into(), false)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn async_clients_follow_the_paused_clock_of_tokio() {
+    let cluster = Cluster::<Store>::new(3);
+    let (config, client) = (cluster.config(), cluster.async_client().await);
+    let lease = chinwag::Lease::acquire(&config, &client, "lock", SECOND * 3, None).await.unwrap();
+    let began = cluster.now();
+
+    client.post(StoreOp::Put { key: "door".into(), value: "open".into() }).await.unwrap();
+    tokio::time::sleep(SECOND * 10).await;
+
+    assert_eq!((cluster.now() - began).as_secs_f32().round(), 10.0);
+    lease.release(&client).await.unwrap();
+    let read = || client.query(StoreQuery::Get("door".into()));
+    assert_eq!(read().await.unwrap().texts(), ["open"]);
+    (0..3).for_each(|replica| cluster.crash(replica));
+    assert!(matches!(read().await, Err(ClientError::TimedOut)));
+}
+
 #[test]
-fn async_clients_follow_the_paused_clock_of_tokio() {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_time().start_paused(true).build().unwrap().block_on(async {
-        let cluster = Cluster::<Store>::new(3);
-        let (config, client) = (cluster.config(), cluster.async_client().await);
-        let lease = AsyncLease::acquire(&config, &client, "lock", SECOND * 3, None).await.unwrap();
-        let began = cluster.now();
+fn lease_excludes_others_until_it_is_dropped() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    let acquire =
+        || Lease::acquire(&cluster.config(), &client, "k", SECOND * 60, Some(Duration::ZERO));
+    let first = acquire().unwrap();
+    let fence = first.fence();
 
-        client.post(StoreOp::Put { key: "door".into(), value: "open".into() }).await.unwrap();
-        tokio::time::sleep(SECOND * 10).await;
+    let taken = acquire();
+    drop(first);
 
-        assert_eq!((cluster.now() - began).as_secs_f32().round(), 10.0);
-        lease.release(&client).await.unwrap();
-        let read = || client.query(StoreQuery::Get("door".into()));
-        assert_eq!(read().await.unwrap().texts(), ["open"]);
-        (0..3).for_each(|replica| cluster.crash(replica));
-        assert!(matches!(read().await, Err(ClientError::TimedOut)));
-    });
+    assert!(matches!(taken, Err(LeaseError::Taken(_))), "{taken:?}");
+    assert!(acquire().unwrap().fence() > fence);
+}
+
+#[test]
+fn lease_is_lost_with_its_key() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    let lease = Lease::acquire(&cluster.config(), &client, "k", SECOND * 9, None).unwrap();
+
+    client.update(StoreOp::Delete("k".into())).unwrap();
+    cluster.advance(SECOND * 5);
+
+    assert!(!lease.is_held());
+    assert!(matches!(lease.release(&client), Err(LeaseError::Lost(_))));
+}
+
+/// A round trip takes 2 ms. A write to the store needs two, and at most one more to share its catch-up.
+#[tokio::test(start_paused = true)]
+async fn calls_of_clones_run_concurrently() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.async_client().await;
+    let put = || StoreOp::Put { key: "door".into(), value: "open".into() };
+    client.update(put()).await.unwrap();
+    let began = cluster.now();
+
+    let (mut writes, mut reads) = (JoinSet::new(), JoinSet::new());
+    for _ in 0..20 {
+        let (writer, reader) = (client.clone(), client.clone());
+        writes.spawn(async move { writer.update(put()).await.unwrap() });
+        reads.spawn(async move { reader.query(StoreQuery::Get("door".into())).await.unwrap() });
+    }
+
+    reads.join_all().await;
+    assert_eq!((cluster.now() - began).as_millis(), 2);
+    writes.join_all().await;
+    assert_eq!((cluster.now() - began).as_millis(), 6);
+}
+
+#[tokio::test]
+#[should_panic(expected = "use `async_client`")]
+async fn async_test_gets_no_blocking_client() {
+    Cluster::<Store>::new(1).client();
 }
 
 fn texts(todo: &Todo) -> Vec<String> {
@@ -295,7 +350,7 @@ fn texts(todo: &Todo) -> Vec<String> {
 #[test]
 fn replicas_are_upgraded_while_both_versions_write() {
     let old = Cluster::<v1::Todo>::new(3);
-    let mut early = old.client_at(2);
+    let early = old.client_at(2);
     let item = early.update(v1::Op::Add("milk".into())).unwrap().id;
     old.assert_converged();
 

@@ -1,7 +1,7 @@
 //! A replica and a client inside another program. Each takes one call.
 
 use crate::mistakes::{Inventory, Op};
-use chinwag::{Client, Config, Server};
+use chinwag::{Config, Server, blocking::Client};
 use chinwag_runtime::net;
 use std::{fs, sync::atomic::Ordering, thread, time::UNIX_EPOCH};
 
@@ -20,7 +20,7 @@ fn a_replica_and_a_client_take_one_call_each() {
     let stop = server.stop_flag();
     let serving = thread::spawn(|| server.run());
 
-    let mut client = Client::<Inventory>::connect(&Config::read(&path).unwrap()).unwrap();
+    let client = Client::<Inventory>::connect(&Config::read(&path).unwrap()).unwrap();
     client.update(Op::Restock(1)).unwrap();
     let posted: Vec<_> = (0..100).map(|_| client.post(Op::Restock(1)).unwrap()).collect();
     assert!(posted.is_sorted_by(|a, b| a < b));

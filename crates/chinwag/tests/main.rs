@@ -2,7 +2,7 @@
 
 mod common;
 
-mod async_client;
+mod client;
 mod cluster;
 mod conversions;
 mod corpus;

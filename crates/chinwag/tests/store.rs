@@ -1,8 +1,8 @@
 //! Expiry, versions, conditions and batches of the store, on a cluster in virtual time.
 
 use chinwag::{
-    AppliedUpdate, Client, ClientError, Keys, Order, ReplicaId, RequestId, Route, Service,
-    Timestamp,
+    AppliedUpdate, ClientError, Keys, Order, ReplicaId, RequestId, Route, Service, Timestamp,
+    blocking::Client,
     data::{Expiring, Tick},
     services::{
         BATCH_LEN_MAX, Blob, Condition, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
@@ -49,7 +49,7 @@ fn keys(store: &Store) -> Vec<String> {
     keys
 }
 
-fn item(client: &mut Client<Store>, key: &str) -> Item {
+fn item(client: &Client<Store>, key: &str) -> Item {
     let StoreAnswer::Items(mut items) = client.query(StoreQuery::Read(vec![key.into()])).unwrap()
     else {
         panic!()
@@ -115,7 +115,7 @@ fn time_stops_without_a_majority() {
 #[test]
 fn write_without_a_time_to_live_ends_the_expiry() {
     let cluster = Cluster::<Store>::new(3);
-    let mut client = cluster.client();
+    let client = cluster.client();
     client.update(put_for("ann", "here", 5_000)).unwrap();
     cluster.advance(SECOND * 3);
 
@@ -187,7 +187,7 @@ fn key_with_concurrent_texts_equals_neither() {
 #[test]
 fn many_keys_expire_in_small_ticks_without_a_pause() {
     let cluster = Cluster::<Store>::new(1);
-    let mut client = cluster.client();
+    let client = cluster.client();
     for part in 0..2 {
         let changes = (0..BATCH_LEN_MAX).map(|key| put_for(&format!("{part}/{key}"), "", 3_000));
         client
@@ -295,18 +295,18 @@ fn client_cannot_send_a_tick_or_an_invalid_batch() {
 #[test]
 fn version_changes_with_each_write_and_guards_an_update() {
     let cluster = Cluster::<Store>::new(3);
-    let mut client = cluster.client();
+    let client = cluster.client();
     let versions =
         ["a", "b", "a"].map(|text| Version::of_write(client.update(put("k", text)).unwrap().id));
     let has = |version| Condition::Version { key: "k".into(), any_of: vec![version] };
 
-    let read = item(&mut client, "k").version;
+    let read = item(&client, "k").version;
     let stale = client.update(only_if(has(versions[0]), put("k", "stale")));
     let current = client.update(only_if(has(versions[2]), put("k", "current")));
 
     assert_eq!(read, versions[2]);
     assert!(matches!(stale, Err(ClientError::Declined(_))), "{stale:?}");
-    assert_eq!(item(&mut client, "k").version, Version::of_write(current.unwrap().id));
+    assert_eq!(item(&client, "k").version, Version::of_write(current.unwrap().id));
 }
 
 #[test]
@@ -439,11 +439,11 @@ fn pushes_of_a_batch_take_linear_work() {
 #[test]
 fn subscriber_gets_only_its_part_of_each_update() {
     let cluster = Cluster::<Store>::new(3);
-    let mut writer = cluster.client();
-    let mut watcher = cluster.client();
+    let writer = cluster.client();
+    let watcher = cluster.client();
     watcher.subscribe(&StoreQuery::Get("own/deep/a".into()), Since::Now).unwrap();
     watcher.next_notification(SECOND).unwrap().unwrap();
-    let mut next = || {
+    let next = || {
         let news = watcher.next_notification(SECOND * 9).unwrap().unwrap();
         news.updates.iter().map(|update| StoreOp::clone(&update.op)).collect::<Vec<_>>()
     };
@@ -533,13 +533,13 @@ fn copy_of_a_prefix_equals_the_replica() {
     for seed in 0..4 {
         let random = &mut Xoshiro256PlusPlus::seed_from_u64(seed);
         let cluster = Cluster::<Store>::new(3);
-        let mut writers = [0, 1, 2].map(|replica| cluster.client_at(replica));
+        let writers = [0, 1, 2].map(|replica| cluster.client_at(replica));
         let mut watcher = Watcher::new(&cluster);
         watcher.move_to(0);
         for round in 0..40 {
             cluster.isolate(random.random_range(0..3));
             for _ in 0..3 {
-                let writer = &mut writers[random.random_range(0..3)];
+                let writer = &writers[random.random_range(0..3)];
                 writer.query(StoreQuery::Get("q".into())).unwrap();
                 writer.update(random_change(random)).unwrap();
                 watcher.read(random.random_range(0..2));
@@ -574,10 +574,10 @@ fn copy_of_a_prefix_equals_the_replica() {
 #[test]
 fn renewal_is_reported_after_a_concurrent_deletion() {
     let cluster = Cluster::<Store>::new(3);
-    let [mut deleter, mut renewer] = [0, 1].map(|replica| cluster.client_at(replica));
+    let [deleter, renewer] = [0, 1].map(|replica| cluster.client_at(replica));
     renewer.update(put_for("p/a", "here", 600_000)).unwrap();
     deleter.merge_token(&renewer.token()).unwrap();
-    item(&mut deleter, "p/a");
+    item(&deleter, "p/a");
     cluster.isolate(1);
     renewer.update(put_for("p/a", "here", 600_000)).unwrap();
     deleter.update(StoreOp::Delete("p/a".into())).unwrap();
@@ -596,7 +596,7 @@ fn renewal_is_reported_after_a_concurrent_deletion() {
 #[test]
 fn renewal_keeps_the_version_and_tells_no_subscriber() {
     let cluster = Cluster::<Store>::new(1);
-    let mut writer = cluster.client();
+    let writer = cluster.client();
     writer.update(put_for("p/a", "here", 60_000)).unwrap();
     let queries = [
         StoreQuery::Changes("p/".into()),
@@ -604,18 +604,18 @@ fn renewal_keeps_the_version_and_tells_no_subscriber() {
         StoreQuery::Read(vec!["p/a".into()]),
     ];
     let mut watchers = queries.map(|query| {
-        let mut watcher = cluster.client();
+        let watcher = cluster.client();
         watcher.subscribe(&query, Since::Now).unwrap();
         watcher.next_notification(SECOND).unwrap().unwrap();
         watcher
     });
     let mut after = |op| {
-        let before = item(&mut writer, "p/a").version;
+        let before = item(&writer, "p/a").version;
         writer.update(op).unwrap();
         let told = watchers
             .each_mut()
             .map(|watcher| watcher.next_notification(SECOND * 2).unwrap().is_some());
-        (item(&mut writer, "p/a").version != before, told)
+        (item(&writer, "p/a").version != before, told)
     };
 
     assert_eq!(after(put_for("p/a", "here", 60_000)), (false, [false; 3]));
@@ -630,7 +630,7 @@ fn renewal_keeps_the_version_and_tells_no_subscriber() {
 #[test]
 fn changes_beyond_one_answer_arrive_in_pages() {
     let cluster = Cluster::<Store>::new(1);
-    let mut writer = cluster.client();
+    let writer = cluster.client();
     let mut watcher = Watcher::new(&cluster);
     watcher.move_to(0);
     watcher.read(1);
@@ -646,7 +646,7 @@ fn changes_beyond_one_answer_arrive_in_pages() {
 #[test]
 fn next_page_brings_the_changes_of_earlier_pages() {
     let cluster = Cluster::<Store>::new(1);
-    let mut writer = cluster.client();
+    let writer = cluster.client();
     let large = "v".repeat(40_000);
     writer
         .update(batch([put("p/a", ""), put("p/b", &large), put("p/c", &large), put("p/d", "")]))
@@ -666,7 +666,7 @@ fn next_page_brings_the_changes_of_earlier_pages() {
 
 #[test]
 fn subscription_to_a_page_is_refused() {
-    let mut client = Cluster::<Store>::new(1).client();
+    let client = Cluster::<Store>::new(1).client();
 
     for query in [StoreQuery::Keys, StoreQuery::Entries, StoreQuery::Scan] {
         let result = client.subscribe(&query(Page::default()), Since::Now);
@@ -707,8 +707,8 @@ fn read_has_each_present_key_once_and_bytes_as_base64() {
 
 #[test]
 fn read_of_too_many_keys_is_not_sent() {
-    let mut client = Cluster::<Store>::new(1).client();
-    let mut read = |keys| client.query(StoreQuery::Read(vec![String::new(); keys]));
+    let client = Cluster::<Store>::new(1).client();
+    let read = |keys| client.query(StoreQuery::Read(vec![String::new(); keys]));
 
     assert!(read(BATCH_LEN_MAX).is_ok());
     assert!(matches!(read(BATCH_LEN_MAX + 1), Err(ClientError::UnencodableRequest(_))));
@@ -761,7 +761,7 @@ impl Service for Lifts {
 #[test]
 fn entries_of_another_service_expire_after_a_panic_in_its_tick() {
     let cluster = Cluster::<Lifts>::new(3);
-    let mut client = cluster.client();
+    let client = cluster.client();
     for (floor, ttl_ms) in [(13, None), (-2, Some(0)), (1, Some(60_000)), (2, None), (3, Some(900))]
     {
         client.update(LiftOp::Call(floor, ttl_ms)).unwrap();

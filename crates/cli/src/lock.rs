@@ -5,7 +5,7 @@
 
 use crate::{CliError, call::to_cli_error, stop_flag, store::ClusterArgs};
 use chinwag_node::{lease::is_declined_by, session::ClientError};
-use chinwag_runtime::client::{Lease, LeaseError};
+use chinwag_runtime::client::{LeaseError, blocking::Lease};
 use chinwag_services::Condition;
 use clap::Args;
 use rustix::process::{Pid, Signal, getpgid, getpid, kill_process, kill_process_group};
@@ -100,10 +100,10 @@ struct Guardian {
 
 /// Runs a command while this process holds a lease.
 pub fn lock(args: &LockArgs) -> Result<ExitCode, CliError> {
-    let (config, mut client) = args.cluster.connect()?;
+    let (config, client) = args.cluster.connect()?;
     let mut guards = inherited_guards()?;
-    let lease = Lease::acquire(&config, &mut client, &args.key, args.ttl, args.wait)
-        .map_err(lease_error)?;
+    let lease =
+        Lease::acquire(&config, &client, &args.key, args.ttl, args.wait).map_err(lease_error)?;
     guards.push(lease.guard());
     let stop = stop_flag()?;
     signal_hook::flag::register(SIGHUP, Arc::clone(&stop))
@@ -113,7 +113,7 @@ pub fn lock(args: &LockArgs) -> Result<ExitCode, CliError> {
     let Some(status) = status else { return Err(lease_error(LeaseError::Lost(args.key.clone()))) };
     // The next holder then also sees the updates that the command has sent through other clients.
     let caught_up = client.catch_up();
-    lease.release(&mut client).map_err(lease_error)?;
+    lease.release(&client).map_err(lease_error)?;
     caught_up
         .map_err(|cause| lease_error(LeaseError::Unconfirmed(args.key.clone(), cause.into())))?;
     let code = status.code().or(status.signal().map(|signal| 128 + signal));

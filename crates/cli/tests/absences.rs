@@ -3,7 +3,7 @@
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
 use chinwag_node::{config::ReplicaConfig, session::Route};
 use chinwag_proto::ReplicaId;
-use chinwag_runtime::{client::Client, net};
+use chinwag_runtime::{client::blocking::Client, net};
 use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{
     io::{Read, Write},
@@ -20,7 +20,7 @@ fn forget_soon(replica: &mut ReplicaConfig) {
 }
 
 fn client_at(cluster: &Cluster, id: u16) -> Client<Store> {
-    let mut client = cluster.client(TIMEOUT);
+    let client = cluster.client(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(id)));
     client
 }
@@ -33,7 +33,7 @@ fn put(key: &str, value: &str) -> StoreOp {
 #[test]
 fn member_returns_by_a_copy_and_keeps_its_updates() {
     let mut cluster = Cluster::of::<Store>(3).with_keys().launch::<Store>(forget_soon);
-    let mut writer = client_at(&cluster, 0);
+    let writer = client_at(&cluster, 0);
     writer.update(put("old", "text")).unwrap();
     cluster.wait_until_all_agree::<Store>();
     cluster.kill(0);
@@ -109,7 +109,7 @@ fn sessions_are_forgotten_and_an_idle_one_continues() {
     };
     let renew =
         |token: &str| http(&api, "GET /v1/session", &format!("Chinwag-Session: {token}\r\n")).1;
-    let mut idle = cluster.client::<Counter>(TIMEOUT);
+    let idle = cluster.client::<Counter>(TIMEOUT);
     idle.update(1).unwrap();
     let old = add("first", "").1;
     let mut added = 2;

@@ -214,7 +214,7 @@ fn members_are_followed_when_all_move_at_once() {
 #[test]
 fn running_client_follows_a_member_that_moves() {
     let mut cluster = Cluster::start::<Store>(2, 0);
-    let mut client = cluster.client::<Store>(TIMEOUT);
+    let client = cluster.client::<Store>(TIMEOUT);
     client.synchronize().unwrap();
 
     for _ in 0..2 {
@@ -225,7 +225,7 @@ fn running_client_follows_a_member_that_moves() {
         });
 
         wait_until("the client reaches it", || {
-            client.connection().statuses(Duration::from_millis(300))[1].is_some()
+            client.statuses(Duration::from_millis(300))[1].is_some()
         });
     }
 }

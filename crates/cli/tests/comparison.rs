@@ -4,7 +4,7 @@ use crate::common::processes::{self, chinwag, wait_until};
 use chinwag_node::{config::Config, host::CHECKPOINT_BYTES_MIN, session::Route};
 use chinwag_proto::{AppliedUpdate, MigrateFrom, Migrations, ReplicaId, Service, Timestamp};
 use chinwag_reflect::erased;
-use chinwag_runtime::{client::Client, net, server::Server};
+use chinwag_runtime::{client::blocking::Client, net, server::Server};
 use chinwag_services::Store;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -149,10 +149,9 @@ impl Site {
     /// Sends an update without dependencies, as soon as the replica accepts updates.
     fn update(&self, id: u16, op: Op) {
         let config = Config::read(self.config(id)).unwrap();
-        let mut client = processes::connect::<Stock<1>>(&config, processes::TIMEOUT);
+        let client = processes::connect::<Stock<1>>(&config, processes::TIMEOUT);
         wait_until("the replica is ready", || {
             client
-                .connection()
                 .status(ReplicaId(id), Duration::from_secs(1))
                 .is_some_and(|status| !status.recovering)
         });
@@ -187,10 +186,9 @@ impl Site {
 
     /// Waits until all replicas have all updates, and until `doctor` has compared them.
     fn verdict_of_all(&self) -> Value {
-        let mut client =
-            Client::<Stock<1>>::connect(&Config::read(self.config(0)).unwrap()).unwrap();
+        let client = Client::<Stock<1>>::connect(&Config::read(self.config(0)).unwrap()).unwrap();
         wait_until("all replicas have the same updates", || {
-            let statuses = client.connection().statuses(Duration::from_secs(1));
+            let statuses = client.statuses(Duration::from_secs(1));
             let applied: Vec<_> = statuses.into_iter().flatten().map(|s| s.value_ts).collect();
             applied.len() == 3 && applied.iter().all(|ts| *ts == applied[0])
         });

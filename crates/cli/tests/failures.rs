@@ -84,11 +84,11 @@ fn flooded(mut send: impl FnMut(u64) + Send, scenario: impl FnOnce()) {
 /// Waits until `received` shows a flood at rm0. Then checks that rm0 serves clients, sends and receives
 /// gossip, and needs little memory.
 fn assert_rm0_continues(cluster: &Cluster, received: fn(&Status) -> u64) {
-    let mut observer = cluster.client::<Counter>(TIMEOUT);
-    let mut status = |id| observer.connection().status(ReplicaId(id), Duration::from_secs(5));
+    let observer = cluster.client::<Counter>(TIMEOUT);
+    let status = |id| observer.status(ReplicaId(id), Duration::from_secs(5));
     wait_until("the flood arrives", || status(0).is_some_and(|status| received(&status) > 10_000));
 
-    let mut writer = cluster.client::<Counter>(TIMEOUT);
+    let writer = cluster.client::<Counter>(TIMEOUT);
     for (from, to) in [(1, 0), (0, 1)] {
         writer.set_route(Route::Only(ReplicaId(from)));
         let update = writer.update(1).unwrap();

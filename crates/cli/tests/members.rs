@@ -94,8 +94,7 @@ impl Drop for SetOnDrop<'_> {
 fn clients_follow_from_one_to_five_to_three() {
     let mut cluster = Cluster::start_with_keys::<Counter>(1);
     let first = cluster.config.replicas[0].clone();
-    let [mut writer, mut poster, mut subscriber] =
-        [(); 3].map(|()| cluster.client::<Counter>(TIMEOUT));
+    let [writer, poster, subscriber] = [(); 3].map(|()| cluster.client::<Counter>(TIMEOUT));
     subscriber.subscribe(&(), Since::Session(subscriber.token())).unwrap();
     let [sent, notified] = [0, 0].map(AtomicI64::new);
     let is_over = AtomicBool::new(false);

@@ -104,7 +104,7 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     }
     site.wait_for_page(0, "/readyz", "200");
     wait_for("STATUS=rm0: ready");
-    let mut client = site.cluster.client::<Store>(TIMEOUT);
+    let client = site.cluster.client::<Store>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
     let secret = site.cluster.call(&["update", "--replica", "0", "put", "plugh", "xyzzy"]);
     assert!(secret.status.success(), "{secret:?}");

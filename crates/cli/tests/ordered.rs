@@ -6,7 +6,7 @@ use chinwag_node::{
     session::{ClientError, Route},
 };
 use chinwag_proto::{AppliedUpdate, Order, ReplicaId, Service};
-use chinwag_runtime::{client::Client, net, server::Server};
+use chinwag_runtime::{client::blocking::Client, net, server::Server};
 use chinwag_services::{BankAccount, BankOp, Store, StoreOp, StoreQuery};
 use serde::{Deserialize, Serialize};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
@@ -60,7 +60,7 @@ impl Load {
     fn round(&mut self, round: usize) {
         let history = Mutex::new(LinearizabilityTester::new(self.expected));
         let cluster = Mutex::new(&mut self.cluster);
-        let work = |number: usize, client: &mut Client<BankAccount>| {
+        let work = |number: usize, client: &Client<BankAccount>| {
             for turn in 0..TURNS {
                 if (number, turn) == (round % CLIENTS, 1 + round % 4) {
                     kill_leader(&mut cluster.lock().unwrap(), round);
@@ -75,7 +75,7 @@ impl Load {
             }
         };
         thread::scope(|scope| {
-            for (number, client) in self.clients.iter_mut().enumerate() {
+            for (number, client) in self.clients.iter().enumerate() {
                 scope.spawn(move || work(number, client));
             }
         });
@@ -114,7 +114,7 @@ fn withdrawals_are_linearizable_while_leaders_are_killed() {
         load.clients[0].update(BankOp::Deposit(100)).unwrap();
         load.expected.value += 100;
         let token = load.clients[0].token();
-        for client in &mut load.clients {
+        for client in &load.clients {
             client.merge_token(&token).unwrap();
         }
 
@@ -135,7 +135,7 @@ fn exactly_one_client_gets_a_lock() {
         value: value.map(Into::into),
     };
     let lock = |holder: &str| {
-        let mut client = cluster.client::<Store>(TIMEOUT);
+        let client = cluster.client::<Store>(TIMEOUT);
         match client.update(change(None, Some(holder))) {
             Ok(done) => Some((holder.to_owned(), done.ts.ordered())),
             Err(ClientError::Declined(_)) => None,
@@ -152,7 +152,7 @@ fn exactly_one_client_gets_a_lock() {
         assert!(*position > last, "a fencing number is higher than all before");
         last = *position;
 
-        let mut client = cluster.client::<Store>(TIMEOUT);
+        let client = cluster.client::<Store>(TIMEOUT);
         for id in 0..3 {
             client.set_route(Route::Fastest);
             client.synchronize().unwrap();
@@ -169,7 +169,7 @@ fn exactly_one_client_gets_a_lock() {
 #[test]
 fn reader_reads_fresh_and_blocks_no_immediate_update() {
     let mut cluster = Cluster::start::<BankAccount>(1, 1);
-    let mut client = cluster.client::<BankAccount>(TIMEOUT);
+    let client = cluster.client::<BankAccount>(TIMEOUT);
     client.update(BankOp::Deposit(100)).unwrap();
 
     cluster.kill(1);
@@ -226,7 +226,7 @@ fn fresh_reads_and_immediate_updates_need_a_fence() {
     let server = Server::<Unfenced>::create(&path).unwrap();
     let stop = server.stop_flag();
     let serving = thread::spawn(|| server.run());
-    let mut client = Client::<Unfenced>::connect(&Config::read(&path).unwrap()).unwrap();
+    let client = Client::<Unfenced>::connect(&Config::read(&path).unwrap()).unwrap();
     client.synchronize().expect("no ordered update exists");
 
     client.update(1).unwrap();

@@ -8,7 +8,7 @@ use chinwag_node::{
     session::{ClientError, Route},
 };
 use chinwag_proto::ReplicaId;
-use chinwag_runtime::{client::Client, net};
+use chinwag_runtime::{client::blocking::Client, net};
 use chinwag_services::{Store, StoreOp, StoreQuery};
 use std::{
     fs,
@@ -62,26 +62,26 @@ impl Site {
 
     /// Writes at a member, and reads at the reader in the same session.
     fn assert_reader_shows_update_of(&self, member: u16, key: &str) {
-        let mut client = self.client();
+        let client = self.client();
         client.set_route(Route::Only(ReplicaId(member)));
-        put(&mut client, key, "new").unwrap();
+        put(&client, key, "new").unwrap();
         client.set_route(self.reader());
-        assert_eq!(get(&mut client, key).unwrap(), ["new"]);
+        assert_eq!(get(&client, key).unwrap(), ["new"]);
     }
 
     /// Reads at the reader without a session.
     fn read(&self, key: &str) -> Result<Vec<String>, ClientError> {
-        let mut client = connect(&self.config(), Duration::from_secs(1));
+        let client = connect(&self.config(), Duration::from_secs(1));
         client.set_route(self.reader());
-        get(&mut client, key)
+        get(&client, key)
     }
 }
 
-fn put(client: &mut Client<Store>, key: &str, value: &str) -> Result<(), ClientError> {
+fn put(client: &Client<Store>, key: &str, value: &str) -> Result<(), ClientError> {
     client.update(StoreOp::Put { key: key.into(), value: value.into() }).map(drop)
 }
 
-fn get(client: &mut Client<Store>, key: &str) -> Result<Vec<String>, ClientError> {
+fn get(client: &Client<Store>, key: &str) -> Result<Vec<String>, ClientError> {
     let answer = client.query(StoreQuery::Get(key.into()))?;
     Ok(answer.texts().iter().map(|value| value.to_string()).collect())
 }
@@ -90,9 +90,9 @@ fn get(client: &mut Client<Store>, key: &str) -> Result<Vec<String>, ClientError
 fn reader_needs_only_an_address_and_the_key_ring() {
     let site = Site::new(Cluster::start_with_keys::<Store>(3));
     let large = "x".repeat(30_000);
-    let mut client = site.cluster.client::<Store>(TIMEOUT);
+    let client = site.cluster.client::<Store>(TIMEOUT);
     for key in 0..100 {
-        put(&mut client, &format!("old{key}"), &large).unwrap();
+        put(&client, &format!("old{key}"), &large).unwrap();
     }
     site.cluster.wait_until_all_agree::<Store>();
 
@@ -166,8 +166,8 @@ fn reader_keeps_an_update_that_a_restore_has_lost() {
     for id in site.cluster.ids() {
         site.cluster.run(id);
     }
-    let mut client = connect(&site.cluster.config, TIMEOUT);
-    assert_eq!(get(&mut client, "lost").unwrap(), ["new"]);
+    let client = connect(&site.cluster.config, TIMEOUT);
+    assert_eq!(get(&client, "lost").unwrap(), ["new"]);
 }
 
 #[test]

@@ -3,10 +3,7 @@
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, text, wait_until};
 use chinwag_node::{config::Config, session::ClientError, transport::KeyRole, wire::Status};
 use chinwag_proto::{Refusal, ReplicaId};
-use chinwag_runtime::{
-    client::{AsyncClient, Client},
-    net,
-};
+use chinwag_runtime::{client::blocking::Client, net};
 use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
 use rustix::process::Signal;
 use std::{
@@ -29,7 +26,7 @@ fn client_with(cluster: &Cluster, key_file: Option<PathBuf>, timeout: Duration) 
 }
 
 fn status(cluster: &Cluster, id: u16) -> Status {
-    cluster.client::<Counter>(TIMEOUT).connection().status(ReplicaId(id), TIMEOUT).unwrap()
+    cluster.client::<Counter>(TIMEOUT).status(ReplicaId(id), TIMEOUT).unwrap()
 }
 
 fn reload(cluster: &Cluster) {
@@ -46,19 +43,19 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     let for_clients = cluster.directory.path().join("clients");
     let file = for_clients.to_str().unwrap();
     assert!(keys(&cluster, &["keys", "for-clients"], &[file]).status.success());
-    let mut client = client_with(&cluster, Some(for_clients.clone()), TIMEOUT);
+    let client = client_with(&cluster, Some(for_clients.clone()), TIMEOUT);
     client.update(1).unwrap();
     assert_eq!(client.query(()).unwrap(), 1);
 
     let before = status(&cluster, 0).dropped;
-    let mut stranger = client_with(&cluster, None, Duration::from_millis(300));
+    let stranger = client_with(&cluster, None, Duration::from_millis(300));
     stranger.update(100).unwrap_err();
     assert!(status(&cluster, 0).dropped > before || status(&cluster, 1).dropped > 0);
 
     // There are three rounds. Clients that started before the last one have both keys.
     text(&keys(&cluster, &["keys", "add"], &[]));
     reload(&cluster);
-    let mut early = cluster.client::<Counter>(TIMEOUT);
+    let early = cluster.client::<Counter>(TIMEOUT);
     early.update(1).unwrap();
     text(&keys(&cluster, &["keys", "activate"], &["2"]));
     reload(&cluster);
@@ -66,7 +63,7 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     client.update(1).unwrap();
     text(&keys(&cluster, &["keys", "remove"], &["1"]));
     reload(&cluster);
-    let mut late = cluster.client::<Counter>(TIMEOUT);
+    let late = cluster.client::<Counter>(TIMEOUT);
     late.update(1).unwrap();
     client.set_timeout(Duration::from_millis(300));
     client.query(()).unwrap_err();
@@ -79,7 +76,7 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
 #[test]
 fn revoking_a_name_excludes_only_that_client() {
     let cluster = Cluster::start_with_keys::<Counter>(3);
-    let [mut alice, mut bob] = ["alice", "bob"].map(|name| {
+    let [alice, bob] = ["alice", "bob"].map(|name| {
         let file = cluster.directory.path().join(name);
         assert!(
             keys(&cluster, &["keys", "issue"], &[name, file.to_str().unwrap()]).status.success()
@@ -277,9 +274,8 @@ fn private_key_ring_is_accepted() {
     assert_eq!(access(), before);
 }
 
-/// One session moves from the blocking client to the asynchronous one, and back.
 #[test]
-fn session_moves_between_blocking_and_async_clients() {
+fn session_moves_between_clients_over_ipv6() {
     if UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
         eprintln!("SKIPPED: this machine has no IPv6");
         return;
@@ -287,27 +283,17 @@ fn session_moves_between_blocking_and_async_clients() {
     let ports = net::free_addresses(3).unwrap();
     let addresses: Vec<_> = ports.iter().map(|a| (Ipv6Addr::LOCALHOST, a.port()).into()).collect();
     let cluster = Cluster::new(config::<Counter>(&addresses)).with_keys().launch::<Counter>(|_| {});
-    let config = &cluster.config;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let awaited = |config: &Config, timeout| {
-        runtime
-            .block_on(AsyncClient::<Counter>::builder(config).timeout(timeout).connect())
-            .unwrap()
-    };
 
-    let mut blocks = cluster.client::<Counter>(TIMEOUT);
-    blocks.update(1).unwrap();
-    let client = awaited(config, TIMEOUT);
-    client.merge_token(&blocks.token()).unwrap();
-    runtime.block_on(client.update(2)).unwrap();
-    assert_eq!(runtime.block_on(client.query(())).unwrap(), 3);
-    let mut later = cluster.client::<Counter>(TIMEOUT);
+    let first = cluster.client::<Counter>(TIMEOUT);
+    first.update(1).unwrap();
+    let client = cluster.client::<Counter>(TIMEOUT);
+    client.merge_token(&first.token()).unwrap();
+    client.update(2).unwrap();
+    let later = cluster.client::<Counter>(TIMEOUT);
     later.merge_token(&client.token()).unwrap();
     assert_eq!(later.query(()).unwrap(), 3);
 
-    let in_the_open = Config { key_file: None, ..config.clone() };
-    let stranger = awaited(&in_the_open, Duration::from_millis(300));
-    runtime.block_on(stranger.update(100)).unwrap_err();
+    client_with(&cluster, None, Duration::from_millis(300)).update(100).unwrap_err();
     assert_eq!(later.query(()).unwrap(), 3);
 }
 

@@ -3,7 +3,10 @@
 use crate::common::processes::{Cluster, Process, TIMEOUT, text, wait_until};
 use chinwag_node::session::Route;
 use chinwag_proto::ReplicaId;
-use chinwag_runtime::client::{AsyncClient, AsyncLease, Client, Lease, LeaseError};
+use chinwag_runtime::client::{
+    LeaseError,
+    blocking::{Client, Lease},
+};
 use chinwag_services::{Store, StoreOp, StoreQuery};
 use rustix::process::Signal;
 use serde_json::json;
@@ -108,27 +111,22 @@ fn updates_of_a_command_are_guarded() {
 #[test]
 fn lease_is_renewed_until_its_release() {
     let cluster = Cluster::start::<Store>(3, 0);
-    let [mut ann, mut bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));
+    let [ann, bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));
     let ttl = Duration::from_secs(9);
-    let lease = Lease::acquire(&cluster.config, &mut ann, "printer", ttl, None).unwrap();
+    let lease = Lease::acquire(&cluster.config, &ann, "printer", ttl, None).unwrap();
     let end = || Instant::now() + lease.remaining().unwrap();
     let first = end();
 
     wait_until("the lease is renewed", || end() > first + ttl / 4);
-    let taken = Lease::acquire(&cluster.config, &mut bob, "printer", ttl, Some(Duration::ZERO));
-    lease.release(&mut ann).unwrap();
-    let next = Lease::acquire(&cluster.config, &mut bob, "printer", ttl, None).unwrap();
+    let taken = Lease::acquire(&cluster.config, &bob, "printer", ttl, Some(Duration::ZERO));
+    lease.release(&ann).unwrap();
+    let next = Lease::acquire(&cluster.config, &bob, "printer", ttl, None).unwrap();
 
     assert!(matches!(taken, Err(LeaseError::Taken(_))), "{taken:?}");
     assert!(next.is_held());
 }
 
 const HOUR: Duration = Duration::from_secs(3_600);
-
-fn block_on(test: impl Future<Output = ()> + Send) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(5 * TIMEOUT, test).await.unwrap() });
-}
 
 /// Starts replicas without regular gossip, so that the leader learns of a write only as a dependency.
 fn quiet_cluster() -> Cluster {
@@ -137,11 +135,11 @@ fn quiet_cluster() -> Cluster {
 
 /// Writes at each replica, because any of them can lead. Returns a client that has seen the writes.
 fn write_everywhere(cluster: &Cluster) -> Client<Store> {
-    let mut all = cluster.client::<Store>(TIMEOUT);
+    let all = cluster.client::<Store>(TIMEOUT);
     for id in cluster.ids() {
-        let mut writer = cluster.client::<Store>(TIMEOUT);
+        let writer = cluster.client::<Store>(TIMEOUT);
         writer.set_route(Route::Only(ReplicaId(id)));
-        writer.connection().build_on_latest(false);
+        writer.connection().with_session(|session| session.build_on_latest(false));
         writer.update(StoreOp::Put { key: "page".into(), value: id.to_string() }).unwrap();
         all.merge_token(&writer.token()).unwrap();
     }
@@ -151,19 +149,19 @@ fn write_everywhere(cluster: &Cluster) -> Client<Store> {
 #[test]
 fn release_passes_on_the_session() {
     let cluster = quiet_cluster();
-    let [mut ann, mut bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));
-    let lease = Lease::acquire(&cluster.config, &mut ann, "printer", HOUR, None).unwrap();
+    let [ann, bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));
+    let lease = Lease::acquire(&cluster.config, &ann, "printer", HOUR, None).unwrap();
     ann.merge_token(&write_everywhere(&cluster).token()).unwrap();
     for _ in 0..50 {
         ann.post(StoreOp::Add { key: "pages".into(), amount: 1 }).unwrap();
     }
 
-    lease.release(&mut ann).unwrap();
-    let _next = Lease::acquire(&cluster.config, &mut bob, "printer", HOUR, None).unwrap();
+    lease.release(&ann).unwrap();
+    let _next = Lease::acquire(&cluster.config, &bob, "printer", HOUR, None).unwrap();
 
     ann.flush().unwrap();
     assert!(
-        bob.connection().seen().covers(ann.connection().seen()),
+        bob.connection().seen().covers(&ann.connection().seen()),
         "{:?} {:?}",
         bob.connection().seen(),
         ann.connection().seen()
@@ -173,16 +171,16 @@ fn release_passes_on_the_session() {
 #[test]
 fn guarded_deletion_removes_a_value_that_the_leader_lacks() {
     let cluster = quiet_cluster();
-    let mut holder = cluster.client::<Store>(TIMEOUT);
-    let lease = Lease::acquire(&cluster.config, &mut holder, "printer", HOUR, None).unwrap();
+    let holder = cluster.client::<Store>(TIMEOUT);
+    let lease = Lease::acquire(&cluster.config, &holder, "printer", HOUR, None).unwrap();
     for id in cluster.ids() {
-        let mut writer = cluster.client::<Store>(TIMEOUT);
-        for client in [&mut writer, &mut holder] {
+        let writer = cluster.client::<Store>(TIMEOUT);
+        for client in [&writer, &holder] {
             client.set_route(Route::Only(ReplicaId(id)));
         }
         writer.update(StoreOp::Put { key: "login".into(), value: "ann".into() }).unwrap();
 
-        lease.update(&mut holder, StoreOp::Delete("login".into())).unwrap();
+        lease.update(&holder, StoreOp::Delete("login".into())).unwrap();
 
         assert_eq!(
             holder.query(StoreQuery::Get("login".into())).unwrap().texts(),
@@ -190,70 +188,6 @@ fn guarded_deletion_removes_a_value_that_the_leader_lacks() {
             "rm{id}"
         );
     }
-}
-
-#[test]
-fn async_release_passes_on_the_session() {
-    let cluster = quiet_cluster();
-    let config = &cluster.config;
-    block_on(async {
-        let ann = AsyncClient::connect(config).await.unwrap();
-        let bob = AsyncClient::connect(config).await.unwrap();
-        let lease = AsyncLease::acquire(config, &ann, "printer", HOUR, None).await.unwrap();
-        ann.merge_token(&write_everywhere(&cluster).token()).unwrap();
-
-        lease.release(&ann).await.unwrap();
-        let _next = AsyncLease::acquire(config, &bob, "printer", HOUR, None).await.unwrap();
-
-        assert!(
-            bob.connection().seen().covers(&ann.connection().seen()),
-            "{:?} {:?}",
-            bob.connection().seen(),
-            ann.connection().seen()
-        );
-    });
-}
-
-#[test]
-fn async_lease_excludes_others_until_it_is_dropped() {
-    let cluster = Cluster::start::<Store>(1, 0);
-    block_on(async {
-        let client = AsyncClient::connect(&cluster.config).await.unwrap();
-        let acquire = |wait| AsyncLease::acquire(&cluster.config, &client, "printer", HOUR, wait);
-        let first = acquire(None).await.unwrap();
-        let fence = first.fence();
-
-        let taken = acquire(Some(Duration::ZERO)).await;
-        drop(first);
-        let next = acquire(Some(TIMEOUT)).await.unwrap();
-
-        assert!(matches!(taken, Err(LeaseError::Taken(_))), "{taken:?}");
-        assert!(next.fence() > fence);
-    });
-}
-
-#[test]
-fn async_lease_is_renewed_until_it_is_lost() {
-    let cluster = Cluster::start::<Store>(1, 0);
-    block_on(async {
-        let client = AsyncClient::connect(&cluster.config).await.unwrap();
-        let ttl = Duration::from_secs(9);
-        let lease = AsyncLease::acquire(&cluster.config, &client, "k", ttl, None).await.unwrap();
-        let end = || Instant::now() + lease.remaining().unwrap();
-        let pause = || tokio::time::sleep(Duration::from_millis(20));
-        let first = end();
-
-        while end() < first + ttl / 4 {
-            pause().await;
-        }
-        assert!(lease.is_held());
-        while lease.is_held() {
-            client.update(StoreOp::Delete("k".into())).await.unwrap();
-            pause().await;
-        }
-
-        assert!(matches!(lease.release(&client).await, Err(LeaseError::Lost(_))));
-    });
 }
 
 #[test]

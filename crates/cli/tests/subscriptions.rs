@@ -11,7 +11,7 @@ use chinwag_node::{
 };
 use chinwag_proto::Service;
 use chinwag_runtime::{
-    client::Client,
+    client::blocking::Client,
     server::{Server, Subscription, Subscriptions},
 };
 use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
@@ -95,7 +95,7 @@ fn operations<S: Service>(subscription: &mut Subscription<S>, count: usize) -> V
 #[test]
 fn subscriber_gets_every_change_of_its_key_once() {
     let (site, handles) = Site::of::<Store>(1);
-    let mut client = site.client::<Store>();
+    let client = site.client::<Store>();
     let put = |key: &str, value: &str| StoreOp::Put { key: key.into(), value: value.into() };
     client.update(put("door", "open")).unwrap();
 
@@ -116,7 +116,7 @@ fn subscriber_gets_every_change_of_its_key_once() {
 #[test]
 fn ten_thousand_subscribers_get_every_update() {
     let (site, handles) = Site::of::<Counter>(1);
-    let mut client = site.client::<Counter>();
+    let client = site.client::<Counter>();
     let mut subscriptions: Vec<_> =
         (0..10_000).map(|_| handles[0].subscribe((), Since::Now).unwrap()).collect();
     for subscription in &mut subscriptions {
@@ -149,7 +149,7 @@ fn subscribers_of_one_query_share_a_notification() {
 #[test]
 fn position_is_valid_at_every_replica() {
     let (site, handles) = Site::of::<Counter>(3);
-    let mut client = site.client::<Counter>();
+    let client = site.client::<Counter>();
     let mut totals = handles[0].subscribe((), Since::Now).unwrap();
     let mut position = next(&mut totals).position.clone();
     // A replica that lacks the secret of the cluster cannot verify a position yet.
@@ -179,7 +179,7 @@ fn position_is_valid_at_every_replica() {
 #[test]
 fn subscriber_without_room_gets_the_rest_together() {
     let (site, handles) = Site::of::<Counter>(1);
-    let mut client = site.client::<Counter>();
+    let client = site.client::<Counter>();
     let mut totals = handles[0].subscribe((), Since::Now).unwrap();
     assert_eq!(next(&mut totals).kind, NotificationKind::Started);
 
@@ -193,7 +193,7 @@ fn subscriber_without_room_gets_the_rest_together() {
 #[test]
 fn old_position_gets_the_current_state() {
     let (mut site, handles) = Site::of::<Store>(1);
-    let mut client = site.client::<Store>();
+    let client = site.client::<Store>();
     let query = StoreQuery::Get("key".into());
     let put = |value: usize| StoreOp::Put { key: "key".into(), value: format!("{value:050000}") };
     let position =

@@ -49,12 +49,12 @@ fn session_file_is_exclusive() {
 #[test]
 fn posted_update_with_an_edited_token_is_refused() {
     let cluster = Cluster::start::<Counter>(2, 0);
-    let mut writer = cluster.client::<Counter>(TIMEOUT);
+    let writer = cluster.client::<Counter>(TIMEOUT);
     writer.update(1).unwrap();
     let token = writer.token().to_string();
     let edited = format!("{}7f", &token[..token.len() - 2]);
 
-    let mut forger = cluster.client::<Counter>(TIMEOUT);
+    let forger = cluster.client::<Counter>(TIMEOUT);
     forger.merge_token(&edited.parse().unwrap()).unwrap();
 
     assert!(forger.post(1).is_err_and(|error| error.had_no_effect()));
@@ -115,7 +115,7 @@ fn replica_stops_cleanly_and_explains_failed_starts() {
 #[test]
 fn outdated_directory_does_not_serve() {
     let mut cluster = Cluster::start::<Counter>(3, 0);
-    let mut client = cluster.client::<Counter>(TIMEOUT);
+    let client = cluster.client::<Counter>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
@@ -139,7 +139,7 @@ fn outdated_directory_does_not_serve() {
 #[test]
 fn copied_directory_does_not_serve_beside_the_original() {
     let cluster = Cluster::start::<Counter>(3, 0);
-    let mut client = cluster.client::<Counter>(TIMEOUT);
+    let client = cluster.client::<Counter>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(1)));
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
@@ -169,7 +169,7 @@ fn address_of_another_cluster_harms_neither() {
     production.client::<Counter>(TIMEOUT).update(1).unwrap();
     production.wait_until_all_agree::<Counter>();
     let mut staging = Cluster::start::<Counter>(2, 0);
-    let mut client = staging.client::<Counter>(TIMEOUT);
+    let client = staging.client::<Counter>(TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
     for _ in 0..5 {
         client.update(100).unwrap();

@@ -11,7 +11,7 @@ use chinwag_node::{
 use chinwag_oracle::{Oracle, Refused, TraceEvent, TraceEventKind, TraceWriter, read_trace};
 use chinwag_proto::{Change, Input, Message, ReplicaId, ReplicaManager, Sender};
 use chinwag_runtime::{
-    client::Client,
+    client::blocking::Client,
     files,
     net::{self, SystemClock},
     server,
@@ -46,7 +46,7 @@ impl Drop for Stops<'_> {
 
 /// Gives a replica enough steps to compare, even if the clients have preferred the others.
 fn keep_busy(config: &Config, id: u16) {
-    let mut client = client(config);
+    let client = client(config);
     client.set_route(Route::Only(ReplicaId(id)));
     for _ in 0..20 {
         client.query(StoreQuery::Get("k0".into())).expect("it is answered");
@@ -108,8 +108,8 @@ fn client(config: &Config) -> Client<Store> {
     Client::builder(config).timeout(TIMEOUT).connect().expect("it has a socket")
 }
 
-fn put(clients: &mut [Client<Store>], number: usize) {
-    let client = &mut clients[number % 2];
+fn put(clients: &[Client<Store>], number: usize) {
+    let client = &clients[number % 2];
     let key = format!("k{}", number % 5);
     let op = StoreOp::Put { key: key.clone(), value: number.to_string() };
     client.update(op).expect("a replica takes it");
@@ -131,16 +131,16 @@ fn run(config: &Config, directory: &Path) {
         serves(0, true, &stop);
         serves(2, true, &stop);
         let rm1 = serves(1, true, &stop_rm1);
-        let mut clients = [client(config), client(config)];
+        let clients = [client(config), client(config)];
         for number in 0..UPDATES / 2 {
-            put(&mut clients, number);
+            put(&clients, number);
         }
         keep_busy(config, 1);
         stop_rm1.store(true, Ordering::Relaxed);
         rm1.join().expect("it ends well");
         serves(1, false, &stop);
         for number in UPDATES / 2..UPDATES {
-            put(&mut clients, number);
+            put(&clients, number);
         }
         keep_busy(config, 1);
         thread::sleep(Duration::from_millis(300));
@@ -194,9 +194,9 @@ fn run_with_kills(config: &Config, directory: &Path) {
     let acknowledged = AtomicUsize::new(0);
     thread::scope(|scope| {
         let updates = scope.spawn(|| {
-            let mut clients = [client(config), client(config)];
+            let clients = [client(config), client(config)];
             for number in 0..UPDATES {
-                put(&mut clients, number);
+                put(&clients, number);
                 acknowledged.fetch_add(1, Ordering::Relaxed);
             }
         });

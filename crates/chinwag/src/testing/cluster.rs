@@ -10,7 +10,7 @@ use chinwag_node::{
 };
 use chinwag_proto::{ReplicaId, Service, encoding::Origin};
 use chinwag_reflect::{DigestComparison, erased::Earlier};
-use chinwag_runtime::client::Client;
+use chinwag_runtime::client::{Client, blocking};
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 /// The time in which a new cluster becomes ready.
@@ -39,10 +39,16 @@ const CONVERGENCE_POLL: Duration = Duration::from_millis(10);
 /// # Ok::<(), chinwag::ClientError>(())
 /// ```
 ///
+/// # Async tests
+///
+/// A cluster that is created inside a tokio runtime follows the clock of that runtime, and has only async
+/// clients. Pause the clock with `#[tokio::test(start_paused = true)]`, or a timeout takes real time. Wait
+/// with `tokio::time::sleep`, because no task runs during [`Cluster::advance`], not even that of a lease.
+///
 /// # Threads
 ///
 /// Any thread can use the cluster and its clients. Virtual time is no faster than real time while another
-/// thread does other work, for up to one second after that thread has last used the cluster. The cluster
+/// thread does other work, for up to one second after the last request of that thread. The cluster
 /// knows nothing of a thread before its first use, so wait for the updates of a new thread without a timeout.
 ///
 /// # Panics
@@ -54,37 +60,32 @@ impl<S: Service> Cluster<S> {
     /// Starts a cluster with 1 to 16 replicas, and waits until it is ready.
     pub fn new(replicas: u16) -> Self {
         let world = World::new(ServiceTable::of::<S>(), replicas);
-        let cluster = Self(Arc::new(Network::new(world)), PhantomData);
+        let cluster = Self(Network::start(world), PhantomData);
         cluster.advance(START);
         cluster
     }
 
     /// Returns the configuration with which clients and leases in this process reach the cluster.
     pub fn config(&self) -> Config {
-        let shared = self.0.lock().world.nodes[0].config.shared();
+        let shared = self.0.world().nodes[0].config.shared();
         Config { network: Some(self.0.clone()), ..shared }
     }
 
-    /// Begins a session that selects its replicas itself.
-    pub fn client(&self) -> Client<S> {
-        Client::connect(&self.config()).expect("the client needs no socket and no key")
+    /// Begins a blocking session that selects its replicas itself.
+    pub fn client(&self) -> blocking::Client<S> {
+        blocking::Client::connect(&self.config()).expect("the client needs no socket and no key")
     }
 
-    /// Begins a session for tokio. Needs the feature `tokio`.
-    ///
-    /// While this client exists, the time of the cluster also passes with that of its runtime. So pause the
-    /// runtime's clock (`#[tokio::test(start_paused = true)]`), or a timeout takes real time. Wait with
-    /// `tokio::time::sleep`, because no task runs during [`Cluster::advance`], not even that of a lease.
-    #[cfg(feature = "tokio")]
-    pub async fn async_client(&self) -> crate::AsyncClient<S> {
-        let client = crate::AsyncClient::connect(&self.config()).await;
+    /// Begins a session for an [async test](Cluster#async-tests).
+    pub async fn async_client(&self) -> Client<S> {
+        let client = Client::connect(&self.config()).await;
         client.expect("the client needs no socket and no key")
     }
 
-    /// Begins a session that uses only this replica.
-    pub fn client_at(&self, replica: u16) -> Client<S> {
-        self.0.lock().world.node(replica);
-        let mut client = self.client();
+    /// Begins a blocking session that uses only this replica.
+    pub fn client_at(&self, replica: u16) -> blocking::Client<S> {
+        self.0.world().node(replica);
+        let client = self.client();
         client.set_route(Route::Only(ReplicaId(replica)));
         client
     }
@@ -96,7 +97,7 @@ impl<S: Service> Cluster<S> {
 
     /// Separates these replicas from all others, but not from each other. Clients still reach all of them.
     pub fn partition(&self, replicas: &[u16]) {
-        let world = &mut self.0.lock().world;
+        let world = &mut self.0.world();
         let side = world.unique_number();
         for replica in replicas {
             world.node(*replica).side = side;
@@ -105,19 +106,19 @@ impl<S: Service> Cluster<S> {
 
     /// Ends all partitions.
     pub fn heal(&self) {
-        for node in &mut self.0.lock().world.nodes {
+        for node in &mut self.0.world().nodes {
             node.side = 0;
         }
     }
 
     /// Stops a replica at once. It keeps the data that it has stored.
     pub fn crash(&self, replica: u16) {
-        self.0.lock().world.crash(replica);
+        self.0.world().crash(replica);
     }
 
     /// Starts a replica from its stored data. If it runs, it crashes first.
     pub fn restart(&self, replica: u16) {
-        let world = &mut self.0.lock().world;
+        let world = &mut self.0.world();
         world.crash(replica);
         world.start(replica);
     }
@@ -132,7 +133,7 @@ impl<S: Service> Cluster<S> {
     /// If `New` has another name, or cannot migrate the data of the replica.
     pub fn upgrade<New: Service>(&self, replica: u16) -> Cluster<New> {
         assert_eq!(New::name(), S::name(), "all versions of a service have one name");
-        let world = &mut self.0.lock().world;
+        let world = &mut self.0.world();
         world.crash(replica);
         let migrated = world.migrate(replica, ServiceTable::of::<New>());
         migrated.unwrap_or_else(|reason| panic!("rm{replica} cannot start: {reason}"));
@@ -143,10 +144,10 @@ impl<S: Service> Cluster<S> {
     /// Sets the time that each further message between two replicas takes. It is 1 ms at first, as for
     /// clients.
     pub fn set_delay(&self, delay: Duration) {
-        self.0.lock().world.delay = delay;
+        self.0.world().delay = delay;
     }
 
-    /// Lets virtual time pass.
+    /// Lets virtual time pass. Its resolution is one millisecond.
     pub fn advance(&self, time: Duration) {
         self.0.advance(time);
     }
@@ -163,7 +164,7 @@ impl<S: Service> Cluster<S> {
     ///
     /// If the replica is down, or has a later version.
     pub fn value(&self, replica: u16) -> S {
-        let world = &mut self.0.lock().world;
+        let world = &mut self.0.world();
         world.node(replica);
         let found = world.running().find(|(id, _)| id.0 == replica);
         let (_, own) = found.unwrap_or_else(|| panic!("rm{replica} is down"));
@@ -182,9 +183,9 @@ impl<S: Service> Cluster<S> {
     #[track_caller]
     pub fn assert_converged(&self) {
         let end = self.now() + CONVERGENCE_MAX;
-        while !has_converged(&self.0.lock().world) {
+        while !has_converged(&self.0.world()) {
             if self.now() >= end {
-                let world = &self.0.lock().world;
+                let world = &self.0.world();
                 let applied: Vec<_> =
                     world.running().map(|(id, own)| (id, own.value_ts())).collect();
                 panic!(
@@ -193,7 +194,7 @@ impl<S: Service> Cluster<S> {
             }
             self.advance(CONVERGENCE_POLL);
         }
-        let world = &self.0.lock().world;
+        let world = &self.0.world();
         for (one, first) in world.running() {
             let mut later = world.running().filter(|(other, _)| *other > one);
             if let Some(other) = later.find(|(_, second)| second.value_ts() == first.value_ts()) {

@@ -1,167 +1,135 @@
-//! Shares the world of a `Cluster` between threads, and decides when its time passes.
+//! Runs the world of a `Cluster` by the clock of a tokio runtime, on which the tasks of its clients run too.
 //!
-//! A thread of the test that waits handles the next events itself. Time stands still while another thread
-//! has not yet noticed the end of its wait, and while a helper runs: see [`VirtualNetwork`].
+//! A paused clock jumps to the next timer whenever all tasks wait. An async test brings its runtime. For a
+//! blocking test, the network has one of its own, which runs only during blocking calls.
 
 use super::world::World;
 use chinwag_node::transport::{Address, Clock, Transport, VirtualNetwork};
 use std::{
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
     fmt, io,
+    pin::{Pin, pin},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
     task::Waker,
     thread::{self, ThreadId},
     time::{Duration, Instant},
 };
+use tokio::{
+    runtime::{Builder, Handle, Runtime},
+    sync::Notify,
+    time::{self, sleep, timeout},
+};
 
 /// The time of day at which a cluster starts, in the year 2001.
 const FIRST_TIME_MS: u64 = 1_000_000_000_000;
 
-/// For so long after its last use of the cluster, a thread that does not wait there counts as busy. Virtual
-/// time is then no faster than real time, because the thread can be in the middle of a request.
+/// The virtual time after which a blocking call lets those of other threads proceed.
+const TURN: Duration = Duration::from_millis(20);
+
+/// For so long after its last blocking call, a thread counts as busy. Virtual time is then no faster than
+/// real time, because other threads may wait for its next request.
 const BUSY_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Network {
-    state: Mutex<State>,
-    /// Held while a thread waits for `state`, so that a thread that keeps taking that lock starves no other.
-    turnstile: Mutex<()>,
-    changed: Condvar,
+    world: Mutex<World>,
+    /// Signals that the world may have an earlier event.
+    changed: Notify,
+    handle: Handle,
+    /// `None` in an async test.
+    own_runtime: Option<Runtime>,
+    origin: time::Instant,
+    /// The time that has passed without the runtime's clock.
+    skipped: Mutex<Duration>,
+    threads: Mutex<Threads>,
+    turn_ended: Condvar,
 }
 
-pub(super) struct State {
-    pub world: World,
-    /// In the order of their beginning.
-    waits: Vec<Wait>,
-    helpers: Vec<ThreadId>,
-    /// The helper that runs.
-    turn: Option<ThreadId>,
-    last_uses: HashMap<ThreadId, Instant>,
-    last_step: Instant,
+#[derive(Default)]
+struct Threads {
+    /// The threads in a blocking call. The first one drives the runtime.
+    waiting: VecDeque<ThreadId>,
+    /// When each other thread has returned from its last call.
+    returned_at: HashMap<ThreadId, Instant>,
 }
-
-struct Wait {
-    thread: ThreadId,
-    end: Duration,
-    is_over: Box<dyn Fn(&State) -> bool + Send>,
-}
-
-struct Socket(Arc<Network>, Address);
-
-/// Runs a function at the end of a scope, also after a panic.
-struct OnDrop<F: FnMut()>(F);
 
 impl Network {
-    pub fn new(world: World) -> Self {
-        let state = State {
-            world,
-            waits: Vec::new(),
-            helpers: Vec::new(),
-            turn: None,
-            last_uses: HashMap::new(),
-            last_step: Instant::now(),
-        };
-        Self { state: Mutex::new(state), turnstile: Mutex::new(()), changed: Condvar::new() }
+    pub fn start(world: World) -> Arc<Self> {
+        let mut own_runtime = None;
+        let handle = Handle::try_current().unwrap_or_else(|_| {
+            let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
+            own_runtime.insert(runtime.expect("it needs no thread and no file")).handle().clone()
+        });
+
+        let _context = handle.enter();
+        let network = Arc::new(Self {
+            world: Mutex::new(world),
+            changed: Notify::new(),
+            handle: handle.clone(),
+            own_runtime,
+            origin: time::Instant::now(),
+            skipped: Mutex::default(),
+            threads: Mutex::default(),
+            turn_ended: Condvar::new(),
+        });
+
+        if network.own_runtime.is_none() {
+            tokio::spawn(Arc::clone(&network).run());
+        }
+        network
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, State> {
-        let _first = self.turnstile.lock();
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.last_uses.insert(thread::current().id(), Instant::now());
-        state
+    /// Locks the world, for a change at the present time.
+    pub fn world(&self) -> MutexGuard<'_, World> {
+        let mut world = lock(&self.world);
+        world.now = self.now();
+        self.changed.notify_one();
+        world
     }
 
     pub fn advance(&self, time: Duration) {
-        self.wait_for(time, |_| false);
-    }
-
-    /// Waits until `is_over` holds, at most for this virtual time.
-    fn wait_for(&self, time: Duration, is_over: impl Fn(&State) -> bool + Send + 'static) {
-        let thread = thread::current().id();
-        let mut state = self.lock();
-        let end = state.world.now.saturating_add(time);
-        state.waits.push(Wait { thread, end, is_over: Box::new(is_over) });
-        self.changed.notify_all();
-        if state.turn.take_if(|helper| *helper == thread).is_some() {
-            return self.wait_for_turn(state);
+        if self.own_runtime.is_some() {
+            return self.block_on(pin!(async { sleep(time).await }));
         }
-        drop(state);
-        let _end = OnDrop(|| {
-            self.lock().waits.retain(|wait| wait.thread != thread);
-            self.changed.notify_all();
-        });
-        while !self.drive(thread) {}
+
+        let mut world = self.world();
+        *lock(&self.skipped) += time;
+        world.run_until(self.now());
     }
 
-    fn wait_for_turn(&self, state: MutexGuard<'_, State>) {
-        let own = Some(thread::current().id());
-        drop(self.changed.wait_while(state, |state| state.turn != own));
-    }
-
-    /// Does one step for a waiting thread that is no helper. Returns whether its wait has ended.
-    fn drive(&self, thread: ThreadId) -> bool {
-        let mut state = self.lock();
-        let ended = state.waits.iter().filter(|wait| state.has_ended(wait));
-        let (helpers, others): (Vec<_>, Vec<_>) =
-            ended.map(|wait| wait.thread).partition(|ended| state.helpers.contains(ended));
-        if let (None, Some(&helper)) = (state.turn, helpers.first()) {
-            state.waits.retain(|wait| wait.thread != helper);
-            state.turn = Some(helper);
-            self.changed.notify_all();
+    /// Handles each event of the world at its time, until the cluster and its clients are dropped.
+    async fn run(self: Arc<Self>) {
+        while Arc::strong_count(&self) > 1 {
+            let _ = timeout(self.handle_events(), self.changed.notified()).await;
         }
-        if state.turn.is_some() {
-            drop(self.changed.wait(state));
-        } else if others.contains(&thread) {
-            return true;
-        } else if !others.is_empty() {
-            self.changed.notify_all();
-            drop(self.changed.wait(state));
-        } else {
-            let ends = state.waits.iter().map(|wait| wait.end).chain(state.world.next_event());
-            let next = ends.min().expect("this thread waits");
-            match state.pause_before(next) {
-                Duration::ZERO => {
-                    state.world.step(next);
-                    state.last_step = Instant::now();
-                }
-                pause => drop(self.changed.wait_timeout(state, pause)),
+    }
+
+    /// Handles the events that are due, and returns the time until the next one.
+    fn handle_events(&self) -> Duration {
+        let mut world = lock(&self.world);
+        world.run_until(self.now());
+        world.next_event().map_or(Duration::MAX, |at| at - world.now)
+    }
+
+    /// Runs a future for one turn, and returns whether it has ended. The replicas run here instead of in a
+    /// task, so that their panics reach the test.
+    async fn run_turn(&self, mut future: Pin<&mut dyn Future<Output = ()>>) -> bool {
+        let end = self.now() + TURN;
+        while self.now() < end {
+            let pause = self.handle_events().min(TURN);
+            tokio::select! {
+                biased;
+                _ = timeout(pause, self.changed.notified()) => {}
+                () = &mut future => return true,
             }
         }
         false
-    }
-
-    /// Lets virtual time pass with the time of tokio, until the client with this address has ended.
-    ///
-    /// Only the runtime knows when all its tasks wait. So its clock leads, and a test can pause that clock.
-    #[cfg(feature = "tokio")]
-    async fn follow_tokio(self: Arc<Self>, client: Address) {
-        while self.lock().world.inboxes.contains_key(&client) {
-            let (before, began) = (self.now(), tokio::time::Instant::now());
-            tokio::time::sleep(Duration::from_millis(1)).await;
-            // Each client has such a task, so another one can have moved the time already.
-            self.advance((before + began.elapsed()).saturating_sub(self.now()));
-        }
-    }
-}
-
-impl State {
-    fn has_ended(&self, wait: &Wait) -> bool {
-        let is_late = || self.world.next_event().is_none_or(|at| at > wait.end);
-        (wait.is_over)(self) || self.world.now >= wait.end && is_late()
-    }
-
-    /// Returns how much real time must pass before the virtual time is `next`: see [`BUSY_MAX`].
-    fn pause_before(&self, next: Duration) -> Duration {
-        let is_waiting = |thread| self.waits.iter().any(|wait| wait.thread == thread);
-        let others = self.last_uses.iter().filter(|(thread, _)| !is_waiting(**thread));
-        let busy = others.map(|(_, used)| BUSY_MAX.saturating_sub(used.elapsed())).max();
-        let ahead = next.saturating_sub(self.world.now).saturating_sub(self.last_step.elapsed());
-        ahead.min(busy.unwrap_or_default())
     }
 }
 
 impl Clock for Network {
     fn now(&self) -> Duration {
-        self.lock().world.now
+        let _context = self.handle.enter();
+        self.origin.elapsed() + *lock(&self.skipped)
     }
 
     fn time_ms(&self) -> u64 {
@@ -170,44 +138,47 @@ impl Clock for Network {
 }
 
 impl VirtualNetwork for Network {
-    fn open(self: Arc<Self>, waker: Option<Waker>) -> Box<dyn Transport + Send> {
-        let address = self.lock().world.add_client(waker.clone());
-        #[cfg(feature = "tokio")]
-        if waker.is_some() {
-            tokio::spawn(Arc::clone(&self).follow_tokio(address));
-        }
-        Box::new(Socket(self, address))
+    fn open(self: Arc<Self>, waker: Waker) -> Box<dyn Transport + Send> {
+        assert!(
+            Handle::current().id() == self.handle.id(),
+            "an async client needs a `Cluster` that was created inside the same tokio runtime"
+        );
+        let address = lock(&self.world).add_client(waker);
+        Box::new(Socket { network: self, address })
     }
 
     fn unique_number(&self) -> u64 {
-        self.lock().world.unique_number()
+        lock(&self.world).unique_number()
     }
 
-    fn wait(&self, time: Duration, is_over: Box<dyn Fn() -> bool + Send>) {
-        self.wait_for(time, move |_| is_over());
-    }
+    fn block_on(&self, mut future: Pin<&mut dyn Future<Output = ()>>) {
+        let Some(runtime) = &self.own_runtime else {
+            panic!("this `Cluster` was created inside a tokio runtime: use `async_client`");
+        };
+        let call = BlockingCall::begin(self);
 
-    fn add_helper(&self, thread: ThreadId) {
-        let mut state = self.lock();
-        state.helpers.push(thread);
-        state.waits.push(Wait { thread, end: Duration::MAX, is_over: Box::new(|_| true) });
-    }
+        loop {
+            let is_other_busy = call.wait_for_turn();
+            let began = self.now();
+            if runtime.block_on(self.run_turn(future.as_mut())) {
+                return;
+            }
 
-    fn run_helper(&self, work: &mut dyn FnMut()) {
-        let thread = thread::current().id();
-        self.wait_for_turn(self.lock());
-        let _end = OnDrop(|| {
-            let mut state = self.lock();
-            state.helpers.retain(|helper| *helper != thread);
-            state.last_uses.remove(&thread);
-            state.turn = None;
-            self.changed.notify_all();
-        });
-        work();
+            if is_other_busy {
+                thread::sleep(self.now() - began);
+            }
+            lock(&self.threads).waiting.rotate_left(1);
+            self.turn_ended.notify_all();
+        }
     }
+}
 
-    fn join_helper(&self, thread: ThreadId) {
-        self.wait_for(Duration::MAX, move |state| !state.helpers.contains(&thread));
+impl Drop for Network {
+    fn drop(&mut self) {
+        // A plain drop would panic inside another runtime.
+        if let Some(runtime) = self.own_runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
@@ -217,29 +188,62 @@ impl fmt::Debug for Network {
     }
 }
 
+/// The place of a thread in [`Threads::waiting`].
+struct BlockingCall<'a> {
+    network: &'a Network,
+    thread: ThreadId,
+}
+
+impl<'a> BlockingCall<'a> {
+    fn begin(network: &'a Network) -> Self {
+        let thread = thread::current().id();
+        let mut threads = lock(&network.threads);
+        threads.returned_at.remove(&thread);
+        threads.waiting.push_back(thread);
+        Self { network, thread }
+    }
+
+    /// Waits until this thread is the first one. Returns whether another one is busy.
+    fn wait_for_turn(&self) -> bool {
+        let Network { threads, turn_ended, .. } = self.network;
+        let threads = turn_ended.wait_while(lock(threads), |all| all.waiting[0] != self.thread);
+        let threads = threads.unwrap_or_else(PoisonError::into_inner);
+        threads.returned_at.values().any(|at| at.elapsed() < BUSY_MAX)
+    }
+}
+
+impl Drop for BlockingCall<'_> {
+    fn drop(&mut self) {
+        let mut threads = lock(&self.network.threads);
+        threads.waiting.retain(|thread| *thread != self.thread);
+        threads.returned_at.insert(self.thread, Instant::now());
+        self.network.turn_ended.notify_all();
+    }
+}
+
+struct Socket {
+    network: Arc<Network>,
+    address: Address,
+}
+
 impl Transport for Socket {
     fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
-        self.0.lock().world.send(self.1, to, bytes);
+        self.network.world().send(self.address, to, bytes);
         Ok(())
     }
 
-    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
-        let (network, own) = (&self.0, self.1);
-        if !wait.is_zero() {
-            network.wait_for(wait, move |state| !state.world.inboxes[&own].messages.is_empty());
-        }
-        Ok(network.lock().world.inboxes.get_mut(&own).and_then(|inbox| inbox.messages.pop_front()))
+    fn receive(&mut self, _: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
+        let mut world = lock(&self.network.world);
+        Ok(world.inboxes.get_mut(&self.address).and_then(|inbox| inbox.messages.pop_front()))
     }
 }
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        self.0.lock().world.inboxes.remove(&self.1);
+        lock(&self.network.world).inboxes.remove(&self.address);
     }
 }
 
-impl<F: FnMut()> Drop for OnDrop<F> {
-    fn drop(&mut self) {
-        self.0();
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

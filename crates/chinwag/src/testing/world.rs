@@ -51,7 +51,7 @@ pub(super) struct Node {
 /// The messages that have arrived at a client.
 pub(super) struct Inbox {
     pub messages: VecDeque<(Address, Vec<u8>)>,
-    pub waker: Option<Waker>,
+    pub waker: Waker,
 }
 
 impl World {
@@ -91,7 +91,7 @@ impl World {
     }
 
     /// Returns the address of a new client.
-    pub fn add_client(&mut self, waker: Option<Waker>) -> Address {
+    pub fn add_client(&mut self, waker: Waker) -> Address {
         let socket = SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT));
         let address = Address { channel: self.unique_number(), ..socket.into() };
         self.inboxes.insert(address, Inbox { messages: VecDeque::new(), waker });
@@ -152,10 +152,18 @@ impl World {
         arrival.into_iter().chain(self.next_timer().map(|(at, _)| at)).min()
     }
 
-    /// Handles the next message or timer. If there is none until `end`, that is then the time.
-    pub fn step(&mut self, end: Duration) {
-        let timer = self.next_timer().filter(|(at, _)| *at <= end);
-        let arrives_first = |at: Duration| at <= timer.map_or(end, |(at, _)| at);
+    /// Handles all messages and timers until `end`, which is then the time.
+    pub fn run_until(&mut self, end: Duration) {
+        while self.next_event().is_some_and(|at| at <= end) {
+            self.step();
+        }
+        self.now = end;
+    }
+
+    /// Handles the next message or timer.
+    fn step(&mut self) {
+        let timer = self.next_timer();
+        let arrives_first = |at: Duration| timer.is_none_or(|(due, _)| at <= due);
         if let Some(next) = self.in_transit.first_entry().filter(|next| arrives_first(next.key().0))
         {
             let ((at, _), (from, to, bytes)) = next.remove_entry();
@@ -168,15 +176,13 @@ impl World {
                 None => {
                     if let Some(inbox) = self.inboxes.get_mut(&to) {
                         inbox.messages.push_back((from, bytes));
-                        inbox.waker.iter().for_each(Waker::wake_by_ref);
+                        inbox.waker.wake_by_ref();
                     }
                 }
             }
         } else if let Some((at, replica)) = timer {
             self.now = self.now.max(at);
             self.handle(replica, Input::Tick);
-        } else {
-            self.now = self.now.max(end);
         }
     }
 

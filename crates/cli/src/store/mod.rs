@@ -7,7 +7,7 @@ mod line;
 use crate::{CliError, call::to_cli_error, config_with, progress::Bar};
 use chinwag_node::{config::Config, protocol::ServiceTable, session::ClientError};
 use chinwag_proto::Service;
-use chinwag_runtime::client::Client;
+use chinwag_runtime::client::blocking::Client;
 use chinwag_services::Store;
 use clap::Args;
 use export::ExportError;
@@ -50,7 +50,7 @@ pub struct ImportArgs {
 
 /// Prints the keys as JSON lines.
 pub fn export(args: &ExportArgs) -> Result<(), CliError> {
-    let (_, mut client) = args.cluster.connect()?;
+    let (_, client) = args.cluster.connect()?;
     client.catch_up().map_err(|error| to_cli_error(&error))?;
 
     let bar = Bar::new();
@@ -69,7 +69,7 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
 
 /// Writes the keys of an export.
 pub fn import(args: &ImportArgs) -> Result<(), CliError> {
-    let (config, mut client) = args.cluster.connect()?;
+    let (config, client) = args.cluster.connect()?;
     let name = args.file.display();
     let bar = Bar::new();
     let input =

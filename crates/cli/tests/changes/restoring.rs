@@ -8,7 +8,7 @@ use chinwag_node::{
     wire::{SessionToken, Since},
 };
 use chinwag_proto::{Refusal, ReplicaId};
-use chinwag_runtime::{client::Client, net};
+use chinwag_runtime::{client::blocking::Client, net};
 use chinwag_services::{Counter, OrSet, Page, Store, StoreOp, StoreQuery};
 use std::{
     fs,
@@ -71,12 +71,12 @@ fn start_again(cluster: &mut Cluster) {
     }
 }
 
-fn write(client: &mut Client<Store>, key: usize, value: &str) {
+fn write(client: &Client<Store>, key: usize, value: &str) {
     let op = StoreOp::Put { key: format!("k{key}"), value: value.into() };
     client.update(op).unwrap();
 }
 
-fn read(client: &mut Client<Store>, key: usize) -> Option<String> {
+fn read(client: &Client<Store>, key: usize) -> Option<String> {
     let answer = client.query(StoreQuery::Get(format!("k{key}"))).unwrap();
     let values = answer.texts();
     assert!(values.len() <= 1, "{values:?}: each key has one writer");
@@ -84,7 +84,7 @@ fn read(client: &mut Client<Store>, key: usize) -> Option<String> {
 }
 
 /// Writes the client's own key and reads the others alternately, until `stop` is set.
-fn work(mut client: Client<Store>, own: usize, steps: &Mutex<Vec<Step>>, stop: &AtomicBool) {
+fn work(client: Client<Store>, own: usize, steps: &Mutex<Vec<Step>>, stop: &AtomicBool) {
     client.set_route(Route::Only(ReplicaId(0)));
     for n in 0.. {
         let begun = Instant::now();
@@ -92,10 +92,10 @@ fn work(mut client: Client<Store>, own: usize, steps: &Mutex<Vec<Step>>, stop: &
         let wrote = n % 2 == 0;
         let value = if wrote {
             let value = format!("{own}-{n}");
-            write(&mut client, key, &value);
+            write(&client, key, &value);
             Some(value)
         } else {
-            read(&mut client, key)
+            read(&client, key)
         };
         let step = Step { begun, ended: Instant::now(), key, wrote, value, seen: client.token() };
         steps.lock().unwrap().push(step);
@@ -162,20 +162,20 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         }
 
         // The session continues from the token that the client had when the backup began.
-        let mut client = cluster.client::<Store>(TIMEOUT);
+        let client = cluster.client::<Store>(TIMEOUT);
         client.set_route(Route::Only(ReplicaId(own as u16 % 3)));
         client.merge_token(&before.expect("each client did something before")).unwrap();
         for key in 0..CLIENTS {
-            let value = read(&mut client, key);
+            let value = read(&client, key);
             history.read(&name, &format!("k{key}"), value.as_deref());
         }
-        write(&mut client, own, "restored");
+        write(&client, own, "restored");
         history.write(&name, &format!("k{own}"), "restored", Outcome::Committed);
 
         // The token from after the backup contains lost updates. Neither a newer token nor a catch-up hides
         // this.
         let lost = &steps.last().unwrap().seen;
-        let mut with_newer = cluster.client::<Store>(TIMEOUT);
+        let with_newer = cluster.client::<Store>(TIMEOUT);
         with_newer.merge_token(lost).unwrap();
         with_newer.merge_token(&client.token()).unwrap();
         let query = with_newer.query(StoreQuery::Keys(Page::default()));
@@ -184,7 +184,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         let caught_up = client.catch_up();
         assert!(matches!(caught_up, Err(ClientError::Refused(Refusal::Restored))), "{caught_up:?}");
 
-        let mut client = cluster.client::<Store>(TIMEOUT);
+        let client = cluster.client::<Store>(TIMEOUT);
         client.merge_token(lost).unwrap();
         let query = client.query(StoreQuery::Keys(Page::default()));
         assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");

@@ -8,7 +8,7 @@ use crate::{
 };
 use chinwag_node::session::{ClientError, Route};
 use chinwag_proto::{Refusal, ReplicaId};
-use chinwag_runtime::client::Client;
+use chinwag_runtime::client::blocking::Client;
 use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
@@ -27,17 +27,17 @@ fn value(key: u64) -> String {
     (0..25_000).map(|_| format!("{:016x}", random.random::<u64>())).collect()
 }
 
-fn put(client: &mut Client<Store>, key: u64) -> Result<(), ClientError> {
+fn put(client: &Client<Store>, key: u64) -> Result<(), ClientError> {
     client.update(StoreOp::Put { key: key.to_string(), value: value(key) }).map(drop)
 }
 
-fn get(client: &mut Client<Store>, key: u64) -> Result<bool, ClientError> {
+fn get(client: &Client<Store>, key: u64) -> Result<bool, ClientError> {
     let expected = StoreAnswer::Values(vec![StoreValue::Text(value(key))]);
     Ok(client.query(StoreQuery::Get(key.to_string()))? == expected)
 }
 
 fn client_of(cluster: &Cluster, id: u16, timeout: Duration) -> Client<Store> {
-    let mut client = cluster.client(timeout);
+    let client = cluster.client(timeout);
     client.set_route(Route::Only(ReplicaId(id)));
     client
 }
@@ -45,9 +45,9 @@ fn client_of(cluster: &Cluster, id: u16, timeout: Duration) -> Client<Store> {
 /// Returns a cluster in which each replica has finished a checkpoint.
 fn filled(replicas: u16) -> Cluster {
     let cluster = Cluster::start::<Store>(replicas, 0);
-    let mut client = client_of(&cluster, 0, TIMEOUT);
+    let client = client_of(&cluster, 0, TIMEOUT);
     for key in 0..KEYS {
-        put(&mut client, key).unwrap();
+        put(&client, key).unwrap();
     }
     cluster.wait_until_all_agree::<Store>();
     for id in cluster.ids() {
@@ -58,8 +58,8 @@ fn filled(replicas: u16) -> Cluster {
 
 fn assert_complete(cluster: &Cluster, id: u16) {
     cluster.wait_until_ready::<Store>(id);
-    let mut client = client_of(cluster, id, TIMEOUT);
-    assert_eq!((0..KEYS).find(|key| !get(&mut client, *key).unwrap()), None);
+    let client = client_of(cluster, id, TIMEOUT);
+    assert_eq!((0..KEYS).find(|key| !get(&client, *key).unwrap()), None);
 }
 
 #[test]
@@ -113,8 +113,8 @@ fn single_replica_refuses_only_the_queries_for_lost_rows() {
     });
     cluster.wait_for::<Store>(0);
 
-    let mut client = client_of(&cluster, 0, TIMEOUT);
-    let answers = (0..KEYS).map(|key| get(&mut client, key));
+    let client = client_of(&cluster, 0, TIMEOUT);
+    let answers = (0..KEYS).map(|key| get(&client, key));
 
     let others: Vec<_> = answers.filter(|answer| !matches!(answer, Ok(true))).collect();
     let is_refused = |answer| matches!(answer, &Err(ClientError::Refused(Refusal::Damaged)));
@@ -175,7 +175,7 @@ fn damage(start: &Path, is_large: bool, random: &mut Xoshiro256PlusPlus) -> Stri
 fn survive_damages(count: usize) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(46);
     let mut cluster = Cluster::start::<Store>(3, 0);
-    let mut client = cluster.client::<Store>(TIMEOUT);
+    let client = cluster.client::<Store>(TIMEOUT);
     let text = value(0);
     let value_of = |key: usize| &text[key..][..if key < 4 { 60_000 } else { 2_000 }];
     let name = |key| format!("k{key:04}");
@@ -184,7 +184,7 @@ fn survive_damages(count: usize) {
         client.update(StoreOp::Put { key: name(key), value: value_of(key).into() }).unwrap();
     }
     wait_until("each replica has a checkpoint", || {
-        put(&mut client, 0).unwrap();
+        put(&client, 0).unwrap();
         (0..3).all(|id| !cluster.file(&format!("rm{id}/journal.1")).exists())
     });
     let mut damages = 0;
@@ -245,7 +245,7 @@ fn with_small_rows(keys: usize) -> (Cluster, Vec<(String, Vec<StoreValue>)>) {
     let cluster = Cluster::start::<Store>(3, 0);
     let text = value(0);
     let rows: Vec<_> = (0..keys).map(|key| (format!("k{key:04}"), &text[key..][..1_000])).collect();
-    let mut client = cluster.client::<Store>(TIMEOUT);
+    let client = cluster.client::<Store>(TIMEOUT);
     for part in rows.chunks(300) {
         let puts = part
             .iter()
@@ -253,7 +253,7 @@ fn with_small_rows(keys: usize) -> (Cluster, Vec<(String, Vec<StoreValue>)>) {
         client.update(StoreOp::Batch { conditions: Vec::new(), changes: puts.collect() }).unwrap();
     }
     wait_until("each replica has a checkpoint", || {
-        put(&mut client, 0).unwrap();
+        put(&client, 0).unwrap();
         (0..3).all(|id| !cluster.file(&format!("rm{id}/journal.1")).exists())
     });
     cluster.wait_until_all_agree::<Store>();
@@ -276,7 +276,7 @@ fn destroy_rows(cluster: &Cluster, id: u16, value: &StoreValue) {
 
 /// Returns the keys of [`with_small_rows`], if the replica can read all of them.
 fn read_small_rows(cluster: &Cluster, id: u16) -> Option<Vec<(String, Vec<StoreValue>)>> {
-    let mut client = client_of(cluster, id, TIMEOUT);
+    let client = client_of(cluster, id, TIMEOUT);
     let mut all = Vec::new();
     let mut next = Some(StoreQuery::Entries(Page { prefix: "k".into(), ..Page::default() }));
     while let Some(query) = next {
@@ -325,7 +325,7 @@ fn salvage_names_the_lost_rows_or_takes_them_from_another_directory() {
 #[test]
 fn salvage_takes_each_update_from_a_journal_that_has_it() {
     let mut cluster = Cluster::start::<Store>(2, 0);
-    let mut client = client_of(&cluster, 0, TIMEOUT);
+    let client = client_of(&cluster, 0, TIMEOUT);
     let values = ["first", "second", "third", "fourth"];
     for (key, value) in values.iter().enumerate() {
         client.update(StoreOp::Put { key: format!("k{key}"), value: (*value).into() }).unwrap();
@@ -368,9 +368,9 @@ fn restored(cluster: &mut Cluster, backup: &str) -> Vec<(String, Vec<StoreValue>
 #[test]
 fn member_that_was_killed_under_load_survives_damage_in_its_journal() {
     let mut cluster = Cluster::start::<Store>(2, 0);
-    let mut client = client_of(&cluster, 1, TIMEOUT);
+    let client = client_of(&cluster, 1, TIMEOUT);
     for key in 0..4 {
-        put(&mut client, key).unwrap();
+        put(&client, key).unwrap();
         cluster.wait_until_all_agree::<Store>();
     }
     cluster.kill(0);
@@ -382,7 +382,7 @@ fn member_that_was_killed_under_load_survives_damage_in_its_journal() {
     cluster.run(0);
 
     cluster.wait_until_ready::<Store>(0);
-    assert!(get(&mut client_of(&cluster, 0, TIMEOUT), 0).unwrap());
+    assert!(get(&client_of(&cluster, 0, TIMEOUT), 0).unwrap());
 }
 
 #[test]
@@ -419,7 +419,7 @@ fn serve_on_small_disk(cluster: &Cluster) -> Option<Process> {
 
 /// Sends an update until the replica takes it. While a checkpoint or a compaction runs, its rows are on the
 /// disk twice, so a small disk can be full for a moment.
-fn update_when_there_is_space(client: &mut Client<Store>, op: &StoreOp) {
+fn update_when_there_is_space(client: &Client<Store>, op: &StoreOp) {
     wait_until("the disk has space for an update", || match client.update(op.clone()) {
         Ok(_) => true,
         Err(ClientError::Refused(Refusal::DiskFull)) => false,
@@ -437,11 +437,11 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
         key: key.to_string(),
         value: text[key * 100..][..3_000].into(),
     };
-    let mut client = client_of(&cluster, 0, TIMEOUT);
-    let mut update_in_batches = |changes: Vec<StoreOp>| {
+    let client = client_of(&cluster, 0, TIMEOUT);
+    let update_in_batches = |changes: Vec<StoreOp>| {
         for part in changes.chunks(20) {
             let batch = StoreOp::Batch { conditions: Vec::new(), changes: part.to_vec() };
-            update_when_there_is_space(&mut client, &batch);
+            update_when_there_is_space(&client, &batch);
         }
     };
     let stored = 3_000;
@@ -463,7 +463,7 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
 fn deleting_keys_frees_a_full_disk() {
     let cluster = Cluster::of::<Store>(1);
     let Some(_replica) = serve_on_small_disk(&cluster) else { return };
-    let try_put = |key| match put(&mut client_of(&cluster, 0, Duration::from_secs(2)), key) {
+    let try_put = |key| match put(&client_of(&cluster, 0, Duration::from_secs(2)), key) {
         Ok(()) => true,
         Err(ClientError::Refused(Refusal::DiskFull) | ClientError::OutcomeUnknown { .. }) => false,
         Err(other) => panic!("{other}"),
@@ -473,10 +473,10 @@ fn deleting_keys_frees_a_full_disk() {
     let stored = (0..).find(|key| !try_put(*key) && is_full()).unwrap();
     assert!(stored > KEYS, "{stored}");
 
-    let mut client = client_of(&cluster, 0, TIMEOUT);
+    let client = client_of(&cluster, 0, TIMEOUT);
     for key in 0..stored {
-        assert!(get(&mut client, key).unwrap(), "{key}");
-        update_when_there_is_space(&mut client, &StoreOp::Delete(key.to_string()));
+        assert!(get(&client, key).unwrap(), "{key}");
+        update_when_there_is_space(&client, &StoreOp::Delete(key.to_string()));
     }
 
     for key in stored..stored + KEYS {

@@ -8,7 +8,7 @@ use chinwag_node::{
 };
 use chinwag_proto::{ReplicaId, Service};
 use chinwag_runtime::{
-    client::Client,
+    client::blocking::Client,
     net,
     server::{Server, ServerError, creation},
 };
@@ -277,14 +277,14 @@ impl Cluster {
     }
 
     pub fn status<S: Service>(&self, id: u16) -> Option<Status> {
-        self.client::<S>(TIMEOUT).connection().status(ReplicaId(id), STATUS_TIMEOUT)
+        self.client::<S>(TIMEOUT).status(ReplicaId(id), STATUS_TIMEOUT)
     }
 
     pub fn wait_until_all_agree<S: Service>(&self) {
         // One client for all attempts, because each new one needs a handshake with every replica.
-        let mut client = self.client::<S>(TIMEOUT);
+        let client = self.client::<S>(TIMEOUT);
         wait_until("all replicas hold and reflect the same", || {
-            self.statuses_through(&mut client).is_some_and(|all| {
+            self.statuses_through(&client).is_some_and(|all| {
                 let settled = |s: &Status| s.replica_ts == s.discarded;
                 let agrees =
                     |s: &Status| s.replica_ts == all[0].replica_ts && s.value_ts == s.replica_ts;
@@ -295,17 +295,17 @@ impl Cluster {
 
     /// Returns the status of each replica if all answer.
     pub fn statuses<S: Service>(&self) -> Option<Vec<Status>> {
-        self.statuses_through(&mut self.client::<S>(TIMEOUT))
+        self.statuses_through(&self.client::<S>(TIMEOUT))
     }
 
-    fn statuses_through<S: Service>(&self, client: &mut Client<S>) -> Option<Vec<Status>> {
-        let status = |id| client.connection().status(ReplicaId(id), STATUS_TIMEOUT);
+    fn statuses_through<S: Service>(&self, client: &Client<S>) -> Option<Vec<Status>> {
+        let status = |id| client.status(ReplicaId(id), STATUS_TIMEOUT);
         self.ids().into_iter().map(status).collect()
     }
 
     pub fn answers<S: Service>(&self, query: &S::Query) -> Vec<S::Answer> {
         let ask = |id| {
-            let mut client = self.client::<S>(TIMEOUT);
+            let client = self.client::<S>(TIMEOUT);
             client.set_route(Route::Only(ReplicaId(id)));
             client.query(query.clone()).unwrap()
         };

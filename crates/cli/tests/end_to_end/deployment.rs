@@ -18,7 +18,7 @@ use chinwag_node::{
     wire::Status,
 };
 use chinwag_proto::{MemberName, ReplicaId, Timestamp};
-use chinwag_runtime::{client::Client, settings};
+use chinwag_runtime::{client::blocking::Client, settings};
 use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -358,14 +358,14 @@ impl Deployment {
 
     /// Deletes these keys.
     pub fn delete<'a>(&self, keys: impl Iterator<Item = &'a String>) {
-        let mut client = self.client();
+        let client = self.client();
         for key in keys {
             client.update(StoreOp::Delete(key.clone())).expect("undisturbed replicas answer");
         }
     }
 
     fn read_replica(&self, id: ReplicaId) -> Data {
-        let mut client = self.client();
+        let client = self.client();
         client.set_route(Route::Only(id));
         let mut data = Data::new();
         let mut next = Some(StoreQuery::Entries(Page::default()));
@@ -381,10 +381,10 @@ impl Deployment {
     /// Waits until all members have applied the same updates and their logs are empty. Returns their
     /// timestamp.
     pub fn wait_until_settled(&self) -> Timestamp {
-        let mut client = self.client();
+        let client = self.client();
         let mut common = None;
         wait_until("all members have applied the same updates, and their logs are empty", || {
-            let Some(all) = self.statuses(&mut client) else { return false };
+            let Some(all) = self.statuses(&client) else { return false };
             common = all.values().next().map(|first| first.replica_ts.clone());
             all.values().all(|s| {
                 let is_quiet = s.log + s.pending + s.waiting == 0 && !s.full && !s.recovering;
@@ -396,8 +396,8 @@ impl Deployment {
     }
 
     /// Returns the status of each member, if all answer.
-    fn statuses(&self, client: &mut Client<Store>) -> Option<BTreeMap<MemberName, Status>> {
-        let all = client.connection().statuses(STATUS_TIMEOUT);
+    fn statuses(&self, client: &Client<Store>) -> Option<BTreeMap<MemberName, Status>> {
+        let all = client.statuses(STATUS_TIMEOUT);
         self.members().map(|(_, name)| Some((name, all.get(name.id.index())?.clone()?))).collect()
     }
 

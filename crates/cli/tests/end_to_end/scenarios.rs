@@ -71,7 +71,7 @@ fn replica_that_only_its_peers_reach_is_not_removed() {
 }
 
 fn put_at_rm1(deployment: &Deployment, value: &str) {
-    let mut client = deployment.client();
+    let client = deployment.client();
     client.set_route(Route::Only(ReplicaId(1)));
     client.update(StoreOp::Put { key: "door".into(), value: value.into() }).unwrap();
 }

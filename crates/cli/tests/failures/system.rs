@@ -19,7 +19,7 @@ fn ends_and_comes_back(limit: impl FnOnce(&Cluster) -> String, words: &[&str]) {
     cluster.run_with(0, |serve| {
         serve.stderr(log);
     });
-    let mut client = cluster.client::<OrSet>(TIMEOUT);
+    let client = cluster.client::<OrSet>(TIMEOUT);
     client.update(OrSetOp::Add("first".into())).unwrap();
     let mut acknowledged = BTreeSet::from(["first".to_owned()]);
 

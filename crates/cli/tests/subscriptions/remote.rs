@@ -9,7 +9,7 @@ use chinwag_node::{
     wire::{Notification, NotificationKind, Since},
 };
 use chinwag_proto::{ReplicaId, Service};
-use chinwag_runtime::client::Client;
+use chinwag_runtime::client::blocking::Client;
 use chinwag_services::{Counter, Store, StoreOp, StoreQuery};
 use serde_json::json;
 use std::{
@@ -20,14 +20,14 @@ use std::{
     time::Duration,
 };
 
-fn next<S: Service>(client: &mut Client<S>) -> Notification<S> {
+fn next<S: Service>(client: &Client<S>) -> Notification<S> {
     let mut all = std::iter::from_fn(|| client.next_notification(TIMEOUT).unwrap());
     all.find(|next| !super::is_about_contact(next)).expect("a notification")
 }
 
-fn subscribed<S: Service>(mut client: Client<S>, query: &S::Query) -> Client<S> {
+fn subscribed<S: Service>(client: Client<S>, query: &S::Query) -> Client<S> {
     client.subscribe(query, Since::Now).unwrap();
-    assert_eq!(next(&mut client).kind, NotificationKind::Started);
+    assert_eq!(next(&client).kind, NotificationKind::Started);
     client
 }
 
@@ -37,13 +37,13 @@ fn killed_replicas_lose_and_repeat_no_event() {
     const KILLS: u16 = 6;
     const SUBSCRIBERS: usize = 3;
     let mut cluster = Cluster::start_with_keys::<Counter>(3);
-    let mut writer = cluster.client::<Counter>(TIMEOUT);
+    let writer = cluster.client::<Counter>(TIMEOUT);
     let subscribers = [(); SUBSCRIBERS].map(|()| {
-        let mut client = subscribed(cluster.client::<Counter>(TIMEOUT), &());
+        let client = subscribed(cluster.client::<Counter>(TIMEOUT), &());
         thread::spawn(move || {
             let mut seen = Vec::new();
             while seen.last() != Some(&0) {
-                let news = next(&mut client);
+                let news = next(&client);
                 seen.extend(news.updates.iter().map(|update| *update.op));
                 assert_eq!(news.answer, Some(seen.iter().sum::<i64>().into()), "{news:?}");
             }
@@ -88,19 +88,19 @@ fn killed_replicas_lose_and_repeat_no_event() {
 #[test]
 fn subscriber_leaves_a_dead_replica() {
     let mut cluster = Cluster::start::<Counter>(2, 0);
-    let [mut client, mut writer] = [(); 2].map(|()| cluster.client::<Counter>(TIMEOUT));
+    let [client, writer] = [(); 2].map(|()| cluster.client::<Counter>(TIMEOUT));
     // A new replica accepts updates only after it has heard from its peer.
     writer.set_route(Route::Only(ReplicaId(1)));
     writer.update(0).unwrap();
     client.set_route(Route::Only(ReplicaId(0)));
     client.merge_token(&writer.token()).unwrap();
-    let mut client = subscribed(client, &());
+    let client = subscribed(client, &());
 
     cluster.kill(0);
     writer.update(5).unwrap();
 
     client.set_route(Route::Fastest);
-    assert_eq!(next(&mut client).answer, Some(5));
+    assert_eq!(next(&client).answer, Some(5));
     cluster.kill(1);
     client.set_timeout(Duration::ZERO);
     let next =
@@ -116,15 +116,15 @@ fn long_backlog_becomes_the_current_answer() {
     fs::write(site.path(0), format!("value_bytes_max = 20000\n{config}")).unwrap();
     site.run(crate::common::processes::reopen::<Store>(&site.path(0)));
     let query = StoreQuery::Get("key".into());
-    let mut client = subscribed(site.client::<Store>(), &query);
+    let client = subscribed(site.client::<Store>(), &query);
     let put = |text: &str| StoreOp::Put { key: "key".into(), value: text.repeat(20_000) };
 
     client.update(put("a")).unwrap();
-    let long = next(&mut client);
+    let long = next(&client);
     for text in ["b", "c", "d", "e"].iter() {
         client.update(put(text)).unwrap();
     }
-    let too_long = next(&mut client);
+    let too_long = next(&client);
 
     assert!(long.updates.iter().map(|update| &*update.op).eq([&put("a")]));
     assert_eq!(too_long.kind, NotificationKind::TooOld);
@@ -160,7 +160,7 @@ fn commands_treat_no_other_service_as_the_store() {
 #[test]
 fn named_key_carries_long_updates_and_notifications() {
     use chinwag_node::config::Config;
-    use chinwag_runtime::{client::AsyncClient, net::KeyRing};
+    use chinwag_runtime::{client::Client, net::KeyRing};
     let cluster = Cluster::start_with_keys::<Store>(1);
     let [all, own] = ["ring", "own"].map(|name| cluster.directory.path().join(name));
     let mut ring = KeyRing::read(&all).unwrap();
@@ -170,8 +170,7 @@ fn named_key_carries_long_updates_and_notifications() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let news = runtime.block_on(async {
-        let client =
-            AsyncClient::<Store>::builder(&config).timeout(TIMEOUT).connect().await.unwrap();
+        let client = Client::<Store>::builder(&config).timeout(TIMEOUT).connect().await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
         let position = client.next_notification().await.unwrap().unwrap().position;
         client.connection().restart();

@@ -123,12 +123,12 @@ pub enum ClientError {
         /// The number of later updates that failed as well.
         further: usize,
     },
-    /// Nothing was sent: the client was created before a `fork`, and belongs to the parent process.
+    /// Nothing was sent: the task of the client has ended, usually with the tokio runtime of `connect`.
     #[error(
-        "not sent: this client belongs to the process before a fork. Connect again, and pass the `token` of \
-         this client to `merge_token`"
+        "not sent: the task of this client has ended with its tokio runtime, or by a panic. Connect again, \
+         and pass the `token` of this client to `merge_token`"
     )]
-    Forked,
+    Stopped,
     /// A query was not answered in time. It has no effect, and may be asked again.
     #[error(
         "no replica answered in time, and the request has no effect. `chinwag doctor` shows which replicas \
@@ -195,7 +195,7 @@ impl ClientError {
     #[doc(hidden)]
     pub fn for_later_request(self) -> Self {
         match self {
-            Self::PostFailed { .. } | Self::Forked | Self::QueueFull => self,
+            Self::PostFailed { .. } | Self::Stopped | Self::QueueFull => self,
             _ => Self::EarlierUpdatePending,
         }
     }

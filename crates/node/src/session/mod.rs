@@ -1,5 +1,5 @@
-//! A client's session, without sockets and clocks. The blocking, the asynchronous and the simulated clients
-//! only move its bytes and its time, so they all have the same timeouts and errors.
+//! A client's session, without sockets and clocks. The real and the simulated clients only move its bytes and
+//! its time, so they all have the same timeouts and errors.
 //!
 //! | Part | Owns |
 //! |---|---|
@@ -139,8 +139,8 @@ pub struct Session {
     next_operation: u64,
     /// The version of the roster for which the requests and the subscription have their receivers.
     roster_version: u64,
-    /// The deadline of `requests` after the last input. Each waiting caller of a shared session asks for it,
-    /// and finding it takes time for each request in flight.
+    /// The deadline of `requests` after the last input. It is kept because finding it takes time for each
+    /// request in flight.
     requests_deadline: Option<Duration>,
 }
 
@@ -206,11 +206,13 @@ impl Session {
         self.next_operation += 1;
         let (requests, subscription, mut cx) = self.split(now);
         match operation {
-            Operation::Update(op) => requests.submit_request(&cx, id, Request::Update(op))?,
+            Operation::Update(op) => requests.submit_request(&mut cx, id, Request::Update(op))?,
             Operation::Independent(op) => {
-                requests.submit_request(&cx, id, Request::Independent(op))?
+                requests.submit_request(&mut cx, id, Request::Independent(op))?
             }
-            Operation::Query(query) => requests.submit_request(&cx, id, Request::Query(query))?,
+            Operation::Query(query) => {
+                requests.submit_request(&mut cx, id, Request::Query(query))?
+            }
             Operation::Persistent(op) => requests.submit_persistent(&cx, id, op)?,
             Operation::Keyed { key, client, op } => {
                 requests.submit_keyed(&mut cx, id, key, client, op)?;

@@ -16,8 +16,8 @@ pub struct OperationId(pub(super) u64);
 
 /// The work that a caller asks of a session.
 ///
-/// Operations begin in the order of their submission, except for [`Operation::AwaitNotification`]. The
-/// session's timeout counts from the submission.
+/// Operations begin in the order of their submission, except for [`Operation::AwaitNotification`], and for
+/// the queries of a shared session, which pass a catch-up. The timeout counts from the submission.
 #[derive(Debug)]
 pub enum Operation {
     /// Sends an update after all earlier requests have ended. Ends with [`Output::Acknowledged`].

@@ -13,9 +13,9 @@ use std::{
     fmt, io,
     net::{IpAddr, SocketAddr},
     panic::RefUnwindSafe,
+    pin::Pin,
     sync::Arc,
     task::Waker,
-    thread::ThreadId,
     time::Duration,
 };
 
@@ -203,27 +203,15 @@ pub trait Clock {
 }
 
 /// A network in memory with its own clock, which clients use in the place of sockets and of real time.
-///
-/// A *helper* is a thread that a client starts, for `post` or for a lease. Helpers run one at a time while
-/// another thread waits, and time stands still meanwhile. So they make no test less deterministic.
 pub trait VirtualNetwork: Clock + fmt::Debug + Send + Sync + RefUnwindSafe {
-    /// Opens the transport of a session. With a `waker`, it never waits, and reports each message there.
-    fn open(self: Arc<Self>, waker: Option<Waker>) -> Box<dyn Transport + Send>;
+    /// Opens the transport of a session. It never waits, and reports each message to `waker`.
+    fn open(self: Arc<Self>, waker: Waker) -> Box<dyn Transport + Send>;
 
     /// Returns a number that no earlier call has returned, in the place of a random one.
     fn unique_number(&self) -> u64;
 
-    /// Waits until `is_over` holds, at most for this virtual time. Any thread can call `is_over`.
-    fn wait(&self, time: Duration, is_over: Box<dyn Fn() -> bool + Send>);
-
-    /// Makes a new thread a helper.
-    fn add_helper(&self, thread: ThreadId);
-
-    /// Runs the whole work of a helper, which calls this method first.
-    fn run_helper(&self, work: &mut dyn FnMut());
-
-    /// Waits until the work of a helper has ended.
-    fn join_helper(&self, thread: ThreadId);
+    /// Lets virtual time pass, and runs the tasks of the clients, until the future has ended.
+    fn block_on(&self, future: Pin<&mut dyn Future<Output = ()>>);
 }
 
 impl PartialEq for dyn VirtualNetwork {

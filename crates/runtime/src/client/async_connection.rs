@@ -1,122 +1,114 @@
-//! Drives one connection from any number of futures.
-//!
-//! No future has a special role, because its owner may stop polling it at any time. Each one takes the lock,
-//! handles the messages and timers of all, and waits without the lock. So dropping a future between two
-//! steps loses nothing.
+//! The requests of a client without the types of its service, so that they are compiled once. `driver.rs`
+//! runs their operations, and `background.rs` sends the posted updates.
 
 use super::{
-    ClientBuilder, ConnectError, POSTED_MAX, QuicConnection,
-    connection::{OperationResult, acknowledgement, answer},
+    ClientBuilder, ConnectError,
+    background::{BackgroundSender, POSTED_MAX},
+    builder::Addresses,
+    connection::{acknowledgement, answer},
+    driver::{Driver, Signal},
 };
-use crate::net::{LOOKUP_POLL, Process};
+use crate::net::LOOKUP_POLL;
 use chinwag_node::{
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery},
+    config::Config,
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService},
     session::{
-        Acknowledged, CausalContext, ClientError, IdempotencyKey, Operation, OperationId, Output,
-        Route, Session,
+        Acknowledged, CausalContext, ClientError, IdempotencyKey, Operation, Output, Route, Session,
     },
     transport::Clock,
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
 };
-use chinwag_proto::{ClientId, Order, RequestId, Timestamp};
+use chinwag_proto::{ClientId, Order, ReplicaId, RequestId, Service, Timestamp};
 use std::{
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    task::Wake,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::{
-    runtime::Handle,
-    sync::Notify,
-    time::{sleep, timeout},
-};
+use tokio::{runtime::Handle, time::sleep};
 
-/// The session behind an [`AsyncClient`](super::AsyncClient), which documents its requests. The HTTP server
-/// uses the further methods.
+/// The session behind a [`Client`](super::Client), which documents its requests. The HTTP server uses the
+/// further methods.
 pub struct AsyncConnection {
-    connection: Mutex<QuicConnection>,
-    /// Wakes all futures after a message, and after a step that may have ended their operations or changed
-    /// the next deadline.
-    changed: Arc<Changes>,
+    driver: Driver,
     id: ClientId,
-    /// A copy outside the lock, because the child of a `fork` may find the lock held forever.
-    process: Process,
-    /// The number of reports of failed posts to any clone. It is outside the locks for the same reason.
-    failure_count: AtomicU64,
-    last_failure: Mutex<Option<ClientError>>,
+    /// To be locked before `driver`.
+    posts: Mutex<Posts>,
+    /// The configuration and the runtime with which the first `post` starts the background sender.
+    config: Box<Config>,
+    runtime: Handle,
 }
 
-struct Changes(Notify);
-
-impl Wake for Changes {
-    fn wake(self: Arc<Self>) {
-        self.0.notify_waiters();
-    }
+#[derive(Default)]
+struct Posts {
+    sender: Option<BackgroundSender>,
+    /// The number of reports of failed posts to any clone.
+    failure_count: u64,
+    last_failure: Option<ClientError>,
 }
 
 impl AsyncConnection {
     /// Looks up the names of the replicas. The first request connects to them.
     pub async fn connect(builder: ClientBuilder<Self>) -> Result<Self, ConnectError> {
-        let mut addresses = builder.look_up();
+        let mut addresses = Addresses::look_up(builder.config());
         while addresses.must_wait() {
             sleep(LOOKUP_POLL).await;
         }
-        let changed = Arc::new(Changes(Notify::new()));
-        let (connection, id) = builder.open(addresses, Some(Arc::clone(&changed).into()))?;
-        Ok(Self {
-            connection: Mutex::new(connection),
-            changed,
-            id,
-            process: Process::current(),
-            failure_count: AtomicU64::new(0),
-            last_failure: Mutex::new(None),
-        })
+
+        let config = Box::new(builder.config().clone());
+        let signal = Arc::<Signal>::default();
+        let (connection, id) = builder.open(addresses, Some(Arc::clone(&signal).into()))?;
+        let driver = Driver::spawn(connection, signal);
+        Ok(Self { driver, id, posts: Mutex::default(), config, runtime: Handle::current() })
     }
 
     // ---- settings and tokens ----
 
     pub(crate) fn set_route(&self, route: Route) {
-        self.lock().set_route(route);
+        self.driver.lock().connection.set_route(route);
+        if let Some(sender) = &self.posts().sender {
+            sender.set_route(route);
+        }
     }
 
     pub(crate) fn set_timeout(&self, timeout: Duration) {
-        self.lock().set_timeout(timeout);
+        self.driver.lock().connection.set_timeout(timeout);
+        if let Some(sender) = &self.posts().sender {
+            sender.set_timeout(timeout);
+        }
     }
 
     /// Returns the timestamp of all updates that the session has seen.
     pub fn seen(&self) -> Timestamp {
-        self.lock().seen().clone()
+        self.driver.lock().connection.seen().clone()
     }
 
     pub(crate) fn token(&self) -> SessionToken {
-        self.lock().token()
+        self.driver.lock().connection.token()
     }
 
     /// Returns a token with the present time, which an update with an idempotency key can take over.
     #[cfg(feature = "http")]
     pub(crate) fn dated_token(&self) -> SessionToken {
-        let connection = self.lock();
-        connection.session.token_at(chinwag_node::transport::Clock::time_ms(&connection.clock))
+        let connection = &self.driver.lock().connection;
+        connection.session.token_at(connection.clock.time_ms())
     }
 
     pub(crate) fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
-        self.lock().merge_token(token)
+        self.driver.lock().connection.merge_token(token)
     }
 
     /// Gives access to the tokens and settings of the session. Operations go through
     /// [`AsyncConnection::execute`].
     pub fn with_session<R>(&self, access: impl FnOnce(&mut Session) -> R) -> R {
-        access(&mut self.lock().session)
+        access(&mut self.driver.lock().connection.session)
     }
 
     /// Begins another session that has seen nothing: see [`Session::restart`].
     pub fn restart(&self) {
-        let connection = &mut *self.lock();
+        let mut state = self.driver.lock();
+        let connection = &mut state.connection;
         connection.session.restart(connection.clock.now(), self.id);
         connection.take_output();
-        self.changed.0.notify_waiters();
+        state.notify();
     }
 
     pub(crate) fn subscribe(
@@ -124,8 +116,9 @@ impl AsyncConnection {
         query: &ErasedQuery,
         since: Since,
     ) -> Result<(), SubscribeError> {
-        self.lock().subscribe(query, since)?;
-        self.changed.0.notify_waiters();
+        let mut state = self.driver.lock();
+        state.connection.subscribe(query, since)?;
+        state.notify();
         Ok(())
     }
 
@@ -167,12 +160,13 @@ impl AsyncConnection {
     pub(crate) async fn post(&self, op: ErasedOp) -> Result<RequestId, ClientError> {
         self.wait_for_posted(POSTED_MAX - 1).await.map_err(ClientError::for_later_request)?;
         self.execute(Operation::Flush).await.map_err(ClientError::for_later_request)?;
-        let catch_up = self.lock().prepare_post(&op)?;
-        if let Some(catch_up) = catch_up {
-            self.execute(catch_up).await?;
+
+        let needs_catch_up = self.with_session(|session| session.check_update(&op))?;
+        if needs_catch_up && self.posts().sender.as_ref().is_none_or(BackgroundSender::is_idle) {
+            self.catch_up(Some(ErasedService::order(&op))).await?;
         }
-        let posted = self.lock().try_post(op);
-        match posted {
+
+        match self.try_post(op) {
             Ok(id) => Ok(id),
             Err(op) => self.update(op).await.map(|done| done.id),
         }
@@ -203,7 +197,7 @@ impl AsyncConnection {
     pub(crate) async fn next_notification(&self) -> Result<Option<Notification>, ClientError> {
         loop {
             self.execute(Operation::AwaitNotification).await?;
-            let session = &mut self.lock().session;
+            let session = &mut self.driver.lock().connection.session;
             let notification = session.take_notification();
             // Otherwise, another future has taken the notification.
             if notification.is_some() || !session.is_subscribed() {
@@ -215,103 +209,70 @@ impl AsyncConnection {
     /// Returns the status of each replica, or `None` for those that do not answer in time.
     pub async fn statuses(&self, wait: Duration) -> Vec<Option<Status>> {
         let result = self.execute(Operation::StatusOfAll { wait }).await;
-        self.lock().statuses_of(result)
+        self.driver.lock().connection.statuses_of(result)
     }
 
-    async fn wait_for_posted(&self, open_max: usize) -> Result<(), ClientError> {
-        let barrier = self.lock_in_own_process()?.posted_barrier(open_max)?;
-        let Some(barrier) = barrier else { return Ok(()) };
-        barrier.wait_async().await;
-        let mut connection = self.lock();
-        let result = barrier.finish(&mut connection.session);
-        // Under the lock, so that a flush of another clone cannot end before the failure is kept.
-        if let Err(failure @ ClientError::PostFailed { .. }) = &result {
-            *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(failure.clone());
-            self.failure_count.fetch_add(1, Ordering::SeqCst);
-        }
-        result
-    }
-
-    pub(super) fn failure_count(&self) -> u64 {
-        self.failure_count.load(Ordering::SeqCst)
-    }
-
-    /// Returns the last report of a failed post, if there were more than `known` reports.
-    pub(super) fn last_failure_after(&self, known: u64) -> Option<ClientError> {
-        let last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.failure_count() > known { last.clone() } else { None }
+    pub(super) async fn status(&self, replica: ReplicaId, wait: Duration) -> Option<Status> {
+        let result = self.execute(Operation::Status { replicas: vec![replica], wait }).await;
+        self.driver.lock().connection.statuses_of(result).into_iter().nth(replica.index())?
     }
 
     /// Runs an operation of the session. Dropping the future cancels it.
     pub async fn execute(&self, operation: Operation) -> Result<Output, ClientError> {
-        let id = self.lock_in_own_process()?.submit(operation);
-        self.changed.0.notify_waiters();
-        Call { owner: self, id: id?, has_ended: false }.result().await
+        self.driver.execute(operation, None).await
     }
 
-    fn lock_in_own_process(&self) -> Result<MutexGuard<'_, QuicConnection>, ClientError> {
-        if self.process.is_current() { Ok(self.lock()) } else { Err(ClientError::Forked) }
+    // ---- posted updates ----
+
+    pub(super) fn failure_count(&self) -> u64 {
+        self.posts().failure_count
     }
 
-    fn lock(&self) -> MutexGuard<'_, QuicConnection> {
-        self.connection.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns the last report of a failed post, if there were more than `known` reports.
+    pub(super) fn last_failure_after(&self, known: u64) -> Option<ClientError> {
+        let posts = self.posts();
+        if posts.failure_count > known { posts.last_failure.clone() } else { None }
     }
-}
 
-impl Drop for AsyncConnection {
-    fn drop(&mut self) {
-        let connection = self.connection.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if self.process.is_current()
-            && let (Some(background), Ok(runtime)) =
-                (connection.take_background(), Handle::try_current())
-        {
-            // Dropping the background sender waits for its queue, which must not block other tasks.
-            runtime.spawn_blocking(|| drop(background));
+    pub(super) fn take_background(&self) -> Option<BackgroundSender> {
+        self.posts().sender.take()
+    }
+
+    /// Queues an update for the background sender. Returns the operation if its caller must wait for the
+    /// reply instead.
+    fn try_post(&self, op: ErasedOp) -> Result<RequestId, ErasedOp> {
+        if ErasedService::order(&op) != Order::Causal {
+            return Err(op);
         }
-    }
-}
 
-/// An operation in progress. Dropping this value cancels it.
-struct Call<'a> {
-    owner: &'a AsyncConnection,
-    id: OperationId,
-    has_ended: bool,
-}
-
-impl Call<'_> {
-    async fn result(mut self) -> OperationResult {
-        let changed = &self.owner.changed.0;
-        loop {
-            let (wait, change) = {
-                let connection = &mut *self.owner.lock();
-                if let Some(result) = connection.take_result(self.id) {
-                    self.has_ended = true;
-                    return result;
-                }
-                // Created under the lock and before the inbox is read, so that it misses no later step of
-                // another future, and no later message.
-                let change = changed.notified();
-                let has_received = connection.receive(Duration::ZERO);
-                let now = connection.clock.now();
-                if connection.handle_timeouts(now) || has_received {
-                    changed.notify_waiters();
-                    continue;
-                }
-                (connection.next_deadline(now).saturating_sub(now), change)
-            };
-            let _ = timeout(wait, change).await;
+        let mut posts = self.posts();
+        let connection = &mut self.driver.lock().connection;
+        if posts.sender.is_none() {
+            let _context = self.runtime.enter();
+            posts.sender = BackgroundSender::start(&self.config, &connection.session).ok();
         }
-    }
-}
 
-impl Drop for Call<'_> {
-    fn drop(&mut self) {
-        if self.has_ended {
-            return;
+        let Some(sender) = &mut posts.sender else { return Err(op) };
+        sender.post(&mut connection.session, op, connection.clock.time_ms())
+    }
+
+    /// Waits until at most `open_max` of the updates posted so far have no result.
+    async fn wait_for_posted(&self, open_max: usize) -> Result<(), ClientError> {
+        let barrier = self.posts().sender.as_ref().map(|sender| sender.barrier(open_max));
+        let Some(barrier) = barrier else { return Ok(()) };
+        barrier.wait().await;
+
+        // Under the lock, so that a flush of another clone cannot end before the failure is kept.
+        let mut posts = self.posts();
+        let result = self.with_session(|session| barrier.finish(session));
+        if let Err(failure @ ClientError::PostFailed { .. }) = &result {
+            posts.last_failure = Some(failure.clone());
+            posts.failure_count += 1;
         }
-        let Ok(mut connection) = self.owner.lock_in_own_process() else { return };
-        let _ = connection.cancel(self.id);
-        self.owner.changed.0.notify_waiters();
+        result
+    }
+
+    fn posts(&self) -> MutexGuard<'_, Posts> {
+        self.posts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

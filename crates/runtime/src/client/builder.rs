@@ -1,6 +1,6 @@
 //! Connects a client to the cluster that a configuration describes.
 
-use super::{AnyTransport, Client, ClientClock, Connection, QuicConnection};
+use super::{AnyTransport, ClientClock, Connection, QuicConnection};
 use crate::{
     net::{ClientOptions, Found, InProcess, KeyFile, LOOKUP_POLL, Lookups},
     settings::{self, MembersFile},
@@ -12,7 +12,7 @@ use chinwag_node::{
     transport::Clock,
     wire::{SessionError, SessionToken},
 };
-use chinwag_proto::{ClientId, Service, Timestamp};
+use chinwag_proto::{ClientId, Timestamp};
 use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::Duration};
 
 /// Why a client could not be created. Nothing was sent.
@@ -38,10 +38,10 @@ pub enum ConnectError {
     System(io::Error),
 }
 
-/// The options of a new [`Client`] or `AsyncClient`. `C` is the type of the client.
+/// The options of a new [`Client`](super::Client), async or blocking. `C` is the type of the client.
 ///
 /// ```no_run
-/// use chinwag::{Client, Config, services::Counter};
+/// use chinwag::{Config, blocking::Client, services::Counter};
 /// use std::time::Duration;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -142,7 +142,7 @@ impl<C> ClientBuilder<C> {
         Self { in_process, ..self }
     }
 
-    /// Returns the same options for the connection inside a typed client.
+    /// Returns the same options for the layer that a client wraps.
     pub(super) fn erased<E>(self) -> ClientBuilder<E> {
         let Self { service, config, timeout, token, client_id, seen, keys, in_process, .. } = self;
         ClientBuilder {
@@ -159,10 +159,8 @@ impl<C> ClientBuilder<C> {
         }
     }
 
-    /// Begins to look up the names of the replicas.
-    pub(super) fn look_up(&self) -> Addresses {
-        let (lookups, found) = settings::lookups(&self.config);
-        Addresses { clock: ClientClock::of(&self.config), lookups, found }
+    pub(super) fn config(&self) -> &Config {
+        &self.config
     }
 
     /// Creates the session. Also returns its identifier.
@@ -215,16 +213,33 @@ impl<C> ClientBuilder<C> {
         let mut connection = Connection::of(session, transport, clock);
         connection.continue_lookups(lookups, found);
         connection.members_file = self.members_file;
-        connection.allow_background(config);
         Ok((connection, client))
     }
 }
 
-impl<S: Service> ClientBuilder<Client<S>> {
-    /// Looks up the names of the replicas. The first request connects to them.
-    pub fn connect(self) -> Result<Client<S>, ConnectError> {
-        self.erased::<QuicConnection>().connect().map(Client::of)
+/// Opens the session that sends the posted updates of `session`, with the same addresses and settings.
+pub(super) fn open_sender(
+    config: &Config,
+    session: &Session,
+    waker: Waker,
+) -> io::Result<QuicConnection> {
+    let mut setup = session.setup();
+    let is_ipv6 = setup.replicas.iter().flatten().any(|address| address.is_ipv6());
+    let Addresses { clock, mut lookups, found } = Addresses::look_up(config);
+    lookups.is_ipv6 = is_ipv6;
+
+    let options = ClientOptions { is_ipv6, is_async: true, ..settings::client_options(config)? };
+    let transport = AnyTransport::open(&clock, options, Some(waker))?;
+    setup.client = clock.new_id()?;
+
+    let mut connection = Connection::new(setup, transport, clock);
+    connection.session.begin_at_nearest();
+    connection.continue_lookups(lookups, found);
+    connection.set_route(session.route());
+    if let Some(replica) = session.preferred() {
+        connection.prefer(replica);
     }
+    Ok(connection)
 }
 
 impl QuicConnection {
@@ -238,7 +253,7 @@ impl ClientBuilder<QuicConnection> {
     /// Looks up the names of the replicas, for a client of any service.
     #[doc(hidden)]
     pub fn connect(self) -> Result<QuicConnection, ConnectError> {
-        let mut addresses = self.look_up();
+        let mut addresses = Addresses::look_up(&self.config);
         while addresses.must_wait() {
             thread::sleep(LOOKUP_POLL);
         }
@@ -248,6 +263,12 @@ impl ClientBuilder<QuicConnection> {
 }
 
 impl Addresses {
+    /// Begins to look up the names of the replicas.
+    pub fn look_up(config: &Config) -> Self {
+        let (lookups, found) = settings::lookups(config);
+        Self { clock: ClientClock::of(config), lookups, found }
+    }
+
     /// Takes the finished lookups, and returns whether the client has to wait for further ones.
     pub fn must_wait(&mut self) -> bool {
         self.found.extend(self.lookups.take());

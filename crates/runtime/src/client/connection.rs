@@ -1,14 +1,12 @@
-//! A session with its transport and clock. The blocking and the asynchronous client differ only in how they
-//! wait, so everything else is here.
+//! A session with its transport and clock. A client drives it from a task, in `driver.rs`. An operator's tool
+//! and a simulation wait in the transport instead, for one request at a time.
 
-use super::background::{BackgroundSender, Barrier, POSTED_MAX};
 use crate::{
-    net::{Found, Lookups, Process},
+    net::{Found, Lookups},
     settings::MembersFile,
 };
 use chinwag_node::{
-    config::Config,
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable},
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
     session::{
         Acknowledged, ClientError, ClientSetup, Completion, KnownReplica, Operation, OperationId,
         Output, Route, Session, Transmit,
@@ -16,7 +14,7 @@ use chinwag_node::{
     transport::{Clock, Transport},
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError, description},
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, RequestId, Service, Timestamp};
+use chinwag_proto::{Order, Refusal, ReplicaId, Timestamp};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -26,23 +24,18 @@ use std::{
 const DRAINED_MAX: usize = 64;
 
 /// A caller waits at least this long, because a client with a timeout of zero would not read its socket.
-const WAIT_MIN: Duration = Duration::from_millis(1);
+pub(super) const WAIT_MIN: Duration = Duration::from_millis(1);
 
 pub(super) type OperationResult = Result<Output, ClientError>;
 
-/// A blocking client over any transport and clock, for tools and tests. [`Client`](super::Client) documents
-/// its requests.
+/// A session over any transport and clock. [`Client`](super::Client) documents its requests.
 pub struct Connection<T, C> {
     pub(super) session: Session,
     pub(super) transport: T,
     pub(super) clock: C,
     lookups: Lookups,
-    process: Process,
     /// The results that their callers have not taken yet.
-    results: BTreeMap<OperationId, OperationResult>,
-    /// The configuration from which the first `post` starts the background sender.
-    config: Option<Box<Config>>,
-    background: Option<BackgroundSender>,
+    pub(super) results: BTreeMap<OperationId, OperationResult>,
     /// The number of calls of [`Connection::value_reports`].
     pub(super) report_rounds: u32,
     pub(super) members_file: Option<MembersFile>,
@@ -68,10 +61,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             transport,
             clock,
             lookups: Lookups::none(),
-            process: Process::current(),
             results: BTreeMap::new(),
-            config: None,
-            background: None,
             report_rounds: 0,
             members_file: None,
             refusable: BTreeSet::new(),
@@ -86,37 +76,21 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         }
     }
 
-    /// Lets `post` open a further session with the cluster with this configuration.
-    pub(super) fn allow_background(&mut self, config: Config) {
-        self.config = Some(Box::new(config));
-    }
-
     // ---- settings and tokens ----
 
     /// Selects the replicas for all further requests.
     pub fn set_route(&mut self, route: Route) {
         self.session.set_route(route);
-        if let Some(background) = &self.background {
-            background.set_route(route);
-        }
     }
 
     /// Sets the total time after which the client gives up a request.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.session.set_timeout(timeout);
-        if let Some(background) = &mut self.background {
-            background.set_timeout(timeout);
-        }
     }
 
     /// See [`Session::prefer`].
     pub fn prefer(&mut self, replica: ReplicaId) {
         self.session.prefer(replica);
-    }
-
-    /// See [`Session::share`], which a client from `connect` has called.
-    pub fn share(&mut self) {
-        self.session.share();
     }
 
     /// See [`Session::build_on_latest`]. A client from `connect` begins with `true`.
@@ -149,11 +123,10 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.session.subscribe(query, since)
     }
 
-    // ---- blocking requests ----
+    // ---- blocking requests, for tools and simulations ----
 
     /// Sends an update, and waits until a replica has stored it.
     pub fn update(&mut self, op: ErasedOp) -> Result<Acknowledged<ErasedOp>, ClientError> {
-        self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
         self.call(Operation::Update(op)).map(acknowledgement)
     }
 
@@ -167,24 +140,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         &mut self,
         query: ErasedQuery,
     ) -> Result<(ErasedAnswer, Timestamp), ClientError> {
-        self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
         self.call(Operation::Query(query)).map(answer)
-    }
-
-    /// Queues an update for the background sender, if the update and the transport allow it.
-    pub fn post(&mut self, op: ErasedOp) -> Result<RequestId, ClientError> {
-        self.wait_for_posted(POSTED_MAX - 1).map_err(ClientError::for_later_request)?;
-        self.call(Operation::Flush).map_err(ClientError::for_later_request)?;
-        if let Some(catch_up) = self.prepare_post(&op)? {
-            self.call(catch_up)?;
-        }
-        self.try_post(op).or_else(|op| self.update(op).map(|done| done.id))
-    }
-
-    /// Waits until a replica has stored every update that is still in progress.
-    pub fn flush(&mut self) -> Result<(), ClientError> {
-        self.wait_for_posted(0)?;
-        self.call(Operation::Flush).map(drop)
     }
 
     /// Makes the session see all updates that the reachable replicas hold now.
@@ -202,7 +158,6 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     /// Catches up, and also makes the session see every ordered update that was acknowledged before.
     pub fn synchronize(&mut self) -> Result<(), ClientError> {
-        self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
         self.call(Operation::Synchronize).map(drop)
     }
 
@@ -212,7 +167,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         at_most: Duration,
     ) -> Result<Option<Notification>, ClientError> {
         let end = self.clock.now().saturating_add(at_most.max(WAIT_MIN));
-        let id = self.submit(Operation::AwaitNotification)?;
+        let id = self.submit(Operation::AwaitNotification, None)?;
         self.wait_until(id, end).unwrap_or_else(|| self.cancel(id))?;
         Ok(self.session.take_notification())
     }
@@ -245,12 +200,12 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     }
 
     fn call(&mut self, operation: Operation) -> OperationResult {
-        let id = self.submit(operation)?;
+        let id = self.submit(operation, None)?;
         self.wait_until(id, Duration::MAX).expect("the clock never reaches this time")
     }
 
     /// Drives the session until the operation ends. Returns `None` at `end`, while the operation continues.
-    pub(super) fn wait_until(&mut self, id: OperationId, end: Duration) -> Option<OperationResult> {
+    fn wait_until(&mut self, id: OperationId, end: Duration) -> Option<OperationResult> {
         loop {
             if let Some(result) = self.take_result(id) {
                 return Some(result);
@@ -266,25 +221,14 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         }
     }
 
-    fn wait_for_posted(&mut self, open_max: usize) -> Result<(), ClientError> {
-        let Some(barrier) = self.posted_barrier(open_max)? else { return Ok(()) };
-        barrier.wait();
-        barrier.finish(&mut self.session)
-    }
+    // ---- steps that never wait ----
 
-    // ---- steps that never wait, for both clients ----
-
-    pub(super) fn submit(&mut self, operation: Operation) -> Result<OperationId, ClientError> {
-        self.submit_made_at(self.clock.time_ms(), operation)
-    }
-
-    /// Submits an operation that the program has asked for at this time of day.
-    pub(super) fn submit_made_at(
+    /// Submits an operation that the program has asked for at this time of day, or with `None` now.
+    pub(super) fn submit(
         &mut self,
-        time_ms: u64,
         operation: Operation,
+        time_ms: Option<u64>,
     ) -> Result<OperationId, ClientError> {
-        self.check_process()?;
         // A status that has waited in the inbox can be from a cluster that was deleted since.
         let reads_statuses = matches!(
             operation,
@@ -293,13 +237,14 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         if reads_statuses || self.session.expects_messages() {
             self.drain_inbox();
         }
-        self.session.set_time(time_ms);
+        self.session.set_time(time_ms.unwrap_or_else(|| self.clock.time_ms()));
         let is_refusable =
             reads_statuses || matches!(operation, Operation::Update(_) | Operation::Query(_));
         let id = self.session.submit(self.clock.now(), operation)?;
         if is_refusable {
             self.refusable.insert(id);
         }
+        self.look_up_new_names();
         self.take_output();
         Ok(id)
     }
@@ -311,15 +256,13 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.take_result(id).expect("a cancelled operation has ended")
     }
 
-    pub(super) fn take_result(&mut self, id: OperationId) -> Option<OperationResult> {
+    fn take_result(&mut self, id: OperationId) -> Option<OperationResult> {
         self.results.remove(&id)
     }
 
     /// Handles the finished lookups and the due timers. Returns whether there were any.
     pub(super) fn handle_timeouts(&mut self, now: Duration) -> bool {
-        if let Some(names) = self.session.take_names() {
-            self.lookups.set_learnt(names);
-        }
+        self.look_up_new_names();
         if self.session.needs_lookup() {
             self.lookups.begin(now);
         }
@@ -337,6 +280,12 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             self.take_output();
         }
         is_due
+    }
+
+    fn look_up_new_names(&mut self) {
+        if let Some(names) = self.session.take_names() {
+            self.lookups.set_learnt(names);
+        }
     }
 
     /// Ends the requests of a client that all replicas refuse, which would otherwise wait in vain.
@@ -369,7 +318,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     }
 
     /// Waits at most `wait` for a message, and handles it. Returns whether one has arrived.
-    pub(super) fn receive(&mut self, wait: Duration) -> bool {
+    fn receive(&mut self, wait: Duration) -> bool {
         let Ok(Some((from, bytes))) = self.transport.receive(wait) else { return false };
         self.session.handle_message_from(self.clock.now(), from.socket, &bytes);
         if let (Some(file), Some(known)) = (&mut self.members_file, self.session.known_group())
@@ -381,13 +330,9 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         true
     }
 
-    /// Handles the messages that have arrived.
-    fn drain_inbox(&mut self) {
-        for _ in 0..DRAINED_MAX {
-            if !self.receive(Duration::ZERO) {
-                return;
-            }
-        }
+    /// Handles the messages that have arrived. Returns whether further ones may be waiting.
+    pub(super) fn drain_inbox(&mut self) -> bool {
+        (0..DRAINED_MAX).all(|_| self.receive(Duration::ZERO))
     }
 
     /// Sends the messages of the session, and stores its results.
@@ -423,43 +368,6 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             _ => vec![None; self.session.number_count().into()],
         }
     }
-
-    /// Returns the barrier that opens when at most `open_max` of the updates posted so far have no result.
-    /// `None` if the client has never posted.
-    pub(super) fn posted_barrier(&self, open_max: usize) -> Result<Option<Barrier>, ClientError> {
-        let Some(background) = &self.background else { return Ok(None) };
-        self.check_process()?;
-        Ok(Some(background.barrier(open_max)))
-    }
-
-    /// Checks an update for `post`, and returns the catch-up that must come before it.
-    pub(super) fn prepare_post(&self, op: &ErasedOp) -> Result<Option<Operation>, ClientError> {
-        let needs_catch_up = self.session.check_update(op)?
-            && self.background.as_ref().is_none_or(BackgroundSender::is_idle);
-        Ok(needs_catch_up.then(|| Operation::CatchUp(Some(ErasedService::order(op)))))
-    }
-
-    /// Queues an update for the background sender. Returns the operation if its caller must wait for the
-    /// reply instead.
-    pub(super) fn try_post(&mut self, op: ErasedOp) -> Result<RequestId, ErasedOp> {
-        if ErasedService::order(&op) != Order::Causal {
-            return Err(op);
-        }
-        if let (None, Some(config)) = (&self.background, &self.config) {
-            self.background = BackgroundSender::start(config, &self.session).ok();
-        }
-        let Some(background) = &mut self.background else { return Err(op) };
-        background.post(&mut self.session, op)
-    }
-
-    #[cfg(feature = "tokio")]
-    pub(super) fn take_background(&mut self) -> Option<BackgroundSender> {
-        self.background.take()
-    }
-
-    pub(super) fn check_process(&self) -> Result<(), ClientError> {
-        if self.process.is_current() { Ok(()) } else { Err(ClientError::Forked) }
-    }
 }
 
 pub(super) fn acknowledgement(output: Output) -> Acknowledged<ErasedOp> {
@@ -474,46 +382,4 @@ pub(super) fn answer(output: Output) -> (ErasedAnswer, Timestamp) {
         unreachable!("a query ends with its answer")
     };
     (answer, ts)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::net::{ClientOptions, ClientTransport, SystemClock};
-    use chinwag_node::wire::{ClusterId, Codec};
-    use chinwag_proto::{ClientId, Membership};
-    use chinwag_services::Counter;
-
-    #[test]
-    fn client_of_another_process_sends_nothing() {
-        let address = std::net::SocketAddr::from(([127, 0, 0, 1], 9));
-        let mut transport = ClientTransport::open_alone(ClientOptions::default()).unwrap();
-        transport.set_process(Process::OTHER);
-        let setup = ClientSetup {
-            client: ClientId(1),
-            incarnation: 0,
-            codec: Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<Counter>()),
-            replicas: vec![Some(address)],
-            retry_after: Duration::from_millis(200),
-            give_up_after: Duration::from_secs(1),
-            update_copies: 1,
-        };
-        let mut client = Connection::new(setup, transport, SystemClock::default());
-        client.process = Process::OTHER;
-
-        let errors = [
-            client.update(ErasedOp::new::<Counter>(1)).err(),
-            client.post(ErasedOp::new::<Counter>(1)).err(),
-            client.query(ErasedQuery::new::<Counter>(())).err(),
-            client.synchronize().err(),
-            client.next_notification(Duration::ZERO).err(),
-        ];
-
-        assert!(
-            errors.iter().all(|error| matches!(error, Some(ClientError::Forked))),
-            "{errors:?}"
-        );
-        assert!(client.transport.send(address.into(), Vec::new()).is_err());
-        assert!(client.transport.receive(Duration::ZERO).is_err());
-    }
 }

@@ -1,7 +1,7 @@
 //! The clock and the transport of a client: those of the system, or those of a `testing::Cluster`.
 
 use super::random_client_id;
-use crate::net::{ClientOptions, ClientTransport, SystemClock};
+use crate::net::{ClientOptions, ClientTransport, SystemClock, background_runtime};
 use chinwag_node::{
     config::Config,
     transport::{Address, Clock, Link, Transport, VirtualNetwork},
@@ -10,13 +10,15 @@ use chinwag_proto::ClientId;
 use std::{
     io,
     net::SocketAddr,
+    pin::{Pin, pin},
     sync::Arc,
-    task::Waker,
-    thread::{self, JoinHandle},
+    task::{Context, Wake, Waker},
+    thread::{self, Thread},
     time::{Duration, Instant},
 };
+use tokio::task::coop::unconstrained;
 
-/// The clock of a client. It also starts the client's threads, because virtual time must wait for them.
+/// The clock of a client. Blocking calls wait through it, because virtual time passes only then.
 #[derive(Clone, Debug)]
 pub struct ClientClock {
     origin: Instant,
@@ -47,41 +49,37 @@ impl ClientClock {
         Ok(ClientId(network.unique_number()))
     }
 
-    /// Waits until `is_over` holds, at most for `time`. The thread that makes it hold unparks this one.
-    pub(super) fn park(&self, time: Duration, is_over: impl Fn() -> bool + Send + 'static) {
-        if let Some(network) = &self.network {
-            return network.wait(time, Box::new(is_over));
+    /// Blocks the thread until a future has ended. Its tasks and timers belong to the background runtime, or
+    /// to that of the virtual network.
+    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut output = None;
+        let work = async { output = Some(future.await) };
+        match &self.network {
+            Some(network) => network.block_on(pin!(work)),
+            None => park_until_ready(pin!(work)),
         }
-        let began = Instant::now();
-        while !is_over()
-            && let Some(left) = time.checked_sub(began.elapsed())
-        {
-            thread::park_timeout(left);
-        }
+        output.expect("the future has ended")
     }
+}
 
-    pub(super) fn spawn<T: Send + 'static>(
-        &self,
-        name: &str,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> io::Result<JoinHandle<T>> {
-        let builder = thread::Builder::new().name(name.into());
-        let Some(network) = &self.network else { return builder.spawn(work) };
-        let of_thread = Arc::clone(network);
-        let handle = builder.spawn(move || {
-            let (mut work, mut result) = (Some(work), None);
-            of_thread.run_helper(&mut || result = work.take().map(|work| work()));
-            result.expect("the network runs the work once")
-        })?;
-        network.add_helper(handle.thread().id());
-        Ok(handle)
+/// Polls a future on this thread. Unlike `Runtime::block_on`, this does not panic inside a task, where a
+/// blocking client can be dropped.
+fn park_until_ready(future: Pin<&mut dyn Future<Output = ()>>) {
+    let _context = background_runtime().enter();
+    let waker = Waker::from(Arc::new(Unparker(thread::current())));
+    // The budget of a surrounding task is not refilled while that task blocks.
+    let mut future = pin!(unconstrained(future));
+
+    while future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
+        thread::park();
     }
+}
 
-    /// Lets a thread of [`ClientClock::spawn`] run to its end, if it cannot do so by itself.
-    pub(super) fn let_finish<T>(&self, handle: &JoinHandle<T>) {
-        if let Some(network) = &self.network {
-            network.join_helper(handle.thread().id());
-        }
+struct Unparker(Thread);
+
+impl Wake for Unparker {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
     }
 }
 
@@ -111,6 +109,7 @@ impl AnyTransport {
         waker: Option<Waker>,
     ) -> io::Result<Self> {
         if let Some(network) = &clock.network {
+            let waker = waker.ok_or(io::ErrorKind::Unsupported)?;
             return Ok(Self::Virtual(Arc::clone(network).open(waker)));
         }
         let mut transport = ClientTransport::open(options)?;

@@ -1,27 +1,25 @@
-//! [`Lease`]: a lock in the store that its holder renews. The store decides who holds it, and the ticks of
-//! the leader end it.
+//! [`Lease`]: a lock in the store that its holder renews. `chinwag_node::lease` makes the decisions.
 
 use super::{Client, ClientClock, ConnectError};
 use chinwag_node::{
     config::Config,
     lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Request},
-    session::{Acknowledged, ClientError},
+    session::{Acknowledged, ClientError, Session},
     wire::{SessionError, Since},
 };
 use chinwag_services::{Condition, Store, StoreOp, StoreQuery};
-use std::{
-    fmt, io,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    thread::JoinHandle,
-    time::Duration,
+use std::{fmt, io, sync::Arc, time::Duration};
+use tokio::{
+    sync::oneshot::{self, Receiver, Sender},
+    task::JoinHandle,
+    time::{sleep, timeout},
 };
 
 /// A lock on a key of the [`Store`], which ends by itself if its holder crashes.
 ///
-/// A thread renews the lease until it is released or dropped. All of this needs a majority of the replicas.
+/// A task renews the lease, so work that blocks the runtime can lose it. After a drop, the task frees the
+/// lock, unless the runtime ends first. All of this needs a majority of the replicas.
+///
 /// A process can pause between [`Lease::is_held`] and its work. So write to the store with [`Lease::update`],
 /// and let any other resource check the [fencing number](Lease::fence).
 ///
@@ -29,21 +27,24 @@ use std::{
 /// use chinwag::{Client, Config, Lease, services::StoreOp};
 /// use std::time::Duration;
 ///
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let config = Config::read("cluster.toml")?;
-/// let mut client = Client::connect(&config)?;
-/// let lease = Lease::acquire(&config, &mut client, "printer", Duration::from_secs(10), None)?;
+/// let client = Client::connect(&config).await?;
+/// let lease = Lease::acquire(&config, &client, "printer", Duration::from_secs(10), None).await?;
 /// println!("printing with fencing number {}", lease.fence());
-/// lease.update(&mut client, StoreOp::Add { key: "pages".into(), amount: 3 })?;
-/// lease.release(&mut client)?;
+/// lease.update(&client, StoreOp::Add { key: "pages".into(), amount: 3 }).await?;
+/// lease.release(&client).await?;
 /// # Ok(())
 /// # }
 /// ```
 pub struct Lease {
     holding: Arc<Holding>,
     clock: ClientClock,
-    /// The flag stops the thread, which returns its client.
-    renewer: Option<(Arc<AtomicBool>, JoinHandle<Client<Store>>)>,
+    /// The session of the task.
+    own: Client<Store>,
+    /// Dropping the sender lets the task free the lock.
+    stop: Sender<()>,
+    task: JoinHandle<Result<(), ClientError>>,
 }
 
 /// The reason why a [`Lease`] was not acquired, or did not last until its release.
@@ -82,8 +83,8 @@ pub enum LeaseError {
     /// The client belongs to another cluster than the configuration.
     #[error(transparent)]
     Session(#[from] SessionError),
-    /// The operating system gives no random number or no thread.
-    #[error("cannot prepare the renewals of the lease: {0}")]
+    /// The operating system gives no random number, or the runtime of the lease has ended.
+    #[error("cannot run the renewals of the lease: {0}")]
     System(#[from] io::Error),
 }
 
@@ -107,33 +108,34 @@ impl Lease {
     /// Afterwards `client` sees everything that earlier holders had seen when they released the lock. The
     /// lease has its own connection, so that slow requests of `client` delay no renewal. Waiting clients get
     /// the lock in the order of their arrival.
-    pub fn acquire(
+    ///
+    /// If the future is dropped, its place in the queue stays for up to ten seconds.
+    pub async fn acquire(
         config: &Config,
-        client: &mut Client<Store>,
+        client: &Client<Store>,
         key: &str,
         ttl: Duration,
         wait: Option<Duration>,
     ) -> Result<Self, LeaseError> {
-        let mut own = Client::connect(config)?;
-        own.connection.session.replace_only_seen();
+        let own = Client::connect(config).await?;
+        own.connection().with_session(Session::replace_only_seen);
         own.merge_token(&client.token())?;
         // Otherwise a wrong configuration would look like a lock that is never free.
-        own.catch_up_nearest()?;
-        let clock = own.connection.clock.clone();
+        own.catch_up_nearest().await?;
+
+        let clock = ClientClock::of(config);
         let mut acquisition = begin(&clock, key, ttl, wait)?;
-        let holding = wait_for_turn(&clock, &mut own, &mut acquisition, key).inspect_err(|_| {
+        let turn = wait_for_turn(&clock, &own, &mut acquisition, key).await;
+        if let (Err(_), Some(request)) = (&turn, acquisition.leave()) {
             // After an error, the place expires.
-            let _ = acquisition.leave().map(|request| send(&mut own, request));
-        })?;
+            let _ = send(&own, request).await;
+        }
+        let holding = turn?;
         client.merge_token(&own.token())?;
 
-        let stop = Arc::default();
-        let (shared, stopped) = (Arc::clone(&holding), Arc::clone(&stop));
-        let thread = clock.spawn("lease", move || {
-            renew(&shared, &mut own, &stopped);
-            own
-        })?;
-        Ok(Self { holding, clock, renewer: Some((stop, thread)) })
+        let (stop, stopped) = oneshot::channel();
+        let task = tokio::spawn(hold(clock.clone(), Arc::clone(&holding), own.clone(), stopped));
+        Ok(Self { holding, clock, own, stop, task })
     }
 
     /// Returns the fencing number, which is greater than that of every earlier holder. A resource refuses
@@ -161,45 +163,35 @@ impl Lease {
     /// Every later holder sees it, even if the release fails.
     ///
     /// Errors: [`LeaseError::Lost`], after which the update has no effect, or those of [`Client::update`].
-    pub fn update(
+    pub async fn update(
         &self,
-        client: &mut Client<Store>,
+        client: &Client<Store>,
         op: StoreOp,
     ) -> Result<Acknowledged<StoreOp>, LeaseError> {
-        let result = client.update(self.holding.guarded(self.clock.instant(), op)?);
+        let result = client.update(self.holding.guarded(self.clock.instant(), op)?).await;
         result.map_err(|error| self.holding.on_guarded_error(self.clock.instant(), error).into())
     }
 
-    /// Frees the lock. The next holder sees everything that `client` has seen.
+    /// Frees the lock. The next holder sees everything that `client` has seen. After a drop, it is only
+    /// certain to see the guarded writes.
     ///
     /// Errors: the lease was lost before, or the release is not confirmed.
-    pub fn release(mut self, client: &mut Client<Store>) -> Result<(), LeaseError> {
-        let was_held = self.is_held();
-        let mut own = self.stop().expect("only `release` and `drop` stop the thread");
+    pub async fn release(self, client: &Client<Store>) -> Result<(), LeaseError> {
+        let Self { holding, clock, own, stop, task } = self;
+        let was_held = holding.is_held(clock.instant());
         // Posted updates belong to the holder's work too.
-        let flushed = client.flush();
+        let flushed = client.flush().await;
         own.merge_token(&client.token())?;
-        let released = send(&mut own, self.holding.release()).map(drop);
-        self.holding.on_release(was_held, released.and(flushed))?;
+        drop(stop);
+        holding.on_release(was_held, task.await.map_err(io::Error::from)?.and(flushed))?;
         Ok(client.merge_token(&own.token())?)
     }
 
-    fn stop(&mut self) -> Option<Client<Store>> {
-        let (stop, thread) = self.renewer.take()?;
-        stop.store(true, Ordering::Relaxed);
-        thread.thread().unpark();
-        self.clock.let_finish(&thread);
-        Some(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    }
-}
-
-/// Frees the lock. After an error, the lease ends by itself. Unlike [`Lease::release`], this hands only the
-/// guarded writes on to the next holder.
-impl Drop for Lease {
-    fn drop(&mut self) {
-        if let Some(mut own) = self.stop() {
-            let _ = send(&mut own, self.holding.release());
-        }
+    /// Frees the lock as a drop does, and waits for the end of that attempt.
+    pub(super) async fn close(self) {
+        drop(self.stop);
+        // After an error, the lease ends by itself.
+        let _ = self.task.await;
     }
 }
 
@@ -209,8 +201,63 @@ impl fmt::Debug for Lease {
     }
 }
 
+/// Renews the lease while it lasts, and frees the lock when the channel closes.
+async fn hold(
+    clock: ClientClock,
+    holding: Arc<Holding>,
+    client: Client<Store>,
+    mut stopped: Receiver<()>,
+) -> Result<(), ClientError> {
+    while timeout(holding.pause(clock.instant()).unwrap_or(Duration::MAX), &mut stopped)
+        .await
+        .is_err()
+    {
+        let sent = clock.instant();
+        if let Some(renewal) = holding.renewal(sent) {
+            let result = send(&client, renewal).await.map(drop);
+            holding.on_renewal(clock.instant(), sent, result);
+        }
+    }
+    send(&client, holding.release()).await.map(drop)
+}
+
+async fn wait_for_turn(
+    clock: &ClientClock,
+    client: &Client<Store>,
+    acquisition: &mut Acquisition,
+    key: &str,
+) -> Result<Arc<Holding>, Failure> {
+    loop {
+        let result = send(client, acquisition.attempt(clock.instant())?).await;
+        let mut next = acquisition.on_reply(clock.instant(), result)?;
+        let is_subscribed =
+            client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok();
+        while is_subscribed
+            && let Next::Watch(until) = next
+            && let left = until.saturating_duration_since(clock.instant())
+            && let Ok(Ok(Some(news))) = timeout(left, client.next_notification()).await
+        {
+            if let Some(answer) = news.answer {
+                next = acquisition.on_queue(clock.instant(), &answer);
+            }
+        }
+        if let Next::Hold(holding) = next {
+            return Ok(holding);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn send(
+    client: &Client<Store>,
+    request: Request,
+) -> Result<Acknowledged<StoreOp>, ClientError> {
+    client.set_timeout(request.timeout);
+    client.update(request.op).await
+}
+
 /// Begins the attempts to take a lock, under a name that no other holder has.
-pub(super) fn begin(
+fn begin(
     clock: &ClientClock,
     key: &str,
     ttl: Duration,
@@ -220,55 +267,4 @@ pub(super) fn begin(
     let process = if clock.network.is_some() { 0 } else { std::process::id() };
     let holder = format!("process {process} ({:016x})", clock.new_id()?.0);
     Ok(Acquisition::new(clock.instant(), key, holder, ttl, wait))
-}
-
-/// Renews the lease until it is lost, or until the flag is set.
-fn renew(holding: &Holding, client: &mut Client<Store>, stopped: &Arc<AtomicBool>) {
-    let clock = client.connection.clock.clone();
-    while let Some(pause) = holding.pause(clock.instant()) {
-        let flag = Arc::clone(stopped);
-        clock.park(pause, move || flag.load(Ordering::Relaxed));
-        if stopped.load(Ordering::Relaxed) {
-            return;
-        }
-        let sent = clock.instant();
-        let Some(renewal) = holding.renewal(sent) else { return };
-        let result = send(client, renewal).map(drop);
-        holding.on_renewal(clock.instant(), sent, result);
-    }
-}
-
-fn wait_for_turn(
-    clock: &ClientClock,
-    client: &mut Client<Store>,
-    acquisition: &mut Acquisition,
-    key: &str,
-) -> Result<Arc<Holding>, Failure> {
-    loop {
-        let result = send(client, acquisition.attempt(clock.instant())?);
-        let mut next = acquisition.on_reply(clock.instant(), result)?;
-        let is_subscribed =
-            client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok();
-        while is_subscribed
-            && let Next::Watch(until) = next
-            && let Some(left) = until.checked_duration_since(clock.instant())
-            && let Ok(news) = client.next_notification(left)
-        {
-            if let Some(answer) = news.and_then(|news| news.answer) {
-                next = acquisition.on_queue(clock.instant(), &answer);
-            }
-        }
-        if let Next::Hold(holding) = next {
-            return Ok(holding);
-        }
-        clock.park(RETRY_PAUSE, || false);
-    }
-}
-
-fn send(
-    client: &mut Client<Store>,
-    request: Request,
-) -> Result<Acknowledged<StoreOp>, ClientError> {
-    client.set_timeout(request.timeout);
-    client.update(request.op)
 }

@@ -1,32 +1,30 @@
-//! The clients of a cluster: [`Client`] for threads, and `AsyncClient` for tokio.
+//! The client of a cluster. It moves bytes and time for a [`Session`](chinwag_node::session::Session), which
+//! makes all decisions.
 //!
-//! They move bytes and time for a [`Session`](chinwag_node::session::Session), which makes all decisions.
-//! Both are thin shells with the types of a service, around a connection that is compiled once.
+//! Each layer wraps the next one:
+//!
+//! | Layer | Adds |
+//! |---|---|
+//! | [`blocking::Client`] | waiting without a runtime |
+//! | [`Client`] | the types of a service |
+//! | [`AsyncConnection`] | concurrent calls, and a task for replies and timers |
+//! | [`Connection`] | the transport, the clock and the lookup of names |
 
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
-#[cfg(feature = "tokio")]
-mod async_client;
-#[cfg(feature = "tokio")]
 mod async_connection;
-#[cfg(feature = "tokio")]
-mod async_lease;
 mod background;
+pub mod blocking;
 mod builder;
 mod connection;
+mod driver;
 mod environment;
 mod lease;
 mod session_file;
 mod tools;
 
-#[cfg(feature = "tokio")]
-pub use async_client::AsyncClient;
-#[cfg(feature = "tokio")]
 pub use async_connection::AsyncConnection;
-#[cfg(feature = "tokio")]
-pub use async_lease::AsyncLease;
-pub use background::POSTED_MAX;
 pub use builder::{ClientBuilder, ConnectError, random_client_id};
 pub use connection::Connection;
 pub use environment::{AnyTransport, ClientClock};
@@ -36,17 +34,25 @@ pub use session_file::{SessionFile, SessionFileError};
 use chinwag_node::{
     config::Config,
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
-    session::{Acknowledged, ClientError, Route},
+    session::{Acknowledged, ClientError, Operation, Route},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use chinwag_proto::{Order, RequestId, Service};
 use chinwag_services::{Context, Store, StoreAnswer, StoreQuery};
-use std::{fmt, marker::PhantomData, time::Duration};
+use std::{
+    fmt,
+    marker::PhantomData,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
-/// The connection of a [`Client`].
+/// The connection of a [`Client`], or of an operator's tool.
 pub type QuicConnection = Connection<AnyTransport, ClientClock>;
 
-/// A blocking client of a cluster: one session.
+/// A client of a cluster: one session. Programs without tokio use [`blocking::Client`].
 ///
 /// The client selects a replica, repeats lost requests, and gives the session guarantees. After an error,
 /// [`ClientError::had_no_effect`] tells whether an update can still take effect.
@@ -54,16 +60,46 @@ pub type QuicConnection = Connection<AnyTransport, ClientClock>;
 /// ```no_run
 /// use chinwag::{Client, Config, services::Counter};
 ///
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let mut client = Client::<Counter>::connect(&Config::read("cluster.toml")?)?;
-/// client.update(5)?;
-/// println!("{}", client.query(())?); // includes the update
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let client = Client::<Counter>::connect(&Config::read("cluster.toml")?).await?;
+/// let writer = client.clone();
+/// tokio::spawn(async move { writer.update(5).await }).await??;
+/// println!("{}", client.query(()).await?); // includes the update of the clone
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Clones
+///
+/// Clones are cheap, and share one session: the updates that it has seen, its settings, and its subscription.
+/// So a clone reads the writes of every other clone. Calls that overlap run concurrently, and have no order.
+/// Up to 64 requests are in flight, and further ones wait. While 10,000 calls are in progress, further ones
+/// fail with [`ClientError::QueueFull`].
+///
+/// # The runtime
+///
+/// A task on the runtime of `connect` handles the replies and timeouts. That runtime must have its drivers
+/// for I/O and time, as with `#[tokio::main]`. After its end, requests fail with [`ClientError::Stopped`].
+///
+/// # Dropped futures
+///
+/// Dropping the future of a request acts like a timeout. A query or an unsent update has no effect. An update
+/// that was sent may or may not take effect, and the session repeats it during its next calls.
 pub struct Client<S: Service> {
-    connection: QuicConnection,
+    connection: Arc<AsyncConnection>,
+    /// The number of reports of failed posts that this clone has got, or that are older than it.
+    known_failures: AtomicU64,
     service: PhantomData<fn() -> S>,
+}
+
+impl<S: Service> Clone for Client<S> {
+    fn clone(&self) -> Self {
+        Self {
+            connection: Arc::clone(&self.connection),
+            known_failures: self.connection.failure_count().into(),
+            service: PhantomData,
+        }
+    }
 }
 
 impl<S: Service> fmt::Debug for Client<S> {
@@ -73,21 +109,16 @@ impl<S: Service> fmt::Debug for Client<S> {
 }
 
 impl<S: Service> Client<S> {
-    /// Gives a connection of the service `S` its types.
-    fn of(connection: QuicConnection) -> Self {
-        Self { connection, service: PhantomData }
-    }
-
-    /// Returns the connection, which has the requests of an operator's tools, such as `status` and `backup`.
+    /// Returns the connection, which has the requests of the HTTP API, such as `update_with_key`.
     #[doc(hidden)]
-    pub fn connection(&mut self) -> &mut QuicConnection {
-        &mut self.connection
+    pub fn connection(&self) -> &AsyncConnection {
+        &self.connection
     }
 
     /// Starts a new session with the cluster of this configuration. A request fails after 10 s and 20
     /// round trips.
-    pub fn connect(config: &Config) -> Result<Self, ConnectError> {
-        Self::builder(config).connect()
+    pub async fn connect(config: &Config) -> Result<Self, ConnectError> {
+        Self::builder(config).connect().await
     }
 
     /// Returns a builder for a client with a token or another timeout.
@@ -99,45 +130,51 @@ impl<S: Service> Client<S> {
     ///
     /// After [`ClientError::OutcomeUnknown`], the update can still take effect. After any other error, it has
     /// no effect.
-    pub fn update(&mut self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
-        self.connection.update(ErasedOp::new::<S>(op)).map(Acknowledged::typed::<S>)
+    pub async fn update(&self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
+        self.noting_failure(self.connection.update(ErasedOp::new::<S>(op)).await)
+            .map(Acknowledged::typed::<S>)
     }
 
     /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
-    pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
-        self.connection.query(ErasedQuery::new::<S>(query)).map(ErasedAnswer::into_typed::<S>)
+    pub async fn query(&self, query: S::Query) -> Result<S::Answer, ClientError> {
+        self.noting_failure(self.connection.query(ErasedQuery::new::<S>(query)).await)
+            .map(ErasedAnswer::into_typed::<S>)
     }
 
     /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all.
     ///
-    /// A thread of this client sends and repeats the updates in order. Later updates and queries wait for
-    /// them, so the session still reads its own writes. If 1,024 updates have no acknowledgement yet, this
-    /// method waits for one. After an error other than [`ClientError::OutcomeUnknown`], this update has no
-    /// effect.
+    /// A task sends and repeats the updates in order. Later updates and queries wait for them, so the session
+    /// still reads its own writes. If 1,024 updates have no acknowledgement yet, this method waits for one.
+    /// After an error other than [`ClientError::OutcomeUnknown`], this update has no effect.
     ///
-    /// Dropping the client waits for the posted updates as `flush` does, and logs those that fail.
+    /// Call `flush` before the runtime ends. After the last clone is dropped, the task continues until an
+    /// update times out or the runtime ends, and then logs the remaining updates as an error.
     ///
     /// An ordered update waits for its reply, because the service can decline it. So does every update of a
-    /// client without the resources for a thread, or with a token that no replica has verified yet.
-    pub fn post(&mut self, op: S::Op) -> Result<RequestId, ClientError> {
-        self.connection.post(ErasedOp::new::<S>(op))
+    /// client with a token that no replica has verified yet.
+    pub async fn post(&self, op: S::Op) -> Result<RequestId, ClientError> {
+        self.noting_failure(self.connection.post(ErasedOp::new::<S>(op)).await)
     }
 
-    /// Waits until a replica has stored every update of [`Client::post`], and every update that the session
-    /// repeats after an unknown outcome.
+    /// Waits until a replica has stored every update that any clone has posted before, and every update that
+    /// the session repeats after an unknown outcome. If the future is dropped, the updates stay in progress.
     ///
     /// Errors: an update was not acknowledged in time, and later ones may not have been either. They stay in
-    /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused.
-    pub fn flush(&mut self) -> Result<(), ClientError> {
-        self.connection.flush()
+    /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused. The next update,
+    /// query or `post` of any clone gets this error. The next `flush` of each other clone gets it as well,
+    /// unless that clone was made afterwards.
+    pub async fn flush(&self) -> Result<(), ClientError> {
+        self.noting_failure(self.connection.flush().await)?;
+        let known = self.known_failures.load(Ordering::Relaxed);
+        self.noting_failure(self.connection.last_failure_after(known).map_or(Ok(()), Err))
     }
 
     /// Makes the session see all updates that the reachable replicas hold now.
     ///
     /// Costs one round trip. The first update of a new session does this by itself. Errors: no replica
     /// answered, or the cluster has not issued a token of the session.
-    pub fn catch_up(&mut self) -> Result<(), ClientError> {
-        self.connection.catch_up()
+    pub async fn catch_up(&self) -> Result<(), ClientError> {
+        self.connection.catch_up(None).await.map(drop)
     }
 
     /// Makes the session see the updates that the nearest member has applied, without waiting for
@@ -146,8 +183,10 @@ impl<S: Service> Client<S> {
     /// A new session can call this in the place of the catch-up before its first update. That update then
     /// replaces only the values at this replica, and stays beside those that are still on their way from
     /// other sites. Errors are those of `catch_up`.
-    pub fn catch_up_nearest(&mut self) -> Result<(), ClientError> {
-        self.connection.catch_up_nearest(Some(Order::Causal))
+    pub async fn catch_up_nearest(&self) -> Result<(), ClientError> {
+        self.connection.execute(Operation::CatchUpNearest(Some(Order::Causal))).await?;
+        self.connection.with_session(|session| session.build_on_latest(false));
+        Ok(())
     }
 
     /// Makes the session see every ordered update that was acknowledged before, and all other updates that
@@ -156,69 +195,78 @@ impl<S: Service> Client<S> {
     /// The next query is then linearizable with regard to ordered updates. This needs a majority of the
     /// replicas, and a service with a [`fence`](Service::fence). Errors: [`ClientError::NoFence`], and those
     /// of an update, except that a missing reply is [`ClientError::NoMajority`].
-    pub fn synchronize(&mut self) -> Result<(), ClientError> {
-        self.connection.synchronize()
+    pub async fn synchronize(&self) -> Result<(), ClientError> {
+        self.noting_failure(self.connection.synchronize().await)
     }
 
-    /// Returns a token with which another process can continue from the updates that this client has seen.
+    /// Returns a token with which another process can continue from the updates that this session has seen.
     pub fn token(&self) -> SessionToken {
         self.connection.token()
     }
 
-    /// Continues after another session: from now on, this session sees everything that the other one has
-    /// seen.
+    /// Continues after another session: from now on, all clones see everything that the other one has seen.
     ///
     /// Errors: the cluster has not issued the token. A session that has seen no updates may find this out
-    /// only with the next reply. All its requests then fail with
-    /// [`Refusal::UnknownSession`](chinwag_proto::Refusal::UnknownSession), and none of them is sent.
-    pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
+    /// only with the next reply. All requests of all clones then fail with
+    /// [`Refusal::UnknownSession`](chinwag_proto::Refusal::UnknownSession), so give the token of an untrusted
+    /// user to a client of its own.
+    pub fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
         self.connection.merge_token(token)
     }
 
-    /// Subscribes to the answer of a query, in the place of an earlier subscription of this client.
+    /// Subscribes to the answer of a query, in the place of an earlier subscription of any clone.
     ///
-    /// [`Client::next_notification`] contacts the replicas and returns the notifications. The session sees
-    /// each of them, so its later requests depend on the reported updates.
-    pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+    /// [`Client::next_notification`] contacts the replicas and returns the notifications. The session
+    /// sees each of them, so its later requests depend on the reported updates.
+    pub fn subscribe(&self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
         self.connection.subscribe(&ErasedQuery::new::<S>(query.clone()), since)
     }
 
-    /// Waits for the next notification of [`Client::subscribe`]. Returns `None` after `at_most`, and without
-    /// a subscription.
+    /// Waits for the next notification of [`Client::subscribe`]. Returns `None` without a subscription.
+    /// Dropping the future loses no notification. If several clones wait, each notification goes to one.
     ///
     /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
     /// large. The subscription keeps its position, so the next call continues without a loss.
-    pub fn next_notification(
-        &mut self,
-        at_most: Duration,
-    ) -> Result<Option<Notification<S>>, ClientError> {
-        Ok(self.connection.next_notification(at_most)?.as_ref().map(Notification::typed))
+    pub async fn next_notification(&self) -> Result<Option<Notification<S>>, ClientError> {
+        Ok(self.connection.next_notification().await?.as_ref().map(Notification::typed))
     }
 
-    /// Returns the notifications of [`Client::subscribe`] as an iterator that waits for each.
-    pub fn notifications(&mut self) -> impl Iterator<Item = Result<Notification<S>, ClientError>> {
-        self.connection.notifications().map(|next| Ok(next?.typed()))
-    }
-
-    /// Selects the replicas for all further requests.
-    pub fn set_route(&mut self, route: Route) {
+    /// Selects the replicas for all further requests of all clones.
+    pub fn set_route(&self, route: Route) {
         self.connection.set_route(route);
     }
 
-    /// Sets the total time after which the client gives up a request.
-    pub fn set_timeout(&mut self, timeout: Duration) {
+    /// Sets the total time after which all clones give up each further request.
+    pub fn set_timeout(&self, timeout: Duration) {
         self.connection.set_timeout(timeout);
+    }
+
+    /// Returns the result. If it reports a failed post, this clone does not report it again.
+    fn noting_failure<T>(&self, result: Result<T, ClientError>) -> Result<T, ClientError> {
+        if matches!(result, Err(ClientError::PostFailed { .. })) {
+            self.known_failures.store(self.connection.failure_count(), Ordering::Relaxed);
+        }
+        result
     }
 }
 
 impl Client<Store> {
     /// Returns an answer with its context. An update with this context replaces only the values that the
     /// answer reflects: see [`StoreOp::with_context`](chinwag_services::StoreOp::with_context).
-    pub fn query_with_context(
-        &mut self,
+    pub async fn query_with_context(
+        &self,
         query: StoreQuery,
     ) -> Result<(StoreAnswer, Context), ClientError> {
-        let (answer, ts) = self.connection.query_with_ts(ErasedQuery::new::<Store>(query))?;
+        let output = self.connection.query_with_ts(ErasedQuery::new::<Store>(query)).await;
+        let (answer, ts) = self.noting_failure(output)?;
         Ok((answer.into_typed::<Store>(), Context::of(ts)))
+    }
+}
+
+impl<S: Service> ClientBuilder<Client<S>> {
+    /// Looks up the names of the replicas. The first request connects to them.
+    pub async fn connect(self) -> Result<Client<S>, ConnectError> {
+        let connection = Arc::new(AsyncConnection::connect(self.erased()).await?);
+        Ok(Client { connection, known_failures: AtomicU64::new(0), service: PhantomData })
     }
 }

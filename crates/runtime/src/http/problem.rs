@@ -103,9 +103,9 @@ impl From<ClientError> for Problem {
             },
             ClientError::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
             ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
-            // The server neither posts nor forks.
             ClientError::OtherWireVersion { .. } => (unavailable, "other_version"),
-            ClientError::PostFailed { .. } | ClientError::Forked => (unavailable, "no_cluster"),
+            // The server never posts, and its sessions end with its runtime.
+            ClientError::PostFailed { .. } | ClientError::Stopped => (unavailable, "no_cluster"),
             ClientError::QueueFull => (unavailable, "overloaded"),
             ClientError::NoFence => (StatusCode::UNPROCESSABLE_ENTITY, "no_fence"),
             ClientError::NoAddress(_) | ClientError::NoSuchReplica(_) => {

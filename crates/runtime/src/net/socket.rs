@@ -79,7 +79,6 @@ impl UdpSocket {
     }
 
     /// Returns a second descriptor of the socket.
-    #[cfg(feature = "tokio")]
     pub fn duplicate(&self) -> io::Result<net::UdpSocket> {
         self.socket.try_clone()
     }

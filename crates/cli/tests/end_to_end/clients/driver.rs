@@ -1,7 +1,7 @@
 //! Makes the calls of `clients/scenarios.py` with the Rust client. `clients/rig.py` describes the lines.
 
 use chinwag_node::{config::Config, session::ClientError, wire::Since};
-use chinwag_runtime::client::{AsyncClient, AsyncLease, LeaseError};
+use chinwag_runtime::client::{Client, Lease, LeaseError};
 use chinwag_services::{Item, Store, StoreAnswer, StoreQuery};
 use serde_json::{Value, from_value, json};
 use std::{cell::RefCell, collections::BTreeMap, error::Error, io, rc::Rc, time::Duration};
@@ -12,8 +12,8 @@ type Failure = Box<dyn Error>;
 /// A client, with its leases and the copy of its watch.
 struct User {
     config: Config,
-    client: AsyncClient<Store>,
-    leases: RefCell<BTreeMap<u64, Rc<AsyncLease>>>,
+    client: Client<Store>,
+    leases: RefCell<BTreeMap<u64, Rc<Lease>>>,
     copy: RefCell<BTreeMap<String, Item>>,
 }
 
@@ -48,7 +48,7 @@ async fn call(users: &Users, order: &Value) -> Result<Value, Failure> {
     if order["call"] == "connect" {
         let config = Config::read(text)?;
         let timeout = seconds("timeout").ok_or("no timeout")?;
-        let client = AsyncClient::builder(&config).timeout(timeout).connect().await?;
+        let client = Client::builder(&config).timeout(timeout).connect().await?;
         let user = User { config, client, leases: RefCell::default(), copy: RefCell::default() };
         users.borrow_mut().insert(id, Rc::new(user));
         return Ok(Value::Null);
@@ -71,7 +71,7 @@ async fn call(users: &Users, order: &Value) -> Result<Value, Failure> {
         }
         ("lock", None) => {
             let ttl = seconds("ttl").ok_or("no ttl")?;
-            let lease = AsyncLease::acquire(config, client, text, ttl, seconds("wait")).await?;
+            let lease = Lease::acquire(config, client, text, ttl, seconds("wait")).await?;
             leases.borrow_mut().insert(id, Rc::new(lease));
             Value::Null
         }

@@ -4,7 +4,7 @@ use super::{Client, Reply, Request};
 use crate::{common::processes::TIMEOUT, end_to_end::seeds::TestRng};
 use chinwag_node::{config::Config, session::ClientError};
 use chinwag_proto::Refusal;
-use chinwag_runtime::client::AsyncClient;
+use chinwag_runtime::client::{self, blocking};
 use chinwag_services::Store;
 use rand::RngExt;
 use std::{path::Path, time::Duration};
@@ -12,17 +12,13 @@ use tokio::runtime::{Builder, Runtime};
 
 /// A blocking client, which sends some updates with `post` and `flush`.
 pub struct Blocking {
-    client: chinwag_runtime::client::Client<Store>,
+    client: blocking::Client<Store>,
     rng: TestRng,
 }
 
 impl Blocking {
     pub fn new(config: &Path, rng: TestRng) -> Self {
-        Self {
-            client: chinwag_runtime::client::Client::connect(&Config::read(config).unwrap())
-                .unwrap(),
-            rng,
-        }
+        Self { client: blocking::Client::connect(&Config::read(config).unwrap()).unwrap(), rng }
     }
 
     fn call(&mut self, request: Request) -> Result<Reply, ClientError> {
@@ -53,7 +49,7 @@ impl Client for Blocking {
 
 /// An asynchronous client, which sends each update to two replicas and cancels some requests.
 pub struct Async {
-    client: AsyncClient<Store>,
+    client: client::Client<Store>,
     runtime: Runtime,
     rng: TestRng,
 }
@@ -63,7 +59,7 @@ impl Async {
         let mut config = Config::read(config).unwrap();
         config.client.update_copies = 2;
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let connecting = AsyncClient::builder(&config).timeout(TIMEOUT).connect();
+        let connecting = client::Client::builder(&config).timeout(TIMEOUT).connect();
         Self { client: runtime.block_on(connecting).unwrap(), runtime, rng }
     }
 }

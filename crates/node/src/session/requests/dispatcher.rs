@@ -102,6 +102,10 @@ impl Dispatcher {
         self.front_end.is_shared = true;
     }
 
+    pub(super) fn is_shared(&self) -> bool {
+        self.front_end.is_shared
+    }
+
     /// Returns whether a request of a shared session must wait for an update whose caller has given up. In
     /// other sessions, the protocol holds it back.
     ///
@@ -184,10 +188,6 @@ impl Dispatcher {
     // ---- operations ----
 
     pub(super) fn submit(&mut self, cx: &mut Context<'_>, id: OperationId, request: Request) {
-        if !self.is_awaited() {
-            // An error must not rest on statuses from before the request.
-            cx.replicas.forget_statuses();
-        }
         self.submitted += 1;
         self.unsent.push_back(id);
         self.step(cx, Input::Request(request));
@@ -206,6 +206,7 @@ impl Dispatcher {
         self.state = self.front_end.resume(self.state.ts.clone(), self.state.next);
         self.front_end.on_period(&mut self.state, period);
         self.set_time(time_ms);
+        cx.replicas.forget_statuses();
         self.submit(cx, id, Request::Update(op));
         self.state.label.period = own;
     }

@@ -197,7 +197,7 @@ impl Requests {
     /// Queues an update or a query.
     pub fn submit_request(
         &mut self,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
         id: OperationId,
         request: Request,
     ) -> Result<(), ClientError> {
@@ -205,6 +205,16 @@ impl Requests {
             Request::Update(op) | Request::Independent(op) => Self::check_op(cx.setup.codec, op)?,
             Request::Query(query) => Self::check_query(cx.setup.codec, query)?,
             Request::Tell { .. } => unreachable!("programs exchange tokens instead"),
+        }
+
+        // The callers of a shared session are independent, so a query skips the catch-up of another one.
+        if self.dispatcher.is_shared()
+            && self.catch_up.is_some()
+            && matches!(request, Request::Query(_))
+        {
+            self.register(id, Kind::Plain, Some(cx.deadline()));
+            self.submit_or_hold(cx, id, request);
+            return Ok(());
         }
         self.enqueue(id, Task::Send(request), Kind::Plain, Some(cx.deadline()))
     }
@@ -445,9 +455,14 @@ impl Requests {
     fn submit_or_hold(&mut self, cx: &mut Context<'_>, id: OperationId, request: Request) {
         if self.dispatcher.must_hold_back(&request) {
             self.held.insert(id, request);
-        } else {
-            self.dispatcher.submit(cx, id, request);
+            return;
         }
+
+        // An error must not rest on statuses from before the request. But a catch-up still needs its own.
+        if !self.dispatcher.is_awaited() && self.catch_up.is_none() {
+            cx.replicas.forget_statuses();
+        }
+        self.dispatcher.submit(cx, id, request);
     }
 
     /// Begins or continues the catch-up that an update needs, if any. Returns whether it can be sent.

@@ -96,9 +96,11 @@ fn requests_without_a_majority_leave_room_for_others() {
     // A new replica takes updates only after its peers have answered.
     let config = &cluster.configs[0];
     let patience = Duration::from_secs(60);
-    let mut client =
-        crate::client::Client::<Store>::builder(config).timeout(patience).connect().unwrap();
-    while client.connection().status(ReplicaId(0), patience).unwrap().recovering {}
+    let client = crate::client::blocking::Client::<Store>::builder(config)
+        .timeout(patience)
+        .connect()
+        .unwrap();
+    while client.status(ReplicaId(0), patience).unwrap().recovering {}
     cluster.stop(1);
     let lock = json!({ "compare_and_set": { "key": "lock", "value": "me" } }).to_string();
     while cluster.ask(0, "GET replicas", &[("Authorization", &token)], "").body["replicas"][1]["answers"]

@@ -1,7 +1,7 @@
 //! The paths for the store, and the description of all paths.
 
 use super::common::{Cluster, open_to_all};
-use crate::{client::Client, http::description};
+use crate::{client::blocking::Client, http::description};
 use chinwag_node::{protocol::ServiceTable, session::Route};
 use chinwag_proto::ReplicaId;
 use chinwag_services::{Store, StoreOp};
@@ -145,7 +145,7 @@ fn replica_records_the_updates_of_its_own_api() {
     let cluster = Cluster::start::<Store>(3, &open_to_all());
     let config = &cluster.configs[0];
     let patience = Duration::from_secs(60);
-    let mut client = Client::<Store>::builder(config).timeout(patience).connect().unwrap();
+    let client = Client::<Store>::builder(config).timeout(patience).connect().unwrap();
     for at in 0..3 {
         client.set_route(Route::Only(ReplicaId(at)));
         client.update(StoreOp::Delete("door".into())).unwrap();

@@ -140,7 +140,6 @@ impl Transport for ClientTransport {
         if !mem::take(&mut self.has_queued) {
             return Ok(());
         }
-        #[cfg(feature = "tokio")]
         if self.options.is_async {
             return self.driver.flush_soon();
         }

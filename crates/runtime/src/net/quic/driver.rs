@@ -6,7 +6,6 @@
 //! connections. The crate `quinn` would always change threads, and would need tokio for blocking clients.
 //! In a runtime of tokio, a task has the role of the waiting thread: see `driver/task.rs`.
 
-#[cfg(feature = "tokio")]
 mod task;
 
 use super::{endpoint::Endpoint, inbox::Inbox, lock};
@@ -33,7 +32,6 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Driver {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
-    #[cfg(feature = "tokio")]
     tasks: Mutex<Vec<task::Task>>,
 }
 
@@ -74,12 +72,7 @@ impl Driver {
         let of_thread = Arc::clone(&shared);
         let thread = thread::Builder::new().name("chinwag-quic".into());
         let thread = thread.spawn(move || of_thread.run_in_background())?;
-        Ok(Self {
-            shared,
-            thread: Some(thread),
-            #[cfg(feature = "tokio")]
-            tasks: Mutex::default(),
-        })
+        Ok(Self { shared, thread: Some(thread), tasks: Mutex::default() })
     }
 
     pub fn socket(&self) -> &UdpSocket {

@@ -1,10 +1,9 @@
-//! The asynchronous client: many sessions on one thread, dropped futures, and the same errors as in the
-//! blocking client.
+//! The client with real sockets: clones, dropped futures, posted updates, errors, and its runtime.
 
 use crate::common::hosts;
 use chinwag::{
-    AsyncClient, ClientError, Config, ConnectError, ReplicaId, Route, SessionError, SessionToken,
-    services::Counter, subscription::Since,
+    Client, ClientError, Config, ConnectError, ReplicaId, Route, SessionError, SessionToken,
+    blocking, services::Counter, subscription::Since,
 };
 use chinwag_node::{
     config::ClientConfig,
@@ -23,7 +22,10 @@ use std::{
     task::{Context, Waker},
     time::{Duration, Instant},
 };
-use tokio::task::{LocalSet, spawn_local};
+use tokio::{
+    runtime::Builder,
+    task::{LocalSet, spawn_blocking, spawn_local},
+};
 
 /// The time limit for every expected event. After it, the test fails.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,7 +39,7 @@ struct Site {
 }
 
 fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let sockets = [0, 1].map(|id| {
         let id = ReplicaId(id);
         let congestion_control = Default::default();
@@ -94,8 +96,8 @@ async fn serve(site: Site, id: u16, mut socket: ReplicaTransport) {
 }
 
 impl Site {
-    async fn client(&self, number: u64, give_up_after: Duration) -> AsyncClient<Counter> {
-        AsyncClient::builder(&self.config)
+    async fn client(&self, number: u64, give_up_after: Duration) -> Client<Counter> {
+        Client::builder(&self.config)
             .client_id(ClientId(number))
             .timeout(give_up_after)
             .connect()
@@ -103,16 +105,16 @@ impl Site {
             .unwrap()
     }
 
-    async fn client_of(&self, replica: u16, number: u64) -> AsyncClient<Counter> {
+    async fn client_of(&self, replica: u16, number: u64) -> Client<Counter> {
         let client = self.client(number, TIMEOUT).await;
         client.set_route(Route::Only(ReplicaId(replica)));
         client
     }
 
     /// Returns a client whose session has seen updates that do not exist.
-    async fn refused_client(&self) -> AsyncClient<Counter> {
+    async fn refused_client(&self) -> Client<Counter> {
         let unknown = self.config.membership().zero().with(ReplicaId(0), 9);
-        let builder = AsyncClient::<Counter>::builder(&self.config).seen(unknown).timeout(TIMEOUT);
+        let builder = Client::<Counter>::builder(&self.config).seen(unknown).timeout(TIMEOUT);
         let client = builder.connect().await.unwrap();
         client.set_route(Route::Only(ReplicaId(0)));
         client
@@ -339,7 +341,7 @@ fn dropped_update_with_key_leaves_no_identifier() {
 }
 
 #[test]
-fn errors_match_the_blocking_client() {
+fn errors_tell_the_cause_and_the_effect() {
     run(async |site| {
         let writer = site.client_of(0, 1).await;
         writer.update(1).await.unwrap();
@@ -375,7 +377,7 @@ fn client_and_its_futures_may_move_between_threads() {
     run(async |site| {
         let client = site.client(1, TIMEOUT).await;
         is_shareable(&client);
-        is_send(&AsyncClient::<Counter>::connect(&site.config));
+        is_send(&Client::<Counter>::connect(&site.config));
         is_send(&client.update(1));
         is_send(&client.post(1));
         is_send(&client.query(()));
@@ -387,7 +389,7 @@ fn client_and_its_futures_may_move_between_threads() {
 fn clones_share_one_session() {
     run(async |site| {
         let client = site.client_of(0, 1).await;
-        let update = |clone: AsyncClient<Counter>| async move { clone.update(1).await.unwrap() };
+        let update = |clone: Client<Counter>| async move { clone.update(1).await.unwrap() };
 
         let tasks: Vec<_> = (0..50).map(|_| tokio::spawn(update(client.clone()))).collect();
 
@@ -462,13 +464,52 @@ fn builder_continues_after_a_token() {
         let writer = site.client_of(0, 1).await;
         writer.update(5).await.unwrap();
         let foreign = Config { cluster: "other".into(), ..site.config.clone() };
-        let connect =
-            |config| AsyncClient::<Counter>::builder(config).token(writer.token()).connect();
+        let connect = |config| Client::<Counter>::builder(config).token(writer.token()).connect();
 
         let reader = connect(&site.config).await.unwrap();
         let refused = connect(&foreign).await;
 
         assert_eq!(reader.connection().seen(), writer.connection().seen());
         assert!(matches!(refused, Err(ConnectError::Token(SessionError::Foreign))));
+    });
+}
+
+#[test]
+fn calls_end_with_the_runtime_of_their_client() {
+    run(async |site| {
+        site.open[0].set(false);
+        let other = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let connecting = Client::<Counter>::builder(&site.config).timeout(TIMEOUT).connect();
+        let client = other.spawn(connecting).await.unwrap().unwrap();
+        client.set_route(Route::Only(ReplicaId(0)));
+        let mut open = pin!(client.query(()));
+        poll_once(&mut open);
+
+        other.shutdown_background();
+
+        assert!(tokio::time::timeout(TIMEOUT, open).await.unwrap().unwrap_err().had_no_effect());
+        assert!(matches!(client.post(1).await, Err(ClientError::Stopped)));
+    });
+}
+
+#[test]
+fn blocking_client_works_and_drops_inside_a_runtime() {
+    run(async |site| {
+        let config = site.config.clone();
+        let work = async move {
+            let client =
+                blocking::Client::<Counter>::builder(&config).timeout(TIMEOUT).connect().unwrap();
+            client.set_route(Route::Only(ReplicaId(0)));
+            // More calls than tokio allows a task without yielding.
+            for _ in 0..150 {
+                client.clone().post(1).unwrap();
+            }
+        };
+
+        spawn_blocking(|| Builder::new_current_thread().build().unwrap().block_on(work))
+            .await
+            .unwrap();
+
+        assert_eq!(site.client_of(0, 1).await.query(()).await.unwrap(), 150);
     });
 }

@@ -1,0 +1,222 @@
+//! Shares a connection between concurrent calls. `async_connection.rs` composes the requests from them.
+//!
+//! A caller sends its request itself, under a lock. One task handles all replies and timers, and wakes only
+//! the callers whose results have arrived. The task rests while no call is open.
+
+use super::{QuicConnection, connection::OperationResult};
+use chinwag_node::{
+    session::{ClientError, Operation, OperationId},
+    transport::Clock,
+};
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    task::Wake,
+    time::Duration,
+};
+use tokio::{
+    sync::{Notify, oneshot},
+    task::{AbortHandle, coop::consume_budget},
+    time::sleep,
+};
+
+/// A connection with its task. Dropping this value ends both.
+pub(super) struct Driver {
+    state: Arc<Mutex<State>>,
+    task: AbortHandle,
+}
+
+pub(super) struct State {
+    pub connection: QuicConnection,
+    /// One entry for each operation in progress.
+    callers: BTreeMap<OperationId, oneshot::Sender<OperationResult>>,
+    signal: Arc<Signal>,
+    /// When the timer of the task fires, or `None` while the task rests. The timer may be too early, so that
+    /// most requests neither move it nor wake the task.
+    wake_at: Option<Duration>,
+    is_stopped: bool,
+}
+
+/// Wakes the task of a [`Driver`].
+#[derive(Default)]
+pub(super) struct Signal(Notify);
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+impl Driver {
+    /// Starts the task on the current runtime. The transport must report its messages to `signal`.
+    pub fn spawn(connection: QuicConnection, signal: Arc<Signal>) -> Self {
+        let state = Arc::new(Mutex::new(State {
+            connection,
+            callers: BTreeMap::new(),
+            signal: Arc::clone(&signal),
+            wake_at: None,
+            is_stopped: false,
+        }));
+        let task = Task { state: Arc::downgrade(&state), signal };
+        Self { state, task: tokio::spawn(task.run()).abort_handle() }
+    }
+
+    /// Locks the connection. Call [`State::notify`] after a change that can end operations or move deadlines.
+    pub fn lock(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Runs an operation that the program has asked for at this time of day, or with `None` now. Dropping the
+    /// future cancels the operation.
+    pub async fn execute(&self, operation: Operation, time_ms: Option<u64>) -> OperationResult {
+        let (caller, result) = oneshot::channel();
+        let id = self.lock().submit(operation, time_ms, caller)?;
+
+        let mut call = Call { driver: self, id, result };
+        (&mut call.result).await.expect("each operation ends with a result")
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl State {
+    /// Hands the results to their callers, and wakes the task if it would miss a deadline.
+    pub fn notify(&mut self) {
+        self.deliver_results();
+        if self.callers.is_empty() {
+            return;
+        }
+
+        let now = self.connection.clock.now();
+        if !self.is_timer_set(now, self.connection.next_deadline(now)) {
+            self.signal.0.notify_one();
+        }
+    }
+
+    fn submit(
+        &mut self,
+        operation: Operation,
+        time_ms: Option<u64>,
+        caller: oneshot::Sender<OperationResult>,
+    ) -> Result<OperationId, ClientError> {
+        if self.is_stopped {
+            return Err(ClientError::Stopped);
+        }
+
+        let submitted = self.connection.submit(operation, time_ms);
+        if let Ok(id) = submitted {
+            self.callers.insert(id, caller);
+        }
+        // Even a failed submission can have read the replies to other calls.
+        self.notify();
+        submitted
+    }
+
+    /// Handles the messages and deadlines. Returns the new duration of the timer, if it has to be set.
+    fn step(&mut self) -> Option<Duration> {
+        if self.callers.is_empty() {
+            self.wake_at = None;
+            return None;
+        }
+
+        let has_more = self.connection.drain_inbox();
+        let now = self.connection.clock.now();
+        if self.connection.handle_timeouts(now) || has_more {
+            self.signal.0.notify_one();
+        }
+        self.deliver_results();
+
+        let deadline = self.connection.next_deadline(now);
+        if self.is_timer_set(now, deadline) {
+            return None;
+        }
+        self.wake_at = Some(deadline);
+        Some(deadline.saturating_sub(now))
+    }
+
+    fn is_timer_set(&self, now: Duration, deadline: Duration) -> bool {
+        self.wake_at.is_some_and(|at| now < at && at <= deadline)
+    }
+
+    fn deliver_results(&mut self) {
+        while let Some((id, result)) = self.connection.results.pop_first() {
+            if let Some(caller) = self.callers.remove(&id) {
+                let _ = caller.send(result);
+            }
+        }
+    }
+}
+
+/// An operation in progress. Dropping this value cancels it.
+struct Call<'a> {
+    driver: &'a Driver,
+    id: OperationId,
+    result: oneshot::Receiver<OperationResult>,
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        if self.result.is_terminated() {
+            return;
+        }
+
+        let mut state = self.driver.lock();
+        if state.callers.remove(&self.id).is_some() {
+            let _ = state.connection.cancel(self.id);
+            state.notify();
+        }
+    }
+}
+
+struct Task {
+    state: Weak<Mutex<State>>,
+    signal: Arc<Signal>,
+}
+
+impl Task {
+    async fn run(self) {
+        let mut timer = pin!(sleep(Duration::ZERO));
+        let mut is_armed = false;
+        loop {
+            tokio::select! {
+                biased;
+                // A stream of messages must not starve the other tasks.
+                () = self.signal.0.notified() => consume_budget().await,
+                () = &mut timer, if is_armed => is_armed = false,
+            }
+
+            let Some(state) = self.state.upgrade() else { return };
+            let mut state = lock(&state);
+            if !is_armed {
+                state.wake_at = None;
+            }
+            if let Some(wait) = state.step() {
+                timer.set(sleep(wait));
+                is_armed = true;
+            }
+        }
+    }
+}
+
+/// Ends the open calls as a timeout would, because callers on another runtime would wait forever.
+impl Drop for Task {
+    fn drop(&mut self) {
+        let Some(state) = self.state.upgrade() else { return };
+        let mut state = lock(&state);
+        state.is_stopped = true;
+
+        // The latest first, because the end of a request sends the next one.
+        while let Some((id, caller)) = state.callers.pop_last() {
+            let _ = caller.send(state.connection.cancel(id));
+        }
+    }
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
