@@ -139,9 +139,6 @@ pub struct Session {
     next_operation: u64,
     /// The version of the roster for which the requests and the subscription have their receivers.
     roster_version: u64,
-    /// The deadline of `requests` after the last input. It is kept because finding it takes time for each
-    /// request in flight.
-    requests_deadline: Option<Duration>,
 }
 
 /// The time, and the parts that both requests and the subscription use.
@@ -176,7 +173,6 @@ impl Session {
             outbox: VecDeque::new(),
             next_operation: 0,
             roster_version: 0,
-            requests_deadline: None,
             setup,
         }
     }
@@ -309,9 +305,8 @@ impl Session {
 
     /// Returns when to call [`Session::handle_timeout`]. `None` while the session waits for nothing.
     pub fn next_deadline(&self) -> Option<Duration> {
-        debug_assert_eq!(self.requests_deadline, self.requests.deadline());
         let deadlines =
-            [self.requests_deadline, self.subscription.deadline(), self.probe_deadline()];
+            [self.requests.deadline(), self.subscription.deadline(), self.probe_deadline()];
         deadlines.into_iter().flatten().min()
     }
 
@@ -777,7 +772,6 @@ impl Session {
             self.send(self.setup.codec, address, &Packet::StatusRequest { round, hurries_gossip });
         }
         self.requests.end_keyed();
-        self.requests_deadline = self.requests.deadline();
     }
 
     fn send(&mut self, codec: Codec, to: SocketAddr, packet: &Packet) {

@@ -265,6 +265,11 @@ impl Attempts {
 
     // ---- errors ----
 
+    /// Returns whether the request has a refusal or an unusable reply. Only then can it be hopeless.
+    pub fn has_failure(&self) -> bool {
+        self.refusals > 0 || self.last_refusal.is_some() || self.bad_reply.is_some()
+    }
+
     /// Returns whether waiting is useless: the session or the service refuses for good, or the answer is
     /// unobtainable.
     pub fn is_hopeless(&self, directory: &ReplicaDirectory) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! Only the handlers of [`FrontEnd`] change the protocol's state. Deadlines belong to `requests/mod.rs`.
 
-use super::attempts::Attempts;
+use super::{attempts::Attempts, attempts_table::AttemptsTable};
 use crate::{
     config::COPIES_MAX,
     protocol::{
@@ -40,7 +40,7 @@ pub(in crate::session) struct Dispatcher {
     /// The operation that waits for a request in flight, by the request's number. An update without one was
     /// abandoned with an unknown outcome, and is still repeated.
     owners: BTreeMap<u64, OperationId>,
-    attempts: BTreeMap<u64, Attempts>,
+    attempts: AttemptsTable,
     /// The number of requests so far.
     submitted: u64,
     /// The last update that has expired with an unknown outcome, until a flush reports it.
@@ -59,7 +59,7 @@ impl Dispatcher {
             front_end,
             unsent: VecDeque::new(),
             owners: BTreeMap::new(),
-            attempts: BTreeMap::new(),
+            attempts: AttemptsTable::default(),
             submitted: 0,
             expired: None,
             completions: VecDeque::new(),
@@ -159,7 +159,7 @@ impl Dispatcher {
         let period = self.state.label.period;
         self.state = self.front_end.resume(seen, next.serial.number);
         self.front_end.on_period(&mut self.state, period);
-        self.attempts.clear();
+        self.attempts = AttemptsTable::default();
         self.expired = None;
     }
 
@@ -169,8 +169,7 @@ impl Dispatcher {
             return;
         }
         self.front_end.on_period(&mut self.state, period);
-        let unsent = self.attempts.iter().filter(|(_, attempts)| attempts.is_unsent());
-        for number in unsent.map(|(number, _)| *number).collect::<Vec<_>>() {
+        for number in self.attempts.unsent() {
             self.renew(cx, number);
         }
     }
@@ -178,7 +177,7 @@ impl Dispatcher {
     /// Moves an update to the present period of the session, if that is safe. Returns whether it has.
     fn renew(&mut self, cx: &Context<'_>, number: u64) -> bool {
         let period = self.state.label.period;
-        let attempts = self.attempts.get_mut(&number).filter(|sent| sent.may_renew(period));
+        let attempts = self.attempts.get_mut(number).filter(|sent| sent.may_renew(period));
         let Some(attempts) = attempts else { return false };
         let Some(message) = self.front_end.renew(&mut self.state, number) else { return false };
         attempts.renew(encode(cx, self.front_end.id, &self.state.ts, &message), period);
@@ -220,8 +219,10 @@ impl Dispatcher {
         let mut numbers = self.state.in_flight.keys();
         let abandoned = || numbers.find(|number| !self.owners.contains_key(number)).copied();
         let Some(number) = self.number_of(id).or_else(abandoned) else { return false };
-        if self.owners.insert(number, id).is_none() {
-            self.attempts.entry(number).and_modify(Attempts::forget_refusals);
+        if self.owners.insert(number, id).is_none()
+            && let Some(attempts) = self.attempts.get_mut(number)
+        {
+            attempts.forget_refusals();
         }
         true
     }
@@ -233,7 +234,8 @@ impl Dispatcher {
             attempts.is_hopeless(cx.replicas.directory())
                 || has_no_alternative && attempts.refusals() > 0
         };
-        let hopeless = self.attempts.iter().filter(move |(_, attempts)| is_hopeless(attempts));
+        let hopeless =
+            self.attempts.with_failures().filter(move |(_, attempts)| is_hopeless(attempts));
         hopeless.filter_map(|(number, _)| self.owners.get(number).copied())
     }
 
@@ -269,8 +271,8 @@ impl Dispatcher {
         }
         let must_repeat = self.must_repeat(id);
         self.owners.remove(&number);
-        if must_repeat {
-            self.attempts.entry(number).and_modify(Attempts::abandon);
+        if must_repeat && let Some(attempts) = self.attempts.get_mut(number) {
+            attempts.abandon();
         } else {
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
@@ -292,7 +294,7 @@ impl Dispatcher {
     // ---- time ----
 
     pub fn deadline(&self) -> Option<Duration> {
-        self.attempts.values().map(Attempts::deadline).min()
+        self.attempts.deadline()
     }
 
     /// Repeats late requests, and looks for the dependencies of slow ones.
@@ -301,7 +303,7 @@ impl Dispatcher {
         let due: Vec<_> = due.map(|(number, _)| *number).collect();
         for number in due {
             let round_trips = if self.is_ordered(number) { VOTE_ROUND_TRIPS } else { 0 };
-            let Some(attempts) = self.attempts.get_mut(&number) else { continue };
+            let Some(attempts) = self.attempts.get_mut(number) else { continue };
             attempts.allow_for_network(cx, cx.replicas.longest_round_trip() * round_trips);
             let must_check = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
             if let Some(silent) = attempts.poll_retry(cx.now) {
@@ -388,7 +390,7 @@ impl Dispatcher {
             self.retract(cx, id);
         } else if !is_abandoned
             && self.renew(cx, number)
-            && let Some(attempts) = self.attempts.get_mut(&number)
+            && let Some(attempts) = self.attempts.get_mut(number)
         {
             transmit(cx, attempts, replica);
         } else if !has_expired && may_try_next {
@@ -439,8 +441,10 @@ impl Dispatcher {
             return;
         }
         let is_member = cx.replicas.directory().is_member(replica);
-        for (number, attempts) in &mut self.attempts {
-            if is_member || is_query(&self.state, *number) {
+        for number in self.attempts.keys().copied().collect::<Vec<_>>() {
+            if (is_member || self.is_query(number))
+                && let Some(attempts) = self.attempts.get_mut(number)
+            {
                 send_copy(cx, attempts, replica);
             }
         }
@@ -456,7 +460,7 @@ impl Dispatcher {
             };
             // The answer to such a query can have been ignored.
             let is_bound = is_query && cx.replicas.route() != Route::Fastest;
-            let attempts = self.attempts.get_mut(&number);
+            let attempts = self.attempts.get_mut(number);
             if attempts.is_some_and(|own| own.end_useless_round(|to| !is_bound && is_useful(to))) {
                 self.step(cx, Input::Timer(Timer::Retry { number }));
             }
@@ -468,12 +472,12 @@ impl Dispatcher {
         let may_switch = cx.replicas.may_choose();
         let is_in_use = cx.replicas.directory().is_in_use(fastest);
         let takes_updates = cx.replicas.directory().takes_updates(fastest);
-        for (number, held) in self.attempts.iter_mut().filter(|(_, attempts)| attempts.is_unsent())
-        {
+        for number in self.attempts.unsent() {
+            let Some(held) = self.attempts.get_mut(number) else { continue };
             held.set_refutation(cx.trust.refutation());
             // An update waits for the nearest replica that can take it.
             let is_unable =
-                may_switch && !(takes_updates || is_in_use && is_query(&self.state, *number));
+                may_switch && !(takes_updates || is_in_use && is_query(&self.state, number));
             if !cx.trust.is_verified() || is_unable || cx.replicas.is_route_unsure() {
                 continue;
             }
@@ -508,19 +512,20 @@ impl Dispatcher {
         }
         for timer in fx.start_timers {
             if let Timer::Retry { number } = timer
-                && let Some(attempts) = self.attempts.get_mut(&number)
+                && let Some(attempts) = self.attempts.get_mut(number)
             {
                 attempts.start_round(cx.now, cx.setup.retry_after);
             }
         }
         for timer in fx.cancel_timers {
             if let Timer::Retry { number } = timer {
-                self.attempts.remove(&number);
+                self.attempts.remove(number);
             }
         }
         for event in fx.events {
             self.complete(event);
         }
+        self.attempts.reindex();
     }
 
     /// Sends a message to the destination that the protocol names, or to the fastest replica. `receivers`
@@ -538,7 +543,7 @@ impl Dispatcher {
             _ => return,
         };
         let number = id.serial.number;
-        let attempts = self.attempts.entry(number).or_insert_with(|| {
+        let attempts = self.attempts.get_or_insert_with(number, || {
             if self.unsent.len() > self.state.outbox.len() {
                 self.owners.extend(self.unsent.pop_front().map(|id| (number, id)));
             }
@@ -581,7 +586,7 @@ impl Dispatcher {
     }
 
     fn attempts_mut(&mut self, id: RequestId) -> Option<&mut Attempts> {
-        self.attempts.get_mut(&self.number(id)?)
+        self.attempts.get_mut(self.number(id)?)
     }
 
     fn is_query(&self, number: u64) -> bool {

@@ -4,6 +4,7 @@
 //! hands its request to the protocol (`dispatcher.rs`), which keeps the `attempts.rs` of each request.
 
 mod attempts;
+mod attempts_table;
 mod catch_up;
 mod dispatcher;
 
