@@ -592,7 +592,8 @@ impl Host {
         {
             self.peers.verify_membership(&mut self.cx, &arrival, &self.group)?;
         } else if self.role.is_member() && envelope.header.kind != payload::Kind::Notice {
-            let notice = Packet::KeyRevoked { to: envelope.header.instance, key: envelope.from.key.id };
+            let notice =
+                Packet::KeyRevoked { to: envelope.header.instance, key: envelope.from.key.id };
             self.cx.outbox.queue_addressed(envelope.from, &notice);
         }
         Ok(())

@@ -1,17 +1,13 @@
 //! The interface to the network and the clock. The runtime implements it with sockets, and the simulator with
 //! virtual time.
 
-mod shares;
-
-pub use shares::{Shares, machine};
-
 use crate::wire::LinkError;
 use chinwag_proto::KeyId;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
     fmt, io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     panic::RefUnwindSafe,
     pin::Pin,
     sync::Arc,
@@ -142,13 +138,6 @@ impl fmt::Display for KeyRole {
     }
 }
 
-impl Address {
-    /// Returns the IP address under which the sender's share of a replica's resources is counted.
-    pub fn machine(&self) -> IpAddr {
-        machine(self.socket.ip())
-    }
-}
-
 /// Returns the address of the replica at this UDP address.
 impl From<SocketAddr> for Address {
     fn from(socket: SocketAddr) -> Self {
@@ -237,6 +226,15 @@ pub enum CongestionControl {
     Cubic,
     /// Keeps its rate on a link that loses packets by chance. It displaces TCP during long transfers.
     Bbr,
+}
+
+/// Returns the address that stands for a machine in the limits. IPv6 addresses count by their
+/// network of 64 bits, because one machine can use all addresses of its network.
+pub fn machine(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
 }
 
 /// Converts an IPv4-mapped address, as IPv6 sockets report it, to plain IPv4.

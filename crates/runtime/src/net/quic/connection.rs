@@ -41,7 +41,7 @@ pub(super) const WINDOW_BYTES: u32 = 64 << 20;
 /// The window of a client's connection at a replica, in each direction, beside its long messages.
 const CLIENT_WINDOW_BYTES: usize = 64 << 10;
 
-/// A client that has sent this number of messages gets a wider window, if its share of memory allows it.
+/// A client that has sent this number of messages gets a wider window, if enough memory is free.
 const WIDEN_AFTER_MESSAGES: u64 = 256;
 const WIDER_BY_BYTES: usize = 1 << 20;
 
@@ -152,7 +152,7 @@ impl Connection {
     /// Passes the queued messages to QUIC.
     pub fn write(&mut self) {
         if self.remote == Remote::Client {
-            // Each long message has a share of the memory, so the windows can be wider by its size.
+            // Each long message counts in the memory already, so the windows can be wider by its size.
             let sending = self.window_bytes + self.streams.sending_bytes(None);
             let receiving = self.window_bytes + self.streams.receiving_bytes();
             self.quic.set_send_window(window(sending).into());
@@ -198,7 +198,7 @@ impl Connection {
         if self.remote == Remote::Client
             && was_new
             && self.received >= WIDEN_AFTER_MESSAGES
-            && self.streams.memory.take(2 * WIDER_BY_BYTES)
+            && self.streams.memory.take_if_plentiful(2 * WIDER_BY_BYTES)
         {
             self.window_bytes += WIDER_BY_BYTES;
         }

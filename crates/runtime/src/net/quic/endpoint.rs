@@ -16,24 +16,24 @@ use crate::net::{
     socket::{ReadBuffer, UdpSocket},
 };
 use chinwag_node::{
-    transport::{Address, CongestionControl, Link, Shares, canonical, machine},
+    transport::{Address, CongestionControl, Link, canonical, machine},
     wire::{
-        Direction, KIND_AT, LinkError, MESSAGE_BYTES_MAX,
-        payload::{direction, is_notice},
+        Direction, LinkError, MESSAGE_BYTES_MAX,
+        payload::{Kind, is_notice},
     },
 };
 use chinwag_proto::{KeyId, ReplicaId};
 use quinn_proto::{
-    ClientConfig, ConnectionHandle, DatagramEvent, EcnCodepoint, EndpointConfig,
+    ClientConfig, ConnectionHandle, DatagramEvent, EcnCodepoint, EndpointConfig, EndpointEvent,
     HashedConnectionIdGenerator, Incoming, ServerConfig, Transmit,
 };
 use quinn_udp::RecvMeta;
 use ring::hmac;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io, mem,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tracing::debug;
@@ -51,11 +51,9 @@ pub const REVOKED_CONNECTIONS_MAX: usize = 4;
 /// With this number of unfinished handshakes, a new connection must first prove its address (`Retry`).
 const HANDSHAKES_WITHOUT_RETRY_MAX: usize = 64;
 
-/// The memory for the queued and the long messages of all clients at one replica, in bytes.
-const CLIENT_BYTES_MAX: usize = 256 << 20;
-
-/// An IP address can hold this multiple of the free memory, which is three quarters of all.
-const ADDRESS_FACTOR: usize = 3;
+/// Maximum number of ended connections that stay to repeat their last packet. A stranger decides how many
+/// end, and can prolong their stay by answering slowly.
+pub const CLOSING_MAX: usize = 256;
 
 /// Maximum size of the messages that wait for the handshake with one replica, in bytes.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -93,6 +91,8 @@ pub(super) struct Endpoint {
     /// number.
     handshakes: BTreeSet<ConnectionHandle>,
     clients: BTreeMap<u32, ConnectionHandle>,
+    /// The connections that have ended, oldest first.
+    closing: VecDeque<ConnectionHandle>,
     routes: BTreeMap<SocketAddr, Route>,
     /// The receivers of messages: the sessions of a client by their number, or the replica as number zero.
     sessions: BTreeMap<u32, Session>,
@@ -215,11 +215,12 @@ impl Endpoint {
             connections: BTreeMap::new(),
             handshakes: BTreeSet::new(),
             clients: BTreeMap::new(),
+            closing: VecDeque::new(),
             routes: BTreeMap::new(),
             sessions: BTreeMap::new(),
             changed: BTreeSet::new(),
             timers: BTreeSet::new(),
-            client_memory: Arc::new(Mutex::new(Shares::new(CLIENT_BYTES_MAX, ADDRESS_FACTOR))),
+            client_memory: Arc::default(),
             last_number: 0,
             read_buffer: None,
             write_buffer: Vec::new(),
@@ -324,6 +325,12 @@ impl Endpoint {
             }
             self.write_buffer = buffer;
             self.set_timer(handle);
+        }
+
+        while self.closing.len() > CLOSING_MAX {
+            let oldest = self.closing[0];
+            self.quic.handle_event(oldest, EndpointEvent::drained());
+            self.forget(oldest);
         }
     }
 
@@ -433,12 +440,17 @@ impl Endpoint {
                 self.connection(handle).quic.handle_event(answer);
             }
             if is_last {
-                let wake_at = self.connections.remove(&handle).and_then(|entry| entry.wake_at);
-                self.timers.remove(&(wake_at.unwrap_or(now), handle));
-                self.changed.remove(&handle);
-                return;
+                return self.forget(handle);
             }
         }
+    }
+
+    fn forget(&mut self, handle: ConnectionHandle) {
+        if let Some(Entry { wake_at: Some(at), .. }) = self.connections.remove(&handle) {
+            self.timers.remove(&(at, handle));
+        }
+        self.changed.remove(&handle);
+        self.closing.retain(|other| *other != handle);
     }
 
     /// Passes a message to its receiver, if it has the direction of its connection. The host checks the role.
@@ -453,7 +465,7 @@ impl Endpoint {
             Remote::Replica => (Direction::ToClient, session, 0),
         };
         // The receiver counts a message of an unknown kind, and does nothing else with it.
-        if bytes.get(KIND_AT).copied().and_then(direction).is_some_and(|found| found != allowed) {
+        if Kind::peek(&bytes).is_some_and(|kind| kind.direction() != allowed) {
             return Err(TransportDrop::NotAllowed);
         }
         let receiver = self.sessions.get(&receiver).ok_or(TransportDrop::NoConnection)?;
@@ -519,25 +531,25 @@ impl Endpoint {
         }
         self.last_number = number;
         let address = canonical(quic.remote_address());
-        let streams = self.streams(remote, address, number);
+        let streams = self.streams(remote);
         let connection = Connection::new(now, quic, streams, remote, address, number);
         self.connections.insert(handle, Entry { connection, wake_at: None });
         self.changed.insert(handle);
     }
 
-    fn streams(&self, remote: Remote, address: SocketAddr, number: u32) -> Streams {
+    fn streams(&self, remote: Remote) -> Streams {
         let of_client = if remote == Remote::Client { self.serving } else { None };
         let message_bytes_max = of_client.map_or(MESSAGE_BYTES_MAX, |own| own.request_bytes_max);
-        let share =
-            of_client.map(|_| (Arc::clone(&self.client_memory), (machine(address.ip()), number)));
+        // Peers have no common limit with clients, who could otherwise displace gossip.
+        let total =
+            if of_client.is_some() { Arc::clone(&self.client_memory) } else { Arc::default() };
         let limits = Limits { message_bytes_max, has_gossip: remote == Remote::Peer };
-        Streams::new(limits, share)
+        Streams::new(limits, total)
     }
 
     /// Decides about a caller whose handshake has finished, and gives a peer its wider limits.
     fn admit(&mut self, handle: ConnectionHandle) -> Result<(), Rejection> {
-        let Connection { quic, holder, address, number, .. } =
-            &self.connections[&handle].connection;
+        let Connection { quic, holder, .. } = &self.connections[&handle].connection;
         let hello = Hello::read(quic.crypto_session().handshake_data());
         let (Some(hello), Some(holder)) = (hello, holder) else {
             return Err(Rejection::UnknownKey);
@@ -545,7 +557,7 @@ impl Endpoint {
         self.keys.tls.admit(&hello, holder, &self.revoked)?;
 
         if hello.caller == Caller::Peer {
-            let streams = self.streams(Remote::Peer, *address, *number);
+            let streams = self.streams(Remote::Peer);
             let connection = self.connection(handle);
             connection.remote = Remote::Peer;
             connection.streams = streams;
@@ -612,6 +624,7 @@ impl Endpoint {
     }
 
     fn on_ended(&mut self, handle: ConnectionHandle) {
+        self.closing.push_back(handle);
         if self.handshakes.remove(&handle) {
             self.on_failed_handshake(handle);
         }

@@ -1,10 +1,7 @@
 //! The messages that have arrived for a replica or a session, from the network or from the same process.
 
 use super::{endpoint::split_channel, lock};
-use chinwag_node::{
-    transport::{Address, Shares},
-    wire::payload::is_read,
-};
+use chinwag_node::{transport::Address, wire::payload::is_read};
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
@@ -17,17 +14,14 @@ use std::{
 pub const IN_PROCESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Maximum size of the messages in an inbox, in bytes. Those of clients and those of replicas count
-/// separately, so that clients cannot displace gossip, and each connection gets only a share.
+/// separately, so that clients cannot displace gossip.
 const INBOX_BYTES_MAX: usize = 64 << 20;
 
-/// An IP address can hold this multiple of the free memory, which is three quarters of all.
-const ADDRESS_FACTOR: usize = 3;
+/// A connection whose waiting messages have this size in bytes can add no further one.
+const SENDER_BYTES_MAX: usize = INBOX_BYTES_MAX / 2;
 
 /// A shorter message counts with this size, so that about 16,384 messages wait at most.
 const MESSAGE_BYTES_MIN: usize = 4 << 10;
-
-/// This number of short messages of each kind need no share, because counting it costs time.
-const FREE_MESSAGES: usize = 64;
 
 /// A read overtakes fewer than this number of requests, because the search for it costs time.
 const SEARCHED_MESSAGES_MAX: usize = 256;
@@ -51,9 +45,11 @@ struct State {
     waker: Option<Waker>,
 }
 
+#[derive(Default)]
 struct Queue {
     messages: VecDeque<Queued>,
-    shares: Shares<IpAddr, u32>,
+    bytes: usize,
+    bytes_by_sender: BTreeMap<Sender, usize>,
     /// The size of the messages that the receiver has taken since the other queue was last empty.
     taken_bytes: u64,
 }
@@ -61,22 +57,48 @@ struct Queue {
 struct Queued {
     from: Address,
     bytes: Vec<u8>,
-    /// The amount that the message has taken from the share of its sender.
-    share: usize,
 }
 
-impl Default for Queue {
-    fn default() -> Self {
-        let shares = Shares::new(INBOX_BYTES_MAX, ADDRESS_FACTOR);
-        Self { messages: VecDeque::new(), shares, taken_bytes: 0 }
+/// The address and the number of a connection.
+type Sender = (SocketAddr, u32);
+
+impl Queued {
+    fn sender(&self) -> Sender {
+        let (connection, _) = split_channel(self.from.channel);
+        (self.from.socket, connection)
+    }
+
+    fn size(&self) -> usize {
+        self.bytes.len().max(MESSAGE_BYTES_MIN)
     }
 }
 
 impl Queue {
+    fn push(&mut self, message: Queued) -> bool {
+        if self.bytes + message.size() > INBOX_BYTES_MAX {
+            return false;
+        }
+        let held = self.bytes_by_sender.entry(message.sender()).or_default();
+        if *held >= SENDER_BYTES_MAX {
+            return false;
+        }
+
+        *held += message.size();
+        self.bytes += message.size();
+        self.messages.push_back(message);
+        true
+    }
+
     fn remove(&mut self, index: usize) -> Option<(Address, Vec<u8>)> {
-        let Queued { from, bytes, share } = self.messages.remove(index)?;
-        self.shares.release(&sender(from), share);
-        Some((from, bytes))
+        let message = self.messages.remove(index)?;
+
+        self.bytes -= message.size();
+        let held = self.bytes_by_sender.get_mut(&message.sender()).expect("`push` has counted it");
+        *held -= message.size();
+        if *held == 0 {
+            self.bytes_by_sender.remove(&message.sender());
+        }
+        Some((message.from, message.bytes))
     }
 }
 
@@ -95,16 +117,14 @@ impl fmt::Debug for InProcess {
 }
 
 impl Inbox {
-    /// Adds a message. Returns false if the share of its sender is full.
+    /// Adds a message. Returns false if it exceeds a limit.
     pub fn push(&self, from: Address, bytes: Vec<u8>) -> bool {
         let mut state = lock(&self.0);
         let queue = &mut state.queues[if from.channel == 0 { REPLICAS } else { CLIENTS }];
-        let is_free = bytes.len() <= MESSAGE_BYTES_MIN && queue.messages.len() < FREE_MESSAGES;
-        let share = if is_free { 0 } else { bytes.len().max(MESSAGE_BYTES_MIN) };
-        if !queue.shares.take(&sender(from), share) {
+        if !queue.push(Queued { from, bytes }) {
             return false;
         }
-        queue.messages.push_back(Queued { from, bytes, share });
+
         let waker = state.waker.clone();
         drop(state);
         if let Some(waker) = waker {
@@ -155,10 +175,4 @@ impl Wake for Inbox {
             waker.wake_by_ref();
         }
     }
-}
-
-/// Returns the machine and the connection in whose share a message counts.
-fn sender(from: Address) -> (IpAddr, u32) {
-    let (connection, _) = split_channel(from.channel);
-    (from.machine(), connection)
 }

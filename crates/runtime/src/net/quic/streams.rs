@@ -8,15 +8,17 @@
 //! | second | gossip | its receiver accepts no record after a gap |
 //! | each further one | one long message | it must delay no other message |
 
-use super::{TransportDrop, lock};
+use super::TransportDrop;
 use bytes::Bytes;
-use chinwag_node::{transport::Shares, wire::payload::is_gossip};
+use chinwag_node::wire::payload::is_gossip;
 use quinn_proto::{Connection, Dir, ReadError, StreamEvent, StreamId, VarInt, WriteError};
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::IpAddr,
     slice,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 /// Maximum number of streams that the other end can have open. Further long messages wait.
@@ -28,7 +30,10 @@ pub(super) const SHORT_BYTES_MAX: usize = 8 << 10;
 /// Maximum size of the messages that one connection sends and receives at once, in bytes.
 const CONNECTION_BYTES_MAX: usize = 128 << 20;
 
-/// The bytes that a client's connection can use without a share of the common memory.
+/// Maximum size of the queued and the long messages of all clients at one replica, in bytes.
+pub(super) const CLIENT_BYTES_MAX: usize = 256 << 20;
+
+/// The bytes that a client's connection can use even if others have exhausted [`CLIENT_BYTES_MAX`].
 const FREE_BYTES: usize = 16 << 10;
 
 /// Short messages of this total size in bytes do not wait for the next flush.
@@ -38,8 +43,8 @@ const HEADER_BYTES: usize = 8;
 const SHORT: usize = 0;
 const GOSSIP: usize = 1;
 
-/// The memory that the connections of all clients share, by IP address and number of the connection.
-pub(super) type SharedMemory = Arc<Mutex<Shares<IpAddr, u32>>>;
+/// The bytes that the connections of all clients hold together.
+pub(super) type SharedMemory = Arc<AtomicUsize>;
 
 /// A message that has arrived, with the number of its session; or the reason why one was dropped.
 pub(super) type Arrival = Result<(u32, Vec<u8>), TransportDrop>;
@@ -83,21 +88,21 @@ struct Incoming {
     bytes: Vec<u8>,
 }
 
-/// The bytes that a connection holds. Dropping this value frees its share.
+/// The bytes that a connection holds. Dropping this value frees them.
 pub(super) struct Memory {
     used: usize,
-    share: Option<(SharedMemory, (IpAddr, u32))>,
+    total: SharedMemory,
 }
 
 impl Streams {
-    pub fn new(limits: Limits, share: Option<(SharedMemory, (IpAddr, u32))>) -> Self {
+    pub fn new(limits: Limits, total: SharedMemory) -> Self {
         let (ordered, long, incoming) = Default::default();
         Self {
             ordered,
             joined: Vec::new(),
             long,
             incoming,
-            memory: Memory { used: 0, share },
+            memory: Memory { used: 0, total },
             limits,
         }
     }
@@ -336,16 +341,22 @@ impl Incoming {
 }
 
 impl Memory {
-    /// Counts further bytes. Returns false if they exceed the limit or the share of the connection.
+    /// Counts further bytes. Returns false if they exceed the limit of the connection or of all clients.
     pub fn take(&mut self, bytes: usize) -> bool {
-        let shared = beyond_free(self.used + bytes) - beyond_free(self.used);
-        let has_share = |(memory, client): &(SharedMemory, _)| lock(memory).take(client, shared);
-        let has_room = self.used + bytes <= CONNECTION_BYTES_MAX
-            && (shared == 0 || self.share.as_ref().is_none_or(has_share));
-        if has_room {
-            self.used += bytes;
+        let used = self.used + bytes;
+        let is_exhausted = self.total.load(Relaxed) + bytes > CLIENT_BYTES_MAX;
+        if used > CONNECTION_BYTES_MAX || (is_exhausted && used > FREE_BYTES) {
+            return false;
         }
-        has_room
+
+        self.used = used;
+        self.total.fetch_add(bytes, Relaxed);
+        true
+    }
+
+    /// Counts bytes that only make the connection faster, unless half of the memory is in use.
+    pub fn take_if_plentiful(&mut self, bytes: usize) -> bool {
+        self.total.load(Relaxed) < CLIENT_BYTES_MAX / 2 && self.take(bytes)
     }
 
     #[cfg(test)]
@@ -354,13 +365,8 @@ impl Memory {
     }
 
     fn release(&mut self, bytes: usize) {
-        let shared = beyond_free(self.used) - beyond_free(self.used - bytes);
         self.used -= bytes;
-        if let Some((memory, client)) = self.share.as_ref()
-            && shared > 0
-        {
-            lock(memory).release(client, shared);
-        }
+        self.total.fetch_sub(bytes, Relaxed);
     }
 }
 
@@ -368,10 +374,6 @@ impl Drop for Memory {
     fn drop(&mut self) {
         self.release(self.used);
     }
-}
-
-fn beyond_free(bytes: usize) -> usize {
-    bytes.saturating_sub(FREE_BYTES)
 }
 
 fn is_ordered(id: StreamId) -> bool {

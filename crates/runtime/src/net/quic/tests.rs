@@ -10,7 +10,7 @@ use super::{
 use crate::net::{KeyFile, KeyRing, Role, STOP_POLL};
 use chinwag_node::{
     protocol::{Message, ServiceTable},
-    transport::{Address, CongestionControl, KeyRole, SILENCE_MAX, Shares, Transport},
+    transport::{Address, CongestionControl, KeyRole, SILENCE_MAX, Transport},
     wire::{ClusterId, Codec, LinkError, Packet},
 };
 use chinwag_proto::{ClientId, Membership, ReplicaId, Sender};
@@ -406,7 +406,7 @@ fn connections_work_while_nobody_waits() {
 }
 
 #[test]
-fn replies_that_do_not_leave_use_only_a_share_of_the_memory() {
+fn unread_replies_leave_memory_for_others() {
     let mut replica = replica(None);
     let mut clients = [(); 2].map(|()| client(None));
     let [greedy, modest] = clients.each_mut().map(|client| {
@@ -444,15 +444,48 @@ fn long_messages_free_their_memory_at_both_ends() {
 }
 
 #[test]
-fn ended_connection_frees_its_share_of_the_memory() {
-    let shared = Arc::new(Mutex::new(Shares::new(1 << 20, 3)));
+fn clients_have_a_common_limit_until_their_connections_end() {
+    let total = Arc::default();
     let limits = Limits { message_bytes_max: REQUEST_BYTES_MAX, has_gossip: false };
-    let take_all = |connection| {
-        let share = (Arc::clone(&shared), ([10, 0, 0, 1].into(), connection));
-        Streams::new(limits, Some(share)).memory.take(1 << 20)
-    };
+    let [mut first, mut second, mut third] =
+        [(); 3].map(|()| Streams::new(limits, Arc::clone(&total)).memory);
+    let half = streams::CLIENT_BYTES_MAX / 2;
 
-    assert_eq!([1, 2].map(take_all), [true, true]);
+    assert!(first.take(half));
+    assert!(!second.take_if_plentiful(1));
+    assert!(second.take(half));
+    assert_eq!([100, 1 << 20].map(|bytes| third.take(bytes)), [true, false]);
+
+    drop(first);
+    assert!(third.take(1 << 20));
+}
+
+/// The clock stands still, so no connection ends by a timer.
+#[test]
+fn failed_handshakes_do_not_accumulate() {
+    let socket = Arc::new(crate::net::socket::UdpSocket::bind(([127, 0, 0, 1], 0).into()).unwrap());
+    let address = socket.address();
+    let keys = Keys::new();
+    let serving = endpoint::Serving { id: ReplicaId(0), request_bytes_max: REQUEST_BYTES_MAX };
+    let mut replica =
+        Endpoint::new(socket, keys.of_replicas(), CongestionControl::Cubic, Some(serving));
+    let now = Instant::now();
+
+    for refused in 1..=endpoint::CLOSING_MAX as u64 + 10 {
+        let mut stranger = manual_client(None);
+        stranger.send_to_replica(now, 1, address, request(0));
+        wait_until(|| {
+            for _ in 0..2 {
+                for end in [&mut stranger, &mut replica] {
+                    end.read_socket(now).unwrap();
+                    end.flush(now);
+                }
+            }
+            replica.problems.dropped.get(&TransportDrop::MissingKey) == Some(&refused)
+        });
+    }
+
+    assert_eq!(replica.used_bytes().len(), endpoint::CLOSING_MAX);
 }
 
 #[test]
@@ -465,7 +498,7 @@ fn full_inbox_keeps_room_for_other_senders() {
 
     let taken = (0..20_000).filter(|_| is_taken(1)).count();
 
-    assert_eq!((taken, is_taken(2), is_taken(0)), (64 + 8_192, true, true));
+    assert_eq!((taken, is_taken(2), is_taken(0)), (8_192, true, true));
 }
 
 #[test]

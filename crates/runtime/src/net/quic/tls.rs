@@ -164,7 +164,7 @@ pub(super) enum Caller {
 impl Caller {
     const ALL: [Self; 2] = [Self::Client, Self::Peer];
 
-    /// Returns the name of the application protocol, such as `chinwag/15`.
+    /// Returns the name of the application protocol, such as `chinwag/16`.
     pub fn protocol(self, version: u8) -> Vec<u8> {
         match self {
             Self::Client => format!("chinwag/{version}").into(),
