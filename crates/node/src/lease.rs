@@ -37,6 +37,8 @@ pub enum Failure {
     Lost(String),
     /// The confirmations keep arriving after the end of their leases.
     TooShort(String),
+    /// A replica with a later version of the store could not tell the fencing number.
+    OtherVersion(String),
     /// The last attempt got no decision.
     NoMajority(String),
     /// No majority has confirmed the release, for this reason.
@@ -52,6 +54,8 @@ pub struct Acquisition {
     /// When the last attempt was sent.
     sent: Instant,
     stage: Stage,
+    /// Whether an attempt before the last one may have joined the queue.
+    may_have_joined: bool,
     late_replies: u32,
     /// Whether the client has renewed the first place, because most of its time was over.
     has_refreshed: bool,
@@ -103,6 +107,7 @@ impl Acquisition {
             deadline,
             sent: now,
             stage: Stage::New,
+            may_have_joined: false,
             late_replies: 0,
             has_refreshed: false,
         }
@@ -133,10 +138,16 @@ impl Acquisition {
         result: Result<Acknowledged<StoreOp>, ClientError>,
     ) -> Result<Next, Failure> {
         let rest = self.end().saturating_duration_since(now);
+        let may_have_joined = std::mem::replace(&mut self.may_have_joined, true);
+
         match result {
             Ok(Acknowledged { ts, outcome, .. }) if !rest.is_zero() => {
                 let fence = match outcome {
                     Some(StoreOp::Lock { fence: Some(fence), .. }) => fence,
+                    // The position of a renewal would exceed the numbers of clients that wait behind it.
+                    None if may_have_joined => {
+                        return Err(Failure::OtherVersion(self.terms.key.clone()));
+                    }
                     _ => ts.ordered(),
                 };
                 let renew_at = now + rest / RENEWALS_PER_TTL;
@@ -405,13 +416,23 @@ mod tests {
         let mut acquisition = Acquisition::new(now, "k", "ann".into(), 10 * SECOND, Some(SECOND));
 
         let next = [(); 2].map(|()| {
-            acquisition.attempt(now).unwrap();
+            let request = acquisition.attempt(now).unwrap();
             now += 6 * SECOND;
-            acquisition.on_reply(now, Ok(confirmation(None))).unwrap();
+            acquisition.on_reply(now, Ok(confirmation(Some(request.op)))).unwrap();
             acquisition.on_queue(now, &queue(&["ann"]))
         });
 
         assert!(matches!(next, [Next::Retry, Next::Hold(_)]));
+    }
+
+    #[test]
+    fn renewal_without_its_outcome_gives_no_fencing_number() {
+        let (mut acquisition, start) = queued(None);
+        acquisition.attempt(start + 4 * SECOND).unwrap();
+
+        let next = acquisition.on_reply(start + 5 * SECOND, Ok(confirmation(None)));
+
+        assert!(matches!(next, Err(Failure::OtherVersion(_))));
     }
 
     #[test]

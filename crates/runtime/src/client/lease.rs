@@ -62,6 +62,9 @@ pub enum LeaseError {
     /// The replicas need longer for an ordered update than the lease lasts.
     #[error("the lease on {0:?} ended before its confirmation arrived. Use a longer time to live")]
     TooShort(String),
+    /// A replica has a later version of the store, whose replies do not tell this client its fencing number.
+    #[error("cannot wait for the lock {0:?} at a replica of a later version. Upgrade this program")]
+    OtherVersion(String),
     /// The last attempt got no decision.
     #[error(
         "no majority of the replicas confirmed the lock {0:?} in time; `chinwag doctor` shows which replicas \
@@ -94,6 +97,7 @@ impl From<Failure> for LeaseError {
             Failure::Taken(key) => Self::Taken(key),
             Failure::Lost(key) => Self::Lost(key),
             Failure::TooShort(key) => Self::TooShort(key),
+            Failure::OtherVersion(key) => Self::OtherVersion(key),
             Failure::NoMajority(key) => Self::NoMajority(key),
             Failure::Unconfirmed(key, cause) => Self::Unconfirmed(key, cause),
             Failure::Request(error) => Self::Request(error),
