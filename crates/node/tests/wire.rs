@@ -279,7 +279,7 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.client);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "43576f0ade0aa6bab6df187001070000070001000000000100040000000000016b02767600000000"
+        "00de9598d5ebf6b78c70010706000000000000000000000000000000070001000000000100040000000000016b027676"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);

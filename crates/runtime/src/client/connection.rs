@@ -71,7 +71,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     /// Looks names up again while a replica does not answer. `found` are the results so far.
     pub(super) fn continue_lookups(&mut self, lookups: Lookups, found: Vec<Found>) {
         self.lookups = lookups;
-        for Found { number, name, address } in found {
+        for Found { number, name, address, .. } in found {
             self.session.handle_lookup(self.clock.now(), number, name, address);
         }
     }
@@ -268,7 +268,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         }
         let found = self.lookups.take();
         let is_due = !found.is_empty() || self.session.next_deadline().is_some_and(|at| at <= now);
-        for Found { number, name, address } in found {
+        for Found { number, name, address, .. } in found {
             if address.is_none_or(|address| self.lookups.allows(address)) {
                 self.session.handle_lookup(now, number, name, address);
             }

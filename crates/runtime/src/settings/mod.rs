@@ -20,7 +20,7 @@ use chinwag_node::{
     transport::{Clock, Transport},
     wire::{Description, LinkError, WIRE_VERSION, description},
 };
-use chinwag_proto::{ClientId, ReplicaId};
+use chinwag_proto::{ReplicaId};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs,
@@ -215,10 +215,9 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
     let options = options_with_keys(key_file)?;
     let mut transport =
         ClientTransport::open(ClientOptions { is_ipv6: socket.is_ipv6(), ..options })?;
-    let client = ClientId(getrandom::u64().map_err(io::Error::other)?);
     let clock = SystemClock::default();
     while clock.now() < wait {
-        transport.send(socket.into(), description::request(client))?;
+        transport.send(socket.into(), description::request())?;
         let Some((_, bytes)) = transport.receive(ASK_INTERVAL)? else {
             if let Some(theirs) = transport.other_wire_version(socket) {
                 return Err(invalid(

@@ -158,6 +158,17 @@ fn sessions_share_a_connection_and_get_their_own_replies() {
     wait_until(|| replica.client_connections() == 0);
 }
 
+/// It would encrypt with the nonces of its parent.
+#[test]
+fn child_of_a_fork_sends_nothing() {
+    let replica = replica(None);
+    let mut client = client(None);
+
+    client.set_process(crate::net::Process::OTHER);
+
+    assert!(client.send(replica.address().into(), request(0)).is_err());
+}
+
 #[test]
 fn session_in_the_process_needs_no_connection() {
     let mut replica = replica(Keys::new().of_replicas());
