@@ -1,5 +1,5 @@
 //! The decisions of the holder of a lease: its requests, their times, and the meaning of the replies.
-//! The caller sends, waits and reads the clock: `Lease` and `AsyncLease` of the runtime, or the simulator.
+//! The caller sends, waits and reads the clock: the `Lease` of the runtime, or the simulator.
 
 use crate::session::{Acknowledged, ClientError, REQUEST_TIMEOUT};
 use chinwag_proto::Service;
