@@ -86,6 +86,9 @@ fn child_that_ignores_sigterm_ends_before_the_next_holder_begins() {
         let mut command = cluster.command(&["lock", "--ttl", "4s", key, "--"]);
         command.args(wrapper).args(["sh", "-c", child]).arg(cluster.file(key));
         let (first, _) = Process::spawn_json(&mut command);
+        // The holder sleeps only after it has told its guardian of the command.
+        let state = || std::fs::read_to_string(format!("/proc/{}/stat", first.id())).unwrap();
+        wait_until("the holder sleeps", || state().contains(") S "));
 
         first.signal(signal);
 

@@ -9,8 +9,6 @@ mod storage;
 mod text;
 mod values;
 
-use std::{fs, path::Path, sync::LazyLock};
-
 /// A decoder with valid inputs from which a fuzzer starts.
 pub struct Target {
     /// The name of its program in `crates/fuzz`.
@@ -43,12 +41,6 @@ pub const TARGETS: &[Target] = &[
     Target { name: "plan", check: text::plan, seeds: text::plan_seeds },
 ];
 
-/// The root of the repository. This module is compiled in two packages of different depths.
-static ROOT: LazyLock<&Path> = LazyLock::new(|| {
-    let mut ancestors = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    ancestors.find(|path| path.join("models").exists()).expect("it is in the repository")
-});
-
 /// Bytes that a decoder may allocate for any input. Serde reserves up to 1 MiB for an announced length.
 const ALLOCATED_ALWAYS: u64 = 4 << 20;
 
@@ -69,12 +61,4 @@ fn within<T>(bytes_max: u64, decode: impl FnOnce() -> T) -> T {
         "{allocated} bytes were allocated, and {bytes_max} are allowed"
     );
     result.expect("the decoder has run")
-}
-
-/// Returns the contents of the files in a directory of the repository, in the order of their names.
-fn files(directory: &str) -> Vec<Vec<u8>> {
-    let entries = fs::read_dir(ROOT.join(directory)).unwrap();
-    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    paths.sort();
-    paths.iter().map(|path| fs::read(path).unwrap()).collect()
 }

@@ -20,7 +20,7 @@ use chinwag_node::{
     transport::{Clock, Transport},
     wire::{Description, LinkError, WIRE_VERSION, description},
 };
-use chinwag_proto::{ReplicaId};
+use chinwag_proto::ReplicaId;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs,
