@@ -360,7 +360,7 @@ fn errors_tell_the_cause_and_the_effect() {
 
         site.open[1].set(false);
         reader.set_timeout(Duration::from_millis(100));
-        assert!(matches!(reader.query(()).await, Err(ClientError::TimedOut)));
+        assert!(matches!(reader.query(()).await, Err(ClientError::TimedOut { .. })));
         assert!(matches!(reader.update(1).await, Err(ClientError::OutcomeUnknown { .. })));
         assert!(matches!(reader.query(()).await, Err(ClientError::EarlierUpdatePending)));
 

@@ -281,7 +281,7 @@ async fn async_clients_follow_the_paused_clock_of_tokio() {
     let read = || client.query(StoreQuery::Get("door".into()));
     assert_eq!(read().await.unwrap().texts(), ["open"]);
     (0..3).for_each(|replica| cluster.crash(replica));
-    assert!(matches!(read().await, Err(ClientError::TimedOut)));
+    assert!(matches!(read().await, Err(ClientError::TimedOut { .. })));
 }
 
 #[test]

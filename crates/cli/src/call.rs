@@ -477,7 +477,7 @@ fn print_changes(
 fn ends_watch(error: &ClientError) -> bool {
     !matches!(
         error,
-        ClientError::TimedOut
+        ClientError::TimedOut { .. }
             | ClientError::DependencyUnavailable(_)
             | ClientError::NoAddress(_)
             | ClientError::Refused(Refusal::Overloaded | Refusal::Damaged)

@@ -171,7 +171,7 @@ impl Acquisition {
             Err(
                 ClientError::OutcomeUnknown { .. }
                 | ClientError::EarlierUpdatePending
-                | ClientError::TimedOut,
+                | ClientError::TimedOut { .. },
             ) => Ok(Next::Retry),
             Err(error) => Err(Failure::Request(error)),
         }

@@ -178,7 +178,10 @@ fn dependencies_on_some_replica_are_not_reported_as_lost() {
     let mut client = cluster.client(2, TIMEOUT);
     client.merge_token(&token).unwrap();
     client.set_route(Route::Only(ReplicaId(1)));
-    assert!(matches!(client.query(()), Err(ClientError::TimedOut)), "rm0 holds it, rm1 is silent");
+    assert!(
+        matches!(client.query(()), Err(ClientError::TimedOut { .. })),
+        "rm0 holds it, rm1 is silent"
+    );
     client.set_route(Route::Fastest);
     assert_eq!(client.query(()).unwrap(), 2);
 }
@@ -211,7 +214,7 @@ fn timeout_without_evidence_reports_no_lost_updates() {
     assert_eq!(client.query(()).unwrap(), 0);
     client.merge_token(&token).unwrap();
     cluster.cut_off(1);
-    assert!(matches!(client.query(()), Err(ClientError::TimedOut)));
+    assert!(matches!(client.query(()), Err(ClientError::TimedOut { .. })));
 }
 
 #[test]

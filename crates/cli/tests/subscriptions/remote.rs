@@ -105,7 +105,7 @@ fn subscriber_leaves_a_dead_replica() {
     client.set_timeout(Duration::ZERO);
     let next =
         client.notifications().find(|next| !next.as_ref().is_ok_and(super::is_about_contact));
-    assert!(matches!(next, Some(Err(ClientError::TimedOut))));
+    assert!(matches!(next, Some(Err(ClientError::TimedOut { .. }))));
 }
 
 #[test]

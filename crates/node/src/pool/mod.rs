@@ -187,7 +187,7 @@ mod tests {
     fn catch_up_serves_only_requests_that_arrived_before_it() {
         let mut shared = SharedCatchUp::default();
 
-        shared.record(Duration::from_secs(2), Err(ClientError::TimedOut));
+        shared.record(Duration::from_secs(2), Err(ClientError::TimedOut { tried: Vec::new() }));
 
         let is_served =
             [1, 2, 3].map(|arrived| shared.result_for(Duration::from_secs(arrived)).is_some());

@@ -132,9 +132,13 @@ pub enum ClientError {
     /// A query was not answered in time. It has no effect, and may be asked again.
     #[error(
         "no replica answered in time, and the request has no effect. `chinwag doctor` shows which replicas \
-         answer. Replicas do not answer an unknown or revoked key"
+         answer. Replicas do not answer an unknown or revoked key{}",
+        list_tried(.tried)
     )]
-    TimedOut,
+    TimedOut {
+        /// The host names of the replicas, each with its addresses: `tokyo:4001 (2001:db8::1, 192.0.2.1)`.
+        tried: Vec<String>,
+    },
     /// A replica answered, but no majority confirmed a fresh read in time. The read may be tried again.
     #[error(
         "no majority of the replicas confirmed the fresh read in time. `chinwag doctor` shows which replicas \
@@ -199,6 +203,10 @@ impl ClientError {
             _ => Self::EarlierUpdatePending,
         }
     }
+}
+
+fn list_tried(names: &[String]) -> String {
+    if names.is_empty() { String::new() } else { format!(". Tried {}", names.join(", ")) }
 }
 
 fn no_address(names: &[String]) -> String {

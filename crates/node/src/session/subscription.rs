@@ -277,8 +277,10 @@ impl Subscription {
                 state.reported = None;
                 let error = state.refusal.take().map(ClientError::Refused);
                 let missing = cx.replicas.missing_dependencies(&state.poll.ts);
-                let silence =
-                    missing.map_or(ClientError::TimedOut, ClientError::DependencyUnavailable);
+                let silence = missing.map_or(
+                    ClientError::TimedOut { tried: Vec::new() },
+                    ClientError::DependencyUnavailable,
+                );
                 return Err(error.or(cx.replicas.address_error()).unwrap_or(silence));
             }
             // The replica may be waiting for dependencies. Only new statuses can show that.

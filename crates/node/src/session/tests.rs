@@ -146,7 +146,7 @@ fn cancelled_update_in_the_queue_is_never_sent() {
     session.cancel(START, query);
 
     assert!(matches!(error(&mut session), ClientError::EarlierUpdatePending));
-    assert!(matches!(error(&mut session), ClientError::TimedOut));
+    assert!(matches!(error(&mut session), ClientError::TimedOut { .. }));
     let sent: Vec<_> = sent_updates(&mut session).iter().map(|update| update.op.clone()).collect();
     assert_eq!(sent, [add(2)]);
 }

@@ -184,7 +184,7 @@ impl<C> ClientBuilder<C> {
         };
         // A member that has joined starts with its own address only, and its peers have the same kind.
         let listen = config.replica.as_ref().and_then(|replica| replica.listen.as_deref());
-        let is_ipv6 = addresses.found.iter().any(|found| found.has_ipv6)
+        let is_ipv6 = addresses.found.iter().flat_map(|found| &found.all).any(SocketAddr::is_ipv6)
             || in_process.is_some() && listen.is_some_and(|own| own.starts_with('['));
         let options = ClientOptions { is_ipv6, is_async: waker.is_some(), in_process, ..options };
         let Addresses { clock, mut lookups, found } = addresses;

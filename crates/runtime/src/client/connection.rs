@@ -305,7 +305,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         for id in self.refusable.clone() {
             self.session.cancel(now, id);
             self.take_output();
-            if let Some(Err(error @ ClientError::TimedOut)) = self.results.get_mut(&id) {
+            if let Some(Err(error @ ClientError::TimedOut { .. })) = self.results.get_mut(&id) {
                 *error = reason.clone();
             }
         }
@@ -354,7 +354,10 @@ impl<T: Transport, C: Clock> Connection<T, C> {
                 && self.transport.take_back(&sent_to)
             {
                 self.session.retract(self.clock.now(), request);
-                result = Err(ClientError::TimedOut);
+                result = Err(ClientError::TimedOut { tried: Vec::new() });
+            }
+            if let Err(ClientError::TimedOut { tried }) = &mut result {
+                *tried = self.lookups.tried();
             }
             self.refusable.remove(&id);
             self.results.insert(id, result);

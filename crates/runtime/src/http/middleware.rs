@@ -23,6 +23,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use chinwag_node::{config::Origin, pool::ANSWER_TIMEOUT};
+use chinwag_proto::RequestId;
 use std::{
     net::SocketAddr,
     sync::Arc,
@@ -135,8 +136,8 @@ async fn admit(State(api): Api, mut request: Request, next: Next) -> Result<Resp
     count_response(&api, name, response).await
 }
 
-/// Refuses a long response without room, because it would hold its memory while it waits. The response to
-/// an update that may take effect is always short. Watches count each of their events.
+/// Refuses a long response without room, because it would hold its memory while it waits. Watches
+/// count each of their events.
 async fn count_response(
     api: &Sessions,
     name: &str,
@@ -150,7 +151,12 @@ async fn count_response(
     let bytes = to_bytes(body, usize::MAX).await.expect("a body of known size is in memory");
     match api.response_memory().try_acquire(name, bytes.len()) {
         Some(permit) => Ok(Response::from_parts(head, Body::from(permit.attach(bytes)))),
-        None => Err(Problem::overloaded(name, "unread responses")),
+        None => {
+            let mut problem = Problem::overloaded(name, "unread responses");
+            // The outcome of an ordered update can be long.
+            problem.may_take_effect = head.extensions.get::<RequestId>().is_some();
+            Err(problem)
+        }
     }
 }
 

@@ -27,7 +27,7 @@ pub struct Problem {
     /// The error and its remedy, for people.
     message: String,
     /// Whether the update of this request may take effect, now or later.
-    may_take_effect: bool,
+    pub(super) may_take_effect: bool,
 }
 
 impl Problem {
@@ -111,9 +111,9 @@ impl From<ClientError> for Problem {
             ClientError::NoAddress(_) | ClientError::NoSuchReplica(_) => {
                 (unavailable, "no_address")
             }
-            ClientError::EarlierUpdatePending | ClientError::TimedOut | ClientError::NoMajority => {
-                (StatusCode::GATEWAY_TIMEOUT, "timeout")
-            }
+            ClientError::EarlierUpdatePending
+            | ClientError::TimedOut { .. }
+            | ClientError::NoMajority => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
             ClientError::DependencyUnavailable(_) => (unavailable, "dependency_unavailable"),
             // Clients repeat a request after `outcome_unknown`, and each repetition would panic again.
             ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. } => {

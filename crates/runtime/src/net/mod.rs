@@ -29,11 +29,19 @@ use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 
 /// Returns the runtime for callers that have none. Its one thread starts with the first call, and never ends.
+///
+/// Panics in the child of a `fork`, which lacks this thread and would wait forever.
 pub(crate) fn background_runtime() -> &'static Runtime {
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(1).thread_name("chinwag").enable_all();
         builder.build().expect("the system refuses a thread or a file descriptor")
     });
+    static OWNER: LazyLock<Process> = LazyLock::new(Process::current);
+
+    assert!(
+        OWNER.is_current(),
+        "blocking clients do not work after a fork: fork before the first one"
+    );
     &RUNTIME
 }

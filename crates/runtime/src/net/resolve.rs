@@ -3,7 +3,7 @@
 //! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
 //! no other name.
 
-use super::addresses::{addresses_of, choose};
+use super::addresses::{addresses_of, choose, describe};
 use chinwag_node::{host::Host, wire::NameProbe};
 use chinwag_proto::{Group, ReplicaId};
 use std::{
@@ -168,8 +168,8 @@ pub(crate) struct Found {
     pub number: u16,
     pub name: String,
     pub address: Option<SocketAddr>,
-    /// Whether any address of the name needs a socket for IPv6.
-    pub has_ipv6: bool,
+    /// All addresses of the name.
+    pub all: Vec<SocketAddr>,
     /// False for a guess among several addresses, which a further result follows.
     is_final: bool,
 }
@@ -182,8 +182,8 @@ pub(crate) struct Lookups {
     /// The names of further members.
     learnt: Vec<(u16, String)>,
     running: Vec<(u16, String)>,
-    /// The last address for each number.
-    chosen: BTreeMap<u16, SocketAddr>,
+    /// The last result for each number.
+    latest: BTreeMap<u16, Found>,
     channel: (Sender<Found>, Receiver<Found>),
     /// Can the socket send to IPv6 addresses?
     pub is_ipv6: bool,
@@ -198,9 +198,8 @@ impl Lookups {
         let (literal, configured): (Vec<_>, Vec<_>) =
             numbered.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
         let found = literal.into_iter().map(|(number, name)| {
-            let address: Option<SocketAddr> = name.parse().ok();
-            let has_ipv6 = address.is_some_and(|address| address.is_ipv6());
-            Found { number, name, address, has_ipv6, is_final: true }
+            let address = name.parse().ok();
+            Found { number, name, address, all: Vec::from_iter(address), is_final: true }
         });
         let mut lookups = Self { configured, only_loopback, ..Self::none() };
         lookups.begin(Duration::ZERO);
@@ -213,7 +212,7 @@ impl Lookups {
             configured: Vec::new(),
             learnt: Vec::new(),
             running: Vec::new(),
-            chosen: BTreeMap::new(),
+            latest: BTreeMap::new(),
             channel: channel(),
             is_ipv6: true,
             only_loopback: false,
@@ -248,16 +247,15 @@ impl Lookups {
         let sender = self.channel.0.clone();
         let is_ipv6 = self.is_ipv6;
         let (number, name) = numbered.clone();
-        let chosen = self.chosen.get(&number).copied();
+        let chosen = self.latest.get(&number).and_then(|found| found.address);
 
         let started = thread::Builder::new().name("lookup".into()).spawn(move || {
             let mut addresses = addresses_of(&name, is_ipv6);
             addresses.sort_by_key(|address| Some(*address) != chosen);
-            let has_ipv6 = addresses.iter().any(SocketAddr::is_ipv6);
             let report = |address, is_final| {
+                let all = addresses.clone();
                 // The client may have ended.
-                let _ =
-                    sender.send(Found { number, name: name.clone(), address, has_ipv6, is_final });
+                let _ = sender.send(Found { number, name: name.clone(), address, all, is_final });
             };
 
             // A new client must not wait for a replica that is distant or down.
@@ -274,11 +272,16 @@ impl Lookups {
     /// Returns the results of the finished lookups.
     pub fn take(&mut self) -> Vec<Found> {
         let all: Vec<_> = self.channel.1.try_iter().collect();
+        self.latest.extend(all.iter().map(|found| (found.number, found.clone())));
         for found in all.iter().filter(|found| found.is_final) {
-            self.chosen.extend(found.address.map(|address| (found.number, address)));
             self.running.retain(|(number, name)| (*number, name) != (found.number, &found.name));
         }
         all
+    }
+
+    /// Returns each host name with its addresses, for an error.
+    pub fn tried(&self) -> Vec<String> {
+        self.latest.values().map(|found| describe(&found.name, &found.all)).collect()
     }
 
     /// May a request go to this address? Without keys, only to this machine.

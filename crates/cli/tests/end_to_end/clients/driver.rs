@@ -109,7 +109,7 @@ fn class(error: &(dyn Error + 'static)) -> &'static str {
         (Some(LeaseError::NoMajority(_)), _) => "Unavailable",
         (_, Some(ClientError::Declined(_))) => "Declined",
         (_, Some(ClientError::Invalid(_))) => "Invalid",
-        (_, Some(ClientError::TimedOut | ClientError::NoMajority)) => "Unavailable",
+        (_, Some(ClientError::TimedOut { .. } | ClientError::NoMajority)) => "Unavailable",
         (_, Some(ClientError::OutcomeUnknown { .. })) => "OutcomeUnknown",
         _ => "Error",
     }

@@ -95,7 +95,7 @@ fn failure(error: ClientError) -> Reply {
     let text = error.to_string();
     match error {
         ClientError::OutcomeUnknown { .. } => Reply::Unknown(text),
-        ClientError::TimedOut
+        ClientError::TimedOut { .. }
         | ClientError::NoMajority
         | ClientError::EarlierUpdatePending
         | ClientError::Declined(_)

@@ -347,7 +347,7 @@ impl Attempts {
         match (self.blame(missing), self.last_refusal) {
             (Some(missing), _) => ClientError::DependencyUnavailable(missing),
             (None, Some(reason)) => ClientError::Refused(reason),
-            (None, None) => ClientError::TimedOut,
+            (None, None) => ClientError::TimedOut { tried: Vec::new() },
         }
     }
 

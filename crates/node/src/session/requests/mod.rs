@@ -565,7 +565,7 @@ impl Requests {
                 return self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
             }
             if index == 0 && self.catch_up.take().is_some() {
-                error = ClientError::TimedOut;
+                error = ClientError::TimedOut { tried: Vec::new() };
             }
         }
         let sent_to = self.dispatcher.destinations(id);
