@@ -252,7 +252,7 @@ fn metrics_show_drops_full_disks_and_checkpoints() {
     let names =
         ["chinwag_dropped", "chinwag_replica_state", "chinwag_checkpoint_time_seconds_count"];
     let moved = bench.moved(&names, |bench| bench.take(b"not one of ours"));
-    assert_eq!(named(&moved), [("chinwag_dropped_total{reason=\"not_a_chinwag_message\"}", 1.0)]);
+    assert_eq!(named(&moved), [("chinwag_dropped_total{reason=\"malformed\"}", 1.0)]);
 
     let moved = bench.moved(&names, |bench| bench.host.checkpoint().unwrap());
     assert_eq!(named(&moved), [("chinwag_checkpoint_time_seconds_count", 1.0)]);

@@ -271,7 +271,7 @@ fn only_permanent_errors_prevent_a_systemd_restart() {
         (&["--data-dir", &none], 1, "no replica is here"),
         (&["--config", &none], 1, "No such file"),
         (&["--data-dir", &file], 4, "Not a directory"),
-        (&["--keys", &bad], 2, "not valid in a key ring"),
+        (&["--keys", &bad], 2, "this is no key ring"),
         (&["--id", "9"], 2, "replica.id: use 0 to 2"),
         (&["--listen", "192.0.2.1:9"], 2, "without keys"),
     ];

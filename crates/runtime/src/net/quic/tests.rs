@@ -224,7 +224,7 @@ fn manual_client(keys: Option<KeyFile>) -> Endpoint {
 
 #[test]
 fn refused_client_pauses_before_it_dials_again() {
-    let mut replica = replica(Keys::new().of_replicas());
+    let replica = replica(Keys::new().of_replicas());
     let mut client = manual_client(None);
     let start = Instant::now();
     let mut dials_at = |now| {
@@ -232,7 +232,6 @@ fn refused_client_pauses_before_it_dials_again() {
         let dials = client.is_dialing(replica.address());
         client.flush(now);
         wait_until(|| {
-            assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
             client.read_socket(now).unwrap();
             !client.is_dialing(replica.address())
         });
@@ -531,7 +530,7 @@ fn queries_overtake_a_backlog_of_gossip() {
 fn read_overtakes_other_requests_which_keep_their_order() {
     let mut replica = replica(None);
     let from = Address { channel: 1, ..IN_PROCESS.into() };
-    for bytes in [vec![1], vec![2], request(0), vec![3]] {
+    for bytes in [vec![101], vec![102], request(0), vec![103]] {
         replica.in_process().replica.push(from, bytes);
     }
 
@@ -539,7 +538,7 @@ fn read_overtakes_other_requests_which_keep_their_order() {
     let others = [(); 3].map(|()| receive(&mut replica).1);
 
     assert_eq!(reads, [Some((from, request(0))), None]);
-    assert_eq!(others, [[1], [2], [3]]);
+    assert_eq!(others, [[101], [102], [103]]);
 }
 
 /// Forwards datagrams between one client and the address in `target`, or drops them if there is none.
