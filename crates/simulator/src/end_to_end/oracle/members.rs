@@ -477,7 +477,9 @@ pub fn unfinished_work(cluster: &Replicas) -> Option<String> {
         let awaits_period = is_reader
             && replica.kept_periods().all(|period| group.is_live(manager.rules(), period));
         let may_keep = cluster.plan.settings.backlog == 0 || awaits_period;
+        let mut gaps = replica.gaps().iter();
         [
+            (gaps.all(|gap| replica.value_ts().get(gap.origin) >= gap.end), "values pass all gaps"),
             (!node.service.scope(|| manager.awaits_order(&state)), "every vote ends"),
             (
                 may_keep || replica.recently_executed_count() < 2,
