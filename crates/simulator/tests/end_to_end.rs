@@ -57,6 +57,7 @@ fn seeds_that_once_failed_pass() {
         (700_613, "the only member moves before a joiner learns of its admission"),
         (720_073, "a late packet of the restored machine reaches the other old member"),
         (802_776, "a late poll from before its join is refused while a member leaves"),
+        (902_589, "two members swap their addresses while replicas without data join"),
     ] {
         assert_eq!(run(&generate::end_to_end(seed), None, false).end, End::Passed, "{situation}");
     }
@@ -73,10 +74,10 @@ const BUGS: &[(&str, u64, &str)] = &[
     ("never resumes after a failed leave", 191, "every leave ends"),
     ("reuses an entry without a gap", 206, "only updates with false dependencies stay blocked"),
     ("keeps its votes in a new epoch", 2, "no healthy replica stops"),
-    ("keeps its value before a gap", 267, "values pass all gaps"),
+    ("keeps its value before a gap", 290, "values pass all gaps"),
     ("compares all records since its capture", 20, "no audit raises a false alarm"),
-    ("keeps its measured time after the tick of another leader", 9, "nothing expires early"),
-    ("keeps its measured time after its own tick", 4, "nothing expires early"),
+    ("keeps its measured time after the tick of another leader", 11, "nothing expires early"),
+    ("keeps its measured time after its own tick", 5, "nothing expires early"),
     ("measures no time", 0, "every deadline eventually passes"),
 ];
 

@@ -64,7 +64,7 @@ struct Member {
     generation: u32,
     /// The address in use, which is one of the next two.
     address: Option<SocketAddr>,
-    /// The address in the group record, and the last one from which the member has spoken to a lost reader.
+    /// The address in the group record, and the last one that [`Following::on_heard`] has noted.
     recorded: Option<SocketAddr>,
     heard: Option<SocketAddr>,
     link: Link,
@@ -144,9 +144,13 @@ impl Following {
     /// Notes the address from which a member speaks, while none answers at its known one. A member that has
     /// moved can need the vote of this new replica for the group record with its address.
     pub fn on_heard(&mut self, id: ReplicaId, envelope: Envelope<'_>) {
-        if !self.is_lost() {
+        // Members that have swapped their addresses answer each other's probes, so the reader is not lost.
+        let from = Some(canonical(envelope.from.socket));
+        let mut others = self.members.iter().filter(|member| member.id != id);
+        if !self.is_lost() && !others.any(|other| other.recorded.map(canonical) == from) {
             return;
         }
+
         let name = MemberName { id, generation: envelope.header.generation };
         if let Some(member) = self.members.iter_mut().find(|member| member.name() == name) {
             // Only a timeout changes the address in use, so that the polls alternate between the two.
