@@ -204,3 +204,58 @@ fn connections_max() -> usize {
     }
     connections
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::{connections::Connections, middleware::BODY_BYTES_FREE};
+    use axum::{
+        body::Body,
+        extract::{ConnectInfo, Request},
+        http::{StatusCode, header::RETRY_AFTER},
+    };
+    use chinwag_services::Store;
+    use std::{fs, iter::from_fn};
+    use tower::ServiceExt;
+
+    /// Returns an API without a cluster, and a request with a body of this size that needs none.
+    fn api_and_request(bytes: usize) -> (Api, Request) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "cluster = 'api'\nservice = 'kv'\nreplicas = ['127.0.0.1:1']").unwrap();
+        let config = Config::read(file.path()).unwrap();
+        let api = Api::new(ServiceTable::of::<Store>(), config, &Settings::default(), None);
+
+        let request = Request::post("/v1/unknown")
+            .header("Host", "localhost")
+            .extension(ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 9))))
+            .body(Body::from(vec![0; bytes]));
+        (api.unwrap(), request.unwrap())
+    }
+
+    async fn assert_overloaded(api: Api, request: Request) {
+        let response = api.service.oneshot(request).await.unwrap();
+
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(response.headers()[RETRY_AFTER], "1");
+    }
+
+    #[tokio::test]
+    async fn connection_without_room_is_told_to_retry() {
+        let (api, mut request) = api_and_request(0);
+
+        request.extensions_mut().insert(Connections::new(1, 0).open([127, 0, 0, 1].into()));
+
+        assert_overloaded(api, request).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_body_without_room_is_told_to_retry() {
+        let (api, request) = api_and_request(BODY_BYTES_FREE + 1);
+        let memory = api.sessions.request_memory();
+
+        let _held = ["one", "other"]
+            .map(|token| from_fn(|| memory.try_acquire(token, 1 << 20)).collect::<Vec<_>>());
+
+        assert_overloaded(api, request).await;
+    }
+}

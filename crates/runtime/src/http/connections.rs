@@ -6,7 +6,7 @@
 use crate::http::quota::{Permit, Quota};
 use chinwag_node::transport::machine;
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     net::IpAddr,
     ptr,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
@@ -36,28 +36,21 @@ pub struct Connection {
 }
 
 impl Connections {
-    /// Sets both limits. One address or one token can have three quarters of its kind of connections.
+    /// Sets both limits. One token can have three quarters of the authenticated connections.
     pub fn new(anonymous_max: usize, authenticated_max: usize) -> Arc<Self> {
         let authenticated = Quota::new(authenticated_max);
         Arc::new(Self { anonymous_max, anonymous: Mutex::default(), authenticated })
     }
 
-    /// Adds an anonymous connection. At a limit, it evicts the oldest one, because otherwise idle connections
+    /// Adds an anonymous connection. At the limit, it evicts an old one, because otherwise idle connections
     /// would lock out everybody behind the same proxy.
     pub fn open(self: &Arc<Self>, from: IpAddr) -> Arc<Connection> {
         let address = machine(from);
         let mut anonymous = lock(&self.anonymous);
         anonymous.retain(|other| other.connection.strong_count() > 0);
 
-        let from_address = anonymous.iter().filter(|other| other.address == address).count();
-        let oldest = if from_address >= self.anonymous_max - self.anonymous_max / 4 {
-            anonymous.iter().position(|other| other.address == address)
-        } else if anonymous.len() >= self.anonymous_max {
-            Some(0)
-        } else {
-            None
-        };
-        if let Some(oldest) = oldest.and_then(|index| anonymous.remove(index))
+        if anonymous.len() >= self.anonymous_max
+            && let Some(oldest) = remove_oldest(&mut anonymous)
             && let Some(connection) = oldest.connection.upgrade()
         {
             debug!("closing an HTTP connection from {}: too many have no token", oldest.address);
@@ -92,6 +85,20 @@ impl Connection {
     pub async fn evicted(&self) {
         self.evicted.notified().await;
     }
+}
+
+/// Removes the oldest connection of the address that has more than half of all, or else the oldest of all.
+///
+/// An address has no limit while there is room, because an honest client can open all connections of a burst
+/// before it sends the first token.
+fn remove_oldest(anonymous: &mut VecDeque<Anonymous>) -> Option<Anonymous> {
+    let mut counts = BTreeMap::<IpAddr, usize>::new();
+    for one in anonymous.iter() {
+        *counts.entry(one.address).or_default() += 1;
+    }
+
+    let of_greedy = anonymous.iter().position(|one| counts[&one.address] > anonymous.len() / 2);
+    anonymous.remove(of_greedy.unwrap_or(0))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -34,8 +34,9 @@ use tokio::{
 use tower::{ServiceExt, util::BoxCloneSyncService};
 use tracing::debug;
 
-/// How long a client can take for the TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client can take for the TLS handshake. One that opens thousands of connections at once needs
+/// many seconds for all of them.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The encrypted bytes that a connection buffers for sending: one TLS record.
 const TLS_BUFFER_BYTES: usize = 16 << 10;
@@ -233,6 +234,20 @@ mod tests {
         stream.read_to_string(&mut response).unwrap();
 
         assert!(response.ends_with(&stream.local_addr().unwrap().to_string()), "{response}");
+    }
+
+    #[test]
+    fn evicted_connection_is_closed() {
+        let never = || std::future::pending::<()>();
+        let (server, mut first) =
+            request(HttpService::new(never.with_state(())), HANDSHAKE_TIMEOUT);
+        first.set_nonblocking(true).unwrap();
+
+        let _second = net::TcpStream::connect(server.address()).unwrap();
+
+        wait_until("the first connection has ended", || {
+            !first.read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        });
     }
 
     #[test]

@@ -36,8 +36,29 @@ fn strangers_evict_their_own_connections_first() {
     let newly_evicted = || all.iter().position(|one| one.evicted().now_or_never().is_some());
 
     assert_eq!([newly_evicted(), newly_evicted()], [Some(2), None]);
-    open(3);
+    let _third = open(3);
+    assert_eq!([newly_evicted(), newly_evicted()], [Some(3), None]);
+    open(4);
     assert_eq!([newly_evicted(), newly_evicted()], [Some(1), None], "the total has a limit too");
+}
+
+#[test]
+fn burst_from_one_address_can_use_all_room() {
+    let connections = Connections::new(4, 4);
+
+    let all = [(); 4].map(|()| connections.open([10, 0, 0, 1].into()));
+
+    assert!(all.iter().all(|one| one.evicted().now_or_never().is_none()));
+}
+
+#[test]
+fn ipv6_network_counts_as_one_address() {
+    let connections = Connections::new(4, 4);
+    let open = |network, host| connections.open([0x2001, 0xdb8, 0, network, 0, 0, 0, host].into());
+
+    let all = [open(1, 1), open(2, 1), open(2, 2), open(2, 3), open(2, 4)];
+
+    assert_eq!(all.iter().position(|one| one.evicted().now_or_never().is_some()), Some(1));
 }
 
 #[test]
