@@ -371,6 +371,19 @@ fn errors_tell_the_cause_and_the_effect() {
 }
 
 #[test]
+fn timeout_names_the_addresses_of_a_name() {
+    run(async |site| {
+        let mut config = site.config.clone();
+        config.replicas = vec!["localhost:1".into()];
+        let builder = Client::<Counter>::builder(&config).timeout(Duration::from_millis(10));
+
+        let error = builder.connect().await.unwrap().query(()).await.unwrap_err().to_string();
+
+        assert!(error.contains("localhost:1 (") && error.contains("127.0.0.1"), "{error}");
+    });
+}
+
+#[test]
 fn client_and_its_futures_may_move_between_threads() {
     fn is_shareable<T: Clone + Send + Sync>(_: &T) {}
     fn is_send<T: Send>(_: &T) {}

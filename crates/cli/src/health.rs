@@ -14,7 +14,7 @@ use chinwag_node::{
     session::KnownReplica,
     storage::REMEDY,
     transport::CongestionControl,
-    wire::{LinkError, LostPeer, Names, PanicReport, Readiness, Status, WIRE_VERSION},
+    wire::{LinkError, LostPeer, Names, PanicReport, Readiness, Status},
 };
 use chinwag_proto::{MemberName, ReplicaId};
 use chinwag_runtime::{client::QuicConnection, net};
@@ -68,7 +68,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
             name: address,
             status,
             took: start.elapsed(),
-            other_wire_version: client.other_wire_version(name.id),
+            refusal: client.explain_refusal(name.id),
         }
     });
     let asked: Vec<_> = asked.collect();
@@ -180,7 +180,7 @@ struct Probe<'a> {
     name: &'a str,
     status: Option<Status>,
     took: Duration,
-    other_wire_version: Option<u8>,
+    refusal: Option<String>,
 }
 
 impl Probe<'_> {
@@ -278,9 +278,6 @@ impl Probe<'_> {
 
     /// Explains why the replica does not answer, and for how long it has not answered its peers.
     fn explain_no_answer(&self, all: &[Self], wait: Duration) -> String {
-        if let Some(theirs) = self.other_wire_version {
-            return LinkError::OtherVersion { theirs, ours: WIRE_VERSION }.to_string();
-        }
         let name = self.name;
         if net::lookup(name).is_none() {
             return format!(
@@ -297,6 +294,9 @@ impl Probe<'_> {
         let knows = |(_, lost): &&(MemberName, &LostPeer)| lost.link_error != LinkError::Silent;
         if let Some((by, lost)) = reports.iter().find(knows) {
             return format!("does not answer at {name} within {wait:?}. {by:?} reports: {lost}");
+        }
+        if let Some(refusal) = &self.refusal {
+            return refusal.clone();
         }
         let since = reports.first().map_or(String::new(), |(by, lost)| {
             format!(", and has not answered {by:?} for {} s", lost.seconds)

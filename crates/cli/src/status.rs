@@ -87,7 +87,12 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                 });
                 println!("{line}");
             }
-            None => println!("{name} {address}{reader} does not answer"),
+            None => match client.explain_refusal(name.id) {
+                Some(reason) => println!("{name} {address}{reader} does not answer: {reason}"),
+                None => {
+                    println!("{name} {}{reader} does not answer", client.with_addresses(address))
+                }
+            },
             Some(s) => println!(
                 "{name} {address}{reader} received {:?} applied {:?} on all replicas {:?} \
                  log {} blocked updates {} blocked queries {} known requests {} dropped {} \
@@ -112,7 +117,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                 },
                 match s.other_versions {
                     0 => String::new(),
-                    count => format!(" ({count} dropped messages have another protocol version)"),
+                    count => format!(" ({count} dropped messages have another service version)"),
                 },
                 s.lost.iter().map(|lost| format!("; {lost}")).collect::<String>()
             ),

@@ -89,6 +89,13 @@ fn revoking_a_name_excludes_only_that_client() {
 
     assert_eq!(text(&revoked), "client alice, revoked");
     assert!(matches!(alice.query(()), Err(ClientError::Refused(Refusal::NotPermitted))));
+    let revoked_file = cluster.file("alice").display().to_string();
+    for command in ["status", "doctor"] {
+        wait_until("the command names the cause", || {
+            let said = cluster.call(&[command, "--keys", &revoked_file]).stdout;
+            String::from_utf8(said).unwrap().contains("refuses the key")
+        });
+    }
     bob.merge_token(&alice.token()).unwrap();
     bob.update(2).unwrap();
     assert_eq!(bob.query(()).unwrap(), 3);

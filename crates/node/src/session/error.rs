@@ -132,7 +132,7 @@ pub enum ClientError {
     /// A query was not answered in time. It has no effect, and may be asked again.
     #[error(
         "no replica answered in time, and the request has no effect. `chinwag doctor` shows which replicas \
-         answer. Replicas do not answer an unknown or revoked key{}",
+         answer, and which refuse this key or version{}",
         list_tried(.tried)
     )]
     TimedOut {

@@ -249,7 +249,7 @@ impl AsyncConnection {
         let connection = &mut self.driver.lock().connection;
         if posts.sender.is_none() {
             let _context = self.runtime.enter();
-            posts.sender = BackgroundSender::start(&self.config, &connection.session).ok();
+            posts.sender = BackgroundSender::start(&self.config, connection).ok();
         }
 
         let Some(sender) = &mut posts.sender else { return Err(op) };

@@ -4,6 +4,7 @@
 //! client's next request waits for the task and merges its timestamp. So both act as one session.
 
 use super::{
+    QuicConnection,
     builder::open_sender,
     driver::{Driver, Signal},
 };
@@ -79,10 +80,10 @@ struct Posted {
 }
 
 impl BackgroundSender {
-    /// Starts the task for the updates of this session.
-    pub fn start(config: &Config, session: &Session) -> io::Result<Self> {
+    /// Starts the task for the updates of this client.
+    pub fn start(config: &Config, client: &QuicConnection) -> io::Result<Self> {
         let signal = Arc::<Signal>::default();
-        let connection = open_sender(config, session, Arc::clone(&signal).into())?;
+        let connection = open_sender(config, client, Arc::clone(&signal).into())?;
         let ClientSetup { client, incarnation, .. } = connection.session.setup();
         let serial = Serial { incarnation: incarnation.into(), number: 0 };
 

@@ -217,14 +217,15 @@ impl<C> ClientBuilder<C> {
     }
 }
 
-/// Opens the session that sends the posted updates of `session`, with the same addresses and settings.
+/// Opens the session that sends the posted updates of `client`, with the same addresses and settings.
 pub(super) fn open_sender(
     config: &Config,
-    session: &Session,
+    client: &QuicConnection,
     waker: Waker,
 ) -> io::Result<QuicConnection> {
+    let session = &client.session;
     let mut setup = session.setup();
-    let is_ipv6 = setup.replicas.iter().flatten().any(|address| address.is_ipv6());
+    let is_ipv6 = client.lookups.is_ipv6;
     let Addresses { clock, mut lookups, found } = Addresses::look_up(config);
     lookups.is_ipv6 = is_ipv6;
 

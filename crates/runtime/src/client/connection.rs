@@ -12,7 +12,10 @@ use chinwag_node::{
         Output, Route, Session, Transmit,
     },
     transport::{Clock, Transport},
-    wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError, description},
+    wire::{
+        LinkError, Notification, SessionError, SessionToken, Since, Status, SubscribeError,
+        WIRE_VERSION, description,
+    },
 };
 use chinwag_proto::{Order, Refusal, ReplicaId, Timestamp};
 use std::{
@@ -33,7 +36,7 @@ pub struct Connection<T, C> {
     pub(super) session: Session,
     pub(super) transport: T,
     pub(super) clock: C,
-    lookups: Lookups,
+    pub(super) lookups: Lookups,
     /// The results that their callers have not taken yet.
     pub(super) results: BTreeMap<OperationId, OperationResult>,
     /// The number of calls of [`Connection::value_reports`].
@@ -41,6 +44,8 @@ pub struct Connection<T, C> {
     pub(super) members_file: Option<MembersFile>,
     /// The operations in progress that end early if all replicas refuse the key.
     refusable: BTreeSet<OperationId>,
+    /// The last refusal by each replica, because the transport forgets it whenever a retry dials again.
+    refusals: BTreeMap<ReplicaId, String>,
 }
 
 impl<T: Transport, C: Clock> Connection<T, C> {
@@ -65,6 +70,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             report_rounds: 0,
             members_file: None,
             refusable: BTreeSet::new(),
+            refusals: BTreeMap::new(),
         }
     }
 
@@ -183,9 +189,25 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.statuses_of(result).into_iter().nth(replica.index())?
     }
 
-    /// Returns the wire version of a replica that has refused this client because it has another one.
-    pub fn other_wire_version(&self, replica: ReplicaId) -> Option<u8> {
-        self.transport.other_wire_version(self.session.address_of(replica)?)
+    /// Explains why a replica has refused a connection of this client, if it ever has.
+    pub fn explain_refusal(&self, replica: ReplicaId) -> Option<String> {
+        self.present_refusal(replica).or_else(|| self.refusals.get(&replica).cloned())
+    }
+
+    fn present_refusal(&self, replica: ReplicaId) -> Option<String> {
+        let address = self.session.address_of(replica)?;
+        if let Some(theirs) = self.transport.other_wire_version(address) {
+            return Some(LinkError::OtherVersion { theirs, ours: WIRE_VERSION }.to_string());
+        }
+
+        let reason = "it refuses the key of this command, which is missing, revoked, of another cluster \
+                      or of another step of a rotation. Check `key_file` or --keys";
+        self.transport.is_refused(address).then(|| reason.into())
+    }
+
+    /// Returns `host:port` with the addresses that this client has found for it, for a message.
+    pub fn with_addresses(&self, name: &str) -> String {
+        self.lookups.with_addresses(name)
     }
 
     /// Returns the members and the readers, as far as the replies so far have shown them.
@@ -274,6 +296,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             }
         }
         if is_due {
+            self.note_refusals();
             self.end_if_refused(now);
             self.session.measure_links(|address| self.transport.link(address));
             self.session.handle_timeout(now);
@@ -285,6 +308,14 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     fn look_up_new_names(&mut self) {
         if let Some(names) = self.session.take_names() {
             self.lookups.set_learnt(names);
+        }
+    }
+
+    fn note_refusals(&mut self) {
+        for replica in (0..self.session.number_count()).map(ReplicaId) {
+            if let Some(reason) = self.present_refusal(replica) {
+                self.refusals.insert(replica, reason);
+            }
         }
     }
 

@@ -17,6 +17,7 @@ use std::{
     thread::{self, JoinHandle},
     time::Duration,
 };
+use tracing::info;
 
 /// How often a replica looks the names of its peers up.
 pub const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -54,7 +55,13 @@ fn resolve(
                 // The address in use stays while it answers, or while none does.
                 let mut addresses = addresses_of(&name, is_ipv6);
                 addresses.sort_by_key(|address| Some(*address) != chosen);
+                let earlier = chosen;
                 chosen = choose(&addresses);
+                if let Some(address) = chosen
+                    && chosen != earlier
+                {
+                    info!("messages for {} go to {address}", describe(&name, &addresses));
+                }
 
                 if let Some(address) = chosen
                     && sender.send((target, address)).is_err()
@@ -282,6 +289,12 @@ impl Lookups {
     /// Returns each host name with its addresses, for an error.
     pub fn tried(&self) -> Vec<String> {
         self.latest.values().map(|found| describe(&found.name, &found.all)).collect()
+    }
+
+    /// Returns one name with the addresses of its last lookup.
+    pub fn with_addresses(&self, name: &str) -> String {
+        let found = self.latest.values().find(|found| found.name == name);
+        describe(name, found.map_or(&[], |found| &found.all))
     }
 
     /// May a request go to this address? Without keys, only to this machine.
