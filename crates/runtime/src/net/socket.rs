@@ -36,7 +36,7 @@ const SEGMENTS_MAX: usize = 32;
 
 /// TCP connections that wait until they are accepted.
 #[cfg(feature = "http")]
-const TCP_BACKLOG: i32 = 128;
+const TCP_BACKLOG: i32 = 1_024;
 
 /// A UDP socket whose reads never block. As a [`Wake`], it ends the wait of another thread.
 #[derive(Debug)]
