@@ -243,25 +243,6 @@ fn refused_client_pauses_before_it_dials_again() {
     assert_eq!(dials, [true, false, true]);
 }
 
-/// The refusal of a later connection says nothing about the requests on an earlier one.
-#[test]
-fn request_before_a_revocation_cannot_be_taken_back() {
-    let mut keys = Keys::new();
-    let mut alice = client(keys.issue("alice"));
-    let mut replica = replica(keys.of_replicas());
-    send(&mut alice, replica.address(), request(0));
-    receive(&mut replica);
-
-    replica.set_revoked(&[keys.0.named_keys()[0].id].into());
-    wait_until(|| {
-        send(&mut alice, replica.address(), request(0));
-        assert_eq!(replica.receive(STOP_POLL).unwrap(), None);
-        alice.is_refused(replica.address())
-    });
-
-    assert!(!alice.take_back(&[replica.address()]));
-}
-
 /// The first request waits for the handshake, and so takes another way than later ones.
 #[test]
 fn delivered_request_cannot_be_taken_back() {
@@ -318,6 +299,14 @@ fn revocation_closes_an_open_connection() {
         replica.drops().contains_key(&TransportDrop::UnknownKey)
     });
     assert_eq!(replica.client_connections(), 0);
+
+    // The refusal of a later connection says nothing about the request on the first one.
+    wait_until(|| {
+        send(&mut alice, replica.address(), request(0));
+        assert_eq!(replica.receive(STOP_POLL).unwrap(), None);
+        alice.is_refused(replica.address())
+    });
+    assert!(!alice.take_back(&[replica.address()]));
 }
 
 #[test]
