@@ -23,13 +23,25 @@ pub(super) fn take<T: DeserializeOwned>(
         Origin::Client => REQUEST_STACK_BYTES_MAX,
         Origin::Replica | Origin::LaterVersion => usize::MAX,
     };
-    let source = Source { rest, stack_start: stack_position(), stack_bytes_max };
-    let mut deserializer = Deserializer::from_flavor(source);
-    let value = T::deserialize(&mut deserializer).map_err(|error| match error {
+    take_within(rest, stack_bytes_max).map_err(|error| match error {
         Error::DeserializeBadEncoding => DataError::new("the data are nested too deeply"),
         error => DataError::new(error),
-    })?;
-    Ok((value, deserializer.finalize().map_err(DataError::new)?))
+    })
+}
+
+/// Decodes a value as `postcard::take_from_bytes` does, but reserves no memory for the length of a list.
+pub fn take_from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<(T, &[u8])> {
+    take_within(bytes, usize::MAX)
+}
+
+fn take_within<T: DeserializeOwned>(
+    rest: &[u8],
+    stack_bytes_max: usize,
+) -> postcard::Result<(T, &[u8])> {
+    let source = Source { rest, stack_start: stack_position(), stack_bytes_max };
+    let mut deserializer = Deserializer::from_flavor(source);
+    let value = T::deserialize(&mut deserializer)?;
+    Ok((value, deserializer.finalize()?))
 }
 
 /// Lets `postcard` append to a buffer without moving it. Most values have one byte.
@@ -80,8 +92,9 @@ impl<'a> Flavor<'a> for Source<'a> {
         self.rest.split_off(..count).ok_or(Error::DeserializeUnexpectedEnd)
     }
 
+    /// The length of a list can be false, and `postcard` reserves memory only for lengths up to this hint.
     fn size_hint(&self) -> Option<usize> {
-        Some(self.rest.len())
+        Some(0)
     }
 
     fn finalize(self) -> postcard::Result<&'a [u8]> {

@@ -14,7 +14,7 @@ mod error;
 pub mod sequence_order;
 mod tables;
 
-pub use compact::Append;
+pub use compact::{Append, take_from_bytes};
 pub use erasure::{Encode, Erasure, Scope};
 pub use error::DataError;
 

@@ -4,6 +4,7 @@ use crate::fuzz::{
     TARGETS,
     messages::{codec, named},
 };
+use chinwag_proto::encoding::take_from_bytes;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
 use std::{fs, panic::catch_unwind, path::Path};
 
@@ -52,6 +53,16 @@ fn reading_a_message_allocates_in_proportion_to_it() {
     assert!(allocated > 10_000, "nothing was counted: {allocated}");
     let message = TARGETS.iter().find(|target| target.name == "message").unwrap();
     assert!((message.check)(&bytes));
+}
+
+#[test]
+fn false_length_of_a_list_reserves_no_memory() {
+    let mut bytes = [0xff; 101];
+    bytes[0] = 100;
+
+    let decode = || assert!(take_from_bytes::<Vec<String>>(&bytes).is_err());
+
+    assert_eq!(allocation_counter::measure(decode).bytes_max, 0);
 }
 
 /// Returns one of the seeds with damage in one to four places.

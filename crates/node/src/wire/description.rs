@@ -4,7 +4,7 @@
 //! place of a header, and no [`Codec`](super::Codec) reads them.
 
 use super::payload::Kind;
-use chinwag_proto::{Group, ReplicaId, Timestamp};
+use chinwag_proto::{Group, ReplicaId, Timestamp, encoding::take_from_bytes};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -59,6 +59,7 @@ pub(crate) fn reply(description: &Description) -> Vec<u8> {
 
 /// Returns the content of a reply, or `None` for any other message.
 pub fn read_reply(bytes: &[u8]) -> Option<Description> {
-    let (Kind::Description, content) = postcard::take_from_bytes(bytes).ok()? else { return None };
-    postcard::from_bytes(content).ok().filter(|found: &Description| found.group.is_sound())
+    let (Kind::Description, content) = take_from_bytes(bytes).ok()? else { return None };
+    let (description, _) = take_from_bytes::<Description>(content).ok()?;
+    description.group.is_sound().then_some(description)
 }

@@ -14,7 +14,7 @@ use crate::{
 use chinwag_proto::{
     ClientId, MEMBERS_MAX, Membership, RecordKey, ReplicaId, RequestId, Serial, ServiceTypes,
     Timestamp,
-    encoding::{Append, DataError, Origin},
+    encoding::{Append, DataError, Origin, take_from_bytes},
 };
 use chinwag_reflect::erased::{Earlier, Erased, Part};
 use serde::{Serialize, de::DeserializeOwned};
@@ -273,8 +273,7 @@ impl<'a> Reader<'a> {
     }
 
     pub fn take<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
-        let (value, rest) =
-            postcard::take_from_bytes(self.rest).map_err(|_| DecodeError::Malformed)?;
+        let (value, rest) = take_from_bytes(self.rest).map_err(|_| DecodeError::Malformed)?;
         self.rest = rest;
         Ok(value)
     }
@@ -286,7 +285,7 @@ impl<'a> Reader<'a> {
     ) -> Result<T, DecodeError> {
         let allowed = self.rest.get(..bytes_max).unwrap_or(self.rest);
         let is_cut = allowed.len() < self.rest.len();
-        let (value, unused) = postcard::take_from_bytes(allowed).map_err(|error| match error {
+        let (value, unused) = take_from_bytes(allowed).map_err(|error| match error {
             postcard::Error::DeserializeUnexpectedEnd if is_cut => DecodeError::TooLong,
             _ => DecodeError::Malformed,
         })?;
