@@ -64,7 +64,7 @@ fn put(value: &str) -> StoreOp {
 }
 
 fn door(state: &ManagerState<Store>) -> Vec<String> {
-    let answer = state.replica.value().answer(&StoreQuery::Get("door".into()));
+    let answer = state.replica.value().answer(&StoreQuery::Lookup("door".into()));
     answer.texts().into_iter().map(str::to_owned).collect()
 }
 

@@ -437,7 +437,7 @@ impl Value {
             Value::Count(value) => format!("{}", value.answer(&())),
             Value::Set(value) => format!("{:?}", value.answer(&())),
             Value::Registers(value) => {
-                format!("{:?}", value.answer(&StoreQuery::Get(REGISTER.into())))
+                format!("{:?}", value.answer(&StoreQuery::Lookup(REGISTER.into())))
             }
             Value::Board(value) => {
                 let line = |p: Shown| format!("{}{}", ">".repeat(p.depth), p.text);

@@ -152,7 +152,7 @@ impl StoreUpdate {
 
 /// Returns the texts of a key.
 pub fn texts(store: &Store, key: &str) -> Vec<String> {
-    let answer = store.answer(&StoreQuery::Get(key.into()));
+    let answer = store.answer(&StoreQuery::Lookup(key.into()));
     answer.texts().iter().map(|text| text.to_string()).collect()
 }
 

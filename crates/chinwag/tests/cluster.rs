@@ -27,7 +27,8 @@ fn set(client: &Client<Store>, value: &str) {
 }
 
 fn flag(client: &Client<Store>) -> Option<String> {
-    let StoreAnswer::Values(values) = client.query(StoreQuery::Get("flags".into())).unwrap() else {
+    let StoreAnswer::Values(values) = client.query(StoreQuery::Lookup("flags".into())).unwrap()
+    else {
         return None;
     };
     let [StoreValue::Map(fields)] = &values[..] else { return None };
@@ -171,7 +172,7 @@ fn write_replaces_all_that_its_replica_has_without_asking_others() {
 
     cluster.heal();
     cluster.assert_converged();
-    assert_eq!(bob.query(StoreQuery::Get("door".into())).unwrap().texts(), ["eve", "ann"]);
+    assert_eq!(bob.query(StoreQuery::Lookup("door".into())).unwrap().texts(), ["eve", "ann"]);
 }
 
 #[test]
@@ -278,7 +279,7 @@ async fn async_clients_follow_the_paused_clock_of_tokio() {
 
     assert_eq!((cluster.now() - began).as_secs_f32().round(), 10.0);
     lease.release(&client).await.unwrap();
-    let read = || client.query(StoreQuery::Get("door".into()));
+    let read = || client.query(StoreQuery::Lookup("door".into()));
     assert_eq!(read().await.unwrap().texts(), ["open"]);
     (0..3).for_each(|replica| cluster.crash(replica));
     assert!(matches!(read().await, Err(ClientError::TimedOut { .. })));
@@ -326,7 +327,7 @@ async fn calls_of_clones_run_concurrently() {
     for _ in 0..20 {
         let (writer, reader) = (client.clone(), client.clone());
         writes.spawn(async move { writer.update(put()).await.unwrap() });
-        reads.spawn(async move { reader.query(StoreQuery::Get("door".into())).await.unwrap() });
+        reads.spawn(async move { reader.query(StoreQuery::Lookup("door".into())).await.unwrap() });
     }
 
     reads.join_all().await;

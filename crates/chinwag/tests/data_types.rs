@@ -271,7 +271,7 @@ fn a_store_op() -> impl Strategy<Value = StoreOp> {
 
 /// Returns the values of the empty key, without the places in a list.
 fn without_places(store: &Store) -> Vec<Result<StoreValue, Vec<String>>> {
-    let StoreAnswer::Values(values) = store.answer(&StoreQuery::Get(String::new())) else {
+    let StoreAnswer::Values(values) = store.answer(&StoreQuery::Lookup(String::new())) else {
         panic!()
     };
     let strip = |value| match value {

@@ -39,7 +39,7 @@ fn only_if(condition: Condition, change: StoreOp) -> StoreOp {
 }
 
 fn texts(store: &Store, key: &str) -> Vec<String> {
-    store.answer(&StoreQuery::Get(key.into())).texts().into_iter().map(Into::into).collect()
+    store.answer(&StoreQuery::Lookup(key.into())).texts().into_iter().map(Into::into).collect()
 }
 
 fn keys(store: &Store) -> Vec<String> {
@@ -233,7 +233,7 @@ fn subscriber_gets_no_started_keys() {
 
     let part = Store::narrow(
         &tick(keys(&["secret"]), keys(&["own", "secret"])),
-        &StoreQuery::Get("own".into()),
+        &StoreQuery::Lookup("own".into()),
     );
 
     assert_eq!(part, Some(tick(Vec::new(), keys(&["own"]))));
@@ -441,7 +441,7 @@ fn subscriber_gets_only_its_part_of_each_update() {
     let cluster = Cluster::<Store>::new(3);
     let writer = cluster.client();
     let watcher = cluster.client();
-    watcher.subscribe(&StoreQuery::Get("own/deep/a".into()), Since::Now).unwrap();
+    watcher.subscribe(&StoreQuery::Lookup("own/deep/a".into()), Since::Now).unwrap();
     watcher.next_notification(SECOND).unwrap().unwrap();
     let next = || {
         let news = watcher.next_notification(SECOND * 9).unwrap().unwrap();
@@ -540,7 +540,7 @@ fn copy_of_a_prefix_equals_the_replica() {
             cluster.isolate(random.random_range(0..3));
             for _ in 0..3 {
                 let writer = &writers[random.random_range(0..3)];
-                writer.query(StoreQuery::Get("q".into())).unwrap();
+                writer.query(StoreQuery::Lookup("q".into())).unwrap();
                 writer.update(random_change(random)).unwrap();
                 watcher.read(random.random_range(0..2));
             }
@@ -600,7 +600,7 @@ fn renewal_keeps_the_version_and_tells_no_subscriber() {
     writer.update(put_for("p/a", "here", 60_000)).unwrap();
     let queries = [
         StoreQuery::Changes("p/".into()),
-        StoreQuery::Get("p/a".into()),
+        StoreQuery::Lookup("p/a".into()),
         StoreQuery::Read(vec!["p/a".into()]),
     ];
     let mut watchers = queries.map(|query| {
@@ -787,4 +787,47 @@ fn expiring_map_passes_the_check() {
         .updates(3)
         .random_histories(20)
         .check();
+}
+
+#[test]
+fn get_returns_the_same_value_in_each_order_of_concurrent_writes() {
+    for loser in [put("k", "loser"), insert("k", "loser")] {
+        let writes = [(loser, [1, 0]), (put("k", "winner"), [0, 1])];
+        for order in [[0, 1], [1, 0]] {
+            let mut store = Store::default();
+            for (op, ts) in order.map(|index| &writes[index]) {
+                apply(&mut store, op, [0, 0], *ts);
+            }
+
+            let get = |key: &str| store.answer(&StoreQuery::Get(key.into()));
+            assert_eq!(get("k"), StoreAnswer::Value(Some("winner".into())));
+            assert_eq!(get("absent"), StoreAnswer::Value(None));
+        }
+    }
+}
+
+#[test]
+fn get_of_a_lock_returns_its_holder() {
+    let join = |holder: &str, fence| StoreOp::Lock {
+        key: "k".into(),
+        holder: holder.into(),
+        ttl_ms: 1,
+        fence: Some(fence),
+    };
+
+    let store = after(&[join("ann", 1), join("bob", 2)]);
+
+    assert_eq!(store.answer(&StoreQuery::Get("k".into())).texts(), ["ann"]);
+}
+
+#[test]
+fn shortened_answer_keeps_the_latest_of_concurrent_values() {
+    let mut store = Store::default();
+    apply(&mut store, &put("k", &"x".repeat(50_000)), [0, 0], [1, 0]);
+    apply(&mut store, &put("k", "latest"), [0, 0], [0, 1]);
+
+    let answer = Store::shortened(&store.answer(&StoreQuery::Read(vec!["k".into()])));
+
+    let Some(StoreAnswer::Items(items)) = answer else { panic!("{answer:?}") };
+    assert_eq!(items[0].values, [StoreValue::TooLarge(50_000), "latest".into()]);
 }

@@ -292,17 +292,15 @@ fn only_for_store(service: &ServiceTable, option: &str) -> Result<(), CliError> 
     )))
 }
 
-/// Writes the last text or bytes of a key, without a newline.
+/// Writes the text or bytes of a key, without a newline.
 fn print_raw(client: &mut QuicConnection, query: ErasedQuery) -> Result<(), CliError> {
     let StoreQuery::Get(key) = query.get::<Store>().clone() else {
         return Err(CliError::usage("--raw is only for `query get KEY`"));
     };
     let answer = client.query(query).map_err(|error| to_cli_error(&error))?;
-    let values =
-        if let StoreAnswer::Values(values) = answer.get::<Store>() { &values[..] } else { &[] };
-    let bytes = match values.last() {
-        Some(StoreValue::Text(text)) => text.as_bytes(),
-        Some(StoreValue::Bytes(bytes)) => bytes,
+    let bytes = match answer.get::<Store>() {
+        StoreAnswer::Value(Some(StoreValue::Text(text))) => text.as_bytes(),
+        StoreAnswer::Value(Some(StoreValue::Bytes(bytes))) => bytes,
         _ => return Err(CliError::new(1, format!("key {key:?} has no text and no bytes"))),
     };
     output::bytes(&mut io::stdout(), bytes);

@@ -66,12 +66,12 @@ fn member_returns_by_a_copy_and_keeps_its_updates() {
     cluster.wait_until_all_agree::<Store>();
 
     for key in ["old", "unsent", "key 0"] {
-        let answers = cluster.answers::<Store>(&StoreQuery::Get(key.into()));
+        let answers = cluster.answers::<Store>(&StoreQuery::Lookup(key.into()));
         assert!(answers.iter().all(|answer| *answer == answers[0]), "{key}: {answers:?}");
     }
     assert_eq!(text(&cluster.call(&["query", "get", "unsent"])).trim(), "6");
     assert_eq!(
-        writer.query(StoreQuery::Get("old".into())).unwrap(),
+        writer.query(StoreQuery::Lookup("old".into())).unwrap(),
         StoreAnswer::Values(Vec::new())
     );
 }

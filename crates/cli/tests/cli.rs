@@ -266,7 +266,7 @@ fn every_command_prints_its_result_as_json() {
     };
     assert_eq!(
         answer,
-        &json!({ "answer": { "values": [{ "text": "v" }] }, "context": "0.1", "token": token })
+        &json!({ "answer": { "value": { "text": "v" } }, "context": "0.1", "token": token })
     );
     let (code, _, said) = one.says(&["query", "get", "k", "--token", "nonsense"]);
     assert!(code == 2 && said.contains("--token: not a session token"), "{said}");

@@ -157,7 +157,7 @@ fn exactly_one_client_gets_a_lock() {
             client.set_route(Route::Fastest);
             client.synchronize().unwrap();
             client.set_route(Route::Only(ReplicaId(id)));
-            let answer = client.query(StoreQuery::Get("printer".into())).unwrap();
+            let answer = client.query(StoreQuery::Lookup("printer".into())).unwrap();
             assert_eq!(answer.texts(), [holder]);
         }
         client.set_route(Route::Fastest);

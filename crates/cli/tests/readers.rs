@@ -82,7 +82,7 @@ fn put(client: &Client<Store>, key: &str, value: &str) -> Result<(), ClientError
 }
 
 fn get(client: &Client<Store>, key: &str) -> Result<Vec<String>, ClientError> {
-    let answer = client.query(StoreQuery::Get(key.into()))?;
+    let answer = client.query(StoreQuery::Lookup(key.into()))?;
     Ok(answer.texts().iter().map(|value| value.to_string()).collect())
 }
 

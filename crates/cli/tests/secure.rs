@@ -320,5 +320,5 @@ fn large_value_reaches_encrypted_peers_and_survives_crashes() {
     cluster.wait_until_all_agree::<Store>();
 
     let expected = StoreAnswer::Values(vec![value.as_str().into()]);
-    assert!(cluster.answers::<Store>(&StoreQuery::Get("large".into())) == vec![expected; 2]);
+    assert!(cluster.answers::<Store>(&StoreQuery::Lookup("large".into())) == vec![expected; 2]);
 }

@@ -186,7 +186,7 @@ fn guarded_deletion_removes_a_value_that_the_leader_lacks() {
         lease.update(&holder, StoreOp::Delete("login".into())).unwrap();
 
         assert_eq!(
-            holder.query(StoreQuery::Get("login".into())).unwrap().texts(),
+            holder.query(StoreQuery::Lookup("login".into())).unwrap().texts(),
             [""; 0],
             "rm{id}"
         );

@@ -99,7 +99,7 @@ fn subscriber_gets_every_change_of_its_key_once() {
     let put = |key: &str, value: &str| StoreOp::Put { key: key.into(), value: value.into() };
     client.update(put("door", "open")).unwrap();
 
-    let door = StoreQuery::Get("door".into());
+    let door = StoreQuery::Lookup("door".into());
     let mut doors = handles[0].subscribe(door, Since::Session(client.token())).unwrap();
     let first = next(&mut doors);
     for value in ["shut", "open", "ajar"] {
@@ -194,7 +194,7 @@ fn subscriber_without_room_gets_the_rest_together() {
 fn old_position_gets_the_current_state() {
     let (mut site, handles) = Site::of::<Store>(1);
     let client = site.client::<Store>();
-    let query = StoreQuery::Get("key".into());
+    let query = StoreQuery::Lookup("key".into());
     let put = |value: usize| StoreOp::Put { key: "key".into(), value: format!("{value:050000}") };
     let position =
         next(&mut handles[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();

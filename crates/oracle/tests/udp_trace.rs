@@ -49,7 +49,7 @@ fn keep_busy(config: &Config, id: u16) {
     let client = client(config);
     client.set_route(Route::Only(ReplicaId(id)));
     for _ in 0..20 {
-        client.query(StoreQuery::Get("k0".into())).expect("it is answered");
+        client.query(StoreQuery::Lookup("k0".into())).expect("it is answered");
     }
 }
 
@@ -115,7 +115,7 @@ fn put(clients: &[Client<Store>], number: usize) {
     client.update(op).expect("a replica takes it");
     if number.is_multiple_of(4) {
         client.set_route(Route::Only(ReplicaId((number / 4) as u16 % REPLICAS)));
-        let answer = client.query(StoreQuery::Get(key)).expect("it is answered");
+        let answer = client.query(StoreQuery::Lookup(key)).expect("it is answered");
         assert!(matches!(answer, StoreAnswer::Values(values) if !values.is_empty()));
     }
 }

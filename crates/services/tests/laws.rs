@@ -27,7 +27,9 @@ fn texts() -> Vec<StoreOp> {
 fn mixed(store: &Store) -> Vec<StoreOp> {
     let key = "a".to_owned();
     let x = "x".to_owned();
-    let StoreAnswer::Values(values) = store.answer(&StoreQuery::Get("a".into())) else { panic!() };
+    let StoreAnswer::Values(values) = store.answer(&StoreQuery::Lookup("a".into())) else {
+        panic!()
+    };
     let items = values.into_iter().filter_map(|value| match value {
         StoreValue::List(items) => Some(items),
         _ => None,
@@ -58,7 +60,7 @@ fn mixed(store: &Store) -> Vec<StoreOp> {
 }
 
 fn registers() -> Samples<Store> {
-    let get = |key: &str| StoreQuery::Get(key.into());
+    let get = |key: &str| StoreQuery::Lookup(key.into());
     let keys = StoreQuery::Keys(Page::default());
     Samples::new().operations(|_| texts()).queries([get("a"), get("b"), keys])
 }
@@ -351,7 +353,7 @@ fn concurrent_values_stay_until_a_client_has_seen_them() {
     let a = put("k", "a");
     let b = put("k", "b");
     let delete = StoreOp::Delete("k".into());
-    let get = |map: &Store| map.answer(&StoreQuery::Get("k".into()));
+    let get = |map: &Store| map.answer(&StoreQuery::Lookup("k".into()));
 
     let mut map = Store::default();
     map.apply(AppliedUpdate { op: &b, id: id(1), prev: &nothing, ts: &ts1, time_ms: 0 });

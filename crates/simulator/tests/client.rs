@@ -282,7 +282,7 @@ fn put(value: &str) -> StoreOp {
 }
 
 fn get() -> StoreQuery {
-    StoreQuery::Get("door".into())
+    StoreQuery::Lookup("door".into())
 }
 
 #[test]

@@ -68,9 +68,9 @@ fn export_large_key(
     mut ask: impl FnMut(StoreQuery) -> Result<StoreAnswer, ClientError>,
 ) -> Result<(), ExportError> {
     let key = lines.key.clone();
-    let mut values = match ask(StoreQuery::Get(key.clone())) {
+    let mut values = match ask(StoreQuery::Lookup(key.clone())) {
         Ok(StoreAnswer::Values(values)) => values,
-        Ok(_) => unreachable!("a get returns values"),
+        Ok(_) => unreachable!("a lookup returns values"),
         Err(ClientError::AnswerTooLarge { bytes }) => {
             return Err(ExportError::KeyTooLarge { key, bytes });
         }

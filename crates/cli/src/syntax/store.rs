@@ -20,6 +20,7 @@ update set KEY FIELD TEXT | unset KEY FIELD       maps
 update push KEY TEXT | pull KEY PLACE             lists
 update batch UPDATE [and UPDATE]...               all at once, or nothing
 query get KEY | element KEY NAME
+query lookup KEY                                  all concurrent values
 query read KEY...                                 with versions
 query changes [PREFIX]                            for `watch`: all keys, then the changed ones
 query elements KEY                                --after CURSOR, --limit NUMBER
@@ -69,6 +70,7 @@ update JSON | query JSON";
     fn parse_query(words: &[&str]) -> Result<StoreQuery, String> {
         match words {
             ["get", key] => Ok(StoreQuery::Get(key.to_string())),
+            ["lookup", key] => Ok(StoreQuery::Lookup(key.to_string())),
             ["read", keys @ ..]
                 if !keys.is_empty() && !keys.iter().any(|key| is_page_option(key)) =>
             {
@@ -96,6 +98,7 @@ update JSON | query JSON";
 
     fn render(answer: &StoreAnswer) -> String {
         let lines: Vec<_> = match answer {
+            StoreAnswer::Value(value) => value.iter().flat_map(lines).collect(),
             StoreAnswer::Values(values) => values.iter().flat_map(lines).collect(),
             StoreAnswer::Elements(page) if page.values.is_empty() => {
                 vec![format!("(0 of {} elements)", page.total)]
@@ -119,6 +122,7 @@ update JSON | query JSON";
 
     fn is_empty(answer: &StoreAnswer) -> bool {
         match answer {
+            StoreAnswer::Value(value) => value.is_none(),
             StoreAnswer::Values(values) => values.is_empty(),
             StoreAnswer::Elements(page) => page.total == 0,
             StoreAnswer::Keys(keys) => keys.is_empty(),
@@ -246,7 +250,7 @@ fn lines(value: &StoreValue) -> Vec<String> {
         StoreValue::Bytes(bytes) => vec![format!("({} bytes; --raw prints them)", bytes.len())],
         StoreValue::Counter(sum) => vec![sum.to_string()],
         StoreValue::TooLarge(bytes) => vec![format!(
-            "(too large to show: about {bytes} bytes; `query elements KEY` reads it in pages)"
+            "(too large to show: about {bytes} bytes; `query elements KEY` reads a collection in pages)"
         )],
         StoreValue::Set(elements) => elements.clone(),
         StoreValue::Map(fields) => {

@@ -77,7 +77,7 @@ fn write(client: &Client<Store>, key: usize, value: &str) {
 }
 
 fn read(client: &Client<Store>, key: usize) -> Option<String> {
-    let answer = client.query(StoreQuery::Get(format!("k{key}"))).unwrap();
+    let answer = client.query(StoreQuery::Lookup(format!("k{key}"))).unwrap();
     let values = answer.texts();
     assert!(values.len() <= 1, "{values:?}: each key has one writer");
     values.first().map(|value| value.to_string())
@@ -190,7 +190,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
         let update = client.update(StoreOp::Delete("k0".into()));
         assert!(matches!(update, Err(ClientError::Refused(Refusal::Restored))), "{update:?}");
-        client.subscribe(&StoreQuery::Get("k0".into()), Since::Now).unwrap();
+        client.subscribe(&StoreQuery::Lookup("k0".into()), Since::Now).unwrap();
         let next = client.next_notification(TIMEOUT);
         assert!(matches!(next, Err(ClientError::Refused(Refusal::Restored))), "{next:?}");
     }

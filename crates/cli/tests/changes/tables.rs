@@ -33,7 +33,7 @@ fn put(client: &Client<Store>, key: u64) -> Result<(), ClientError> {
 
 fn get(client: &Client<Store>, key: u64) -> Result<bool, ClientError> {
     let expected = StoreAnswer::Values(vec![StoreValue::Text(value(key))]);
-    Ok(client.query(StoreQuery::Get(key.to_string()))? == expected)
+    Ok(client.query(StoreQuery::Lookup(key.to_string()))? == expected)
 }
 
 fn client_of(cluster: &Cluster, id: u16, timeout: Duration) -> Client<Store> {

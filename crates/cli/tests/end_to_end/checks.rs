@@ -143,7 +143,7 @@ fn is_foreign(event: &Event) -> bool {
     let Reply::Answer(answer) = &event.reply else { return false };
     let Request::Query { query, .. } = &event.request else { return true };
     match (query, answer) {
-        (StoreQuery::Get(key), StoreAnswer::Values(values)) => {
+        (StoreQuery::Lookup(key), StoreAnswer::Values(values)) => {
             let prefix = format!("{key}=");
             answer.texts().iter().filter(|text| text.starts_with(&prefix)).count() != values.len()
         }
@@ -307,7 +307,7 @@ fn wrong_histories_are_detected() {
         )
     };
     let read = |query, answer| (Request::Query { query, fresh: true }, Reply::Answer(answer));
-    let get = |values| read(StoreQuery::Get(KEY.into()), StoreAnswer::Values(values));
+    let get = |values| read(StoreQuery::Lookup(KEY.into()), StoreAnswer::Values(values));
     let list_nothing = read(StoreQuery::Entries(Default::default()), StoreAnswer::Entries(vec![]));
     let counter = StoreValue::Counter;
     let cases = [

@@ -301,8 +301,8 @@ impl Worker {
                 prefix: round.key(area, "count/"),
                 ..Page::default()
             })),
-            Action::ReadText => read(StoreQuery::Get(round.text_key(area))),
-            Action::ReadChain => read(StoreQuery::Get(round.key(area, "chain"))),
+            Action::ReadText => read(StoreQuery::Lookup(round.text_key(area))),
+            Action::ReadChain => read(StoreQuery::Lookup(round.key(area, "chain"))),
             Action::Lease => {
                 let key = round.key(area, "batch/timed/lock");
                 let holder = round.new_text(&key);

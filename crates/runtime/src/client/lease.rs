@@ -234,8 +234,9 @@ async fn wait_for_turn(
     loop {
         let result = send(client, acquisition.attempt(clock.instant())?).await;
         let mut next = acquisition.on_reply(clock.instant(), result)?;
-        let is_subscribed =
-            client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok();
+        let is_subscribed = client
+            .subscribe(&StoreQuery::Lookup(key.into()), Since::Session(client.token()))
+            .is_ok();
         while is_subscribed
             && let Next::Watch(until) = next
             && let left = until.saturating_duration_since(clock.instant())

@@ -72,7 +72,7 @@ fn watched(version: &ClientVersion, mut parameters: Parameters) -> Result<Erased
             ErasedService::validate_subscription(&query).map_err(Problem::invalid)?;
             return Ok(query);
         }
-        ["key"] => StoreQuery::Get(values.remove(0)),
+        ["key"] => StoreQuery::Lookup(values.remove(0)),
         ["key", ..] if names.iter().all(|name| *name == "key") => {
             StoreQuery::check_keys(&values).map_err(Problem::invalid)?;
             StoreQuery::Read(values)

@@ -37,7 +37,7 @@ use counters::{Folded, Folding};
 use deletions::{Budget, Marks, Visible, end_of_prefix};
 use derive_where::derive_where;
 use elements::Position;
-use requests::entry_bytes;
+use requests::{abridged, entry_bytes};
 use serde::{Deserialize, Serialize};
 use std::{
     borrow::Cow,
@@ -87,7 +87,7 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 /// # use chinwag::{*, services::{Store, StoreOp, StoreQuery, StoreAnswer, StoreValue}};
 /// # let id = |number| RequestId::in_model(0, number);
 /// # let put = |value: &str| StoreOp::Put { key: "door".into(), value: value.into() };
-/// # let get = StoreQuery::Get("door".into());
+/// # let lookup = StoreQuery::Lookup("door".into());
 /// # let values = |v: &[&str]| StoreAnswer::Values(v.iter().map(|v| StoreValue::from(*v)).collect());
 /// let [nothing, ts1, ts2, both, ts3] =
 ///     [[0, 0], [1, 0], [0, 1], [1, 1], [2, 1]].map(Timestamp::from_iter);
@@ -95,9 +95,9 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 /// let mut store = Store::default();
 /// store.apply(AppliedUpdate { op: &put("open"), id: id(1), prev: &nothing, ts: &ts1, time_ms: 0 });
 /// store.apply(AppliedUpdate { op: &put("shut"), id: id(2), prev: &nothing, ts: &ts2, time_ms: 0 });
-/// assert_eq!(store.answer(&get), values(&["open", "shut"]));
+/// assert_eq!(store.answer(&lookup), values(&["open", "shut"]));
 /// store.apply(AppliedUpdate { op: &put("ajar"), id: id(3), prev: &both, ts: &ts3, time_ms: 0 });
-/// assert_eq!(store.answer(&get), values(&["ajar"]));
+/// assert_eq!(store.answer(&lookup), values(&["ajar"]));
 /// ```
 #[derive_where(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -438,6 +438,7 @@ impl Service for Store {
     fn keys_of_query(query: &StoreQuery) -> Vec<Keys<'_>> {
         match query {
             StoreQuery::Get(key)
+            | StoreQuery::Lookup(key)
             | StoreQuery::Elements(ElementPage { key, .. })
             | StoreQuery::Element { key, .. } => vec![Keys::One(key)],
             StoreQuery::Read(keys) => keys.iter().map(|key| Keys::One(key)).collect(),
@@ -449,27 +450,33 @@ impl Service for Store {
     }
 
     fn shortened(answer: &StoreAnswer) -> Option<StoreAnswer> {
+        let shortened = |value: &StoreValue| match value.elements() {
+            Some(_) => StoreValue::TooLarge(value.bytes() as u64),
+            None => value.clone(),
+        };
+
         match answer {
+            StoreAnswer::Value(value) => Some(StoreAnswer::Value(value.as_ref().map(shortened))),
             StoreAnswer::Values(values) => {
-                let shortened = |value: &StoreValue| match value.elements() {
-                    Some(_) => StoreValue::TooLarge(value.bytes() as u64),
-                    None => value.clone(),
-                };
                 let has_elements = values.iter().any(|value| value.elements().is_some());
                 has_elements.then(|| StoreAnswer::Values(values.iter().map(shortened).collect()))
             }
             StoreAnswer::Entries(entries) => {
                 // A large entry always ends its page.
-                let (last, others) = entries.split_last()?;
-                let bytes = entry_bytes(last) - last.0.len();
-                let mark = (last.0.clone(), vec![StoreValue::TooLarge(bytes as u64)]);
-                Some(StoreAnswer::Entries([others, &[mark]].concat()))
+                let ((key, values), others) = entries.split_last()?;
+                Some(StoreAnswer::Entries([others, &[(key.clone(), abridged(values))]].concat()))
             }
             StoreAnswer::Items(items) => {
-                let shortened = |item: &Item| {
-                    if item.bytes() < PAGE_BYTES { item.clone() } else { item.marked() }
-                };
-                Some(StoreAnswer::Items(items.iter().map(shortened).collect()))
+                let mut items = items.clone();
+                let mut large = items.iter_mut().filter(|item| item.bytes() >= PAGE_BYTES);
+
+                // An answer certainly has room for one value.
+                let first = large.next()?;
+                first.values = abridged(&first.values);
+                for item in large {
+                    *item = item.marked();
+                }
+                Some(StoreAnswer::Items(items))
             }
             StoreAnswer::Keys(_) | StoreAnswer::Elements(_) | StoreAnswer::Changes(_) => None,
         }
@@ -543,7 +550,8 @@ impl Service for Store {
 
     fn answer(&self, query: &StoreQuery) -> StoreAnswer {
         match query {
-            StoreQuery::Get(key) => {
+            StoreQuery::Get(key) => StoreAnswer::Value(self.value(key)),
+            StoreQuery::Lookup(key) => {
                 let values = self.content(key).map(|content| self.values(key, &content));
                 StoreAnswer::Values(values.unwrap_or_default())
             }
@@ -757,6 +765,18 @@ impl Store {
             values: self.values(key, content),
             ttl_ms,
             earlier_ttls_ms: if earlier.iter().any(Option::is_some) { earlier } else { Vec::new() },
+        }
+    }
+
+    fn value(&self, key: &str) -> Option<StoreValue> {
+        let content = self.content(key)?;
+
+        // The places in the queue of a lock follow all ordinary values, and the first is the holder.
+        let ordinary =
+            content.text.times().filter(|time_ms| *time_ms < locks::PLACES_FROM_MS).count();
+        match content.text.values().nth(ordinary.saturating_sub(1)) {
+            Some(timed) => Some(timed.value.clone().into()),
+            None => self.values(key, &content).pop(),
         }
     }
 

@@ -304,8 +304,11 @@ impl StoreOp {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoreQuery {
-    /// The values of this key. [`StoreValue::TooLarge`] replaces a set, map or list that has more than 65,536
-    /// elements or does not fit into an answer.
+    /// The value of this key, which is the same at all replicas with the same updates.
+    ///
+    /// Of concurrent texts or bytes, it is the latest. These win over a concurrent list, map, set and
+    /// counter, in this order. The value of a lock is its holder. [`StoreValue::TooLarge`] replaces a set,
+    /// map or list that has more than 65,536 elements or does not fit into an answer.
     Get(String),
     /// The keys of a page.
     Keys(Page),
@@ -330,6 +333,8 @@ pub enum StoreQuery {
     /// [`StoreAnswer::Changes`]: all keys in pages, and then the changed ones. Outside a subscription, this
     /// is a [`StoreQuery::Scan`] of the prefix.
     Changes(String),
+    /// All concurrent values of this key, or the queue of a lock.
+    Lookup(String),
 }
 
 /// Limits the keys of a query, because a replica compares each update with all keys of its subscribers.
@@ -354,7 +359,9 @@ impl StoreQuery {
     /// Returns the query for the rest of a page that was too long for one answer.
     pub fn next_page(&self, answer: &StoreAnswer) -> Option<Self> {
         let (count, last, bytes) = match answer {
-            StoreAnswer::Values(_) | StoreAnswer::Changes(_) => return None,
+            StoreAnswer::Value(_) | StoreAnswer::Values(_) | StoreAnswer::Changes(_) => {
+                return None;
+            }
             StoreAnswer::Elements(elements) => return self.next_elements(elements),
             StoreAnswer::Keys(keys) => {
                 (keys.len(), keys.last()?, keys.iter().map(String::len).sum::<usize>())
@@ -376,7 +383,11 @@ impl StoreQuery {
             })
         };
         match self {
-            Self::Get(_) | Self::Elements(_) | Self::Element { .. } | Self::Read(_) => None,
+            Self::Get(_)
+            | Self::Lookup(_)
+            | Self::Elements(_)
+            | Self::Element { .. }
+            | Self::Read(_) => None,
             Self::Changes(prefix) => {
                 next(&Page { prefix: prefix.clone(), ..Page::default() }).map(Self::Scan)
             }
@@ -413,8 +424,7 @@ pub const PAGE_BYTES: usize = 32 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoreAnswer {
-    /// Nothing if the key has no value, and several values after concurrent writes. The last one had seen the
-    /// most updates.
+    /// Nothing if the key has no value, and several values after concurrent writes. The latest one is last.
     Values(Vec<StoreValue>),
     /// The keys, in ascending order.
     Keys(Vec<String>),
@@ -426,6 +436,8 @@ pub enum StoreAnswer {
     Items(Vec<Item>),
     /// The changes for a subscriber of [`StoreQuery::Changes`].
     Changes(Changes),
+    /// The answer to [`StoreQuery::Get`]. `None` if the key has no value.
+    Value(Option<StoreValue>),
 }
 
 /// A key with its values and its version.
@@ -459,7 +471,11 @@ impl Item {
 impl StoreAnswer {
     /// Returns the texts among the values of a key.
     pub fn texts(&self) -> Vec<&str> {
-        let Self::Values(values) = self else { return Vec::new() };
+        let values = match self {
+            Self::Value(value) => value.as_slice(),
+            Self::Values(values) => values,
+            _ => &[],
+        };
         let texts = values.iter().filter_map(|value| match value {
             StoreValue::Text(text) => Some(text.as_str()),
             _ => None,
@@ -519,6 +535,23 @@ impl StoreValue {
             }
             Self::List(items) => items.iter().map(|(_, text)| PLACE_BYTES + text.len()).sum(),
         }
+    }
+}
+
+/// Returns a mark for values that exceed an answer. The latest of several texts or bytes stays behind the
+/// mark, so that concurrent writes cannot make a key unreadable.
+pub(super) fn abridged(values: &[StoreValue]) -> Vec<StoreValue> {
+    let mark = |omitted: &[StoreValue]| {
+        StoreValue::TooLarge(omitted.iter().map(|value| value.bytes() as u64).sum())
+    };
+
+    match values {
+        [earlier @ .., latest @ (StoreValue::Text(_) | StoreValue::Bytes(_))]
+            if !earlier.is_empty() =>
+        {
+            vec![mark(earlier), latest.clone()]
+        }
+        _ => vec![mark(values)],
     }
 }
 

@@ -34,12 +34,7 @@ fn long_list_of_keys_comes_in_pages() {
             Some(match answer {
                 StoreAnswer::Keys(keys) => keys,
                 StoreAnswer::Entries(entries) => entries.into_iter().map(|(key, _)| key).collect(),
-                StoreAnswer::Values(_)
-                | StoreAnswer::Elements(_)
-                | StoreAnswer::Items(_)
-                | StoreAnswer::Changes(_) => {
-                    panic!("{answer:?}")
-                }
+                _ => panic!("{answer:?}"),
             })
         })
         .collect::<Vec<_>>()
@@ -239,7 +234,7 @@ fn deletion_commutes_with_a_fold_and_removes_nothing_unseen() {
                 store
             });
         assert_eq!(one, other);
-        one.answer(&StoreQuery::Get(key()))
+        one.answer(&StoreQuery::Lookup(key()))
     });
 
     let whole = StoreAnswer::Values(vec![StoreValue::Counter(201)]);
@@ -293,7 +288,7 @@ fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
         with_update(4_003, 0, &fold, |update| store.apply(update));
 
         assert_eq!(
-            store.answer(&StoreQuery::Get(key())),
+            store.answer(&StoreQuery::Lookup(key())),
             StoreAnswer::Values(vec![StoreValue::Counter(sum)])
         );
         assert!(rows(&store) > 2_900);
@@ -315,7 +310,7 @@ fn long_pass_of_folds_delays_no_expiry() {
     });
 
     assert_eq!(are_folds, [true, false, true, true, false, true]);
-    assert_eq!(store.answer(&StoreQuery::Get(name(0))), StoreAnswer::Values(Vec::new()));
+    assert_eq!(store.answer(&StoreQuery::Lookup(name(0))), StoreAnswer::Values(Vec::new()));
 }
 
 #[test]
@@ -400,7 +395,7 @@ fn pages_have_each_element_of_concurrent_kinds_once() {
         let op = KINDS[number as usize % 4](number);
         with_update(number, 0, &op, |update| store.apply(update));
     }
-    let StoreAnswer::Values(whole) = store.answer(&StoreQuery::Get(key())) else { panic!() };
+    let StoreAnswer::Values(whole) = store.answer(&StoreQuery::Lookup(key())) else { panic!() };
     let all = singles(&whole);
 
     for (limit, count) in [(None, 3_000), (Some(2_500), 2_500), (Some(0), 0)] {
@@ -422,7 +417,7 @@ fn pages_have_each_element_of_concurrent_kinds_once() {
 fn large_collection_is_not_read_whole() {
     let (store, disk) = on_disk(&filled(WHOLE_ELEMENTS_MAX + 1, insert));
 
-    let get = store.answer(&StoreQuery::Get(key()));
+    let get = store.answer(&StoreQuery::Lookup(key()));
     let [present, absent] =
         [name(7), key()].map(|name| store.answer(&StoreQuery::Element { key: key(), name }));
 

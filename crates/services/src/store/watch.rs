@@ -1,7 +1,7 @@
 //! Finds the changes for a subscriber that keeps a copy of a prefix, and remembers the renewals. The replica
 //! decides when a subscriber gets them.
 
-use super::{Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, Version};
+use super::{Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, Version, abridged};
 use chinwag_proto::{Datum, Keys, Refresh, RequestId, Service, StaleCopy, encoding};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -176,15 +176,19 @@ impl Draft<'_> {
         None
     }
 
-    /// Returns the item with its size, or a mark in its place if no answer has room for it.
-    fn fitted(&self, item: Item) -> (Item, usize) {
-        let bytes = size(&item);
-        if bytes + 2 * item.key.len() <= self.bytes_max {
-            return (item, bytes);
+    /// Returns the item with its size. A mark replaces the values that no answer has room for.
+    fn fitted(&self, mut item: Item) -> (Item, usize) {
+        let room = self.bytes_max.saturating_sub(2 * item.key.len());
+        let mut bytes = size(&item);
+
+        if bytes > room {
+            item.values = abridged(&item.values);
+            if size(&item) > room {
+                item = item.marked();
+            }
+            bytes = size(&item);
         }
-        let mark = item.marked();
-        let bytes = size(&mark);
-        (mark, bytes)
+        (item, bytes)
     }
 
     fn take_room(&mut self, bytes: usize) -> Option<()> {

@@ -192,7 +192,7 @@ impl Holder {
             .filter(|_| before.disasters == oracle.members.disasters());
         let ledger = replica.map(|replica| Ledger::of(replica.value()));
         let store = ledger.and_then(Ledger::store);
-        let answer = store.map(|store| store.answer(&StoreQuery::Get(LOCK.into())));
+        let answer = store.map(|store| store.answer(&StoreQuery::Lookup(LOCK.into())));
         match answer.map_or(Next::Watch(until), |answer| acquisition.on_queue(now, &answer)) {
             Next::Retry => return false,
             Next::Watch(until) => {
