@@ -27,13 +27,14 @@
  *   | { write: { key: string, value: { text: string } | { bytes: Uint8Array }, ttl_ms?: number } }
  *   | { delete: string }
  *   | { delete_prefix: string }
- *   | { add: { key: string, amount: number | bigint } }
- *   | { insert: { key: string, element: string } }
+ *   | { add: { key: string, amount: number | bigint, ttl_ms?: number } }
+ *   | { insert: { key: string, element: string, ttl_ms?: number } }
  *   | { remove: { key: string, element: string } }
- *   | { set_field: { key: string, field: string, value: string } }
+ *   | { set_field: { key: string, field: string, value: string, ttl_ms?: number } }
  *   | { delete_field: { key: string, field: string } }
- *   | { push: { key: string, value: string } }
- *   | { push_between: { key: string, value: string, after: string | null, before: string | null } }
+ *   | { push: { key: string, value: string, ttl_ms?: number } }
+ *   | { push_between: { key: string, value: string, after: string | null, before: string | null,
+ *       ttl_ms?: number } }
  *   | { pull: { key: string, place: string } }} Change
  */
 /**
@@ -282,9 +283,11 @@ export class Client {
      * Adds an integer to a counter.
      * @param {string} key
      * @param {number | bigint} amount
-     * @param {WriteOptions} [options]
+     * @param {{ ttlMs?: number } & WriteOptions} [options] This write expires after `ttlMs`.
      */
-    add(key: string, amount: number | bigint, options?: WriteOptions): Promise<Receipt>;
+    add(key: string, amount: number | bigint, options?: {
+        ttlMs?: number;
+    } & WriteOptions): Promise<Receipt>;
     /**
      * Returns the sum of a counter, or 0 for an absent key.
      * @param {string} key
@@ -295,9 +298,11 @@ export class Client {
      * Adds an element to a set.
      * @param {string} key
      * @param {string} element
-     * @param {WriteOptions} [options]
+     * @param {{ ttlMs?: number } & WriteOptions} [options] This write expires after `ttlMs`.
      */
-    insert(key: string, element: string, options?: WriteOptions): Promise<Receipt>;
+    insert(key: string, element: string, options?: {
+        ttlMs?: number;
+    } & WriteOptions): Promise<Receipt>;
     /**
      * Removes an element from a set.
      * @param {string} key
@@ -316,9 +321,11 @@ export class Client {
      * @param {string} key
      * @param {string} field
      * @param {string} value
-     * @param {WriteOptions} [options]
+     * @param {{ ttlMs?: number } & WriteOptions} [options] This write expires after `ttlMs`.
      */
-    setField(key: string, field: string, value: string, options?: WriteOptions): Promise<Receipt>;
+    setField(key: string, field: string, value: string, options?: {
+        ttlMs?: number;
+    } & WriteOptions): Promise<Receipt>;
     /**
      * Deletes a field of a map.
      * @param {string} key
@@ -336,9 +343,11 @@ export class Client {
      * Adds a text at the end of a list.
      * @param {string} key
      * @param {string} value
-     * @param {WriteOptions} [options]
+     * @param {{ ttlMs?: number } & WriteOptions} [options] This write expires after `ttlMs`.
      */
-    push(key: string, value: string, options?: WriteOptions): Promise<Receipt>;
+    push(key: string, value: string, options?: {
+        ttlMs?: number;
+    } & WriteOptions): Promise<Receipt>;
     /**
      * Removes the element at a place of a list.
      * @param {string} key
@@ -475,11 +484,13 @@ export type Change = {
     add: {
         key: string;
         amount: number | bigint;
+        ttl_ms?: number;
     };
 } | {
     insert: {
         key: string;
         element: string;
+        ttl_ms?: number;
     };
 } | {
     remove: {
@@ -491,6 +502,7 @@ export type Change = {
         key: string;
         field: string;
         value: string;
+        ttl_ms?: number;
     };
 } | {
     delete_field: {
@@ -501,6 +513,7 @@ export type Change = {
     push: {
         key: string;
         value: string;
+        ttl_ms?: number;
     };
 } | {
     push_between: {
@@ -508,6 +521,7 @@ export type Change = {
         value: string;
         after: string | null;
         before: string | null;
+        ttl_ms?: number;
     };
 } | {
     pull: {

@@ -83,13 +83,14 @@ const EMPTY_READ = '{"read":[]}';
  *   | { write: { key: string, value: { text: string } | { bytes: Uint8Array }, ttl_ms?: number } }
  *   | { delete: string }
  *   | { delete_prefix: string }
- *   | { add: { key: string, amount: number | bigint } }
- *   | { insert: { key: string, element: string } }
+ *   | { add: { key: string, amount: number | bigint, ttl_ms?: number } }
+ *   | { insert: { key: string, element: string, ttl_ms?: number } }
  *   | { remove: { key: string, element: string } }
- *   | { set_field: { key: string, field: string, value: string } }
+ *   | { set_field: { key: string, field: string, value: string, ttl_ms?: number } }
  *   | { delete_field: { key: string, field: string } }
- *   | { push: { key: string, value: string } }
- *   | { push_between: { key: string, value: string, after: string | null, before: string | null } }
+ *   | { push: { key: string, value: string, ttl_ms?: number } }
+ *   | { push_between: { key: string, value: string, after: string | null, before: string | null,
+ *       ttl_ms?: number } }
  *   | { pull: { key: string, place: string } }} Change
  */
 
@@ -440,12 +441,12 @@ export class Client {
    * Adds an integer to a counter.
    * @param {string} key
    * @param {number | bigint} amount
-   * @param {WriteOptions} [options]
+   * @param {{ ttlMs?: number } & WriteOptions} [options] This write expires after `ttlMs`.
    */
   async add(key, amount, options) {
     const isInteger = Number.isSafeInteger(amount) || typeof amount === "bigint";
     expect(isInteger, "amount", "a safe integer or a BigInt", amount);
-    return this.#change({ add: { key: text(key, "key"), amount } }, options);
+    return this.#expiring("add", { key: text(key, "key"), amount }, options);
   }
 
   /**
@@ -463,10 +464,10 @@ export class Client {
    * Adds an element to a set.
    * @param {string} key
    * @param {string} element
-   * @param {WriteOptions} [options]
+   * @param {{ ttlMs?: number } & WriteOptions} [options] This write expires after `ttlMs`.
    */
   async insert(key, element, options) {
-    return this.#change({ insert: texts({ key, element }) }, options);
+    return this.#expiring("insert", texts({ key, element }), options);
   }
 
   /**
@@ -493,10 +494,10 @@ export class Client {
    * @param {string} key
    * @param {string} field
    * @param {string} value
-   * @param {WriteOptions} [options]
+   * @param {{ ttlMs?: number } & WriteOptions} [options] This write expires after `ttlMs`.
    */
   async setField(key, field, value, options) {
-    return this.#change({ set_field: texts({ key, field, value }) }, options);
+    return this.#expiring("set_field", texts({ key, field, value }), options);
   }
 
   /**
@@ -522,10 +523,10 @@ export class Client {
    * Adds a text at the end of a list.
    * @param {string} key
    * @param {string} value
-   * @param {WriteOptions} [options]
+   * @param {{ ttlMs?: number } & WriteOptions} [options] This write expires after `ttlMs`.
    */
   async push(key, value, options) {
-    return this.#change({ push: texts({ key, value }) }, options);
+    return this.#expiring("push", texts({ key, value }), options);
   }
 
   /**
@@ -651,6 +652,13 @@ export class Client {
     return this.#write([change], [], only(options, "context"));
   }
 
+  /** @param {string} kind @param {object} fields @param {{ ttlMs?: number } & WriteOptions} options */
+  #expiring(kind, fields, options = {}) {
+    const { ttlMs } = only(options, "ttlMs", "context");
+    const change = { [kind]: { ...fields, ...(ttlMs && { ttl_ms: ttlMs }) } };
+    return this.#write([/** @type {Change} */ (change)], [], options);
+  }
+
   /** @param {Change[]} changes @param {Condition[]} conditions @param {WriteOptions} options */
   #write(changes, conditions, { context }, isBatch = conditions.length > 0) {
     if (context === undefined) return this.update(isBatch ? { batch: { conditions, changes } } : changes[0]);
@@ -724,7 +732,6 @@ class Session {
         attempt.onAlive?.();
         headers = {
           "Chinwag-Session": response.headers.get("Chinwag-Session"),
-          "Chinwag-Time": String(Date.now()),
           "Idempotency-Key": `${series.name};n=${++series.number}`,
         };
       }

@@ -11,7 +11,6 @@ import math
 import os
 import re
 import ssl
-import time
 import uuid
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
@@ -141,7 +140,7 @@ class Session:
 
         async def attempt(url: str) -> Any:
             nonlocal sent, covered, is_in_doubt, number
-            # With another token or time, the request is another update. So no earlier one may be in effect.
+            # With another token, the request is another update. So no earlier one may be in effect.
             was_in_doubt = is_in_doubt
             # An idempotent one begins again, because only a server that is cut off may satisfy its token.
             if not was_in_doubt or is_idempotent:
@@ -149,7 +148,6 @@ class Session:
                 sent = Tokens([await self._token(url, covered)])
                 number += 1
                 headers["Idempotency-Key"] = f"{name};n={number}"
-                headers["Chinwag-Time"] = str(time.time_ns() // 1_000_000)
             is_in_doubt = True
             try:
                 response = await self._open(url, "update", sent, body, headers, covered, not is_idempotent)

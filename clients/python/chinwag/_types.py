@@ -10,12 +10,16 @@ from typing import Any, Literal, NotRequired, TypedDict, TypeVar
 T = TypeVar("T")
 
 _KeyValue = TypedDict("_KeyValue", {"key": str, "value": str})
-_Amount = TypedDict("_Amount", {"key": str, "amount": int})
+_Amount = TypedDict("_Amount", {"key": str, "amount": int, "ttl_ms": NotRequired[int]})
 _Element = TypedDict("_Element", {"key": str, "element": str})
 _Field = TypedDict("_Field", {"key": str, "field": str})
-_FieldValue = TypedDict("_FieldValue", {"key": str, "field": str, "value": str})
+_FieldValue = TypedDict("_FieldValue", {"key": str, "field": str, "value": str, "ttl_ms": NotRequired[int]})
+_NewElement = TypedDict("_NewElement", {"key": str, "element": str, "ttl_ms": NotRequired[int]})
+_NewItem = TypedDict("_NewItem", {"key": str, "value": str, "ttl_ms": NotRequired[int]})
 _Place = TypedDict("_Place", {"key": str, "place": Any})
-_Between = TypedDict("_Between", {"key": str, "value": str, "after": Any, "before": Any})
+_Between = TypedDict(
+    "_Between", {"key": str, "value": str, "after": Any, "before": Any, "ttl_ms": NotRequired[int]}
+)
 _Text = TypedDict("_Text", {"text": str})
 _Bytes = TypedDict("_Bytes", {"bytes": bytes})
 _Blob = TypedDict("_Blob", {"key": str, "value": _Text | _Bytes, "ttl_ms": NotRequired[int | None]})
@@ -31,11 +35,11 @@ class Change(TypedDict, total=False):
     delete: str
     delete_prefix: str
     add: _Amount
-    insert: _Element
+    insert: _NewElement
     remove: _Element
     set_field: _FieldValue
     delete_field: _Field
-    push: _KeyValue
+    push: _NewItem
     push_between: _Between
     pull: _Place
 

@@ -45,29 +45,30 @@ class AsyncWrites:
             raise ValueError("the empty prefix would delete all keys: call `delete_all()` if you mean that")
         return await self._write([{"delete_prefix": prefix}])
 
-    async def add(self, key: str, amount: int = 1) -> Receipt:
-        """Adds to a counter. The amount can be negative."""
-        return await self._write([{"add": {**texts(key=key), "amount": checked("amount", amount, int)}}])
+    async def add(self, key: str, amount: int = 1, *, ttl: float | None = None) -> Receipt:
+        """Adds to a counter. The amount can be negative. It leaves the sum after `ttl` seconds."""
+        addition = {**texts(key=key), "amount": checked("amount", amount, int)}
+        return await self._write([{"add": addition | _expiry(ttl)}])
 
-    async def insert(self, key: str, element: str) -> Receipt:
-        """Adds an element to a set."""
-        return await self._write([{"insert": texts(key=key, element=element)}])
+    async def insert(self, key: str, element: str, *, ttl: float | None = None) -> Receipt:
+        """Adds an element to a set. With `ttl`, the element expires after so many seconds."""
+        return await self._write([{"insert": texts(key=key, element=element) | _expiry(ttl)}])
 
     async def remove(self, key: str, element: str) -> Receipt:
         """Removes an element from a set."""
         return await self._write([{"remove": texts(key=key, element=element)}])
 
-    async def set_field(self, key: str, field: str, value: str) -> Receipt:
-        """Writes a field of a map. Of concurrent writes, all replicas show the same one."""
-        return await self._write([{"set_field": texts(key=key, field=field, value=value)}])
+    async def set_field(self, key: str, field: str, value: str, *, ttl: float | None = None) -> Receipt:
+        """Writes a field of a map, for `ttl` seconds if given. Of concurrent writes, one wins everywhere."""
+        return await self._write([{"set_field": texts(key=key, field=field, value=value) | _expiry(ttl)}])
 
     async def delete_field(self, key: str, field: str) -> Receipt:
         """Deletes a field of a map."""
         return await self._write([{"delete_field": texts(key=key, field=field)}])
 
-    async def push(self, key: str, value: str) -> Receipt:
-        """Adds an element at the end of a list."""
-        return await self._write([{"push": texts(key=key, value=value)}])
+    async def push(self, key: str, value: str, *, ttl: float | None = None) -> Receipt:
+        """Adds an element at the end of a list. With `ttl`, it expires after so many seconds."""
+        return await self._write([{"push": texts(key=key, value=value) | _expiry(ttl)}])
 
     async def pull(self, key: str, place: Any) -> Receipt:
         """Removes the element of a list that `get_list` has shown with this place."""
@@ -98,6 +99,10 @@ def operation(changes: list[Any], conditions: list[Any], context: str, is_batch:
     if conditions:
         raise ValueError("a write with `context` can have no condition and no lock: leave out one of them")
     return {"with_context": {**texts(context=context), "changes": changes}}
+
+
+def _expiry(ttl: float | None) -> dict[str, Any]:
+    return {} if ttl is None else {"ttl_ms": ttl_ms(ttl)}
 
 
 def _conditions(key: str, version: str, is_absent: bool) -> list[Condition]:
