@@ -75,8 +75,6 @@ pub struct Limits {
     pub ordered_batch_bytes: usize,
     /// How often other replicas are asked to raise their barriers, before an immediate update is refused.
     pub barrier_tries: u8,
-    /// Milliseconds between two ticks. The runtime raises this limit while the vote is idle.
-    pub tick_interval_ms: u64,
 }
 
 impl Limits {
@@ -96,6 +94,5 @@ impl Limits {
         ordered_batch: ORDERED_BATCH_MAX,
         ordered_batch_bytes: ORDERED_BATCH_BYTES_MAX,
         barrier_tries: BARRIER_TRIES_MAX,
-        tick_interval_ms: super::TICK_INTERVAL_MS,
     };
 }

@@ -43,6 +43,8 @@ pub enum Input<S: Service> {
     Trim(Timestamp),
     /// This many milliseconds have passed on the monotonic clock of a replica since its last such input.
     Clock(u64),
+    /// The runtime has got this operation from [`ReplicaManager::next_expiry`].
+    Expiry(S::Op),
 }
 
 /// The steps of replicas and clients, for a driver whose user can wrap them.
@@ -156,6 +158,7 @@ impl ReplicaManager {
             Input::Timer(Timer::Order) => self.on_order_timer(state, fx),
             Input::Trim(wanted) => self.on_trim(state, &wanted, fx),
             Input::Clock(elapsed_ms) => self.on_clock(state, elapsed_ms, fx),
+            Input::Expiry(op) => self.on_expiry(state, op, fx),
             Input::Message(..)
             | Input::Timer(Timer::Retry { .. })
             | Input::Request(_)
@@ -197,7 +200,8 @@ impl FrontEnd {
             Input::Message(..)
             | Input::Timer(Timer::Gossip { .. } | Timer::Order)
             | Input::Trim(_)
-            | Input::Clock(_) => {}
+            | Input::Clock(_)
+            | Input::Expiry(_) => {}
         }
     }
 }

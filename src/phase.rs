@@ -1,6 +1,6 @@
 //! The state of the vote that a replica loses in a crash. `sequencer.rs` explains the vote.
 
-use super::{GroupCommand, Proposal, ReplicaId, RequestId, Service, Timestamp, Update};
+use super::{GroupCommand, Proposal, ReplicaId, RequestId, Service, Timeout, Timestamp, Update};
 use crate::Hashable;
 use derive_where::derive_where;
 use std::{
@@ -20,7 +20,7 @@ pub struct Sequencer<S: Service> {
     pub offered: Option<Arc<Proposal<S>>>,
     /// The latest command to change the members, until it is carried out or invalid.
     pub command: Option<Arc<GroupCommand>>,
-    /// The time for the next tick. `None` while the value has no deadlines.
+    /// `None` while the value has no timeouts.
     pub stopwatch: Option<Stopwatch>,
 }
 
@@ -36,24 +36,15 @@ impl<S: Service> Default for Sequencer<S> {
     }
 }
 
-/// The time that a replica has measured and that no tick contains yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The time that a member has measured for the timeouts of its value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stopwatch {
-    /// The time is valid for a tick that follows this position.
+    /// The last ordered update in the value when the member read its clock.
     pub position: u64,
-    /// The measured time, in milliseconds.
-    pub elapsed_ms: u64,
-    /// Whether the present interval of the clock counts, because it began after the stopwatch did.
-    pub is_running: bool,
-    /// Whether the leader should propose a tick now.
-    pub is_due: bool,
-}
-
-impl Stopwatch {
-    /// Creates a stopwatch that begins with the next interval of the clock.
-    pub fn at(position: u64) -> Self {
-        Self { position, elapsed_ms: 0, is_running: false, is_due: false }
-    }
+    /// The measured part of each timeout, in milliseconds.
+    pub elapsed_ms: BTreeMap<Timeout, u64>,
+    /// The timeouts that had passed then, until the member makes their tick.
+    pub due: Vec<Timeout>,
 }
 
 /// An update that needs a position.

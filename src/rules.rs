@@ -313,15 +313,14 @@ rules! {
     /// A replica accepts a proposal only if it holds all dependencies.
     fn may_vote(prev: &Timestamp, replica_ts: &Timestamp) -> bool { replica_ts.covers(prev) }
 
-    /// A replica drops its measured time after an ordered update of another leader, which may be a tick.
-    fn is_stopwatch_current(position: u64, ordered: u64) -> bool { position == ordered }
+    /// The first interval of the clock does not count for a timeout, which can have begun at its very end.
+    fn measured_ms(earlier_ms: Option<u64>, elapsed_ms: u64) -> u64 {
+        earlier_ms.map_or(0, |ms| ms.saturating_add(elapsed_ms))
+    }
 
-    /// An interval of the clock does not count if it began before the last tick.
-    fn measured_ms(elapsed_ms: u64, is_running: bool) -> u64 { if is_running { elapsed_ms } else { 0 } }
+    /// A member trusts its clock unless it differs from those of most peers that the member hears.
+    fn trusts_own_clock(differing: usize, peers: usize) -> bool { 2 * differing <= peers }
 
-    /// The time in one tick is limited, so that holders can renew their leases after an outage.
-    fn tick_ms(measured_ms: u64, limit_ms: u64) -> u64 { measured_ms.min(limit_ms) }
-
-    /// The first proposal of a view can be that of an earlier leader.
-    fn is_own_proposal(count: u64) -> bool { count > 1 }
+    /// Of two clocks in the middle, the earlier one decides on a removal, which cannot be undone.
+    fn lower_median(clocks: usize) -> usize { (clocks - 1) / 2 }
 }

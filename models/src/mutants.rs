@@ -356,25 +356,25 @@ pub const BUGS: &[Bug] = bugs! {
     "never drops old periods", "acknowledgements empty the tables",
         { is_recent: |_, _| true } => killed("periods", "old identifiers eventually expire");
 
-    // ---- ticks ----
-    "keeps its measured time after the tick of another leader", "this replica has measured the time itself",
-        { is_stopwatch_current: |_, _| true } => killed("lease-leader-change", "nothing expires early");
-    "counts an interval that began before the last tick", "the clock has advanced by this time",
-        { measured_ms: |elapsed_ms, _| elapsed_ms } => killed("lease-leader-change", "nothing expires early");
-    "measures no time", "ticks happen by themselves",
-        { measured_ms: |_, _| 0 } => killed("expiry", "gossip terminates");
-    "restarts its stopwatch at each position", "any position can be a tick",
-        { is_own_proposal: |_| false } => killed("lease-competing", "measured time enters exactly one tick");
-    "keeps the identifiers of ticks", "only clients acknowledge",
-        {} on Commit(CommitBug::NeverForgets) => killed("expiry-periods", "each durable field ends within its bound");
+    // ---- expiry and leases ----
+    "trusts a clock that its peers contradict", "each machine knows the time",
+        { trusts_own_clock: |_, _| true } => killed("expiry", "nothing expires early");
+    "follows the faster of two clocks", "either one is a median",
+        { lower_median: |clocks| clocks / 2 } => killed("expiry", "nothing expires early");
+    "follows the slowest clock", "then nothing expires early",
+        { lower_median: |_| 0 } => killed("expiry", "every deadline eventually passes");
+    "expires values that its update has not seen", "they are overdue too",
+        {} on Store(StoreBug::ExpiresUnseen) => killed("expiry-twice", "nothing expires early");
+    "keeps the identifiers of its own updates", "only clients acknowledge",
+        {} on Commit(CommitBug::NeverForgets) => killed("expiry-many", "each durable field ends within its bound");
     "drops the duration of a write", "a write is a put",
         {} on Store(StoreBug::DropsDuration) => killed("expiry", "every deadline eventually passes");
-    "puts a whole outage into one tick", "the time has really passed",
-        { tick_ms: |measured_ms, _| measured_ms } => killed("expiry", "a tick reports at most two seconds");
-    "keeps its measured time after its own tick", "the stopwatch runs on",
-        {} on Replica(ReplicaBug::KeepsMeasuredTime) => killed("lease-crash", "nothing expires early");
-    "takes a completed tick for its own", "this replica has proposed it",
-        { is_own_proposal: |_| true } => killed("lease-leader-change", "nothing expires early");
+    "counts an interval that began before the lease", "the clock has advanced by this time",
+        { measured_ms: |earlier_ms, ms| earlier_ms.unwrap_or(0) + ms } => killed("lease-leader-change", "nothing expires early");
+    "measures no time", "ticks happen by themselves",
+        { measured_ms: |_, _| 0 } => killed("lease-crash", "gossip terminates");
+    "keeps its measured time after a renewal", "the lease is the same",
+        {} on Replica(ReplicaBug::KeepsMeasuredTime) => killed("lease", "nothing expires early");
 
     // ---- conditions and batches ----
     "applies conditional batches without a vote", "a batch is a causal update",

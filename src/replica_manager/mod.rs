@@ -7,6 +7,7 @@
 
 mod absences;
 mod changes;
+mod expiry;
 mod gossip;
 mod positions;
 mod sequencer;
@@ -14,7 +15,7 @@ mod ticks;
 mod timelines;
 
 pub use changes::Relation;
-pub use ticks::{TICK_INTERVAL_MS, TICK_MS_MAX};
+pub use expiry::{CLOCK_TOLERANCE_MS, TrustedTime};
 
 use crate::{
     Change, Destination, Effects, Event, GossipWindow, Hashable, Leaving, Limits, Membership,

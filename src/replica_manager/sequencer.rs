@@ -333,7 +333,6 @@ impl ReplicaManager {
         let Phase::Leader { proposal, .. } = &mut state.sequencer.phase else { return };
         let Some(proposal) = proposal.take() else { return };
         let ballot = proposal.ballot;
-        self.pass_own_proposal(state, &proposal);
         // This is the leader's own vote. It is durable before anyone hears that the proposal is chosen.
         self.commit(state, Change::Accept { proposal }, fx);
         self.to_voters(&state.replica, Sequencing::Chosen { ballot }, fx);

@@ -1,25 +1,20 @@
-//! How time reaches a service: the leader of the vote proposes a forced update with the time since the last
-//! one. `data::Expiring` turns these ticks into deadlines.
+//! The timeouts of a service, such as leases. Each member measures them on its monotonic clock, and the
+//! leader of the vote ends them with a forced update, a *tick*. `expiry.rs` removes values without a vote.
 //!
-//! The intervals of all ticks never overlap, so the time of the service never runs ahead of the true time. A
-//! tick at position p + 1 contains only time that its leader has measured after it applied position p, or,
-//! if it has proposed the positions since some tick itself, after it proposed that tick.
+//! A member counts only time after it has applied the update that began a timeout, so none ends early.
+//! Followers measure too, so that a change of the leader loses no time.
 
-use super::{ManagerState, ReplicaManager};
-use crate::{Effects, Event, Phase, Proposal, Replica, Service, ServicePanic, Stopwatch, Timer};
-
-/// The usual time between two ticks, in milliseconds.
-pub const TICK_INTERVAL_MS: u64 = 1_000;
-
-/// Maximum time in a tick at the usual interval, in milliseconds. Otherwise an outage would end all leases at
-/// once. A longer interval raises this limit by as much.
-pub const TICK_MS_MAX: u64 = 2_000;
+use super::{ManagerState, ReplicaManager, positions::assert_storable};
+use crate::{Effects, Event, Phase, Proposal, Service, ServicePanic, Stopwatch, Timer};
+use std::mem;
 
 impl ReplicaManager {
-    /// Returns whether the host must call [`ReplicaManager::on_clock`], because the value has deadlines.
+    /// Returns whether the host must call [`ReplicaManager::on_clock`], because the value has timeouts.
     pub fn needs_clock<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        let has_timeouts = || !state.replica.value().timeouts().is_empty();
         state.sequencer.stopwatch.is_some()
-            || self.is_voter(&state.replica) && tick_of(&state.replica, 0) != Ok(None)
+            || self.is_voter(&state.replica)
+                && ServicePanic::catch("timeouts", &(), has_timeouts) != Ok(false)
     }
 
     /// Handles the monotonic time since the last call, in milliseconds.
@@ -29,121 +24,66 @@ impl ReplicaManager {
         elapsed_ms: u64,
         fx: &mut Effects<S>,
     ) {
-        if !self.is_voter(&state.replica) || !self.needs_clock(state) {
-            state.sequencer.stopwatch = None;
+        let was_due = self.is_tick_due(state);
+        let earlier = state.sequencer.stopwatch.take().unwrap_or_default();
+        let timeouts =
+            match ServicePanic::catch("timeouts", &(), || state.replica.value().timeouts()) {
+                Ok(timeouts) => timeouts,
+                Err(panic) => return fx.events.push(Event::Panicked(panic)),
+            };
+        if timeouts.is_empty() || !self.is_voter(&state.replica) {
             return;
         }
-        let applied = state.replica.value_ts().ordered();
-        let is_current = |old: &Stopwatch| self.rules.is_stopwatch_current(old.position, applied);
-        let mut stopwatch =
-            state.sequencer.stopwatch.filter(is_current).unwrap_or(Stopwatch::at(applied));
-        let measured_ms = self.rules.measured_ms(elapsed_ms, stopwatch.is_running);
-        let wanted_ms = interval_of(&state.replica);
-        let interval_ms = wanted_ms.min(self.limits.tick_interval_ms).max(TICK_INTERVAL_MS);
-        let limit_ms = interval_ms.saturating_add(TICK_MS_MAX - TICK_INTERVAL_MS);
-        if stopwatch.elapsed_ms > limit_ms && state.sequencer.phase == Phase::Follower {
-            // An update has shortened the interval. The leader needs time to get it.
-            stopwatch.elapsed_ms = 0;
+
+        let is_follower = state.sequencer.phase == Phase::Follower;
+        let position = state.replica.value_ts().ordered();
+        let mut stopwatch = Stopwatch { position, ..Stopwatch::default() };
+        for timeout in timeouts {
+            let earlier_ms = earlier.elapsed_ms.get(&timeout).copied();
+            let measured_ms = self.rules.measured_ms(earlier_ms, elapsed_ms).min(timeout.after_ms);
+            stopwatch.elapsed_ms.insert(timeout, measured_ms);
+            if measured_ms == timeout.after_ms && (measured_ms > 0 || !is_follower) {
+                stopwatch.due.push(timeout);
+            }
         }
-        stopwatch.elapsed_ms = self.rules.tick_ms(
-            stopwatch.elapsed_ms.saturating_add(measured_ms),
-            limit_ms.max(stopwatch.elapsed_ms),
-        );
-        let becomes_due = !stopwatch.is_due
-            && (stopwatch.elapsed_ms >= interval_ms || wanted_ms == 0 && may_hurry(state));
         state.sequencer.stopwatch = Some(stopwatch);
-        if becomes_due && self.next_tick(state, fx).is_some() {
-            state.sequencer.stopwatch = Some(Stopwatch { is_due: true, ..stopwatch });
-            if state.sequencer.phase == Phase::Follower {
+
+        if self.is_tick_due(state) {
+            if is_follower && !was_due {
                 // The timeout for the leader begins now, even if its last proposal has started the timer.
                 fx.start_timers.push(Timer::Order);
             }
             self.propose_next(state, fx);
         }
-        // The next interval begins after everything that has happened so far.
-        if let Some(stopwatch) = &mut state.sequencer.stopwatch {
-            stopwatch.is_running = true;
-        }
     }
 
-    /// Returns whether the next position should be a tick.
+    /// Returns whether a timeout has passed, and no ordered update can have ended it since.
     pub(super) fn is_tick_due<S: Service>(&self, state: &ManagerState<S>) -> bool {
         let ordered = state.replica.replica_ts().ordered();
-        state.sequencer.stopwatch.is_some_and(|stopwatch| {
-            stopwatch.is_due && self.rules.is_stopwatch_current(stopwatch.position, ordered)
-        })
+        let stopwatch = state.sequencer.stopwatch.as_ref();
+        stopwatch.is_some_and(|own| !own.due.is_empty() && own.position == ordered)
     }
 
-    /// Returns the tick for the next proposal, if one is due, and begins to measure the time for the next.
+    /// Returns the tick for the next proposal, if one is due.
     pub(super) fn take_tick<S: Service>(
         &self,
         state: &mut ManagerState<S>,
         has_requests: bool,
         fx: &mut Effects<S>,
     ) -> Option<S::Op> {
+        let stopwatch = state.sequencer.stopwatch.as_mut()?;
         let last = state.replica.votes().accepted.as_deref();
-        // Urgent ticks and the updates of clients take turns.
+        // Ticks and the updates of clients take turns.
         let must_yield = has_requests && last.is_some_and(Proposal::is_made_by_leader);
-        if !self.is_tick_due(state) || must_yield {
+        if stopwatch.due.is_empty() || must_yield {
             return None;
         }
-        let tick = self.next_tick(state, fx)?;
-        let stopwatch = state.sequencer.stopwatch.as_mut()?;
-        *stopwatch = Stopwatch::at(stopwatch.position);
-        Some(tick)
+
+        let due = mem::take(&mut stopwatch.due);
+        let tick = || state.replica.value().tick(&due).inspect(assert_storable::<S>);
+        ServicePanic::catch("tick", &due, tick).unwrap_or_else(|panic| {
+            fx.events.push(Event::Panicked(panic));
+            None
+        })
     }
-
-    /// Lets the stopwatch continue past a chosen proposal, unless that may be the tick of another leader.
-    pub(super) fn pass_own_proposal<S: Service>(
-        &self,
-        state: &mut ManagerState<S>,
-        chosen: &Proposal<S>,
-    ) {
-        if let (Some(stopwatch), Some(first)) =
-            (&mut state.sequencer.stopwatch, chosen.records.first())
-            && stopwatch.position + 1 == first.key().seq
-            && self.rules.is_own_proposal(chosen.ballot.count)
-        {
-            stopwatch.position = chosen.last();
-        }
-    }
-
-    /// Asks the service for a tick with the measured time. Without a tick, the stopwatch ends. After a panic,
-    /// it begins again, so that the next attempt follows in a second.
-    fn next_tick<S: Service>(
-        &self,
-        state: &mut ManagerState<S>,
-        fx: &mut Effects<S>,
-    ) -> Option<S::Op> {
-        let Stopwatch { position, elapsed_ms, .. } = state.sequencer.stopwatch?;
-        match tick_of(&state.replica, elapsed_ms) {
-            Ok(Some(tick)) => return Some(tick),
-            Ok(None) => state.sequencer.stopwatch = None,
-            Err(panic) => {
-                fx.events.push(Event::Panicked(panic));
-                state.sequencer.stopwatch = Some(Stopwatch::at(position));
-            }
-        }
-        None
-    }
-}
-
-fn tick_of<S: Service>(
-    replica: &Replica<S>,
-    elapsed_ms: u64,
-) -> Result<Option<S::Op>, ServicePanic> {
-    ServicePanic::catch("tick", &elapsed_ms, || {
-        replica.value().tick(elapsed_ms).inspect(super::positions::assert_storable::<S>)
-    })
-}
-
-fn interval_of<S: Service>(replica: &Replica<S>) -> u64 {
-    ServicePanic::catch("tick_interval_ms", &(), || replica.value().tick_interval_ms())
-        .unwrap_or(TICK_INTERVAL_MS)
-}
-
-/// Returns whether the replica leads, and has no open tick that may do the remaining work.
-fn may_hurry<S: Service>(state: &ManagerState<S>) -> bool {
-    let Phase::Leader { proposal, .. } = &state.sequencer.phase else { return false };
-    !proposal.as_deref().is_some_and(Proposal::is_made_by_leader)
 }

@@ -20,7 +20,7 @@ pub use samples::{Completed, Model, ModelStep, Property, Samples, SearchSettings
 pub use service::reason_to_decline;
 pub use service::{
     AppliedUpdate, Datum, Encoding, Hashable, Migrations, Order, Refresh, Request, Service,
-    ServiceTypes, StaleCopy,
+    ServiceTypes, StaleCopy, Timeout,
 };
 pub use table::{
     AnyTable, DetachedTable, EmptyRanges, EncodedChanges, FrozenLayer, Jump, Merge, Stored,

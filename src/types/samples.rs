@@ -88,7 +88,7 @@ pub struct Completed<Op> {
     pub op: Op,
     /// The operation that the replicas have applied, or the reason why the service has declined the update.
     pub outcome: Result<Op, String>,
-    /// The [time](crate::AppliedUpdate::time_ms) of the update, by the clock of its client.
+    /// The [time](crate::AppliedUpdate::time_ms) of the update.
     pub time_ms: u64,
     /// All updates that this one depends on, directly or through others.
     pub seen: Vec<RequestId>,

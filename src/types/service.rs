@@ -58,7 +58,8 @@ pub struct AppliedUpdate<'a, Op> {
     /// An update that two replicas recorded has two timestamps, and replicas differ in the one that they see
     /// first. A value that stores timestamps must therefore store all of them.
     pub ts: &'a Timestamp,
-    /// When the client made the update, by its own clock, in milliseconds since 1970.
+    /// When the client made the update, in milliseconds since 1970. A client takes the time from a member,
+    /// and uses its own clock only until it has the status of one.
     ///
     /// All replicas get the same time, so `apply` may use it in the place of a clock. Clocks can be wrong:
     /// two updates can have the same time, and an update can have an earlier one than its dependencies.
@@ -331,26 +332,32 @@ pub trait Service: Datum + Default {
         Self::fence()
     }
 
-    /// Returns the operation that lets `elapsed_ms` milliseconds pass, or `None` if the value has no
-    /// deadlines.
+    /// Returns an operation that removes some of the values whose deadlines have passed at `now_ms`, in
+    /// milliseconds since 1970, or `None` if there are none.
     ///
-    /// This is the only clock of a service. While the method returns an operation, the leader of the ordered
-    /// updates proposes one at [intervals](Service::tick_interval_ms), without [`Service::decide`]. The sum
-    /// of all `elapsed_ms` never runs ahead of the true time, and it stops without a majority. The operation
-    /// must be [forced](Order::Forced), and a [decision](Service::is_decision), so that no client can send
-    /// it. `Expiring` has an example.
-    fn tick(&self, elapsed_ms: u64) -> Option<Self::Op> {
-        let _ = elapsed_ms;
+    /// Each member asks ten times a second, and records the operation as an update that has seen its whole
+    /// value. It must be [causal](Order::Causal), and a [decision](Service::is_decision), so that no client
+    /// can send it. `Expiring` has an example.
+    fn expiry(&self, now_ms: u64) -> Option<Self::Op> {
+        let _ = now_ms;
         None
     }
 
-    /// Returns the time from the last [tick](Service::tick) to the next one, in milliseconds.
+    /// Returns the running timeouts that must end at one place in the total order, such as leases.
     ///
-    /// Zero means that the last tick has left work, so the leader does not wait. Any other time counts as
-    /// at least one second. A longer one saves writes while the vote is idle, but a restart or a new leader
-    /// can lose as much time.
-    fn tick_interval_ms(&self) -> u64 {
-        crate::TICK_INTERVAL_MS
+    /// Each member measures for how long this method has returned a timeout, on its monotonic clock.
+    fn timeouts(&self) -> Vec<Timeout> {
+        Vec::new()
+    }
+
+    /// Returns an operation that ends some of these [timeouts](Service::timeouts), whose time has passed.
+    /// Ignore those that an update has ended meanwhile.
+    ///
+    /// The leader of the ordered updates proposes it without [`Service::decide`]. It must be
+    /// [forced](Order::Forced), and a [decision](Service::is_decision), so that no client can send it.
+    fn tick(&self, due: &[Timeout]) -> Option<Self::Op> {
+        let _ = due;
+        None
     }
 
     /// Answers a query.
@@ -469,6 +476,15 @@ pub trait Service: Datum + Default {
     fn fills_defaults() -> bool {
         Self::COMPATIBLE_SINCE < Self::VERSION
     }
+}
+
+/// A time that an ordered update has begun, for [`Service::timeouts`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Timeout {
+    /// The position of that update, which tells a renewed timeout from the one before.
+    pub position: u64,
+    /// The duration, in milliseconds. Zero stands for work that a leader does at once, if there is one.
+    pub after_ms: u64,
 }
 
 /// A subscriber's copy of the keys of a query, for [`Service::refresh`].

@@ -243,19 +243,32 @@ impl Load {
                 client.update(StoreOp::Write { key, value, ttl_ms: Some(86_400_000) }).await?;
             }
             "add" => {
-                client.update(StoreOp::Add { key, amount: 1 }).await?;
+                client.update(StoreOp::Add { key, amount: 1, ttl_ms: None }).await?;
             }
             "insert" => {
                 client
-                    .update(StoreOp::Insert { key: "set".into(), element: key_of(mix(n)) })
+                    .update(StoreOp::Insert {
+                        key: "set".into(),
+                        element: key_of(mix(n)),
+                        ttl_ms: None,
+                    })
                     .await?;
             }
             "set-field" => {
                 let field = key_of(mix(n));
-                client.update(StoreOp::SetField { key: "map".into(), field, value: key }).await?;
+                client
+                    .update(StoreOp::SetField {
+                        key: "map".into(),
+                        field,
+                        value: key,
+                        ttl_ms: None,
+                    })
+                    .await?;
             }
             "push" => {
-                client.update(StoreOp::Push { key: "list".into(), value: key }).await?;
+                client
+                    .update(StoreOp::Push { key: "list".into(), value: key, ttl_ms: None })
+                    .await?;
             }
             "page" => {
                 let after = Some(format!("set:{}", key_of(mix(n))).parse()?);

@@ -4,9 +4,9 @@
 //! So properties can tell which operation was applied where, in which order and how often, without
 //! timestamps.
 
-use crate::store::{self, FIRST_TICK, StoreBug, StoreUpdate};
+use crate::store::{self, FIRST_EXPIRY, FIRST_TICK, StoreBug, StoreUpdate};
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Encoding, Order, RequestId, Service, TICK_INTERVAL_MS, Timestamp,
+    AppliedUpdate, ClientId, Encoding, Order, RequestId, Service, Timeout, Timestamp,
 };
 use chinwag_reflect::ValueDigest;
 use chinwag_services::{
@@ -168,7 +168,7 @@ pub enum ServiceKind {
     /// The store, with a letter for each update:
     ///
     /// - `e` writes a key that expires, and `p` writes it without a duration. `m` writes more keys that
-    ///   expire than fit into one tick.
+    ///   expire than fit into one update.
     /// - With `A` and `B`, Ann and Bob join the queue of a lock, or keep their places in it. With `a` and
     ///   `b`, they renew their leases as holders, with the fencing numbers 1 and 2. `r` is Ann's release, and
     ///   `g` is Bob's guarded write.
@@ -338,16 +338,23 @@ impl Service for Application {
     }
 
     /// Gives each tick the next free tag, so that the properties of updates also hold for ticks.
-    fn tick(&self, elapsed_ms: u64) -> Option<Op> {
+    fn tick(&self, due: &[Timeout]) -> Option<Op> {
         let Value::Store(store) = &self.value else { return None };
-        let tag = (FIRST_TICK..TAGS_MAX as Tag).find(|tag| !self.order.contains(tag))?;
-        let update = StoreUpdate { op: store.tick(elapsed_ms)?, bug: None };
+        let tag = (FIRST_TICK..FIRST_EXPIRY).find(|tag| !self.order.contains(tag))?;
+        let update = StoreUpdate { op: store.tick(due)?, bug: None };
         Some(Op { tag, payload: Payload::Store(update) })
     }
 
-    fn tick_interval_ms(&self) -> u64 {
-        let Value::Store(store) = &self.value else { return TICK_INTERVAL_MS };
-        store.tick_interval_ms()
+    fn timeouts(&self) -> Vec<Timeout> {
+        let Value::Store(store) = &self.value else { return Vec::new() };
+        store.timeouts()
+    }
+
+    /// Leaves the tag to the model, because it depends on the replica.
+    fn expiry(&self, now_ms: u64) -> Option<Op> {
+        let Value::Store(store) = &self.value else { return None };
+        let update = StoreUpdate { op: store.expiry(now_ms)?, bug: None };
+        Some(Op { tag: FENCE, payload: Payload::Store(update) })
     }
 
     fn declined(op: &Op) -> Option<Op> {
@@ -424,6 +431,10 @@ impl Value {
             (Value::Bank(value), Payload::Bank(op)) => value.apply(update.with_op(op)),
             (Value::NaiveBank(value), Payload::NaiveBank(op)) => value.apply(update.with_op(op)),
             (Value::Store(value), Payload::Store(own)) => {
+                let all = Timestamp::from_iter([u64::MAX; 2]);
+                let sees_all = own.bug == Some(StoreBug::ExpiresUnseen)
+                    && matches!(own.op, StoreOp::Expire(_));
+                let update = if sees_all { AppliedUpdate { prev: &all, ..update } } else { update };
                 value.apply(update.with_op(&own.applied()))
             }
             (value, act) => unreachable!("a model has one service, not {value:?} and {act:?}"),

@@ -425,7 +425,7 @@ pub const CATALOGUE: &[Model] = &[
     store::EXPIRY,
     store::EXPIRY_CONCURRENT,
     store::EXPIRY_PERIODS,
-    store::EXPIRY_URGENT,
+    store::EXPIRY_MANY,
     store::EXPIRY_TWICE,
     store::LEASE,
     store::LEASE_HANDOVER,

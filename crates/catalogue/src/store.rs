@@ -16,6 +16,9 @@ pub const TTL_MS: u16 = 2_000;
 /// The tag of the first tick, whose name is `t`. Clients have the tags before it.
 pub const FIRST_TICK: Tag = 19;
 
+/// The tag of the first expiry. The two replicas of a model take every second tag from here on.
+pub const FIRST_EXPIRY: Tag = 24;
+
 /// A key that causal updates write, with or without a duration.
 pub const PRESENCE: &str = "presence";
 

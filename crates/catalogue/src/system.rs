@@ -397,7 +397,9 @@ impl engine::System for System {
             NodeEvent::Membership(MembershipEvent::Submit(_)) => "command submitted",
             NodeEvent::Membership(MembershipEvent::Heartbeat) => "heartbeat",
             NodeEvent::Membership(MembershipEvent::Renew) => "renewal",
-            NodeEvent::Membership(MembershipEvent::TimePasses(_)) => "clock",
+            NodeEvent::Membership(
+                MembershipEvent::TimePasses(_) | MembershipEvent::ReadsClocks(_),
+            ) => "clock",
             NodeEvent::Membership(MembershipEvent::Trim) => "trim",
             NodeEvent::Membership(MembershipEvent::Repair(_)) => "repair",
         }

@@ -6,7 +6,7 @@
 
 use chinwag::{
     AppliedUpdate, Order, Service, Table,
-    data::{DataTable, Expiring, Place, Register, Tick},
+    data::{DataTable, Expiring, Expiry, Place, Register},
     testing::{Completed, Samples},
 };
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ enum Op {
     AddUser(String),
     DeleteUser(String),
     NameTaken,
-    Tick(Tick),
+    Expire(Expiry),
     Fence,
 }
 
@@ -87,7 +87,7 @@ impl Service for Mail {
                 self.notices.remove(update, &user);
                 self.users.insert(user, false);
             }
-            Op::Tick(tick) => self.notices.apply_tick(update, &tick),
+            Op::Expire(expiry) => self.notices.expire(update, &expiry),
             Op::NameTaken | Op::Fence => {}
         }
     }
@@ -114,7 +114,7 @@ impl Service for Mail {
     fn order(op: &Op) -> Order {
         match op {
             Op::Send { .. } | Op::Discard { .. } | Op::Away { .. } => Order::Causal,
-            Op::AddUser(_) | Op::NameTaken | Op::Tick(_) | Op::Fence => Order::Forced,
+            Op::AddUser(_) | Op::NameTaken | Op::Fence => Order::Forced,
             Op::DeleteUser(_) => Order::Immediate,
         }
     }
@@ -124,15 +124,15 @@ impl Service for Mail {
     }
 
     fn is_decision(op: &Op) -> bool {
-        matches!(op, Op::NameTaken | Op::Tick(_))
+        matches!(op, Op::NameTaken | Op::Expire(_))
     }
 
     fn fence() -> Option<Op> {
         Some(Op::Fence)
     }
 
-    fn tick(&self, elapsed_ms: u64) -> Option<Op> {
-        self.notices.tick(elapsed_ms).map(Op::Tick)
+    fn expiry(&self, now_ms: u64) -> Option<Op> {
+        self.notices.expiry(now_ms).map(Op::Expire)
     }
 
     fn samples() -> Samples<Self> {

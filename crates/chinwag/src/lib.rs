@@ -59,7 +59,8 @@ pub use chinwag_node::{
 };
 pub use chinwag_proto::{
     AppliedUpdate, Datum, Encoding, KEY_BYTES_MAX, Key, Keys, MigrateFrom, Migrations, Order,
-    Refresh, Refusal, ReplicaId, RequestId, Service, StaleCopy, Table, Tables, Timestamp, TupleKey,
+    Refresh, Refusal, ReplicaId, RequestId, Service, StaleCopy, Table, Tables, Timeout, Timestamp,
+    TupleKey,
 };
 pub use chinwag_reflect::erased::migrations_from;
 pub use chinwag_runtime::{

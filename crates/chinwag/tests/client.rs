@@ -296,13 +296,8 @@ fn late_status_does_not_end_a_later_round() {
 #[test]
 fn identifier_of_a_key_covers_the_dependencies() {
     run(async |site| {
-        let key = IdempotencyKey {
-            name: "order".into(),
-            number: 0,
-            operation: [1; 32],
-            time_ms: None,
-            version: None,
-        };
+        let key =
+            IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], version: None };
         let first = site.client_of(0, 1).await;
         let later = site.client_of(1, 2).await;
         later.update(5).await.unwrap();
@@ -323,13 +318,8 @@ fn identifier_of_a_key_covers_the_dependencies() {
 #[test]
 fn dropped_update_with_key_leaves_no_identifier() {
     run(async |site| {
-        let key = IdempotencyKey {
-            name: "order".into(),
-            number: 0,
-            operation: [1; 32],
-            time_ms: None,
-            version: None,
-        };
+        let key =
+            IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], version: None };
         let client = site.client_of(0, 1).await;
         let before = client.update(1).await.unwrap().id;
 

@@ -22,6 +22,7 @@ fn set(client: &Client<Store>, value: &str) {
             key: "flags".into(),
             field: "beta".into(),
             value: value.into(),
+            ttl_ms: None,
         })
         .unwrap();
 }
@@ -106,8 +107,12 @@ fn later_ordered_write_wins() {
     cluster.isolate(2);
     set(&cluster.client_at(2), "on");
     cluster.advance(SECOND);
-    let change =
-        StoreOp::SetField { key: "flags".into(), field: "beta".into(), value: "off".into() };
+    let change = StoreOp::SetField {
+        key: "flags".into(),
+        field: "beta".into(),
+        value: "off".into(),
+        ttl_ms: None,
+    };
     let conditions = vec![Condition::Absent("lock".into())];
 
     cluster.client_at(0).update(StoreOp::Batch { conditions, changes: vec![change] }).unwrap();

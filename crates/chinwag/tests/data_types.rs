@@ -260,12 +260,17 @@ fn a_store_op() -> impl Strategy<Value = StoreOp> {
     prop_oneof![
         text().prop_map(move |value| StoreOp::Put { key: key(), value }),
         Just(StoreOp::Delete(key())),
-        Just(StoreOp::Add { key: key(), amount: 1 }),
-        text().prop_map(move |element| StoreOp::Insert { key: key(), element }),
+        Just(StoreOp::Add { key: key(), amount: 1, ttl_ms: None }),
+        text().prop_map(move |element| StoreOp::Insert { key: key(), element, ttl_ms: None }),
         text().prop_map(move |element| StoreOp::Remove { key: key(), element }),
-        text().prop_map(move |value| StoreOp::SetField { key: key(), field: key(), value }),
+        text().prop_map(move |value| StoreOp::SetField {
+            key: key(),
+            field: key(),
+            value,
+            ttl_ms: None
+        }),
         Just(StoreOp::DeleteField { key: key(), field: key() }),
-        text().prop_map(move |value| StoreOp::Push { key: key(), value }),
+        text().prop_map(move |value| StoreOp::Push { key: key(), value, ttl_ms: None }),
     ]
 }
 

@@ -358,7 +358,8 @@ fn changed_types_without_a_new_version_are_rejected() {
     let types = chinwag::Schema::of::<field_in_the_value::List>().types();
     let both = [types, chinwag::Schema::of::<first::List>().types()].map(|types| types.to_string());
 
-    let joining = Packet::Heartbeat { replica_ts: Membership::of(1).zero() };
+    let joining =
+        Packet::Heartbeat { replica_ts: Membership::of(1).zero(), sent_at: Duration::ZERO };
     let bytes = theirs.encode(Sender::Replica(ReplicaId(0)), &joining).unwrap();
     assert!(codec_of::<first::List>().decode(&bytes).is_ok(), "programs without types take part");
     let Err(DecodeError::Types { theirs: found, ours: own }) = ours.decode(&bytes) else {

@@ -4,7 +4,7 @@
 
 use chinwag::{
     AppliedUpdate, Keys, MigrateFrom, Migrations, Order, ReplicaId, Service,
-    data::{Data, Expiring, Register, Tick},
+    data::{Data, Expiring, Expiry, Register},
     testing::{Check, Cluster, Completed, Request, Samples, model},
 };
 use chinwag_search::{Failure, Mistake};
@@ -54,10 +54,10 @@ enum Bug {
     WrongOldAnswer,
     LostCache,
     HiddenAssignment,
-    CausalTick,
-    SendableTick,
-    TickRemovesConcurrent,
-    MigrationDropsTicks,
+    ForcedExpiry,
+    SendableExpiry,
+    ExpiryRemovesConcurrent,
+    MigrationDropsExpiries,
     TenOrders,
     WinnerByClient,
     ElapsedTime,
@@ -753,7 +753,7 @@ struct Room<const VERSION: u32 = 1>(Expiring<u8>);
 enum RoomOp {
     Report(u8),
     Leave,
-    Tick(Tick),
+    Expire(Expiry),
 }
 
 impl MigrateFrom<Room> for Room<2> {
@@ -764,8 +764,8 @@ impl MigrateFrom<Room> for Room<2> {
     fn migrate_op(old: RoomOp) -> RoomOp {
         match old {
             RoomOp::Report(person) => RoomOp::Report(person + 100),
-            RoomOp::Tick(tick) if has(Bug::MigrationDropsTicks) => {
-                RoomOp::Tick(Tick { expired: Vec::new(), ..tick })
+            RoomOp::Expire(expiry) if has(Bug::MigrationDropsExpiries) => {
+                RoomOp::Expire(Expiry { expired: Vec::new(), ..expiry })
             }
             other => other,
         }
@@ -782,23 +782,23 @@ impl<const VERSION: u32> Service for Room<VERSION> {
         match update.op {
             RoomOp::Report(person) => self.0.set(update, String::new(), *person, Some(30_000)),
             RoomOp::Leave => self.0.remove(update, &String::new()),
-            RoomOp::Tick(_) if has(Bug::TickRemovesConcurrent) => *self = Self::default(),
-            RoomOp::Tick(tick) => self.0.apply_tick(update, tick),
+            RoomOp::Expire(_) if has(Bug::ExpiryRemovesConcurrent) => *self = Self::default(),
+            RoomOp::Expire(expiry) => self.0.expire(update, expiry),
         }
     }
 
     chinwag::data_fields!(0);
 
-    fn tick(&self, elapsed_ms: u64) -> Option<RoomOp> {
-        self.0.tick(elapsed_ms).map(RoomOp::Tick)
+    fn expiry(&self, now_ms: u64) -> Option<RoomOp> {
+        self.0.expiry(now_ms).map(RoomOp::Expire)
     }
 
     fn is_decision(op: &RoomOp) -> bool {
-        matches!(op, RoomOp::Tick(_)) && !has(Bug::SendableTick)
+        matches!(op, RoomOp::Expire(_)) && !has(Bug::SendableExpiry)
     }
 
     fn order(op: &RoomOp) -> Order {
-        let is_forced = matches!(op, RoomOp::Tick(_)) && !has(Bug::CausalTick);
+        let is_forced = matches!(op, RoomOp::Expire(_)) && has(Bug::ForcedExpiry);
         if is_forced { Order::Forced } else { Order::Causal }
     }
 
@@ -821,12 +821,12 @@ impl<const VERSION: u32> Service for Room<VERSION> {
 }
 
 #[test]
-fn migration_meets_ticks_in_scripts_and_in_random_histories() {
+fn migration_meets_expiries_in_scripts_and_in_random_histories() {
     for (updates, histories) in [(3, 0), (1, 100)] {
         let samples = || Room::<2>::samples().updates(updates).random_histories(histories);
         BUG.set(Bug::None);
         samples().check();
-        BUG.set(Bug::MigrationDropsTicks);
+        BUG.set(Bug::MigrationDropsExpiries);
 
         let reason = samples().find_mistake().unwrap_err().to_string();
 
@@ -844,20 +844,18 @@ fn migration_needs_all_variants_of_the_earlier_version() {
 }
 
 #[test]
-fn mistakes_with_ticks_are_found() {
+fn mistakes_with_expiries_are_found() {
     let found = |bug| {
         BUG.set(bug);
-        let has_expired = |room: &Room| room.answer(&()).is_none() && *room != Room::default();
-        let samples = Room::samples().updates(3);
-        let samples = samples.random_histories(3).sometimes("a report expires", has_expired);
+        let samples = Room::<1>::samples().updates(3).random_histories(3);
         samples.find_mistake().map(drop).map_err(|failure| failure.to_string())
     };
 
     assert_eq!(found(Bug::None), Ok(()));
-    assert!(found(Bug::CausalTick).unwrap_err().contains("is not forced"));
-    assert!(found(Bug::SendableTick).unwrap_err().contains("a client could send the tick"));
-    let reason = found(Bug::TickRemovesConcurrent).unwrap_err();
-    assert!(reason.contains(Mistake::ForcedCommutativity.title()), "{reason}");
+    assert!(found(Bug::ForcedExpiry).unwrap_err().contains("Order::Causal"));
+    assert!(found(Bug::SendableExpiry).unwrap_err().contains("a client could send the expiry"));
+    let reason = found(Bug::ExpiryRemovesConcurrent).unwrap_err();
+    assert!(reason.contains(Mistake::Commutativity.title()), "{reason}");
 }
 
 /// Remembers the order of its updates, but shows it only when a particular order is complete. That order

@@ -3,10 +3,10 @@
 use chinwag::{
     AppliedUpdate, ClientError, Keys, Order, ReplicaId, RequestId, Route, Service, Timestamp,
     blocking::Client,
-    data::{Expiring, Tick},
+    data::{Expiring, Expiry},
     services::{
-        BATCH_LEN_MAX, Blob, Condition, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
-        StoreValue, TTL_MS_MAX, Version,
+        BATCH_LEN_MAX, Blob, Condition, Eviction, Item, Page, Store, StoreAnswer, StoreOp,
+        StoreQuery, StoreValue, TTL_MS_MAX, Version,
     },
     subscription::{Position, Since, SubscribeError},
     testing::{Check, Cluster, Samples},
@@ -27,7 +27,7 @@ fn put_for(key: &str, value: &str, ttl_ms: u64) -> StoreOp {
 }
 
 fn insert(key: &str, element: &str) -> StoreOp {
-    StoreOp::Insert { key: key.into(), element: element.into() }
+    StoreOp::Insert { key: key.into(), element: element.into(), ttl_ms: None }
 }
 
 fn batch<const N: usize>(changes: [StoreOp; N]) -> StoreOp {
@@ -84,7 +84,7 @@ fn time_until_empty(cluster: &Cluster<Store>, replicas: u16) -> Duration {
 
 #[test]
 fn key_expires_after_its_time_and_soon() {
-    for (replicas, delay_ms, late_max) in [(1, 1, 2.2), (3, 1, 3.0), (3, 150, 6.0)] {
+    for (replicas, delay_ms, late_max) in [(1, 1, 0.3), (3, 1, 0.3), (3, 150, 0.5)] {
         let cluster = Cluster::<Store>::new(replicas);
         cluster.set_delay(Duration::from_millis(delay_ms));
 
@@ -97,19 +97,44 @@ fn key_expires_after_its_time_and_soon() {
 }
 
 #[test]
-fn time_stops_without_a_majority() {
+fn last_member_expires_every_kind_of_value() {
     let cluster = Cluster::<Store>::new(3);
-    cluster.client_at(0).update(put_for("ann", "here", 5_000)).unwrap();
-    cluster.advance(SECOND * 2);
-
+    cluster.crash(0);
     cluster.crash(1);
-    cluster.crash(2);
-    cluster.advance(SECOND * 60);
-    cluster.restart(1);
-    cluster.restart(2);
+    let ttl_ms = Some(5_000);
+    let writes = batch([
+        put_for("text", "", 5_000),
+        StoreOp::Add { key: "counter".into(), amount: 1, ttl_ms },
+        StoreOp::Insert { key: "set".into(), element: "x".into(), ttl_ms },
+        StoreOp::SetField { key: "map".into(), field: "x".into(), value: "y".into(), ttl_ms },
+        StoreOp::Push { key: "list".into(), value: "x".into(), ttl_ms },
+    ]);
+    cluster.client_at(2).update(writes).unwrap();
 
-    assert_eq!(texts(&cluster.value(0), "ann"), ["here"]);
-    assert!(time_until_empty(&cluster, 3) > SECOND * 2);
+    let counts = [4, 2].map(|seconds| {
+        cluster.advance(SECOND * seconds);
+        keys(&cluster.value(2)).len()
+    });
+
+    assert_eq!(counts, [5, 0]);
+}
+
+#[test]
+fn value_that_expired_during_a_stop_is_not_served() {
+    for replicas in [1, 2] {
+        let cluster = Cluster::<Store>::new(replicas);
+        let client = cluster.client_at(0);
+        client.update(put_for("token", "ann", 5_000)).unwrap();
+        (0..replicas).for_each(|replica| cluster.crash(replica));
+        cluster.advance(SECOND * 6);
+
+        cluster.restart(0);
+
+        assert_eq!(
+            client.query(StoreQuery::Keys(Page::default())).unwrap(),
+            StoreAnswer::Keys(Vec::new())
+        );
+    }
 }
 
 #[test]
@@ -123,7 +148,7 @@ fn write_without_a_time_to_live_ends_the_expiry() {
     cluster.advance(SECOND * 10);
 
     assert_eq!(texts(&cluster.value(1), "ann"), ["always"]);
-    assert_eq!(cluster.value(1).tick(1), None);
+    assert_eq!(cluster.value(1).expiry(u64::MAX), None);
 }
 
 #[test]
@@ -131,44 +156,13 @@ fn concurrent_write_survives_the_expiry() {
     let cluster = Cluster::<Store>::new(3);
     cluster.isolate(2);
     cluster.client_at(0).update(put_for("door", "open", 1_000)).unwrap();
-    cluster.client_at(2).update(put_for("door", "shut", 30_000)).unwrap();
+    cluster.client_at(2).update(put_for("door", "shut", 90_000)).unwrap();
 
     cluster.advance(SECOND * 40);
     cluster.heal();
     cluster.advance(SECOND * 20);
 
     assert_eq!([0, 1, 2].map(|replica| texts(&cluster.value(replica), "door")), [["shut"]; 3]);
-}
-
-#[test]
-fn tick_starts_only_the_values_that_its_leader_had() {
-    let mut first = after(&[put_for("door", "open", 5)]);
-    let mut second = first.clone();
-    let tick = first.tick(7).unwrap();
-    let concurrent = put_for("door", "shut", 5);
-
-    apply(&mut first, &tick, [1, 0], [2, 0]);
-    apply(&mut first, &concurrent, [0, 0], [0, 1]);
-    apply(&mut second, &concurrent, [0, 0], [0, 1]);
-    apply(&mut second, &tick, [1, 0], [2, 0]);
-
-    assert_eq!(first, second);
-}
-
-#[test]
-fn concurrent_values_keep_their_own_deadlines() {
-    let mut store = after(&[put_for("door", "open", 10)]);
-    let first = store.tick(0).unwrap();
-    apply(&mut store, &first, [1, 0], [2, 0]);
-    apply(&mut store, &put_for("door", "shut", 10), [0, 0], [0, 1]);
-
-    let left = [2, 3, 4].map(|number| {
-        let tick = store.tick(5).unwrap();
-        apply(&mut store, &tick, [number, 1], [number + 1, 1]);
-        texts(&store, "door")
-    });
-
-    assert_eq!(left[1..], [vec!["shut"], vec![]]);
 }
 
 #[test]
@@ -185,7 +179,7 @@ fn key_with_concurrent_texts_equals_neither() {
 }
 
 #[test]
-fn many_keys_expire_in_small_ticks_without_a_pause() {
+fn many_keys_expire_in_small_updates_without_a_pause() {
     let cluster = Cluster::<Store>::new(1);
     let client = cluster.client();
     for part in 0..2 {
@@ -195,48 +189,30 @@ fn many_keys_expire_in_small_ticks_without_a_pause() {
             .unwrap();
     }
 
-    let Some(StoreOp::Tick(tick)) = cluster.value(0).tick(0) else { panic!() };
-    cluster.advance(SECOND * 7);
+    cluster.advance(SECOND * 7 / 2);
 
-    assert_eq!(tick.started.len(), 200);
     assert_eq!(keys(&cluster.value(0)), [""; 0]);
 }
 
 #[test]
-fn tick_leaves_the_further_overdue_keys_for_the_next() {
-    let writes = (0..270).map(|key| put_for(&key.to_string(), "", 5));
-    let mut store = after(&[StoreOp::Batch { conditions: Vec::new(), changes: writes.collect() }]);
-
-    let progress = [(1, 1), (2, 1), (3, 90), (4, 0)].map(|(number, elapsed_ms)| {
-        let tick = store.tick(elapsed_ms).unwrap();
-        apply(&mut store, &tick, [number, 0], [number + 1, 0]);
-        (keys(&store).len(), store.tick_interval_ms() == 0)
-    });
-
-    assert_eq!(progress, [(270, false), (270, false), (70, true), (0, false)]);
-}
-
-#[test]
-fn long_keys_make_small_and_urgent_ticks() {
+fn long_keys_make_small_expiries() {
     let writes: Vec<_> = (0..20).map(|key| put_for(&format!("{key:016000}"), "", 5)).collect();
 
-    let store = after(&writes);
+    let expiry = after(&writes).expiry(5).unwrap();
 
-    let Some(StoreOp::Tick(tick)) = store.tick(0) else { panic!() };
-    assert_eq!((tick.started.len(), store.tick_interval_ms() == 0), (17, true));
+    assert_eq!(Store::keys_of_update(&expiry).len(), 3);
 }
 
 #[test]
-fn subscriber_gets_no_started_keys() {
-    let keys = |keys: &[&str]| keys.iter().map(|key| key.to_string()).collect();
-    let tick = |started, expired| StoreOp::Tick(Tick { now_ms: 1, swept_ms: 1, started, expired });
+fn subscriber_gets_only_the_evictions_of_its_keys() {
+    let of = |key: &str| Eviction { key: key.into(), position: 1 };
 
     let part = Store::narrow(
-        &tick(keys(&["secret"]), keys(&["own", "secret"])),
+        &StoreOp::Evict(vec![of("own"), of("secret")]),
         &StoreQuery::Get("own".into()),
     );
 
-    assert_eq!(part, Some(tick(Vec::new(), keys(&["own"]))));
+    assert_eq!(part, Some(StoreOp::Evict(vec![of("own")])));
 }
 
 #[test]
@@ -248,8 +224,8 @@ fn batch_has_the_effect_of_its_changes_in_their_order() {
         StoreOp::DeletePrefix(key()),
         insert("k", "x"),
         StoreOp::Remove { key: key(), element: "x".into() },
-        StoreOp::Add { key: key(), amount: 1 },
-        StoreOp::Push { key: key(), value: key() },
+        StoreOp::Add { key: key(), amount: 1, ttl_ms: None },
+        StoreOp::Push { key: key(), value: key(), ttl_ms: None },
     ];
     // The client of the batch has seen three concurrent kinds, but not a further element.
     let mut start = Store::default();
@@ -271,13 +247,13 @@ fn batch_has_the_effect_of_its_changes_in_their_order() {
 }
 
 #[test]
-fn client_cannot_send_a_tick_or_an_invalid_batch() {
-    let tick = after(&[put_for("a", "", 1)]).tick(1).unwrap();
+fn client_cannot_send_an_expiry_or_an_invalid_batch() {
+    let expiry = after(&[put_for("a", "", 1)]).expiry(1).unwrap();
     let swap = StoreOp::CompareAndSet { key: "a".into(), expected: None, value: None };
     let many = vec![put("a", ""); BATCH_LEN_MAX + 1];
     let cases = [
-        (tick.clone(), "is a decision"),
-        (batch([tick]), "change 1 of the batch is a batch or an ordered update"),
+        (expiry.clone(), "is a decision"),
+        (batch([expiry]), "change 1 is an expiry"),
         (batch([put("a", ""), batch([])]), "change 2 of the batch is a batch"),
         (batch([swap]), "change 1 of the batch is a batch or an ordered update"),
         (batch([put_for("a", "", 0)]), "change 1 of the batch: the time to live is 0 ms"),
@@ -399,12 +375,12 @@ fn prefix_deletion_removes_only_the_seen_keys_with_the_prefix() {
     apply(&mut store, &StoreOp::DeletePrefix("a/".into()), [4, 0], [5, 0]);
 
     assert_eq!(keys(&store), ["a", "a/3", "a0"]);
-    assert_eq!(store.tick(1), None);
+    assert_eq!(store.expiry(u64::MAX), None);
 }
 
 #[test]
 fn batches_and_prefix_deletions_commute() {
-    let push = |value: &str| StoreOp::Push { key: "a/l".into(), value: value.into() };
+    let push = |value: &str| StoreOp::Push { key: "a/l".into(), value: value.into(), ttl_ms: None };
     let operations = vec![
         batch([put_for("a/1", "x", 5), insert("a/2", "x"), push("x"), push("y")]),
         batch([StoreOp::DeletePrefix("a/".into()), put("a/1", "y")]),
@@ -424,7 +400,8 @@ fn batches_and_prefix_deletions_commute() {
 #[test]
 fn pushes_of_a_batch_take_linear_work() {
     let allocations = |pushes| {
-        let changes = vec![StoreOp::Push { key: "l".into(), value: String::new() }; pushes];
+        let changes =
+            vec![StoreOp::Push { key: "l".into(), value: String::new(), ttl_ms: None }; pushes];
         let op = StoreOp::Batch { conditions: Vec::new(), changes };
         let [prev, ts] = [[0, 0], [0, 1]].map(Timestamp::from_iter);
         let id = RequestId::in_model(0, 1);
@@ -453,8 +430,8 @@ fn subscriber_gets_only_its_part_of_each_update() {
     writer.update(StoreOp::DeletePrefix("own".into())).unwrap();
 
     assert_eq!(written, [batch([put_for("own/deep/a", "", 1)])]);
-    let [StoreOp::Tick(tick)] = &expired[..] else { panic!("{expired:?}") };
-    assert_eq!((&tick.expired[..], tick.started.len()), (&["own/deep/a".into()][..], 0));
+    let [expiry @ StoreOp::Expire(_)] = &expired[..] else { panic!("{expired:?}") };
+    assert_eq!(Store::keys_of_update(expiry), [Keys::One("own/deep/a")]);
     assert_eq!(next(), [StoreOp::Delete("own/deep/a".into())]);
 }
 
@@ -722,7 +699,7 @@ struct Lifts(Expiring<bool, i32>);
 enum LiftOp {
     Call(i32, Option<u64>),
     Cancel(i32),
-    Tick(Tick<i32>),
+    Expire(Expiry<i32>),
 }
 
 impl Service for Lifts {
@@ -734,23 +711,19 @@ impl Service for Lifts {
         match update.op {
             LiftOp::Call(floor, ttl_ms) => self.0.set(update, *floor, true, *ttl_ms),
             LiftOp::Cancel(floor) => self.0.remove(update, floor),
-            LiftOp::Tick(tick) => self.0.apply_tick(update, tick),
+            LiftOp::Expire(expiry) => self.0.expire(update, expiry),
         }
     }
 
     chinwag::data_fields!(0);
 
-    fn tick(&self, elapsed_ms: u64) -> Option<LiftOp> {
-        assert!(self.0.get(&13).is_none(), "a panic in `tick`");
-        self.0.tick(elapsed_ms).map(LiftOp::Tick)
+    fn expiry(&self, now_ms: u64) -> Option<LiftOp> {
+        assert!(self.0.get(&13).is_none(), "a panic in `expiry`");
+        self.0.expiry(now_ms).map(LiftOp::Expire)
     }
 
     fn is_decision(op: &LiftOp) -> bool {
-        matches!(op, LiftOp::Tick(_))
-    }
-
-    fn order(op: &LiftOp) -> Order {
-        if Self::is_decision(op) { Order::Forced } else { Order::Causal }
+        matches!(op, LiftOp::Expire(_))
     }
 
     fn answer(&self, (): &()) -> Vec<i32> {
@@ -759,7 +732,7 @@ impl Service for Lifts {
 }
 
 #[test]
-fn entries_of_another_service_expire_after_a_panic_in_its_tick() {
+fn entries_of_another_service_expire_after_a_panic() {
     let cluster = Cluster::<Lifts>::new(3);
     let client = cluster.client();
     for (floor, ttl_ms) in [(13, None), (-2, Some(0)), (1, Some(60_000)), (2, None), (3, Some(900))]

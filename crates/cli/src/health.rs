@@ -222,6 +222,13 @@ impl Probe<'_> {
         if status.cannot_acknowledge {
             found.push(Readiness::ReadOnly.to_string());
         }
+        if status.has_wrong_clock {
+            found.push(format!(
+                "its clock differs by more than {} s from those of most peers that it hears, so values can \
+                 expire late, or early while it is cut off. Synchronize the clocks, for example with NTP",
+                chinwag_proto::CLOCK_TOLERANCE_MS / 1_000
+            ));
+        }
         found.extend(status.data_problem.clone());
         found.extend(status.divergence.as_ref().map(|found| found.explain(&self.names)));
         let lasting =

@@ -38,7 +38,9 @@ fn member_returns_by_a_copy_and_keeps_its_updates() {
     cluster.wait_until_all_agree::<Store>();
     cluster.kill(0);
     cluster.kill(1);
-    client_at(&cluster, 2).update(StoreOp::Add { key: "unsent".into(), amount: 5 }).unwrap();
+    client_at(&cluster, 2)
+        .update(StoreOp::Add { key: "unsent".into(), amount: 5, ttl_ms: None })
+        .unwrap();
     cluster.kill(2);
     cluster.run(0);
     cluster.run(1);
@@ -60,7 +62,9 @@ fn member_returns_by_a_copy_and_keeps_its_updates() {
             .statuses::<Store>()
             .is_some_and(|all| all.iter().all(|s| s.log == 0 && s.value_ts == all[0].value_ts))
     });
-    client_at(&cluster, 2).update(StoreOp::Add { key: "unsent".into(), amount: 1 }).unwrap();
+    client_at(&cluster, 2)
+        .update(StoreOp::Add { key: "unsent".into(), amount: 1, ttl_ms: None })
+        .unwrap();
     cluster.kill(2);
     cluster.run(2);
     cluster.wait_until_all_agree::<Store>();

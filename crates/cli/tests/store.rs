@@ -156,7 +156,7 @@ fn release_passes_on_the_session() {
     let lease = Lease::acquire(&cluster.config, &ann, "printer", HOUR, None).unwrap();
     ann.merge_token(&write_everywhere(&cluster).token()).unwrap();
     for _ in 0..50 {
-        ann.post(StoreOp::Add { key: "pages".into(), amount: 1 }).unwrap();
+        ann.post(StoreOp::Add { key: "pages".into(), amount: 1, ttl_ms: None }).unwrap();
     }
 
     lease.release(&ann).unwrap();
@@ -203,11 +203,12 @@ fn update_takes_a_time_to_live_a_version_and_a_batch() {
 
     let [first, second] =
         [(); 2].map(|()| run(&cluster, &format!("update put a 3 --if-version {version}")));
-    let counter = run(&cluster, "update add c 1 --ttl 1s");
+    let deletion = run(&cluster, "update delete c --ttl 1s");
+    text(&run(&cluster, "update add c 1 --ttl 1ms"));
     text(&run(&cluster, "update replace b 2 3 --ttl 1ms"));
 
     assert_eq!([first.status.code(), second.status.code()], [Some(0), Some(1)]);
-    assert_eq!(error(&counter), (Some(2), "chinwag: --ttl: only texts and bytes expire\n".into()));
+    assert_eq!(error(&deletion), (Some(2), "chinwag: --ttl: the update writes no value\n".into()));
     wait_until("the key expires", || text(&run(&cluster, "query entries")) == "a: 3");
 }
 
@@ -249,6 +250,9 @@ fn repeated_import_equals_the_export() {
         r#"{"key":"c","values":[{"counter":"-10000000000000000000000"}]}"#,
         r#"{"key":"l","values":[{"map":{"f":"1"}},{"list":["z","a","z"]}]}"#,
         r#"{"key":"s","values":[{"set":["p","q"]}]}"#,
+        r#"{"key":"s","values":[{"set":["r","s"]}],"ttl_ms":"3600000","continued":true}"#,
+        r#"{"key":"t","values":[{"counter":"5"}]}"#,
+        r#"{"key":"t","values":[{"counter":"1"}],"ttl_ms":"3600000","continued":true}"#,
     ]
     .join("\n");
     text(&run(&cluster, "update insert s old"));
@@ -258,7 +262,7 @@ fn repeated_import_equals_the_export() {
     let repeated = import(&cluster, &lines);
 
     assert!(code == Some(2) && reason.contains("line 4: unknown variant `mop`"), "{reason}");
-    assert_eq!([before, text(&repeated)], ["a\nc\ns", "imported 4 keys"]);
+    assert_eq!([before, text(&repeated)], ["a\nc\ns", "imported 5 keys"]);
     assert_eq!(text(&run(&cluster, "export")), lines);
 }
 
@@ -272,7 +276,6 @@ fn bad_line_of_an_import_changes_nothing() {
         line(json!({ "set": ["a", "x".repeat(17_000)] })),
         line(json!({ "list": ["a", "x".repeat(30_000)] })),
         line(json!({ "counter": i128::MAX.to_string() })),
-        r#"{"key":"k","values":[{"counter":1}],"ttl_ms":5}"#.into(),
         r#"{"key":"k","values":[{"text":""}],"ttl_ms":-5}"#.into(),
         " ".repeat(700_000),
     ] {

@@ -149,7 +149,11 @@ fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
         (client, Packet::BackupRequest(chunk), &[Client, Member, Operator]),
         (reader, Packet::SnapshotRequest(chunk), &[Reader, Member, Operator]),
         (peer, Packet::SnapshotRequest(chunk), &[Member, Operator]),
-        (peer, Packet::Heartbeat { replica_ts: GROUP.zero() }, &[Member, Operator]),
+        (
+            peer,
+            Packet::Heartbeat { replica_ts: GROUP.zero(), sent_at: Duration::ZERO },
+            &[Member, Operator],
+        ),
         (reader, join(Some(1)), &[Member, Operator]),
         (reader, join(None), &[Operator]),
         (reader, submit(GroupAction::RemoveLost { id: ReplicaId(1) }), &[Operator]),

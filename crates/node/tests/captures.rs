@@ -51,8 +51,8 @@ impl Numbered for Mixed {
         let element = String::new();
         match number % 5 {
             0 => StoreOp::Put { key, value: number.to_string() },
-            1 => StoreOp::Add { key, amount: 1 },
-            2 => StoreOp::Insert { key, element },
+            1 => StoreOp::Add { key, amount: 1, ttl_ms: None },
+            2 => StoreOp::Insert { key, element, ttl_ms: None },
             3 => StoreOp::Remove { key, element },
             _ => StoreOp::Delete(key),
         }

@@ -8,7 +8,7 @@ use chinwag_node::{
 use chinwag_proto::{
     AppliedUpdate, Change, Encoding, Keys, LogRecord, Membership, MigrateFrom, Migrations, Order,
     Refresh, Replica, ReplicaId, ReplicaManager, RequestId, Service, ServicePanic, StaleCopy,
-    Timestamp, Update,
+    Timeout, Timestamp, Update,
     encoding::{self, Origin},
     model,
     rules::STANDARD,
@@ -149,12 +149,16 @@ impl Service for Notes {
         !self.titles.contains(title)
     }
 
-    fn tick(&self, _: u64) -> Option<NoteOp> {
+    fn tick(&self, _: &[Timeout]) -> Option<NoteOp> {
         Some(NoteOp::Panic)
     }
 
-    fn tick_interval_ms(&self) -> u64 {
-        7
+    fn expiry(&self, _: u64) -> Option<NoteOp> {
+        Some(NoteOp::Panic)
+    }
+
+    fn timeouts(&self) -> Vec<Timeout> {
+        vec![Timeout { position: 1, after_ms: 2 }]
     }
 
     fn migrations() -> Migrations<Self> {
@@ -228,7 +232,7 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
         let stale = StaleCopy { changed: &[], last_key: Some("last"), bytes_max: 0 };
         note!(S::validate_subscription(&queries[0]), replica.value().refresh(&queries[0], stale));
         note!(replica.value().has_left_unchanged(RequestId::in_model(1, 0), "other"));
-        note!(replica.value().tick(7), replica.value().tick_interval_ms());
+        note!(replica.value().tick(&[]), replica.value().expiry(7), replica.value().timeouts());
         note!(replica.value().decide(&[], op), replica.value().decide(ops, op));
         let update =
             AppliedUpdate { op, id: RequestId::in_model(1, 0), prev: &ts, ts: &ts, time_ms: 0 };
@@ -287,9 +291,9 @@ fn erased_store_is_transparent() {
     let key = || "door".to_owned();
     let ops = [
         StoreOp::Put { key: key(), value: "open".into() },
-        StoreOp::Add { key: "visits".into(), amount: i64::MIN },
-        StoreOp::Insert { key: "set".into(), element: "a".into() },
-        StoreOp::Push { key: "list".into(), value: "b".into() },
+        StoreOp::Add { key: "visits".into(), amount: i64::MIN, ttl_ms: None },
+        StoreOp::Insert { key: "set".into(), element: "a".into(), ttl_ms: None },
+        StoreOp::Push { key: "list".into(), value: "b".into(), ttl_ms: None },
         StoreOp::CompareAndSet { key: key(), expected: Some("open".into()), value: None },
     ];
     let queries = [StoreQuery::Get(key()), StoreQuery::Entries(Page::default())];

@@ -5,7 +5,7 @@ use chinwag_proto::{
     Ballot, Effects, Input, LogRecord, ManagerState, Membership, Message, Phase, Proposal, Replica,
     ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Service, Timer, Update, View,
 };
-use chinwag_services::{BankAccount, BankOp, Blob, Store, StoreOp};
+use chinwag_services::{BankAccount, BankOp, Store, StoreOp};
 use std::sync::Arc;
 
 const GROUP: Membership = Membership::of(3);
@@ -64,31 +64,29 @@ fn waiting_requests_share_proposals() {
     assert_eq!(lengths, [3_000, 0, 0, 0, 0]);
 }
 
-/// The leader measures time only after its first proposal. After a vote of a second, a tick is due at once.
+/// The keys are so long that each tick ends only one lease.
 #[test]
-fn clients_and_urgent_ticks_take_turns() {
-    for vote_ms in [50, 1_000] {
-        let fence = || Store::fence().unwrap();
-        let mut leader = Leader::<Store>::elected_for(fence());
-        let write = |key: u32| StoreOp::Write {
-            key: key.to_string(),
-            value: Blob::Text(String::new()),
-            ttl_ms: Some(1),
-        };
-        let changes = (0..1_000).map(write).collect();
-        leader.update(request(2), StoreOp::Batch { conditions: Vec::new(), changes });
-
-        let vote = |count| {
-            leader.update(request(2 + count), fence());
-            leader.step(Input::Clock(0));
-            leader.step(Input::Clock(vote_ms));
-            let next = leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } });
-            matches!(next[0], StoreOp::Tick(_))
-        };
-        let is_tick: Vec<_> = (1..=6).map(vote).collect();
-
-        assert_eq!(is_tick, [false, true, false, true, false, true], "{vote_ms} ms");
+fn clients_and_ticks_take_turns() {
+    let fence = || Store::fence().unwrap();
+    let mut leader = Leader::<Store>::elected_for(fence());
+    for client in 100..104 {
+        let key = format!("{client:05000}");
+        leader.update(
+            request(client),
+            StoreOp::Lock { key, holder: "ann".into(), ttl_ms: 1, fence: None },
+        );
     }
+
+    let vote = |count| {
+        leader.update(request(2 + count), fence());
+        leader.step(Input::Clock(0));
+        leader.step(Input::Clock(50));
+        let next = leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } });
+        matches!(next[0], StoreOp::Evict(_))
+    };
+    let is_tick: Vec<_> = (1..=7).map(vote).collect();
+
+    assert_eq!(is_tick, [false, false, true, false, true, false, true]);
 }
 
 #[test]

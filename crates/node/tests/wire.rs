@@ -657,7 +657,7 @@ fn with_timestamp(ts: &Timestamp) -> Vec<(Sender, Packet)> {
         sent(Message::Sequencing(raised)),
         sent(Message::Tell { ts: ts.clone(), body: Vec::new() }),
         (PEER, Packet::ReaderAnswer(answer.into())),
-        (PEER, Packet::Heartbeat { replica_ts: ts.clone() }),
+        (PEER, Packet::Heartbeat { replica_ts: ts.clone(), sent_at: Duration::ZERO }),
     ]);
     packets
 }

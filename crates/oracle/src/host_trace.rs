@@ -61,7 +61,11 @@ impl Observer for TraceWriter {
             }
             StepInput::Handled(Input::Timer(timer)) => Cause::Timer(*timer),
             StepInput::Handled(
-                input @ (Input::Trim(_) | Input::Clock(_) | Input::Request(_) | Input::Cancel(_)),
+                input @ (Input::Trim(_)
+                | Input::Clock(_)
+                | Input::Expiry(_)
+                | Input::Request(_)
+                | Input::Cancel(_)),
             ) => panic!("the proved system has no input {input:?}"),
         };
         self.write(&Line::Step(Box::new(WrittenStep {

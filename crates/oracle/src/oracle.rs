@@ -198,6 +198,7 @@ impl Oracle {
             | Input::Request(_)
             | Input::Trim(_)
             | Input::Clock(_)
+            | Input::Expiry(_)
             | Input::Cancel(_) => {
                 return None;
             }

@@ -246,6 +246,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
             | Input::Request(_)
             | Input::Trim(_)
             | Input::Clock(_)
+            | Input::Expiry(_)
             | Input::Cancel(_) => {
                 return None;
             }

@@ -39,8 +39,8 @@ pub struct Record {
     pub time_ms: u64,
     /// The number of the client for the samples.
     pub author: u64,
-    /// The time that passes, if the record is a tick. A tick has no time of day.
-    pub tick_ms: Option<u64>,
+    /// The pause before the record, if it is an expiry or a tick. These have no time of day.
+    pub pause_ms: Option<u64>,
     /// The operation of the client.
     pub sent: Arc<Operation>,
     /// The operation that replicas apply. It differs from `sent` only for an ordered update.
@@ -147,7 +147,9 @@ impl History {
         self.updates().filter(move |last| {
             let is_later =
                 |other: &Arc<Record>| other.id.client == last.id.client && other.id > last.id;
-            last.tick_ms.is_none() && self.has_update(set, last.id) && !self.records().any(is_later)
+            last.pause_ms.is_none()
+                && self.has_update(set, last.id)
+                && !self.records().any(is_later)
         })
     }
 

@@ -88,7 +88,11 @@ impl Generator {
                 None => {
                     let leaders = [view.clone(), self.view(&style, history, &view.ts)];
                     let mut records = scripts.updates_of(history, &client, &view, &leaders)?;
-                    records.extend(scripts.ticks(history, &leaders[1], &[pause_ms.max(1)])?);
+                    records.extend(scripts.own_updates(
+                        history,
+                        &leaders[1],
+                        &[pause_ms.max(1)],
+                    )?);
                     self.choose(&style, history, records)
                 }
             };
@@ -199,10 +203,10 @@ impl Generator {
         if history.len() < style.old_records && records.iter().any(is_old) {
             records.retain(is_old);
         }
-        // Only ticks let deadlines pass, so no style avoids them.
+        // Only expiries and ticks let deadlines pass, so no style avoids them.
         let is_wanted = |record: &Record| !style.avoided_kinds.contains(&record.sent.kind);
-        if records.iter().any(|record| record.tick_ms.is_none() && is_wanted(record)) {
-            records.retain(|record| record.tick_ms.is_some() || is_wanted(record));
+        if records.iter().any(|record| record.pause_ms.is_none() && is_wanted(record)) {
+            records.retain(|record| record.pause_ms.is_some() || is_wanted(record));
         }
         let kinds: BTreeSet<_> = records.iter().map(|record| record.sent.kind.clone()).collect();
         let kind = kinds.into_iter().collect::<Vec<_>>().choose(&mut self.random)?.clone();

@@ -33,9 +33,11 @@ const MODEL_PAUSE_MS: u64 = 1_000;
 /// The client of a generated ordered update has this number plus the position.
 const ORDERED_CLIENTS: u64 = 100;
 
-/// The times of the ticks that a leader can make, in milliseconds. The long one stands for many ticks,
-/// because a history has too few records to reach a deadline second by second.
-const TICKS_MS: [u64; 2] = [1_000, 86_400_000];
+/// The first client of the updates that replicas make themselves.
+const REPLICA_CLIENTS: u64 = 1 << 20;
+
+/// The pauses after the last update at which a replica looks for overdue values and timeouts, in milliseconds.
+const OWN_PAUSES_MS: [u64; 2] = [1_000, 86_400_000];
 
 /// Maximum number of repetitions in a script.
 pub const REPETITIONS_MAX: usize = 1;
@@ -186,7 +188,7 @@ impl Scripts {
             Source::Generated(..) => {
                 for view in &views {
                     self.add_generated(history, view, &views, &mut records)?;
-                    records.extend(self.ticks(history, view, &TICKS_MS)?);
+                    records.extend(self.own_updates(history, view, &OWN_PAUSES_MS)?);
                 }
             }
             Source::Fixed { clients, is_old } => {
@@ -455,7 +457,7 @@ impl Scripts {
             let leader = history.view_from(proposal[0].prev.clone());
             let has_same_value = |record: &&Arc<Record>| {
                 // A tick is alone in its proposal.
-                record.tick_ms.is_none()
+                record.pause_ms.is_none()
                     && record.sent.order == Order::Forced
                     && record.prev.counts().eq(leader.ts.counts())
             };
@@ -472,46 +474,45 @@ impl Scripts {
         Ok(())
     }
 
-    /// Returns the ticks of a leader of either version with this view, if that has all ordered updates and a
-    /// deadline.
-    pub fn ticks(
+    /// Returns the expiries that a replica of either version with this view makes after these pauses, and its
+    /// ticks if it has all ordered updates.
+    pub fn own_updates(
         &mut self,
         history: &History,
-        leader: &View,
-        times_ms: &[u64],
+        view: &View,
+        pauses_ms: &[u64],
     ) -> Result<Vec<Record>, Failure> {
-        let position = history.next_number(ReplicaId::SEQUENCER);
+        let node = self.values.node(history, view.set)?;
+        let last_ms = history.records().map(|record| record.time_ms).max().unwrap_or(0);
+        let can_lead = view.ts.ordered() + 1 >= history.next_number(ReplicaId::SEQUENCER);
         let mut records = Vec::new();
-        if leader.ts.ordered() + 1 < position {
-            return Ok(records);
-        }
-        let node = self.values.node(history, leader.set)?;
-        for &elapsed_ms in times_ms {
-            let tick = |Variant { value, path, .. }: &Variant| {
-                self.values.call(path, "tick", &elapsed_ms, || value.tick(elapsed_ms))
+
+        for &pause_ms in pauses_ms {
+            let expiry = |value: &ErasedService| value.expiry(last_ms + pause_ms);
+            let tick = |value: &ErasedService| {
+                let mut due = value.timeouts();
+                due.retain(|timeout| can_lead && timeout.after_ms <= pause_ms);
+                if due.is_empty() { None } else { value.tick(&due) }
             };
-            let path = &node.variants[0].path;
-            let mut operations = Vec::new();
-            if let Some(old) = node.old.first().map(tick).transpose()?.flatten() {
-                operations.push(self.storable(
-                    path,
-                    self.migrated(path, &old)?,
-                    Some(old),
-                    Order::Forced,
-                )?);
+
+            let mut made = Vec::new();
+            for operation in self.own_operations(&node, "expiry", Order::Causal, &expiry)? {
+                made.extend(history.origins().map(|origin| (origin, Arc::clone(&operation))));
             }
-            if let Some(op) = tick(&node.variants[0])? {
-                self.test_tick(path, &op)?;
-                operations.push(self.storable(path, op, None, Order::Forced)?);
+            for operation in self.own_operations(&node, "tick", Order::Forced, &tick)? {
+                made.push((ReplicaId::SEQUENCER, operation));
             }
-            records.extend(operations.into_iter().map(|operation| Record {
-                id: RequestId::in_model(ORDERED_CLIENTS + position - 1, 0),
-                origin: ReplicaId::SEQUENCER,
-                prev: leader.ts.clone(),
-                ts: leader.ts.with(ReplicaId::SEQUENCER, position),
+            records.extend(made.into_iter().map(|(origin, operation)| Record {
+                id: RequestId::in_model(
+                    REPLICA_CLIENTS + u64::from(origin.0),
+                    history.next_number(origin),
+                ),
+                origin,
+                prev: view.ts.clone(),
+                ts: history.next_timestamp(origin, &view.ts),
                 time_ms: 0,
                 author: 0,
-                tick_ms: Some(elapsed_ms),
+                pause_ms: Some(pause_ms),
                 sent: Arc::clone(&operation),
                 decided: operation,
             }));
@@ -519,19 +520,38 @@ impl Scripts {
         Ok(records)
     }
 
-    fn test_tick(&self, path: &Path, op: &ErasedOp) -> Result<(), Failure> {
-        if self.values.call(path, "order", op, || ErasedService::order(op))? != Order::Forced {
+    /// Returns the operations that the method `name` makes in either version, which must have this order.
+    fn own_operations(
+        &mut self,
+        node: &Node,
+        name: &'static str,
+        order: Order,
+        method: &dyn Fn(&ErasedService) -> Option<ErasedOp>,
+    ) -> Result<Vec<Arc<Operation>>, Failure> {
+        let make = |Variant { value, path, .. }: &Variant| {
+            self.values.call(path, name, &(), || method(value))
+        };
+        let path = &node.variants[0].path;
+        let mut operations = Vec::new();
+        if let Some(old) = node.old.first().map(make).transpose()?.flatten() {
+            operations.push(self.storable(path, self.migrated(path, &old)?, Some(old), order)?);
+        }
+
+        let Some(op) = make(&node.variants[0])? else { return Ok(operations) };
+        if self.values.call(path, "order", &op, || ErasedService::order(&op))? != order {
             return Err(Failure::Description(format!(
-                "the tick {op:?} is not forced. Return `Order::Forced` for it from `Service::order`"
+                "the {name} {op:?} has the wrong order. Return `Order::{order:?}` for it from \
+                 `Service::order`"
             )));
         }
-        if validate::<ErasedService>(op).is_ok() {
+        if validate::<ErasedService>(&op).is_ok() {
             return Err(Failure::Description(format!(
-                "a client could send the tick {op:?}, and so end every deadline. Return `true` for it from \
+                "a client could send the {name} {op:?}, and so end every deadline. Return `true` for it from \
                  `Service::is_decision`"
             )));
         }
-        Ok(())
+        operations.push(self.storable(path, op, None, order)?);
+        Ok(operations)
     }
 
     /// Returns the record that a leader makes, after these earlier records of its proposal.
@@ -570,7 +590,7 @@ impl Scripts {
             prev,
             time_ms: sent.client.time_ms,
             author: sent.client.author,
-            tick_ms: None,
+            pause_ms: None,
             sent: Arc::clone(sent.operation),
             decided,
         };
@@ -645,7 +665,7 @@ fn causal(history: &History, origin: ReplicaId, sent: &Sent<'_>) -> Record {
         ts: history.next_timestamp(origin, sent.prev),
         time_ms: sent.client.time_ms,
         author: sent.client.author,
-        tick_ms: None,
+        pause_ms: None,
         sent: Arc::clone(sent.operation),
         decided: Arc::clone(sent.operation),
     }
@@ -653,14 +673,17 @@ fn causal(history: &History, origin: ReplicaId, sent: &Sent<'_>) -> Record {
 
 /// Returns a further record of each causal update, at each replica that has none of it.
 pub fn repetitions(history: &History) -> impl Iterator<Item = Record> {
-    history.updates().filter(|first| !first.is_ordered()).flat_map(move |first| {
-        let has_record = move |at| history.records().any(|r| r.id == first.id && r.origin == at);
-        history.origins().filter(move |at| !has_record(*at)).map(move |origin| Record {
-            origin,
-            ts: history.next_timestamp(origin, &first.prev),
-            ..Record::clone(first)
-        })
-    })
+    history.updates().filter(|first| !first.is_ordered() && first.pause_ms.is_none()).flat_map(
+        move |first| {
+            let has_record =
+                move |at| history.records().any(|r| r.id == first.id && r.origin == at);
+            history.origins().filter(move |at| !has_record(*at)).map(move |origin| Record {
+                origin,
+                ts: history.next_timestamp(origin, &first.prev),
+                ..Record::clone(first)
+            })
+        },
+    )
 }
 
 /// Returns the dependencies that an update of a model can have. They differ in the replies that its client

@@ -74,8 +74,8 @@ fn rebuild(
         let repeated = pairs().find(|(old, _)| old.id == record.id).map(|(_, new)| new.id);
         let possible = if let Some(id) = repeated {
             repetitions(shorter).filter(|new| new.id == id).collect()
-        } else if let Some(tick_ms) = record.tick_ms {
-            scripts.ticks(shorter, &view, &[tick_ms])?
+        } else if let Some(pause_ms) = record.pause_ms {
+            scripts.own_updates(shorter, &view, &[pause_ms])?
         } else {
             let earlier = originals.iter().filter(|old| is_own(old)).count() as u64;
             let id =

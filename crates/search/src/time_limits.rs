@@ -21,7 +21,7 @@ pub fn find<'a>(subject: &Subject, paths: impl Iterator<Item = &'a Path>) -> BTr
     let mut limits = BTreeSet::new();
     for events in paths.map(Path::events) {
         let [Event::Apply(first), Event::Apply(second)] = &events[..] else { continue };
-        if first.tick_ms.or(second.tick_ms).is_some() {
+        if first.pause_ms.or(second.pause_ms).is_some() {
             continue;
         }
         // The second update can also be the older one, because it can arrive late.

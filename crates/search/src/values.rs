@@ -514,7 +514,7 @@ impl Values {
             prev,
             time_ms: 0,
             author: 0,
-            tick_ms: None,
+            pause_ms: None,
             sent: Arc::clone(&fence),
             decided: fence,
         });

@@ -23,9 +23,9 @@ pub use counter::Counter;
 pub use or_set::{OrSet, OrSetOp};
 pub use stamps::Stamps;
 pub use store::{
-    BATCH_LEN_MAX, Blob, Changes, Condition, Context, Cursor, ElementPage, Elements, FOLD_AFTER_MS,
-    Fold, Item, LOCK_QUEUE_MAX, NoContext, NoCursor, NoVersion, PAGE_BYTES, Page, Store,
-    StoreAnswer, StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, Version,
+    BATCH_LEN_MAX, Blob, Changes, Condition, Context, Cursor, ElementPage, Elements, Eviction,
+    Expired, FOLD_AFTER_MS, Fold, Item, LOCK_QUEUE_MAX, NoContext, NoCursor, NoVersion, PAGE_BYTES,
+    Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, Version,
 };
 #[doc(hidden)]
 pub use store::{binary, checked_ttl_ms};

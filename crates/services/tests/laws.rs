@@ -39,6 +39,7 @@ fn mixed(store: &Store) -> Vec<StoreOp> {
             value: "y".into(),
             after: after.cloned().map(Box::new),
             before: before.cloned().map(Box::new),
+            ttl_ms: None,
         };
     let pull = places
         .first()
@@ -46,12 +47,12 @@ fn mixed(store: &Store) -> Vec<StoreOp> {
     let others = [
         put("a", "1"),
         StoreOp::Delete(key.clone()),
-        StoreOp::Add { key: key.clone(), amount: 2 },
-        StoreOp::Insert { key: key.clone(), element: x.clone() },
+        StoreOp::Add { key: key.clone(), amount: 2, ttl_ms: None },
+        StoreOp::Insert { key: key.clone(), element: x.clone(), ttl_ms: None },
         StoreOp::Remove { key: key.clone(), element: x.clone() },
-        StoreOp::SetField { key: key.clone(), field: x.clone(), value: x.clone() },
+        StoreOp::SetField { key: key.clone(), field: x.clone(), value: x.clone(), ttl_ms: None },
         StoreOp::DeleteField { key: key.clone(), field: x.clone() },
-        StoreOp::Push { key, value: x },
+        StoreOp::Push { key, value: x, ttl_ms: None },
         between(places.first(), places.get(1)),
     ];
     others.into_iter().chain(pull).collect()

@@ -420,7 +420,11 @@ impl<C: Checker> Cluster<C> {
         }
         let time = node.time(now);
         let suspect = node.suspect.is_some();
+        let time_ms = node.time_of_day_ms(now);
         let Some(host) = node.host.as_mut() else { return };
+        if self.plan.serves == crate::plan::STORE {
+            host.set_time_of_day(time, time_ms);
+        }
         let mut inputs = Vec::new();
         while inputs.len() < BATCH_INPUTS_MAX
             && let Some(input) = node.inbox.pop_front()

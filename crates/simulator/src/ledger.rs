@@ -10,7 +10,7 @@ use chinwag_catalogue::{
 use chinwag_models::mutants::StoreBug;
 use chinwag_node::protocol::{ErasedOp, ErasedService};
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Encoding, MigrateFrom, Migrations, Order, RequestId, Service,
+    AppliedUpdate, ClientId, Encoding, MigrateFrom, Migrations, Order, RequestId, Service, Timeout,
     Timestamp,
 };
 use chinwag_reflect::erased;
@@ -195,7 +195,7 @@ impl<const VERSION: u32> Default for Versioned<VERSION> {
     }
 }
 
-/// The tag of a leader's own updates: empty ones and ticks.
+/// The tag of a replica's own updates: empty ones, expiries and ticks.
 pub const FENCE: u32 = u32::MAX;
 
 /// The tag of an operation that is in no log, and makes the value of one replica differ from the others.
@@ -275,12 +275,16 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
         Some(Entry { tag: FENCE, op: Application::fence()?, version: VERSION, is_poison: false })
     }
 
-    fn tick(&self, elapsed_ms: u64) -> Option<Entry> {
-        Some(Entry { op: self.0.value.tick(elapsed_ms)?, ..Self::fence()? })
+    fn tick(&self, due: &[Timeout]) -> Option<Entry> {
+        Some(Entry { op: self.0.value.tick(due)?, ..Self::fence()? })
     }
 
-    fn tick_interval_ms(&self) -> u64 {
-        self.0.value.tick_interval_ms()
+    fn expiry(&self, now_ms: u64) -> Option<Entry> {
+        Some(Entry { op: self.0.value.expiry(now_ms)?, ..Self::fence()? })
+    }
+
+    fn timeouts(&self) -> Vec<Timeout> {
+        self.0.value.timeouts()
     }
 
     fn refusal(decided: &Entry) -> Option<String> {

@@ -296,6 +296,8 @@ pub struct Node {
     pub was_up: bool,
     /// The version of the service in its program.
     pub service: &'static ServiceTable,
+    /// The error of its time of day, in milliseconds.
+    pub clock_error_ms: i64,
     clock: Clock,
 }
 
@@ -338,6 +340,7 @@ impl Node {
             start_fails: None,
             was_up: false,
             service,
+            clock_error_ms: 0,
             clock: Clock { at: 0, shows: 0, permille: 1_000 },
         }
     }
@@ -471,6 +474,11 @@ impl Node {
         self.messages.lock().features.push(Feature::Migration);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
         conversion::migrate_in(self.service, storage, &manager, &next)
+    }
+
+    /// Returns its time of day, in milliseconds since 1970. Clients have none, so theirs is far behind.
+    pub fn time_of_day_ms(&self, now: u64) -> u64 {
+        (1_000_000_000_000 + now / 1_000).saturating_add_signed(self.clock_error_ms)
     }
 
     /// Returns the reading of its clock.

@@ -76,7 +76,7 @@ features! {
     Summary: "damaged members that were left with their summary",
     Outvoted: "wrong values that an audit has outvoted",
     Panic: "panics of the service",
-    Tick: "ticks that members have stored",
+    Tick: "ticks and expiries that members have stored",
     Batch: "batches that have taken effect",
     ReplacingWrite: "writes that replaced a value unknown to their user",
     ContextWrite: "writes whose context spared a value known to their user",

@@ -82,6 +82,7 @@ impl<A: Service, B: Service> Conversion<A, B> {
             Input::Cancel(cancel) => Input::Cancel(cancel),
             Input::Trim(upto) => Input::Trim(upto),
             Input::Clock(time_ms) => Input::Clock(time_ms),
+            Input::Expiry(op) => Input::Expiry((self.op)(&op)),
         }
     }
 

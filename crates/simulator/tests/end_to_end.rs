@@ -76,8 +76,7 @@ const BUGS: &[(&str, u64, &str)] = &[
     ("keeps its votes in a new epoch", 2, "no healthy replica stops"),
     ("keeps its value before a gap", 290, "values pass all gaps"),
     ("compares all records since its capture", 20, "no audit raises a false alarm"),
-    ("keeps its measured time after the tick of another leader", 11, "nothing expires early"),
-    ("keeps its measured time after its own tick", 5, "nothing expires early"),
+    ("keeps its measured time after a renewal", 5, "nothing expires early"),
     ("measures no time", 0, "every deadline eventually passes"),
 ];
 

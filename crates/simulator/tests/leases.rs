@@ -1,8 +1,8 @@
-//! Leases and ticks in virtual time: scenarios from public reports. Each test ends with all checks of a
+//! Leases and expiry in virtual time: scenarios from public reports. Each test ends with all checks of a
 //! random run.
 
 use crate::support::world::World;
-use chinwag_catalogue::store::{LOCK, texts};
+use chinwag_catalogue::store::{LOCK, PRESENCE, texts, write};
 use chinwag_proto::ReplicaId;
 use chinwag_services::StoreOp;
 use chinwag_simulator::{fault::Kind, ledger::Ledger};
@@ -35,8 +35,49 @@ impl World {
 
     /// Returns the queue of the lock at each running replica.
     fn holders(&self) -> Vec<Vec<String>> {
+        self.texts(LOCK)
+    }
+
+    fn texts(&self, key: &str) -> Vec<Vec<String>> {
         let stores = (0..3).filter_map(|id| Ledger::of(self.node(id).replica()?.value()).store());
-        stores.map(|store| texts(store, LOCK)).collect()
+        stores.map(|store| texts(store, key)).collect()
+    }
+}
+
+/// The member with the wrong clock takes the write, and is the first one to look for overdue values.
+#[test]
+fn wrong_clock_neither_sets_nor_ends_a_deadline() {
+    for error_ms in [-3_600_000, 3_600_000] {
+        let mut world = cluster();
+        world.pass(3_000);
+        world.0.cluster.nodes[0].clock_error_ms = error_ms;
+
+        assert_eq!(world.update(0, write(PRESENCE, "here", Some(5_000))), Some(true));
+        world.pass(4_500);
+        assert_eq!(world.texts(PRESENCE), [["here"]; 3]);
+        world.pass(1_000);
+
+        assert_eq!(world.texts(PRESENCE), [[""; 0]; 3]);
+        let is_named = |id| world.node(id).host.as_ref().unwrap().status().has_wrong_clock;
+        assert_eq!([0, 1, 2].map(is_named), [true, false, false]);
+    }
+}
+
+#[test]
+fn nothing_expires_early_between_two_clocks_that_differ() {
+    for (error_ms, writer) in [(-3_600_000, 0), (3_600_000, 1)] {
+        let mut world = cluster();
+        world.fault(Kind::Crash, 2, 0, 60_000);
+        assert_eq!(world.update(1, write("earlier", "here", Some(50_000))), Some(true));
+        world.pass(1_000);
+
+        world.fault(Kind::Crash, 0, 0, 1_000);
+        world.0.cluster.nodes[0].clock_error_ms = error_ms;
+        world.pass(10_000);
+        assert_eq!(world.update(writer, write("later", "here", Some(50_000))), Some(true));
+        world.pass(5_000);
+
+        assert_eq!(["earlier", "later"].map(|key| world.texts(key)), [[["here"]; 2]; 2]);
     }
 }
 
@@ -46,11 +87,15 @@ fn lease_ends_although_leaders_keep_changing() {
     let mut world = cluster();
     let begun = world.now_ms();
     assert_eq!(world.update(0, acquire("ann", 60_000)), Some(true));
+    let ordered = StoreOp::CompareAndSet { key: "door".into(), expected: None, value: None };
     let mut changes = 0;
 
-    while !world.pass_until(5_000, |world| world.holders().iter().all(Vec::is_empty)) {
+    while !world.pass_until(4_000, |world| world.holders().iter().all(Vec::is_empty)) {
         assert!(world.now_ms() < begun + 75_000, "{:?}", world.0.cluster.end);
-        world.fault(Kind::Crash, world.leader().unwrap(), 0, 1_000);
+        let leader = world.leader().unwrap();
+        world.fault(Kind::Crash, leader, 0, 1_000);
+        // The third member keeps running, and with it the time that it has measured.
+        assert_eq!(world.update(u16::from(leader == 0), ordered.clone()), Some(true));
         changes += 1;
     }
 
@@ -99,15 +144,15 @@ fn holder_renews_after_a_long_absence_of_the_majority() {
 }
 
 #[test]
-fn idle_store_ticks_rarely_and_still_expires_in_time() {
+fn idle_store_ends_a_long_lease_with_one_tick() {
     let mut world = cluster();
     let begun = world.now_ms();
     assert_eq!(world.update(0, acquire("ann", 200_000)), Some(true));
 
     assert!(world.pass_until(204_000, |world| world.holders().iter().all(Vec::is_empty)));
 
-    let ticks = world.replica(1).replica_ts().ordered();
-    assert!(world.now_ms() >= begun + 200_000 && ticks < 50, "{ticks}");
+    let ticks = world.replica(1).replica_ts().ordered() - 1;
+    assert!(world.now_ms() >= begun + 200_000 && ticks == 1, "{ticks}");
 }
 
 #[test]

@@ -3,8 +3,8 @@
 
 use chinwag_proto::{
     Change, Destination, Effects, Gossip, Input, LogRecord, ManagerState, Message, Order, Refusal,
-    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Service, TICK_INTERVAL_MS,
-    Timer, Timestamp, Update, WaitingQuery, causal, rules::Known,
+    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer, Timestamp,
+    Update, WaitingQuery, causal, rules::Known,
 };
 use std::sync::Arc;
 
@@ -174,15 +174,15 @@ impl ReplicaBug {
     }
 
     fn change_vote<S: Service>(self, step: &mut Step<'_, S>) {
-        let is_tick = |(_, message): &(_, Message<S>)| match message {
-            Message::Sequencing(Sequencing::Propose(own)) => own.is_made_by_leader(),
-            _ => false,
-        };
         if self == Self::KeepsMeasuredTime
-            && step.fx.sends.iter().any(is_tick)
+            && let Some(earlier) = &step.before.sequencer.stopwatch
             && let Some(stopwatch) = &mut step.state.sequencer.stopwatch
         {
-            stopwatch.elapsed_ms = TICK_INTERVAL_MS;
+            for (ms, earlier_ms) in
+                stopwatch.elapsed_ms.values_mut().zip(earlier.elapsed_ms.values())
+            {
+                *ms = (*ms).max(*earlier_ms);
+            }
         }
         if self == Self::KeepsVotesInNewEpoch
             && step.replica().epoch() > step.before.replica.epoch()

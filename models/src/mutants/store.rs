@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 pub enum StoreBug {
     /// A replica applies a write without its duration.
     DropsDuration,
+    /// An expiry also removes the overdue values of concurrent writes.
+    ExpiresUnseen,
     /// A batch with conditions is a causal update.
     CausalConditions,
     /// The leader decides a batch without the earlier updates of its proposal.

@@ -5,58 +5,56 @@ use crate::{
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
 };
 
-/// A step of a clock is shorter than the interval of ticks, as long as it, or longer than every timeout.
+/// Both replicas can remove the key, and neither needs the other for that.
 pub const EXPIRY: Model = Model {
     name: "expiry",
-    purpose: "a key that expires, while a clock advances by short and long steps",
+    purpose: "a key that expires, while clocks are right, fast or slow",
     scripts: &["u"],
     service: ServiceKind::Store("e"),
     replica_choice: ReplicaChoice::Home(&[0]),
-    clock_steps: &[4],
-    elapsed_ms: &[500, 1_000, 60_000],
-    takeovers: true,
-    late_gossip: true,
-    expected_size: (517, 18),
+    clock_steps: &[1, 1],
+    expected_size: (437, 25),
     ..DEFAULTS
 };
 
-/// A tick must leave the text that its leader has not seen.
+/// An expiry must leave the text without a deadline.
 pub const EXPIRY_CONCURRENT: Model = Model {
     name: "expiry-concurrent",
     purpose: "a key that expires, while another replica writes it without a duration",
     scripts: &["u", "u"],
     service: ServiceKind::Store("ep"),
     replica_choice: ReplicaChoice::Home(&[0, 1]),
-    clock_steps: &[4],
-    elapsed_ms: &[60_000],
+    clock_steps: &[1],
     eager: true,
     trials: true,
     expected_size: (245, 18),
     ..EXPIRY
 };
 
-/// The renewal can come before, between and after the ticks.
+/// The renewal can come before and after the tick.
 pub const LEASE: Model = Model {
     name: "lease",
     purpose: "a lease that its holder renews in time, or too late",
     scripts: &["uu"],
     service: ServiceKind::Store("Aa"),
     replica_choice: ReplicaChoice::Home(&[0, 0]),
-    clock_steps: &[3],
-    elapsed_ms: &[2_000],
-    takeovers: false,
+    clock_steps: &[4],
+    elapsed_ms: &[1_000],
+    late_gossip: true,
     eager: true,
     expected_size: (9_045, 24),
     ..EXPIRY
 };
 
-/// The second client can join the queue before, between and after the ticks.
+/// The second client can join the queue before and after the tick.
 pub const LEASE_HANDOVER: Model = Model {
     name: "lease-handover",
     purpose: "a lease that ends while another client waits for the lock",
     scripts: &["u", "u"],
     service: ServiceKind::Store("AB"),
-    expected_size: (18_406, 24),
+    clock_steps: &[3],
+    elapsed_ms: &[2_000],
+    expected_size: (6_755, 24),
     ..LEASE
 };
 
@@ -82,18 +80,19 @@ pub const LEASE_RELEASE: Model = Model {
     ..LEASE_COMPETING
 };
 
-/// The second leader has measured time for the lease before the key was written, and must not count it for
-/// the key.
+/// The second leader has measured the time of the lease as a follower.
 pub const LEASE_LEADER_CHANGE: Model = Model {
     name: "lease-leader-change",
-    purpose: "a lease and a key that expires, while another replica takes over from a silent leader",
-    scripts: &["uu"],
-    service: ServiceKind::Store("Ae"),
+    purpose: "a lease that ends while another replica takes over from a silent leader",
+    scripts: &["u"],
+    service: ServiceKind::Store("A"),
     clock_steps: &[2, 2],
     elapsed_ms: &[2_000],
     views: 2,
+    takeovers: true,
+    late_gossip: true,
     eager: true,
-    expected_size: (14_343, 27),
+    expected_size: (1_871, 21),
     ..EXPIRY
 };
 
@@ -101,14 +100,12 @@ pub const LEASE_LEADER_CHANGE: Model = Model {
 pub const LEASE_CRASH: Model = Model {
     name: "lease-crash",
     purpose: "a lease while its leader crashes",
-    scripts: &["u"],
-    service: ServiceKind::Store("A"),
     clock_steps: &[4],
-    elapsed_ms: &[100, 1_000],
+    elapsed_ms: &[1_000],
     takeovers: false,
     crashes: &[1],
     eager: false,
-    expected_size: (21_570, 26),
+    expected_size: (598, 16),
     ..LEASE_LEADER_CHANGE
 };
 
@@ -164,7 +161,7 @@ pub const REPLACING_WRITE: Model = Model {
     ..DEFAULTS
 };
 
-/// A tick must start only the time of the text that its leader has seen.
+/// An expiry must remove only the text that its replica has seen.
 pub const EXPIRY_TWICE: Model = Model {
     name: "expiry-twice",
     purpose: "a key that two replicas write at once, each with a duration",
@@ -173,25 +170,25 @@ pub const EXPIRY_TWICE: Model = Model {
     ..EXPIRY_CONCURRENT
 };
 
-/// The leader must not wait a second for the next tick.
-pub const EXPIRY_URGENT: Model = Model {
-    name: "expiry-urgent",
-    purpose: "more keys that expire than fit into one tick",
+/// Each expiry must leave the further keys to the next one.
+pub const EXPIRY_MANY: Model = Model {
+    name: "expiry-many",
+    purpose: "more keys that expire than fit into one update",
     service: ServiceKind::Store("m"),
-    clock_steps: &[0],
-    takeovers: false,
+    replicas: 1,
+    clock_steps: &[1],
     eager: true,
     trials: true,
     expected_size: (2, 1),
     ..EXPIRY
 };
 
-/// A tick must belong to the newest period.
+/// An expiry must belong to the newest period.
 pub const EXPIRY_PERIODS: Model = Model {
     name: "expiry-periods",
     purpose: "a key that expires after its period has ended",
     replicas: 1,
-    clock_steps: &[0],
+    clock_steps: &[1],
     changes: Changes::of(&[EndPeriod.at(0); 3]),
     expected_size: (24, 5),
     ..EXPIRY

@@ -1,17 +1,19 @@
-//! The monotonic clock of a replica, and ghost state for the true time.
+//! The clocks of a replica, and ghost state for the true time.
 //!
-//! A state of a model has no common clock, because each step belongs to one node. So each replica notes the
-//! true time that has passed there since it got each update. `properties/store.rs` adds these times along the
-//! ticks, which gives the shortest true time that any run with these steps can have taken.
+//! A state of a model has no common clock, because each step belongs to one node. For leases, each replica
+//! notes the true time that has passed there since it got each update. For expiry, it can meet each of the
+//! [`READINGS`] at any moment, so its time of day also jumps back and forth.
 
 use super::{MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState, vote_step::open};
 use crate::{
-    application::{Application, Tag, Tags},
-    properties::store::{is_tick, timed_write},
-    store::TTL_MS,
+    application::{Application, Op, Payload, TAGS_MAX, Tag, Tags},
+    properties::store::{is_lease, is_tick},
+    store::{FIRST_EXPIRY, TTL_MS},
     view::Record,
 };
-use chinwag_proto::{Input, ManagerState, Message, Phase, Proposal, Sequencing, Service};
+use chinwag_proto::{
+    Input, ManagerState, Message, Phase, Proposal, ReplicaManager, Sequencing, Service,
+};
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     sync::Arc,
@@ -20,14 +22,34 @@ use std::{
 /// The time of a step of the clock after the last fault, in milliseconds.
 const FAIR_STEP_MS: u16 = 1_000;
 
-/// For ticks and for writes with a duration: the milliseconds since a replica has logged them, up to
-/// [`TTL_MS`].
+/// The times of day that a replica gets from its own clock and from its peers. All writes have the time zero.
+pub struct Reading {
+    /// The own clock, in milliseconds.
+    pub own_ms: u64,
+    /// The clocks of the peers that it hears, in milliseconds.
+    pub peers_ms: &'static [u64],
+    /// Whether the deadlines have truly passed, or no other clock can show that they have not.
+    permits_expiry: bool,
+}
+
+/// The readings that a replica can meet. The first one, with a slow clock, remains after the last fault.
+pub const READINGS: [Reading; 7] = [
+    Reading { own_ms: 0, peers_ms: &[60_000, 60_000], permits_expiry: true },
+    Reading { own_ms: 60_000, peers_ms: &[], permits_expiry: true },
+    Reading { own_ms: 1_999, peers_ms: &[], permits_expiry: false },
+    Reading { own_ms: 60_000, peers_ms: &[1_000, 1_000], permits_expiry: false },
+    Reading { own_ms: 1_000, peers_ms: &[60_000, 1_000], permits_expiry: false },
+    Reading { own_ms: 60_000, peers_ms: &[1_000], permits_expiry: false },
+    Reading { own_ms: 1_000, peers_ms: &[60_000], permits_expiry: false },
+];
+
+/// For each lease: the milliseconds since a replica has logged it, up to [`TTL_MS`].
 pub type Ages = BTreeMap<Tag, u16>;
 
 /// The bounds of the clock of a replica.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// How often the clock advances before the faults end.
+    /// How often the clock advances or causes an expiry before the faults end.
     pub steps: u8,
     /// The times by which it can advance in one step, in milliseconds.
     pub elapsed_ms: &'static [u16],
@@ -45,24 +67,66 @@ pub struct ClockState {
     pub recent: Tags,
     /// Ghost: the ticks that this replica has made, each with the ages at that moment.
     pub ticks: Vec<(Record, Ages)>,
+    /// Ghost: whether the replica has made an expiry that its clocks did not permit.
+    pub has_expired_early: bool,
 }
 
 impl ReplicaNode {
     /// Returns the steps of the clock that the bounds allow.
     pub(super) fn clock_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
-        let has_steps = local.is_active() && local.clock.as_ref().is_some_and(|own| own.steps > 0);
-        let elapsed_ms = match self.clock {
-            Some(own) if has_steps => own.elapsed_ms,
-            _ => &[],
-        };
-        elapsed_ms.iter().copied().map(MembershipEvent::TimePasses).collect()
+        let (Some(bounds), Some(clock)) = (self.clock, &local.clock) else { return Vec::new() };
+        if !local.is_active() || clock.steps == 0 {
+            return Vec::new();
+        }
+
+        let mut events: Vec<_> =
+            bounds.elapsed_ms.iter().copied().map(MembershipEvent::TimePasses).collect();
+        if has_deadlines(local) {
+            events.extend((0..READINGS.len() as u8).map(MembershipEvent::ReadsClocks));
+        }
+        events
     }
 
-    /// Returns the step of the clock after the last fault. Time passes while the value has deadlines.
+    /// Returns the step of the clock after the last fault. Time passes while it can change the value.
     pub fn fair_clock_event(&self, local: &ReplicaNodeState) -> Option<MembershipEvent> {
-        let has_deadlines = local.state.replica.value().tick(0).is_some();
-        (self.clock.is_some() && local.is_active() && has_deadlines)
-            .then_some(MembershipEvent::TimePasses(FAIR_STEP_MS))
+        if self.clock.is_none() || !local.is_active() {
+            return None;
+        }
+        if self.expiry(local, &READINGS[0]).is_some() {
+            return Some(MembershipEvent::ReadsClocks(0));
+        }
+        let has_timeouts = !local.state.replica.value().timeouts().is_empty();
+        has_timeouts.then_some(MembershipEvent::TimePasses(FAIR_STEP_MS))
+    }
+
+    /// Lets the replica remove the values that it takes for overdue.
+    pub(super) fn read_clocks(
+        &self,
+        local: &ReplicaNodeState,
+        reading: &Reading,
+    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+        let mut later = local.clone();
+        let Some(op) = self.expiry(local, reading) else { return (later, Vec::new()) };
+
+        let clock = later.clock.as_mut().expect("only a replica with a clock has this event");
+        clock.steps = clock.steps.saturating_sub(1);
+        clock.has_expired_early |= !reading.permits_expiry;
+        self.step(&later, Input::Expiry(op))
+    }
+
+    /// Returns the expiry for these clocks, with a tag of its own and with the seeded bug of the writes.
+    fn expiry(&self, local: &ReplicaNodeState, reading: &Reading) -> Option<Op> {
+        let time = self.node.trusted_time(reading.own_ms, reading.peers_ms);
+        let mut op = ReplicaManager::next_expiry(&local.state.replica, time.earliest_ms).ok()??;
+
+        let mut tags = (FIRST_EXPIRY + self.node.id.0 as Tag..TAGS_MAX as Tag).step_by(2);
+        op.tag = tags.find(|tag| !local.order().contains(tag))?;
+        if let Payload::Store(own) = &mut op.payload
+            && let Payload::Store(write) = &local.records().next()?.update.op.payload
+        {
+            own.bug = write.bug;
+        }
+        Some(op)
     }
 
     /// Lets true time pass, and tells the replica.
@@ -82,6 +146,10 @@ impl ReplicaNode {
     }
 }
 
+fn has_deadlines(local: &ReplicaNodeState) -> bool {
+    local.state.replica.value().expiry(u64::MAX).is_some()
+}
+
 /// Notes the updates that a step has logged, and a tick that it has made.
 pub(super) fn observe_time(
     before: &ReplicaNodeState,
@@ -89,7 +157,7 @@ pub(super) fn observe_time(
     input: &Input<Application>,
 ) {
     let Some(clock) = &mut next.clock else { return };
-    for record in next.received.values().filter(|r| is_tick(r) || timed_write(r).is_some()) {
+    for record in next.received.values().filter(|r| is_lease(r)) {
         let tag = record.update.op.tag;
         if let Entry::Vacant(age) = clock.ages.entry(tag) {
             age.insert(0);

@@ -69,6 +69,8 @@ pub enum MembershipEvent {
     Repair(ReplicaId),
     /// The clock of the replica advances by this number of milliseconds.
     TimePasses(u16),
+    /// The replica looks for overdue values, with the clocks at this index of [`READINGS`](super::READINGS).
+    ReadsClocks(u8),
 }
 
 /// The copy for a reader or a member: the data, and the ghost state of its source.
@@ -171,6 +173,9 @@ impl ReplicaNode {
             }
             MembershipEvent::Renew => return self.renew(local),
             MembershipEvent::TimePasses(ms) => return self.pass_time(local, ms),
+            MembershipEvent::ReadsClocks(index) => {
+                return self.read_clocks(local, &super::READINGS[usize::from(index)]);
+            }
             MembershipEvent::Trim => return self.trim(local),
             MembershipEvent::Repair(source) => {
                 let request = self.repair(&mut next, source);

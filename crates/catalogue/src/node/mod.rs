@@ -24,7 +24,7 @@ pub use changes::{ChangeRole, ChangeState, Goal};
 pub use client::{
     ClientAction, ClientEvent, ClientNode, ClientNodeState, Dependencies, ObservedAnswer,
 };
-pub use clock::{Clock, ClockState};
+pub use clock::{Clock, ClockState, READINGS, Reading};
 pub use feed::FeedState;
 pub use handshake::HandshakeState;
 pub use life_cycle::{MemberState, MembershipEvent, Role, describe_membership_message};
@@ -179,7 +179,7 @@ pub mod violation {
     pub const READER: u64 = 1 << 44;
     /// The store differs from the plain store.
     pub const STORE: u64 = 1 << 45;
-    /// Measured time entered no tick, or two.
+    /// A leader omitted a tick that was due, or let a client wait for two.
     pub const STOPWATCH: u64 = 1 << 46;
     /// A removed member, another epoch or a lost update had an effect.
     pub const EPOCH: u64 = 1 << 47;

@@ -786,7 +786,11 @@ pub(crate) fn is_known(state: &State, id: RequestId) -> bool {
 
 fn is_tick_due(state: &State) -> bool {
     let ordered = state.replica.replica_ts().ordered();
-    state.sequencer.stopwatch.is_some_and(|own| own.is_due && own.position == ordered)
+    state
+        .sequencer
+        .stopwatch
+        .as_ref()
+        .is_some_and(|own| !own.due.is_empty() && own.position == ordered)
 }
 
 fn is_immediate(update: &Update<Application>) -> bool {

@@ -93,10 +93,13 @@ const FIELDS: &[Field] = &[
                         || d.may_forget(r)
                 })
         },
-        // `convergence.rs` has the bound for clients. Nobody repeats a tick, so the next one must end it.
+        // `convergence.rs` has the bound for clients. Nobody repeats a tick or an expiry, so the next one
+        // must end it.
         bound: |d| {
-            let ticks = d.replica.executed().filter(|(id, _)| id.client == ClientId::LEADER);
-            ticks.count() <= d.replica.kept_periods().count()
+            let count =
+                |client| d.replica.executed().filter(|(id, _)| id.client.0 == client).count();
+            (ClientId::LEADER.0 - 2..=ClientId::LEADER.0)
+                .all(|client| count(client) <= d.replica.kept_periods().count())
                 || d.ghost.changes.as_ref().is_some_and(|state| state.has_trimmed)
         },
     },

@@ -104,14 +104,12 @@ pub const PREMISES: &[(Premise, &[&str])] = &[
     ),
     (
         Premise::Witness("a key expires"),
-        &[
-            "nothing expires early",
-            "measured time enters exactly one tick",
-            "a tick reports at most two seconds",
-            "every deadline eventually passes",
-        ],
+        &["nothing expires early", "every deadline eventually passes"],
     ),
-    (Premise::Witness("a client waits for a lock"), &["a lock has one holder at each position"]),
+    (
+        Premise::Witness("a client waits for a lock"),
+        &["a lock has one holder at each position", "a leader ends each lease that is due"],
+    ),
     (
         Premise::Witness("the store declines an update"),
         &["the store acts as a plain sequential store"],

@@ -103,12 +103,12 @@ holds_in_steps! {
     /// A member keeps its latest records within their limit, and sends records whenever they suffice.
     /// See `docs/properties.md#a-reader-takes-a-copy-only-if-records-are-gone`.
     readers_get_records => READER;
-    /// The values, versions, decisions and ticks of the store are those of a list of writes.
+    /// The values, versions, decisions, expiries and ticks of the store are those of a list of writes.
     /// See `docs/properties.md#the-store-acts-as-a-plain-sequential-store`.
     store_is_plain => STORE;
-    /// A leader neither drops nor repeats the time that it has measured, and ticks when that is due.
-    /// See `docs/properties.md#measured-time-enters-exactly-one-tick`.
-    time_enters_one_tick => STOPWATCH;
+    /// A leader makes a tick when the time of a lease has passed, in turns with the updates of clients.
+    /// See `docs/properties.md#a-leader-ends-each-lease-that-is-due`.
+    due_leases_end => STOPWATCH;
     /// A replica believes only whole messages of its members, and refuses requests after a lost update.
     /// See `docs/properties.md#removed-members-and-lost-updates-have-no-effect`.
     removed_members_have_no_effect => EPOCH;

@@ -1,18 +1,15 @@
 //! Properties of the store: expiry, leases, conditions and batches.
 
-use super::ordered::ordered;
 use crate::{
     application::{Tag, Value, name},
     node::ReplicaNodeState,
-    store::{FIRST_TICK, LOCK, PAIR, TTL_MS, texts},
+    store::{LOCK, PAIR, TTL_MS, texts},
     view::{Record, View},
 };
 use chinwag_services::{Blob, Condition, Store, StoreOp};
 
-/// The longest time that one tick may report, in milliseconds.
-const TICK_MS_MAX: u64 = 2_000;
-
-/// A text that no update has replaced stays until its duration has passed in true time, or forever.
+/// A text that no update has replaced stays until its duration has passed in true time, or forever. Only a
+/// replica that hears no peer may follow a wrong time of day.
 /// See `docs/properties.md#nothing-expires-early`.
 pub fn nothing_expires_early(view: &View<'_>) -> bool {
     early_expiries(view).is_empty()
@@ -22,37 +19,19 @@ pub fn nothing_expires_early(view: &View<'_>) -> bool {
 pub fn early_expiries(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in &view.replicas {
+        if m.clock.as_ref().is_some_and(|clock| clock.has_expired_early) {
+            found.push(format!(
+                "{id:?} has removed a value by a clock that it could know to be wrong."
+            ));
+        }
         for (record, text, has_duration) in missing_texts(m) {
-            let last = if has_duration { applied(m).filter(|r| is_tick(r)).last() } else { None };
-            let age = last.and_then(|tick| age_at(view, m, record.update.op.tag, tick));
-            if age < Some(TTL_MS) {
-                found.push(format!(
-                    "{id:?} lacks the text {text:?} of update {}, which can be as young as {} ms.",
-                    name(record.update.op.tag),
-                    age.unwrap_or(0)
-                ));
+            if !has_duration || !applied(m).any(|later| may_end(view, later, record)) {
+                let update = name(record.update.op.tag);
+                found.push(format!("{id:?} lacks the text {text:?} of update {update} too soon."));
             }
         }
     }
     found
-}
-
-/// However long a replica has waited, its tick advances the time of the store by at most two seconds.
-/// See `docs/properties.md#a-tick-reports-at-most-two-seconds`.
-pub fn ticks_are_short(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| {
-        let times = tick_times(m);
-        [0].iter().chain(&times).zip(&times).all(|(last, next)| *next <= last + TICK_MS_MAX)
-    })
-}
-
-/// Returns the time of the store after each tick that a replica has received, in milliseconds.
-pub fn tick_times(m: &ReplicaNodeState) -> Vec<u64> {
-    let times = ordered(m).filter_map(|record| match operation(record)? {
-        StoreOp::Tick(tick) => Some(tick.now_ms),
-        _ => None,
-    });
-    times.collect()
 }
 
 /// When the clocks keep running, every text with a duration disappears.
@@ -82,27 +61,25 @@ pub fn locks_have_one_holder(view: &View<'_>) -> bool {
 struct Place<'a> {
     holder: &'a str,
     fence: u64,
-    /// `None` until a tick starts the time of the lease.
-    deadline_ms: Option<u64>,
+    /// The position of the last renewal.
+    position: u64,
 }
 
 /// Applies a record to the queue of the lock. Returns `false` if the leader should not have decided so.
 fn apply_to_queue<'a>(queue: &mut Vec<Place<'a>>, record: &'a Record) -> bool {
     match operation(record) {
         Some(StoreOp::Lock { holder, fence, .. }) => {
+            let position = record.ts.ordered();
             match (queue.iter_mut().find(|place| place.holder == holder), fence) {
-                (None, None) => {
-                    queue.push(Place { holder, fence: record.ts.ordered(), deadline_ms: None })
-                }
-                (Some(place), Some(fence)) if place.fence == *fence => place.deadline_ms = None,
+                (None, None) => queue.push(Place { holder, fence: position, position }),
+                (Some(place), Some(fence)) if place.fence == *fence => place.position = position,
                 _ => return false,
             }
         }
         Some(StoreOp::Unlock { holder, .. }) => queue.retain(|place| place.holder != holder),
-        Some(StoreOp::Tick(tick)) => queue.retain_mut(|place| {
-            let deadline_ms = *place.deadline_ms.get_or_insert(tick.now_ms + u64::from(TTL_MS));
-            tick.now_ms < deadline_ms
-        }),
+        Some(StoreOp::Evict(all)) => {
+            queue.retain(|place| all.iter().all(|ended| ended.position != place.position))
+        }
         Some(StoreOp::Batch { conditions, .. }) => {
             if let [Condition::Holder { holder, .. }] = &conditions[..] {
                 return queue.first().is_some_and(|first| first.holder == holder);
@@ -126,20 +103,19 @@ pub fn a_key_expires(view: &View<'_>) -> bool {
     view.replicas.iter().any(|(_, m)| missing_texts(m).next().is_some())
 }
 
-/// A replica has applied a renewal after a tick.
+/// A replica has applied a renewal.
 pub fn a_lease_is_renewed(view: &View<'_>) -> bool {
     view.replicas.iter().any(|(_, m)| {
-        let mut later = applied(m).skip_while(|record| !is_tick(record));
-        later.any(|record| matches!(operation(record), Some(StoreOp::Lock { fence: Some(_), .. })))
+        applied(m)
+            .any(|record| matches!(operation(record), Some(StoreOp::Lock { fence: Some(_), .. })))
     })
 }
 
-/// A replica has made a tick after the tick of another one.
+/// Another replica than the first leader has made a tick.
 pub fn a_second_leader_ticks(view: &View<'_>) -> bool {
-    view.replicas.iter().filter_map(|(_, m)| m.clock.as_ref()).any(|clock| {
-        let first = clock.ticks.first();
-        first.is_some_and(|(tick, _)| tick.update.op.tag > FIRST_TICK)
-    })
+    view.replicas
+        .iter()
+        .any(|(id, m)| id.0 > 0 && m.clock.as_ref().is_some_and(|clock| !clock.ticks.is_empty()))
 }
 
 /// The queue of the lock has a second client.
@@ -160,13 +136,18 @@ pub fn a_batch_is_applied(view: &View<'_>) -> bool {
 
 // ---- records and values ----
 
-/// Returns whether a leader has made this record to let time pass.
+/// Returns whether a leader has made this record to end leases.
 pub fn is_tick(record: &Record) -> bool {
-    matches!(operation(record), Some(StoreOp::Tick(_)))
+    matches!(operation(record), Some(StoreOp::Evict(_)))
+}
+
+/// Returns whether a record begins or renews a lease.
+pub fn is_lease(record: &Record) -> bool {
+    matches!(operation(record), Some(StoreOp::Lock { .. }))
 }
 
 /// Returns the key and the text of a write with a duration.
-pub fn timed_write(record: &Record) -> Option<(&str, &String)> {
+fn timed_write(record: &Record) -> Option<(&str, &String)> {
     write(record).filter(|(.., has_duration)| *has_duration).map(|(key, text, _)| (key, text))
 }
 
@@ -204,20 +185,18 @@ fn missing_texts(m: &ReplicaNodeState) -> impl Iterator<Item = (&Record, &String
     })
 }
 
-/// Returns the true time that has certainly passed between an update and a tick that `m` has received, or
-/// `None` if the tick can be older. A view without the maker of a tick cannot tell, and assumes the best.
-fn age_at(view: &View<'_>, m: &ReplicaNodeState, update: Tag, tick: &Record) -> Option<u16> {
-    let made = view.every_replica().filter_map(|(_, maker)| maker.clock.as_ref());
-    let made = made.flat_map(|clock| &clock.ticks).filter(|(own, _)| own == tick);
-    let ages = made.map(|(_, ages)| {
-        let direct = *ages.get(&update)?;
-        let earlier = ordered(m).filter(|r| is_tick(r) && r.key().seq < tick.key().seq);
-        let indirect = earlier.filter_map(|earlier| {
-            Some(age_at(view, m, update, earlier)? + ages.get(&earlier.update.op.tag)?)
-        });
-        Some(indirect.fold(direct, u16::max).min(TTL_MS))
-    });
-    ages.min().unwrap_or(Some(TTL_MS))
+/// Returns whether `later` may remove a write with a duration: as an expiry that has seen it, or as a tick
+/// after the true time of its lease. A view without the maker of a tick cannot tell, and assumes the best.
+fn may_end(view: &View<'_>, later: &Record, write: &Record) -> bool {
+    match operation(later) {
+        Some(StoreOp::Expire(_)) => !is_lease(write) && later.update.prev.covers(&write.ts),
+        Some(StoreOp::Evict(all)) if all.iter().any(|one| one.position == write.ts.ordered()) => {
+            let clocks = view.every_replica().filter_map(|(_, maker)| maker.clock.as_ref());
+            let mut made = clocks.flat_map(|clock| &clock.ticks).filter(|(own, _)| own == later);
+            made.all(|(_, ages)| ages.get(&write.update.op.tag) == Some(&TTL_MS))
+        }
+        _ => false,
+    }
 }
 
 /// Returns the records of the updates of the store that a replica has applied.

@@ -3,15 +3,19 @@
 //! The plain store keeps a list of writes for each key, and takes one change at a time. It has no index, no
 //! tally and no shortcut. If each update has seen all earlier ones, it is an ordinary sequential store.
 
-use chinwag_proto::{AppliedUpdate, ReplicaId, RequestId, Service, Timestamp};
+use chinwag_proto::{AppliedUpdate, ReplicaId, RequestId, Service, Timeout, Timestamp};
 use chinwag_services::{
-    Blob, Condition, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue, Version,
-    data::{Place, Tick},
+    Blob, Condition, Eviction, Expired, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
+    StoreValue, Version,
+    data::{Expiry, Place},
 };
-use std::{collections::BTreeMap, mem::discriminant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::discriminant,
+};
 
-/// The number of keys after which a list of a tick may end.
-pub(super) const TICK_KEYS: usize = 200;
+/// The number of keys after which an expiry ends.
+pub(super) const EXPIRY_KEYS: usize = 200;
 
 /// The positions of an open proposal, which no client knows, count from here.
 const UNKNOWN_FENCES_FROM: u64 = 1 << 40;
@@ -20,7 +24,6 @@ const UNKNOWN_FENCES_FROM: u64 = 1 << 40;
 #[derive(Clone, Default)]
 pub(crate) struct PlainStore {
     keys: BTreeMap<String, Vec<Write>>,
-    now_ms: u64,
     /// The versions that the real store has shown, each with its writes.
     versions: Vec<(Version, Vec<(Source, Entry)>)>,
 }
@@ -110,13 +113,26 @@ impl PlainStore {
         Ok(())
     }
 
-    /// Compares the values, the versions and the next tick of the real store with those of this one.
+    /// Compares the values, versions, timeouts and expiries of the real store with those of this one.
     pub fn check(&mut self, store: &Store) -> Result<(), String> {
         self.check_values(store)?;
-        let is_urgent = store.tick_interval_ms() == 0;
-        let is_behind = !self.overdue(self.now_ms).is_empty() || self.waiting().len() >= TICK_KEYS;
-        ensure!(is_urgent == is_behind, "says {is_urgent} when asked whether a tick is urgent");
-        self.check_tick(1_000, store.tick(1_000).as_ref())
+
+        let writes =
+            || self.keys.iter().flat_map(|(key, all)| all.iter().map(move |write| (key, write)));
+        let leases: BTreeSet<_> = writes().filter_map(|(_, write)| write.lease()).collect();
+        ensure!(store.timeouts().iter().eq(&leases), "has other timeouts than {leases:?}");
+
+        let deadlines: BTreeSet<_> = writes().filter_map(|(_, write)| write.deadline_ms).collect();
+        for now_ms in deadlines.iter().flat_map(|ms| [ms - 1, *ms]).chain([u64::MAX]) {
+            let overdue = writes().filter(|(_, write)| write.is_overdue(now_ms));
+            let due: BTreeSet<_> = overdue.map(|(key, _)| key.as_str()).collect();
+            let expiry = store.expiry(now_ms);
+            let keys = expiry.iter().flat_map(Store::keys_of_update);
+            let listed: BTreeSet<_> = keys.map(|key| key.prefix()).collect();
+            let is_right = listed.is_subset(&due) && listed.len() == due.len().min(EXPIRY_KEYS);
+            ensure!(is_right, "makes the expiry {expiry:?} at {now_ms} ms");
+        }
+        Ok(())
     }
 
     /// Compares only the values and the versions.
@@ -144,27 +160,6 @@ impl PlainStore {
         Ok(())
     }
 
-    /// Checks that a tick has exactly this time and the keys that are due, as far as they fit.
-    pub fn check_tick(&self, elapsed_ms: u64, tick: Option<&StoreOp>) -> Result<(), String> {
-        let has_deadlines = self.keys.values().flatten().any(|write| write.ttl_ms.is_some());
-        let lists = |listed: &[String], due: Vec<&String>| {
-            listed.len() <= TICK_KEYS
-                && listed.iter().all(|key| due.binary_search(&key).is_ok())
-                && (listed.len() == TICK_KEYS || due.iter().all(|key| listed.contains(key)))
-        };
-        let is_right = match tick {
-            Some(StoreOp::Tick(Tick { now_ms, started, expired, .. })) => {
-                has_deadlines
-                    && *now_ms == self.now_ms + elapsed_ms
-                    && lists(started, self.waiting())
-                    && lists(expired, self.overdue(*now_ms))
-            }
-            _ => !has_deadlines,
-        };
-        ensure!(is_right, "makes the tick {tick:?} for {elapsed_ms} ms after {} ms", self.now_ms);
-        Ok(())
-    }
-
     /// Returns the version of a key, if a client can know it.
     pub fn version(&self, key: &str) -> Option<Version> {
         match &self.sources_of(key)[..] {
@@ -182,7 +177,7 @@ impl PlainStore {
         is_seen: &dyn Fn(&Write) -> bool,
     ) {
         match update.op {
-            StoreOp::Unexpected(_) | StoreOp::Fold(_) => {}
+            StoreOp::Unexpected(_) | StoreOp::BeginFolds | StoreOp::Fold(_) => {}
             StoreOp::Batch { changes, .. } | StoreOp::WithContext { changes, .. } => {
                 for change in changes {
                     self.apply_seeing(update.with_op(change), is_seen);
@@ -211,16 +206,16 @@ impl PlainStore {
                     writes.retain(|write| !is_seen(write));
                 }
             }
-            StoreOp::Tick(Tick { now_ms, started, expired, .. }) => {
-                self.now_ms = *now_ms;
-                for key in expired {
-                    self.writes_mut(key).retain(|write| !write.is_overdue(*now_ms));
+            StoreOp::Expire(Expiry { now_ms, expired }) => {
+                for Expired { key, .. } in expired {
+                    self.writes_mut(key)
+                        .retain(|write| !(is_seen(write) && write.is_overdue(*now_ms)));
                 }
-                for key in started {
-                    for write in self.writes_mut(key).iter_mut().filter(|write| is_seen(write)) {
-                        write.deadline_ms =
-                            write.deadline_ms.or(write.ttl_ms.map(|ms| now_ms + ms));
-                    }
+            }
+            StoreOp::Evict(all) => {
+                for Eviction { key, position } in all {
+                    self.writes_mut(key)
+                        .retain(|write| write.lease().is_none_or(|own| own.position != *position));
                 }
             }
             op => change_key(self.writes_mut(op.key()), update, is_seen),
@@ -308,25 +303,14 @@ impl PlainStore {
     fn writes_mut(&mut self, key: &str) -> &mut Vec<Write> {
         self.keys.entry(key.into()).or_default()
     }
-
-    fn waiting(&self) -> Vec<&String> {
-        self.keys_with(&|write| write.ttl_ms.is_some() && write.deadline_ms.is_none())
-    }
-
-    fn overdue(&self, now_ms: u64) -> Vec<&String> {
-        self.keys_with(&|write| write.is_overdue(now_ms))
-    }
-
-    fn keys_with(&self, holds: &dyn Fn(&Write) -> bool) -> Vec<&String> {
-        self.keys
-            .iter()
-            .filter(|(_, writes)| writes.iter().any(holds))
-            .map(|(key, _)| key)
-            .collect()
-    }
 }
 
 impl Write {
+    fn lease(&self) -> Option<Timeout> {
+        self.fence?;
+        Some(Timeout { position: self.stamps[0].ordered(), after_ms: self.ttl_ms? })
+    }
+
     fn is_place_of(&self, holder: &str) -> bool {
         self.fence.is_some() && self.entry == Entry::Whole(Blob::Text(holder.into()))
     }
@@ -379,7 +363,8 @@ fn change_key(
         let ttl_ms = if let StoreOp::Write { ttl_ms, .. } = op { *ttl_ms } else { None };
         let stamps = vec![update.ts.clone()];
         let rank = (time_ms, update.prev.weight(), id);
-        let write = Write { entry, id, rank, stamps, ttl_ms, deadline_ms: None, fence: None };
+        let deadline_ms = op.ttl_ms().map(|ms| time_ms + ms);
+        let write = Write { entry, id, rank, stamps, ttl_ms, deadline_ms, fence: None };
         writes.insert(writes.partition_point(|old| old.rank <= rank), write);
     }
 }

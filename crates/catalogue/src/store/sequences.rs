@@ -6,7 +6,7 @@
 
 use super::{
     StoreBug, StoreUpdate,
-    plain::{PlainStore, TICK_KEYS},
+    plain::{EXPIRY_KEYS, PlainStore},
     write,
 };
 use chinwag_proto::{
@@ -16,7 +16,7 @@ use chinwag_reflect::ValueDigest;
 use chinwag_services::{
     Blob, Condition, Context, ElementPage, FOLD_AFTER_MS, Page, Store, StoreOp, StoreQuery,
     Version,
-    data::{Expiring, Field, Place, Tick},
+    data::{Expiring, Expiry, Field, Place},
 };
 
 const KEY: &str = "a";
@@ -35,10 +35,12 @@ enum Step {
     Decided(StoreOp),
     /// An update that has seen all earlier ones. The leader has not seen it when it renews the first place.
     RenewalPast(StoreOp),
-    /// A tick with this number of milliseconds.
+    /// An expiry at this time, in milliseconds.
+    Expiry(u64),
+    /// An expiry of all values. It has not seen this update, which is applied before it.
+    ExpiryPast(StoreOp),
+    /// A tick for the timeouts of up to this number of milliseconds.
     Tick(u64),
-    /// A tick whose leader has not seen this update, which is applied before the tick.
-    TickPast(StoreOp),
     /// The store frees some deleted rows.
     Collect,
     /// All updates become old, and the leader folds counters. It has not seen this update, which has seen all
@@ -54,7 +56,7 @@ struct Run {
     /// The map that shares its deadlines with the store, while it has all operations of the steps.
     map: Option<Expiring<Blob>>,
     bug: Option<StoreBug>,
-    /// Whether the store takes the smallest steps. Its ticks then differ from those of the plain store.
+    /// Whether the store takes the smallest steps. Its timeouts then differ from those of the plain store.
     is_stepwise: bool,
     seen: Timestamp,
     /// The number of records so far. Each has an origin of its own.
@@ -98,21 +100,7 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
     })?;
     pairs.chunks(1).try_for_each(|proposal| start.check_decisions(proposal))?;
 
-    let expiry = [
-        Step::Next(write(KEY, "x", Some(2_000))),
-        Step::Concurrent(write(KEY, "y", Some(1_500))),
-        Step::TickPast(write(KEY, "z", Some(1_000))),
-        // The empty key is the least one, and its deadline is just after a tick.
-        Step::Concurrent(write("", "x", Some(1_001))),
-        Step::Concurrent(write(KEY, "forever", None)),
-        Step::Tick(1_000),
-    ];
-    start.search(&[&expiry[..]; 5], &Run::check_leftovers)?;
-    let ticks = [Step::Tick(0), Step::Tick(2_500)];
-    start.search(
-        &[&[Step::Next(import())], &ticks, &ticks, &ticks, &ticks],
-        &Run::check_leftovers,
-    )?;
+    check_expiry(&start)?;
 
     let stepwise =
         Run { store: Store::with_smallest_steps(), map: None, is_stepwise: true, ..start.clone() };
@@ -130,9 +118,12 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
     for op in [conditional.clone(), guarded, in_context(batch(causal)), lock("ann", None)] {
         ensure!(validate::<Store>(&op).is_ok(), "refuses {op:?}");
     }
-    let tick = Tick { now_ms: 1, swept_ms: 1, started: Vec::new(), expired: Vec::new() };
-    ensure!(validate::<Store>(&StoreOp::Tick(tick)).is_err(), "takes a tick from a client");
+    let expiry = StoreOp::Expire(Expiry { now_ms: 1, expired: Vec::new() });
     for op in [
+        expiry.clone(),
+        batch(vec![expiry]),
+        StoreOp::Evict(Vec::new()),
+        StoreOp::BeginFolds,
         batch(vec![swap(None, None)]),
         batch(vec![conditional.clone()]),
         batch(vec![batch(Vec::new())]),
@@ -148,6 +139,42 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
     Ok(())
 }
 
+/// Writes each kind of value with several times to live, beside expiries that have seen them or not.
+fn check_expiry(start: &Run) -> Result<(), String> {
+    let kinds: [fn(Option<u64>) -> StoreOp; 5] = [
+        |ttl_ms| write(KEY, &format!("{ttl_ms:?}"), ttl_ms),
+        |ttl_ms| StoreOp::Add { key: KEY.into(), amount: 1, ttl_ms },
+        |ttl_ms| StoreOp::Insert { key: KEY.into(), element: "e".into(), ttl_ms },
+        |ttl_ms| StoreOp::SetField {
+            key: KEY.into(),
+            field: "e".into(),
+            value: format!("{ttl_ms:?}"),
+            ttl_ms,
+        },
+        |ttl_ms| StoreOp::Push { key: KEY.into(), value: "x".into(), ttl_ms },
+    ];
+    for kind in kinds {
+        let any = [
+            Step::Next(kind(Some(2_000))),
+            Step::Concurrent(kind(Some(1_500))),
+            Step::Concurrent(kind(None)),
+            Step::RecordedTwice(batch(vec![kind(None), kind(Some(1_200))])),
+            Step::ExpiryPast(kind(Some(1_000))),
+            Step::Expiry(1_600),
+        ];
+        start.search(&[&any[..4], &any, &any, &any[4..]], &Run::check_leftovers)?;
+    }
+
+    let expiry = [Step::Expiry(2_500)];
+    start.search(&[&[Step::Next(import())], &expiry, &expiry, &expiry], &Run::check_leftovers)
+}
+
+/// Converts an expiry of the store's texts to that of an [`Expiring`] map.
+fn for_map(op: &StoreOp) -> Expiry {
+    let StoreOp::Expire(Expiry { now_ms, expired }) = op else { panic!("{op:?} is no expiry") };
+    Expiry { now_ms: *now_ms, expired: expired.iter().map(|one| one.key.clone()).collect() }
+}
+
 /// Lets two clients join, renew, leave and expire, beside deletions and writes of the lock's key.
 fn check_locks(start: &Run) -> Result<(), String> {
     let unlock = |holder: &str| StoreOp::Unlock { key: KEY.into(), holder: holder.into() };
@@ -157,11 +184,11 @@ fn check_locks(start: &Run) -> Result<(), String> {
         StoreOp::Delete(KEY.into()),
         StoreOp::DeleteAll,
         write(KEY, "ann", None),
-        StoreOp::Add { key: KEY.into(), amount: 1 },
+        StoreOp::Add { key: KEY.into(), amount: 1, ttl_ms: None },
     ];
     let mut any = steps(&requests, &[Step::Decided]);
     any.extend(steps(&others, &[Step::Concurrent, Step::RenewalPast]));
-    any.push(Step::Tick(1_000));
+    any.extend([Step::Tick(1_000), Step::Expiry(u64::MAX)]);
     let guarded = ["ann", "bob"].map(|holder| batch(Vec::new()).only_if(is_holder(holder)));
     let check_behind = |run: &Run, so_far: &[StoreOp]| {
         let plain = run.plain.after(so_far);
@@ -190,18 +217,19 @@ fn is_holder(holder: &str) -> Condition {
 
 /// Deletes a few keys with all kinds of values, and frees or folds their rows between any later steps.
 fn check_small_steps(mut start: Run, causal: &[StoreOp]) -> Result<(), String> {
-    let add = StoreOp::Add { key: KEY.into(), amount: 1 };
+    let add = StoreOp::Add { key: KEY.into(), amount: 1, ttl_ms: None };
     let mut counter = start.clone();
     for step in [Step::Next, Step::Concurrent, Step::RecordedTwice] {
         counter.take(&step(add.clone()));
     }
+    counter.take(&Step::Next(StoreOp::Add { key: KEY.into(), amount: 8, ttl_ms: Some(1) }));
     for op in causal {
         start.take(&Step::Concurrent(op.clone()));
     }
     let whole = [StoreOp::Delete(KEY.into()), StoreOp::DeletePrefix(KEY.into())];
     let deletions = [&whole[..], &[StoreOp::DeleteAll, add, write("b", "x", None)]].concat();
     let mut first = steps(&deletions, &[Step::Next, Step::Concurrent, Step::FoldPast]);
-    first.push(Step::Collect);
+    first.extend([Step::Collect, Step::Expiry(60_000)]);
     let later = [&steps(causal, &[Step::Next])[..], &first].concat();
     counter.search(&[&first, &first], &Run::check_collection)?;
     start.search(&[&first[..6], &later], &Run::check_collection)
@@ -225,9 +253,9 @@ fn check_prefixes(mut start: Run) -> Result<(), String> {
     start.search(&[&deletions, &any, &deletions], &Run::check_collection)
 }
 
-/// Returns a batch with more keys that expire than fit into two ticks.
+/// Returns a batch with more keys that expire than fit into two updates.
 pub(super) fn import() -> StoreOp {
-    batch((0..=2 * TICK_KEYS).map(|key| write(&key.to_string(), "x", Some(2_000))).collect())
+    batch((0..=2 * EXPIRY_KEYS).map(|key| write(&key.to_string(), "x", Some(2_000))).collect())
 }
 
 impl Run {
@@ -254,7 +282,7 @@ impl Run {
         }
         self.plain.check(&self.store)?;
         let Some(map) = &self.map else { return Ok(()) };
-        let is_alike = map.tick(1_000).map(StoreOp::Tick) == self.store.tick(1_000)
+        let is_alike = map.expiry(1_600) == self.store.expiry(1_600).as_ref().map(for_map)
             && map.get(&KEY.into()).map(Into::into) == self.plain.values(KEY).pop()
             && map.is_empty() == map.range(..).next().is_none();
         ensure!(is_alike, "differs from the map {map:?}");
@@ -283,26 +311,38 @@ impl Run {
                 self.apply(op, &seen, later_ms, 1);
                 self.apply(&renewal, &seen, 0, 1);
             }
-            Step::Tick(elapsed_ms) => {
-                if let Some(tick) = self.store.tick(*elapsed_ms) {
-                    self.apply(&tick, &seen, 0, 1);
-                }
+            Step::Expiry(now_ms) => self.apply_own(self.store.expiry(*now_ms), &seen),
+            Step::ExpiryPast(op) => {
+                let expiry = self.store.expiry(60_000);
+                self.apply(op, &seen, later_ms, 1);
+                self.apply_own(expiry, &seen);
             }
+            Step::Tick(elapsed_ms) => self.apply_own(self.tick(*elapsed_ms), &seen),
             Step::Collect => _ = self.store.collect_garbage(),
             Step::FoldPast(op) => {
                 self.store.settled(&seen);
-                for elapsed_ms in [0, FOLD_AFTER_MS, FOLD_AFTER_MS] {
+                for elapsed_ms in [FOLD_AFTER_MS, FOLD_AFTER_MS, 0] {
                     self.take(&Step::Tick(elapsed_ms));
                 }
-                self.take(&Step::TickPast(op.clone()));
+
+                let seen = self.seen.clone();
+                let fold = self.tick(0);
+                self.take(&Step::Next(op.clone()));
+                self.apply_own(fold, &seen);
             }
-            Step::TickPast(op) => {
-                let tick = self.store.tick(1_000);
-                self.apply(op, &seen, later_ms, 1);
-                if let Some(tick) = tick {
-                    self.apply(&tick, &seen, 0, 1);
-                }
-            }
+        }
+    }
+
+    fn tick(&self, elapsed_ms: u64) -> Option<StoreOp> {
+        let mut due = self.store.timeouts();
+        due.retain(|timeout| timeout.after_ms <= elapsed_ms);
+        self.store.tick(&due)
+    }
+
+    /// Applies the update that a replica has made itself, if there is one.
+    fn apply_own(&mut self, op: Option<StoreOp>, prev: &Timestamp) {
+        if let Some(op) = op {
+            self.apply(&op, prev, 0, 1);
         }
     }
 
@@ -322,7 +362,7 @@ impl Run {
                     map.set(update, key.clone(), value.clone(), *ttl_ms)
                 }
                 (Some(map), StoreOp::Delete(key)) => map.remove(update, key),
-                (Some(map), StoreOp::Tick(tick)) => map.apply_tick(update, tick),
+                (Some(map), StoreOp::Expire(_)) => map.expire(update, &for_map(op)),
                 _ => self.map = None,
             }
             if record == 0 {
@@ -419,15 +459,15 @@ fn causal_changes() -> Vec<StoreOp> {
         StoreOp::Write { key: key(), value: Blob::Bytes(b"x".into()), ttl_ms: None },
         StoreOp::Delete(key()),
         StoreOp::DeletePrefix(key()),
-        StoreOp::Insert { key: "ab".into(), element: "e".into() },
+        StoreOp::Insert { key: "ab".into(), element: "e".into(), ttl_ms: None },
         write("b", "x", None),
-        StoreOp::Add { key: key(), amount: 2 },
-        StoreOp::Insert { key: key(), element: "e".into() },
-        StoreOp::Insert { key: key(), element: "f".into() },
+        StoreOp::Add { key: key(), amount: 2, ttl_ms: None },
+        StoreOp::Insert { key: key(), element: "e".into(), ttl_ms: None },
+        StoreOp::Insert { key: key(), element: "f".into(), ttl_ms: None },
         StoreOp::Remove { key: key(), element: "e".into() },
-        StoreOp::SetField { key: key(), field: "e".into(), value: "x".into() },
+        StoreOp::SetField { key: key(), field: "e".into(), value: "x".into(), ttl_ms: None },
         StoreOp::DeleteField { key: key(), field: "e".into() },
-        StoreOp::Push { key: key(), value: "x".into() },
+        StoreOp::Push { key: key(), value: "x".into(), ttl_ms: None },
         StoreOp::Pull { key: key(), place: Box::new(Place::end(first)) },
     ]
 }

@@ -74,6 +74,6 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("the store declines an update", "versions"),
     ("a client waits for a lock", "lease-competing"),
     ("a batch of two changes is applied", "batches"),
-    ("a lease is renewed after a tick", "lease"),
+    ("a lease is renewed", "lease"),
     ("a second leader makes a tick", "lease-leader-change"),
 ];

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 /// The time of day at which a cluster starts, in the year 2001.
-const FIRST_TIME_MS: u64 = 1_000_000_000_000;
+pub(super) const FIRST_TIME_MS: u64 = 1_000_000_000_000;
 
 /// The virtual time after which a blocking call lets those of other threads proceed.
 const TURN: Duration = Duration::from_millis(20);

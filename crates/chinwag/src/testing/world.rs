@@ -204,6 +204,7 @@ impl World {
         let now = self.now;
         let node = self.node(replica);
         let Some(host) = &mut node.host else { return };
+        host.set_time_of_day(now, super::network::FIRST_TIME_MS + now.as_millis() as u64);
         let output = match host.handle(now, input) {
             Ok(output) => output,
             Err(reason) => {

@@ -125,7 +125,11 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ("audit-request", replica, Packet::Audit(AuditMessage::Request(7, Some(ts.clone())))),
         ("audit-report", replica, Packet::Audit(AuditMessage::Report(7, value_report(&ts)))),
         ("audit-outcome", replica, Packet::Audit(AuditMessage::Outcome(digests))),
-        ("recovering", replica, Packet::Heartbeat { replica_ts: ts.clone() }),
+        (
+            "recovering",
+            replica,
+            Packet::Heartbeat { replica_ts: ts.clone(), sent_at: Default::default() },
+        ),
         ("known", replica, Packet::HeartbeatReply(report(ts, 7))),
         ("copy-request", replica, Packet::SnapshotRequest(wanted)),
         ("copy-part", replica, Packet::SnapshotChunk(copy.clone())),
@@ -221,6 +225,8 @@ fn status(ts: &Timestamp) -> Status {
             loss_permille: 9,
         }],
         leader_changes: 3,
+        time_ms: None,
+        has_wrong_clock: false,
         divergence: Some(Divergence { peers: vec![ReplicaId(1)], is_outvoted: true }),
     }
 }
@@ -229,5 +235,11 @@ fn status(ts: &Timestamp) -> Status {
 fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
     let key = RecordKey { origin: ReplicaId(1), seq: number };
     let promises = Promises { barrier: number, ..Default::default() };
-    PeerReport { moved: Vec::new(), replica_ts, digests: vec![(key, number)], promises }
+    PeerReport {
+        clock: None,
+        moved: Vec::new(),
+        replica_ts,
+        digests: vec![(key, number)],
+        promises,
+    }
 }

@@ -2,7 +2,9 @@
 
 use super::line::{Line, Number, Value};
 use chinwag_node::session::ClientError;
-use chinwag_services::{ElementPage, Item, Page, StoreAnswer, StoreQuery, StoreValue};
+use chinwag_services::{
+    Cursor, ElementPage, Elements, Item, Page, StoreAnswer, StoreQuery, StoreValue,
+};
 use std::{
     io::{self, Write},
     mem,
@@ -46,11 +48,11 @@ pub fn export(
         next = query.next_page(&answer);
         let StoreAnswer::Items(items) = answer else { unreachable!("a scan returns items") };
 
-        for Item { key, values, ttl_ms, earlier_ttls_ms, .. } in items {
+        for Item { key, values, ttl_ms, earlier_ttls_ms, has_expiring_parts, .. } in items {
             let mut lines =
                 KeyLines { key, ttl_ms, earlier_ttls_ms, has_begun: false, output: &mut output };
-            if values.iter().any(is_too_large) {
-                export_large_key(&mut lines, &mut ask)?;
+            if has_expiring_parts || values.iter().any(is_too_large) {
+                export_in_pages(&mut lines, has_expiring_parts, &mut ask)?;
             } else {
                 lines.write(values)?;
             }
@@ -62,9 +64,10 @@ pub fn export(
     Ok(keys)
 }
 
-/// Writes a key whose values do not fit into a page of keys.
-fn export_large_key(
+/// Writes a key whose values do not fit into a page of keys, or whose parts have their own times to live.
+fn export_in_pages(
     lines: &mut KeyLines<'_>,
+    has_expiring_parts: bool,
     mut ask: impl FnMut(StoreQuery) -> Result<StoreAnswer, ClientError>,
 ) -> Result<(), ExportError> {
     let key = lines.key.clone();
@@ -77,19 +80,22 @@ fn export_large_key(
         Err(error) => return Err(error.into()),
     };
 
-    if values.iter().any(is_too_large) {
-        let mut next = Some(StoreQuery::Elements(ElementPage { key, after: None, limit: None }));
-        while let Some(query) = next {
-            let answer = ask(query.clone())?;
-            next = query.next_page(&answer);
-            let StoreAnswer::Elements(page) = answer else { unreachable!("it asked for elements") };
-            lines.write(page.values)?;
+    if has_expiring_parts || values.iter().any(is_too_large) {
+        for after in [None, Some(Cursor::of_counter())] {
+            let mut next =
+                Some(StoreQuery::Elements(ElementPage { key: key.clone(), after, limit: None }));
+            while let Some(query) = next {
+                let answer = ask(query.clone())?;
+                next = query.next_page(&answer);
+                let StoreAnswer::Elements(page) = answer else {
+                    unreachable!("it asked for elements")
+                };
+                lines.write_page(page)?;
+            }
         }
 
         // The pages had all collections of the key, also the small ones.
-        values.retain(|value| {
-            matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_) | StoreValue::Counter(_))
-        });
+        values.retain(|value| matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_)));
     }
     Ok(lines.write(values)?)
 }
@@ -116,7 +122,7 @@ impl KeyLines<'_> {
         // A line has the time to live of its last value, so an earlier one that expires ends its line.
         while let Some(value) = values.next() {
             let is_last = values.peek().is_none();
-            let ttl_ms = match value.can_expire() {
+            let ttl_ms = match value.is_whole() {
                 true if is_last => self.ttl_ms,
                 true => ttls_ms.next().flatten(),
                 false => None,
@@ -124,6 +130,19 @@ impl KeyLines<'_> {
             line.push(value);
             if is_last || ttl_ms.is_some() {
                 self.write_line(mem::take(&mut line), ttl_ms)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a line for each run of elements with the same time to live.
+    fn write_page(&mut self, page: Elements) -> io::Result<()> {
+        let mut ttls_ms = page.ttls_ms.into_iter();
+        for mut value in page.values.into_iter().filter_map(Value::from_stored) {
+            let own: Vec<_> =
+                (0..value.element_count()).map(|_| ttls_ms.next().flatten()).collect();
+            for run in own.chunk_by(PartialEq::eq) {
+                self.write_line(vec![value.take_first(run.len())], run[0])?;
             }
         }
         Ok(())

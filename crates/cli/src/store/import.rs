@@ -84,16 +84,15 @@ fn read_line(
 
 /// Checks all changes of a line in advance, so that a bad line changes nothing.
 fn check(line: &Line, codec: Codec) -> Result<(), String> {
-    let last = line.values.last().ok_or("`values` is empty: remove the line")?;
+    if line.values.is_empty() {
+        return Err("`values` is empty: remove the line".into());
+    }
     if let Some(Number(ttl_ms)) = line.ttl_ms {
         checked_ttl_ms(ttl_ms)?;
-        if !last.can_expire() {
-            return Err("only texts and bytes expire: remove `ttl_ms`".into());
-        }
     }
 
     // An empty collection has no change that would show a bad key.
-    validate::<Store>(&StoreOp::Add { key: line.key.clone(), amount: 0 })?;
+    validate::<Store>(&StoreOp::Add { key: line.key.clone(), amount: 0, ttl_ms: None })?;
 
     let bytes_max = codec.request_bytes_max();
     for (index, value) in line.values.iter().enumerate() {
@@ -134,19 +133,24 @@ fn changes(line: &Line, index: usize) -> Box<dyn Iterator<Item = StoreOp> + '_> 
         Value::Text(text) => write(Blob::Text(text.clone())),
         Value::Bytes(bytes) => write(Blob::Bytes(bytes.clone())),
         Value::Counter(Number(sum)) => {
-            Box::new(amounts(*sum).map(move |amount| StoreOp::Add { key: key(), amount }))
+            Box::new(amounts(*sum).map(move |amount| StoreOp::Add { key: key(), amount, ttl_ms }))
         }
-        Value::Set(set) => Box::new(
-            set.iter().cloned().map(move |element| StoreOp::Insert { key: key(), element }),
-        ),
+        Value::Set(set) => Box::new(set.iter().cloned().map(move |element| StoreOp::Insert {
+            key: key(),
+            element,
+            ttl_ms,
+        })),
         Value::Map(map) => Box::new(map.iter().map(move |(field, value)| StoreOp::SetField {
             key: key(),
             field: field.clone(),
             value: value.clone(),
+            ttl_ms,
         })),
-        Value::List(list) => {
-            Box::new(list.iter().cloned().map(move |value| StoreOp::Push { key: key(), value }))
-        }
+        Value::List(list) => Box::new(list.iter().cloned().map(move |value| StoreOp::Push {
+            key: key(),
+            value,
+            ttl_ms,
+        })),
     }
 }
 
@@ -185,7 +189,7 @@ impl Batch<'_> {
             self.replaces = is_first;
 
             // A counter or a collection would otherwise keep its present content.
-            if is_first && !value.can_expire() {
+            if is_first && !value.is_whole() {
                 self.add(StoreOp::Delete(line.key.clone()))?;
             }
             for change in changes(line, index) {

@@ -18,7 +18,7 @@ pub struct Line {
 }
 
 /// A [`StoreValue`] without the places of a list, which an import makes anew.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Value {
     Text(String),
@@ -30,11 +30,31 @@ pub enum Value {
 }
 
 /// An integer that is written as text, as in the HTTP API, and is read from text or from a number.
+#[derive(Clone)]
 pub struct Number(pub i128);
 
 impl Value {
-    pub fn can_expire(&self) -> bool {
+    /// Returns whether one write replaces the value as a whole.
+    pub fn is_whole(&self) -> bool {
         matches!(self, Self::Text(_) | Self::Bytes(_))
+    }
+
+    /// Removes the first elements of a collection, and returns them. Any other value has one element.
+    pub fn take_first(&mut self, count: usize) -> Self {
+        match self {
+            Self::Set(set) => Self::Set(set.drain(..count).collect()),
+            Self::Map(map) => Self::Map((0..count).filter_map(|_| map.pop_first()).collect()),
+            Self::List(list) => Self::List(list.drain(..count).collect()),
+            Self::Text(_) | Self::Bytes(_) | Self::Counter(_) => self.clone(),
+        }
+    }
+
+    pub fn element_count(&self) -> usize {
+        match self {
+            Self::Set(elements) | Self::List(elements) => elements.len(),
+            Self::Map(fields) => fields.len(),
+            Self::Text(_) | Self::Bytes(_) | Self::Counter(_) => 1,
+        }
     }
 
     /// Returns `None` for the mark of a value that is too large for its answer.

@@ -47,16 +47,16 @@ update JSON | query JSON";
                 StoreOp::CompareAndSet { key, expected, value }
             }
             ["add", _, amount] => match amount.parse() {
-                Ok(amount) => StoreOp::Add { key, amount },
+                Ok(amount) => StoreOp::Add { key, amount, ttl_ms: None },
                 Err(_) => return Err(super::no_number(amount)),
             },
-            ["insert", _, element] => StoreOp::Insert { key, element: text(element) },
+            ["insert", _, element] => StoreOp::Insert { key, element: text(element), ttl_ms: None },
             ["remove", _, element] => StoreOp::Remove { key, element: text(element) },
             ["set", _, field, value] => {
-                StoreOp::SetField { key, field: text(field), value: text(value) }
+                StoreOp::SetField { key, field: text(field), value: text(value), ttl_ms: None }
             }
             ["unset", _, field] => StoreOp::DeleteField { key, field: text(field) },
-            ["push", _, value] => StoreOp::Push { key, value: text(value) },
+            ["push", _, value] => StoreOp::Push { key, value: text(value), ttl_ms: None },
             ["pull", _, place] => match place.parse() {
                 Ok(place) => StoreOp::Pull { key, place: Box::new(place) },
                 Err(error) => return Err(format!("{place:?}: {error}")),
@@ -132,16 +132,28 @@ update JSON | query JSON";
 /// Lets the values that an operation writes expire.
 pub fn with_ttl(op: &StoreOp, ttl: Duration) -> Result<StoreOp, String> {
     let (conditions, mut changes) = op.clone().into_parts();
+    let ms = Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     let mut writes = 0;
     for change in &mut changes {
-        let (key, value) = match change.clone() {
-            StoreOp::Put { key, value } => (key, Blob::Text(value)),
-            StoreOp::Write { key, value, .. } => (key, value),
-            StoreOp::Delete(_) | StoreOp::DeletePrefix(_) | StoreOp::DeleteAll => continue,
-            _ => return Err("--ttl: only texts and bytes expire".into()),
-        };
-        let ttl_ms = Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
-        *change = StoreOp::Write { key, value, ttl_ms };
+        match change {
+            StoreOp::Put { key, value } => {
+                *change = StoreOp::Write {
+                    key: key.clone(),
+                    value: Blob::Text(value.clone()),
+                    ttl_ms: ms,
+                };
+            }
+            StoreOp::Write { ttl_ms, .. }
+            | StoreOp::Add { ttl_ms, .. }
+            | StoreOp::Insert { ttl_ms, .. }
+            | StoreOp::SetField { ttl_ms, .. }
+            | StoreOp::Push { ttl_ms, .. }
+            | StoreOp::PushBetween { ttl_ms, .. } => *ttl_ms = ms,
+            StoreOp::WithContext { .. } | StoreOp::Lock { .. } => {
+                return Err("--ttl: give this update `ttl_ms` in its JSON".into());
+            }
+            _ => continue,
+        }
         writes += 1;
     }
     match changes.as_slice() {

@@ -89,7 +89,7 @@ pub fn of_data(events: &[Event], data: &Data) -> Violations {
         let is_due = outcome(event) == Outcome::Committed;
         let mut report = |problem| found.push((problem, format!("{event:?} left {values:?}")));
         let count = match op {
-            StoreOp::Add { key, amount } => {
+            StoreOp::Add { key, amount, .. } => {
                 let count = digit(values, *amount);
                 *unexplained.entry(key).or_insert(sum(values)) -= count * i128::from(*amount);
                 count
@@ -193,7 +193,7 @@ fn inconsistency(events: &[Event]) -> Option<String> {
     for event in events.iter().filter(|event| !leases::owns(&event.request)) {
         if let Request::Update(op) = &event.request {
             let (register, value) = match op {
-                StoreOp::Add { key, amount } => (format!("{key}+{amount}"), "1"),
+                StoreOp::Add { key, amount, .. } => (format!("{key}+{amount}"), "1"),
                 StoreOp::Put { value, .. } => (value.clone(), "1"),
                 StoreOp::CompareAndSet { key, value: Some(value), .. } => {
                     (key.clone(), value.as_str())
@@ -218,7 +218,7 @@ fn registers_in(
     let wanted = read.request.key();
     if let StoreAnswer::Entries(entries) = answer {
         for (update, op) in updates(events) {
-            if let StoreOp::Add { key, amount } = op
+            if let StoreOp::Add { key, amount, .. } = op
                 && key.starts_with(wanted)
                 && update.begun <= read.ended
             {
@@ -294,7 +294,8 @@ fn wrong_histories_are_detected() {
     use std::time::Duration;
     const KEY: &str = "public/chain";
     let text = |number: u8| format!("{KEY}={number}");
-    let add = |reply| (Request::Update(StoreOp::Add { key: KEY.into(), amount: 1 }), reply);
+    let add =
+        |reply| (Request::Update(StoreOp::Add { key: KEY.into(), amount: 1, ttl_ms: None }), reply);
     let create = |number| {
         let op =
             StoreOp::CompareAndSet { key: KEY.into(), expected: None, value: Some(text(number)) };

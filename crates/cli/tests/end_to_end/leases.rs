@@ -21,8 +21,7 @@ use super::{
 use chinwag_services::{Blob, Condition, StoreAnswer, StoreOp, StoreQuery, StoreValue, Version};
 use std::time::Duration;
 
-/// The duration of every lease and of every text that expires. It is longer than two ticks, so that a tick
-/// with too much time ends it early.
+/// The duration of every lease and of every text that expires.
 const TTL: Duration = Duration::from_millis(2_500);
 
 /// Returns whether this module judges a request, and not `checks.rs`.

@@ -117,7 +117,7 @@ impl Round {
     fn new_addition(&self, area: &str) -> StoreOp {
         let number = self.additions.fetch_add(1, SeqCst);
         let key = self.key(area, &format!("count/{}", number / DIGITS));
-        StoreOp::Add { key, amount: BASE.pow(number % DIGITS) }
+        StoreOp::Add { key, amount: BASE.pow(number % DIGITS), ttl_ms: None }
     }
 }
 

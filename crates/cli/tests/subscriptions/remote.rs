@@ -174,13 +174,7 @@ fn named_key_carries_long_updates_and_notifications() {
         client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
         let position = client.next_notification().await.unwrap().unwrap().position;
         client.connection().restart();
-        let key = IdempotencyKey {
-            name: "a".into(),
-            number: 2,
-            operation: [3; 32],
-            time_ms: None,
-            version: None,
-        };
+        let key = IdempotencyKey { name: "a".into(), number: 2, operation: [3; 32], version: None };
         client
             .connection()
             .update_with_key(&key, ErasedOp::new::<Store>(put.clone()))

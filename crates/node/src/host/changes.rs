@@ -138,7 +138,7 @@ pub(super) fn check_key(
 /// Returns the number of the last record of a former member that this replica has, if its packet tells which
 /// numbers it has used. Later members with its entry continue after a gap.
 pub(super) fn kept_of(former: ReplicaId, packet: &Packet, replica: &Replica) -> Option<u64> {
-    let (Packet::Heartbeat { replica_ts: peer_ts }
+    let (Packet::Heartbeat { replica_ts: peer_ts, .. }
     | Packet::Message(
         Message::Pull { replica_ts: peer_ts }
         | Message::Gossip(Gossip { ts: peer_ts, complete: true, .. }),

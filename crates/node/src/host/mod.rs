@@ -29,6 +29,7 @@ pub mod conversion;
 mod damage;
 mod deferred;
 mod error;
+mod expiry;
 #[cfg(test)]
 pub(crate) mod fixtures;
 mod installer;
@@ -79,8 +80,8 @@ pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
 
 use crate::{
     protocol::{
-        Change, Effects, Feed, Gossip, Input as NodeInput, ManagerState, Message, Sequencing,
-        Update,
+        Change, Effects, ErasedOp, ErasedService, Feed, Gossip, Input as NodeInput, ManagerState,
+        Message, Sequencing, Update,
     },
     storage::{REMEDY, Storage, recovery::replay},
     transport::{Address, Link},
@@ -93,13 +94,14 @@ use crate::{
 use admission::{Admission, Decision, Denial};
 use audit::Audits;
 use chinwag_proto::{
-    ChangeRefusal, Destination, GossipWindow, Group, KeyId, Phase, Refusal, Relation, ReplicaId,
-    ReplicaManager, RequestId, STEP_RECORDS_MAX, Sender, Timer, Timestamp,
+    ChangeRefusal, Destination, Event, GossipWindow, Group, KeyId, Phase, Refusal, Relation,
+    ReplicaId, ReplicaManager, RequestId, STEP_RECORDS_MAX, Sender, Timer, Timestamp, encoding,
 };
 use clients::Clients;
 use context::Context;
 use damage::guard;
 use deferred::Deferred;
+use expiry::Expiry;
 use installer::{SnapshotInstaller, SnapshotProgress};
 use journal::{Journal, OwnedStorage};
 use lifecycle::Lifecycle;
@@ -132,6 +134,9 @@ const BACKGROUND_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How often the observer gets the measurements of the links.
 const LINK_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The size of the record of an expiry without its operation, at most, in bytes.
+const EXPIRY_BYTES_EXTRA: usize = 512;
+
 const OTHER_TYPE: &str = "the caller names the type that it has passed to `Host::open`";
 
 /// A replica with its storage and timers.
@@ -156,6 +161,7 @@ pub struct Host {
     admission: Admission,
     deferred: Deferred,
     timers: Timers,
+    expiry: Expiry,
     linger: Option<Linger>,
     snapshots: Snapshots,
     subscribers: Subscribers,
@@ -267,6 +273,7 @@ impl Host {
             admission: Admission::default(),
             deferred: Deferred::default(),
             timers: Timers::new(config.manager.id, config.gossip_interval),
+            expiry: Expiry::default(),
             linger: None,
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),
@@ -448,6 +455,14 @@ impl Host {
         }
     }
 
+    /// Tells the time of day, in milliseconds since 1970. Call this before the first input, and regularly
+    /// from then on. Without it, nothing expires.
+    pub fn set_time_of_day(&mut self, now: Duration, time_ms: u64) {
+        if self.role.is_member() {
+            self.expiry.set_clock(now, time_ms);
+        }
+    }
+
     /// Sets how many datagrams the transport has dropped by itself, for the status.
     pub fn set_transport_drops(&mut self, count: u64) {
         self.cx.observer.statistics.set_transport_drops(count);
@@ -489,7 +504,10 @@ impl Host {
             damage.or(self.peers.unreadable_data()).or(self.cx.journal.snapshot_failure());
         let membership = self.cx.machine.manager().membership;
         let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
+        let time = self.expiry.time(&self.cx, &self.peers);
         Status {
+            time_ms: time.map(|time| time.latest_ms),
+            has_wrong_clock: time.is_some_and(|time| time.is_own_clock_wrong),
             ack_replicas: self.cx.machine.settings().ack_replicas(),
             full: self.cx.journal.is_disk_full(),
             was_full: self.cx.journal.was_disk_full(),
@@ -755,12 +773,16 @@ impl Host {
         }
         match (sender, packet) {
             (_, Packet::Message(message)) => return self.on_message(envelope, message),
-            (Sender::Replica(peer), Packet::Heartbeat { replica_ts }) => {
-                self.peers.on_heartbeat(&mut self.cx, peer, &replica_ts);
+            (Sender::Replica(peer), Packet::Heartbeat { replica_ts, sent_at }) => {
+                let clock = self.expiry.reading(now, sent_at);
+                self.peers.on_heartbeat(&mut self.cx, peer, &replica_ts, clock);
             }
             (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
                 self.peers.on_heartbeat_reply(now, peer, &report.moved);
                 self.lifecycle.on_report(peer);
+                if let Some(reading) = report.clock {
+                    self.expiry.on_reading(now, peer, reading);
+                }
             }
             (_, Packet::LossesRequest) => {
                 let replica = self.cx.machine.replica();
@@ -1161,6 +1183,13 @@ impl Host {
         {
             return Ok(Some(DropReason::NoMember));
         }
+        if matches!(sender, Sender::FrontEnd(_)) && self.expiry.delays_clients(envelope.now) {
+            // This can be the first input.
+            self.remove_overdue()?;
+            if self.expiry.delays_clients(envelope.now) {
+                return Ok(Some(DropReason::Starting));
+            }
+        }
         self.clients.on_message(envelope);
         let is_foreign = matches!(sender, Sender::FrontEnd(_))
             && self.cx.outbox.codec().names_other_cluster(header);
@@ -1397,14 +1426,10 @@ impl Host {
                 self.step(NodeInput::Timer(timer))?;
             }
         }
-        if now >= self.timers.clock_deadline() && self.needs_clock() {
-            // Time that no step gets is lost, which only delays expiry.
-            let elapsed_ms = self.timers.read_clock(now);
-            if !is_paused && self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 0)? {
-                self.cx.machine.limit_tick_interval(self.timers.tick_interval_ms_max(now));
-                self.step(NodeInput::Clock(elapsed_ms))?;
-            }
+        if now >= self.timers.clock_deadline() {
+            self.measure_timeouts(is_paused)?;
         }
+        self.remove_overdue()?;
         if is_paused || self.cx.journal.is_behind() {
             self.retention.pause();
         } else {
@@ -1436,8 +1461,69 @@ impl Host {
         Ok(())
     }
 
-    fn needs_clock(&self) -> bool {
-        self.cx.machine.manager().needs_clock(self.cx.machine.state())
+    // ---- time ----
+
+    /// Lets time pass for the timeouts of the service. Time that no step gets only makes a lease longer.
+    fn measure_timeouts(&mut self, is_paused: bool) -> Result<(), HostError> {
+        let Context { now, machine, journal, .. } = &mut self.cx;
+        let elapsed_ms = self.timers.read_clock(*now);
+        if is_paused
+            || !machine.manager().needs_clock(machine.state())
+            || !journal.reserve_for_step(*now, machine.state(), 0)?
+        {
+            return Ok(());
+        }
+
+        // No holder can renew its lease without a majority.
+        self.step(NodeInput::Clock(if self.is_isolated() { 0 } else { elapsed_ms }))
+    }
+
+    /// Removes some overdue values, if it is time for that.
+    fn remove_overdue(&mut self) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let Some(time_ms) = self.expiry.begin_sweep(&self.cx, &self.peers) else { return Ok(()) };
+        let Some(op) = self.next_expiry(time_ms) else { return Ok(()) };
+        let bytes = encoding::size::<ErasedService, _>(&op).unwrap_or(0) + EXPIRY_BYTES_EXTRA;
+        if !self.may_remove_overdue()
+            || !self.cx.journal.reserve_for_step(now, self.cx.machine.state(), bytes)?
+        {
+            return Ok(());
+        }
+
+        let queued = self.cx.journal.queued().len();
+        self.step(NodeInput::Expiry(op))?;
+        if self.cx.journal.queued().len() == queued {
+            return Ok(());
+        }
+
+        // Every session that reads here depends on the update from now on, so a crash should not lose it.
+        for to in self.cx.machine.manager().membership.members() {
+            self.timers.bring_forward(Timer::Gossip { to }, now);
+        }
+        if self.next_expiry(time_ms).is_some() {
+            self.expiry.on_backlog(now);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the member may make an update of its own now.
+    fn may_remove_overdue(&self) -> bool {
+        self.lifecycle.accepts_updates(self.cx.now)
+            && !self.installer.is_installing()
+            && !self.installer.suspends_timers()
+            && !self.cx.journal.is_behind()
+            && !self.expiry.awaits_comparison(&self.cx)
+    }
+
+    /// Returns the next removal of overdue values, or notes that there is none.
+    fn next_expiry(&mut self, time_ms: u64) -> Option<ErasedOp> {
+        match ReplicaManager::next_expiry(self.cx.machine.replica(), time_ms) {
+            Ok(Some(op)) => return Some(op),
+            Ok(None) => {}
+            Err(panic) => self.cx.observer.event(&Event::Panicked(panic)),
+        }
+        self.expiry.on_swept();
+        None
     }
 
     // ---- the start ----
@@ -1655,7 +1741,12 @@ impl Host {
             self.installer.deadline(),
             self.timers.deadline(),
             self.linger.map(|linger| linger.deadline(now, self.cx.machine.state())),
-            self.needs_clock().then(|| self.timers.clock_deadline().max(now)),
+            self.state()
+                .sequencer
+                .stopwatch
+                .is_some()
+                .then(|| self.timers.clock_deadline().max(now)),
+            self.expiry.deadline(),
             self.peers.deadline(),
             self.role.deadline(&self.cx, &self.installer),
             self.lifecycle.deadline(),
@@ -1763,7 +1854,7 @@ mod tests {
             timeline: Default::default(),
         };
         let poll = Packet::ReaderPoll(ReaderPoll { progress, pace: Pace::Round });
-        let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
+        let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero(), sent_at: Duration::ZERO };
 
         let readers = [(ReplicaId::READER, poll), (PEER, heartbeat)].map(|(sender, packet)| {
             deliver(&mut host, Sender::Replica(sender), &packet).unwrap();
@@ -1823,7 +1914,7 @@ mod tests {
         let mut host = open(config(), TestStorage::default());
         let own = host.cx.outbox.codec().instance;
         assert!(!ends_for_timeline(&mut host, Duration::ZERO, own, 1_000));
-        let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
+        let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero(), sent_at: Duration::ZERO };
         let bytes = config().codec.encode(Sender::Replica(PEER), &heartbeat).unwrap();
         host.handle(6 * SECOND, Input::Message { from: address(1).into(), bytes: &bytes }).unwrap();
         let now = lose_peer(&mut host);
@@ -1839,7 +1930,7 @@ mod tests {
         let mut host = open(config(), TestStorage::default());
         let own = host.cx.outbox.codec().instance;
         assert!(!ends_for_timeline(&mut host, Duration::ZERO, own, 1_000));
-        let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
+        let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero(), sent_at: Duration::ZERO };
         deliver(&mut host, Sender::Replica(PEER), &heartbeat).unwrap();
 
         let now = lose_peer(&mut host);
@@ -1854,6 +1945,7 @@ mod tests {
         let mut host = open(config(), TestStorage::default());
         host.cx.outbox.set_issuer(Some(secret), codec.timeline);
         let report = Packet::HeartbeatReply(crate::wire::PeerReport {
+            clock: None,
             replica_ts: MEMBERS.zero().with(PEER, 1),
             digests: Vec::new(),
             promises: Default::default(),

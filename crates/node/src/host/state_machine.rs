@@ -126,11 +126,6 @@ impl StateMachine {
         self.manager.limits.ordered_batch = if holds { 0 } else { self.limits.ordered_batch };
     }
 
-    /// Limits the interval between the following ticks, in milliseconds.
-    pub fn limit_tick_interval(&mut self, ms: u64) {
-        self.manager.limits.tick_interval_ms = ms;
-    }
-
     /// Runs one handler, and passes its events to the observer. Errors: a peer has shown that this replica
     /// has lost data, or code outside the service has panicked.
     pub fn step(

@@ -82,6 +82,8 @@ impl Statistics {
             conflicts: Vec::new(),
             links: Vec::new(),
             leader_changes: self.leader_changes,
+            time_ms: None,
+            has_wrong_clock: false,
             divergence: None,
         }
     }

@@ -1,7 +1,7 @@
 //! The timers of the protocol and their durations. The other parts have deadlines of their own.
 
-use crate::protocol::{Effects, ManagerState, ProcessedRecord};
-use chinwag_proto::{ClientId, Phase, ReplicaId, Timer, View};
+use crate::protocol::{Effects, ManagerState};
+use chinwag_proto::{Phase, ReplicaId, Timer, View};
 use std::{collections::BTreeMap, mem, time::Duration};
 
 /// How long an ordered update may wait before its replica tries to replace the leader, beside four round
@@ -18,12 +18,14 @@ pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
 /// How often a leader asks again for missing votes, beside a time that follows from the round trip.
 pub const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often a replica whose value has deadlines reads its clock. Urgent ticks also follow at this interval.
+/// How often a member whose value has timeouts reads its clock. The folds of counters follow at this interval.
 const CLOCK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The interval between ticks is at most this part of the time for which the vote has been idle. A new leader
-/// or a restart can lose one interval, so expiry advances however often these happen.
-const TICKS_IN_IDLE_TIME: u32 = 4;
+/// The interval grows by this time with each timeout, because each reading visits all of them.
+const CLOCK_INTERVAL_PER_TIMEOUT: Duration = Duration::from_micros(20);
+
+/// How much of the delay of a reading counts. A suspended process could not take the renewals of leases.
+const CLOCK_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// How often the timeout for a leader doubles at most.
 const DOUBLINGS_MAX: u64 = 5;
@@ -37,10 +39,9 @@ pub(super) struct Timers {
     round_trip: Duration,
     deadlines: BTreeMap<Timer, Duration>,
     back_off: LeaderBackOff,
-    /// The end of the last interval that was measured for ticks.
+    /// The end of the last interval that was measured for timeouts.
     clock_read_at: Duration,
-    /// The time of the first step, or of the last one with a new view or the ordered update of a client.
-    vote_idle_since: Option<Duration>,
+    clock_interval: Duration,
 }
 
 /// Doubles the timeout for a leader with each leader that has ordered nothing. Otherwise replicas would
@@ -62,7 +63,7 @@ impl Timers {
             deadlines: BTreeMap::new(),
             back_off,
             clock_read_at: Duration::ZERO,
-            vote_idle_since: None,
+            clock_interval: CLOCK_INTERVAL,
         }
     }
 
@@ -76,16 +77,9 @@ impl Timers {
 
     /// Starts and cancels the timers of a step that has led to this state, and removes them from its effects.
     pub fn on_step(&mut self, now: Duration, state: &ManagerState, fx: &mut Effects) {
-        let is_of_client = |done: &ProcessedRecord| {
-            done.record.origin == ReplicaId::SEQUENCER
-                && done.record.update.id.client != ClientId::LEADER
-        };
-        if self.back_off.round != state.replica.votes().view.round
-            || fx.processed.iter().any(is_of_client)
-        {
-            self.vote_idle_since = None;
-        }
-        self.vote_idle_since.get_or_insert(now);
+        let timeouts = state.sequencer.stopwatch.as_ref().map_or(0, |own| own.elapsed_ms.len());
+        self.clock_interval =
+            CLOCK_INTERVAL + CLOCK_INTERVAL_PER_TIMEOUT * timeouts.try_into().unwrap_or(u32::MAX);
         self.back_off.update(state.replica.replica_ts().ordered(), state.replica.votes().view);
         for timer in fx.start_timers.drain(..) {
             let duration = match (timer, &state.sequencer.phase) {
@@ -146,21 +140,16 @@ impl Timers {
         self.deadlines.values().min().copied()
     }
 
-    /// Returns when the next interval for ticks ends.
+    /// Returns when the next interval for timeouts ends.
     pub fn clock_deadline(&self) -> Duration {
-        self.clock_read_at + CLOCK_INTERVAL
+        self.clock_read_at + self.clock_interval
     }
 
-    /// Returns the longest interval between two ticks, in milliseconds.
-    pub fn tick_interval_ms_max(&self, now: Duration) -> u64 {
-        let idle = now.saturating_sub(self.vote_idle_since.unwrap_or(now));
-        u64::try_from((idle / TICKS_IN_IDLE_TIME).as_millis()).unwrap_or(u64::MAX)
-    }
-
-    /// Ends the interval for ticks, and returns its length in milliseconds, rounded down.
+    /// Ends the interval for timeouts, and returns its length in milliseconds, rounded down.
     pub fn read_clock(&mut self, now: Duration) -> u64 {
         let began = mem::replace(&mut self.clock_read_at, now);
-        u64::try_from(now.saturating_sub(began).as_millis()).unwrap_or(u64::MAX)
+        let elapsed = now.saturating_sub(began).min(self.clock_interval + CLOCK_DELAY_MAX);
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 
     fn leader_timeout(&self) -> Duration {

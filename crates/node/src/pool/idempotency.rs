@@ -31,9 +31,7 @@ pub fn parse_idempotency_key(
     // A header has no line breaks, so no key can stand for the key of another owner.
     let name = format!("{owner}\n{client}");
     match digest(op, source) {
-        Ok(operation) => {
-            Ok(IdempotencyKey { name, number, operation, time_ms: None, version: None })
-        }
+        Ok(operation) => Ok(IdempotencyKey { name, number, operation, version: None }),
         Err(error) => Err(format!("the operation cannot be written as JSON: {error}")),
     }
 }

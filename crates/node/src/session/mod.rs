@@ -13,6 +13,7 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
+mod clock;
 mod directory;
 mod error;
 mod operation;
@@ -33,6 +34,7 @@ pub use operation::{
 pub use replicas::{PROBE_INTERVAL, Route};
 
 use self::{
+    clock::SessionClock,
     directory::{Contact, ReplicaDirectory, SenderInfo},
     replicas::Replicas,
     requests::{Requests, Scope},
@@ -135,6 +137,7 @@ pub struct Session {
     subscription: Subscription,
     trust: Trust,
     guard: TimelineGuard,
+    clock: SessionClock,
     outbox: VecDeque<Transmit>,
     next_operation: u64,
     /// The version of the roster for which the requests and the subscription have their receivers.
@@ -170,6 +173,7 @@ impl Session {
             subscription: Subscription::default(),
             trust: Trust::default(),
             guard: TimelineGuard::default(),
+            clock: SessionClock::default(),
             outbox: VecDeque::new(),
             next_operation: 0,
             roster_version: 0,
@@ -179,10 +183,10 @@ impl Session {
 
     // ---- inputs and outputs ----
 
-    /// Tells the time of day for the next update, in milliseconds since 1970. Call it before each
-    /// [`Session::submit`].
-    pub fn set_time(&mut self, time_ms: u64) {
-        self.requests.dispatcher_mut().set_time(time_ms);
+    /// Tells the program's time of day, in milliseconds since 1970, which counts until a member tells its
+    /// own. `posted_ms` is the time at which the program made the next update, if that has waited in a queue.
+    pub fn set_time(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
+        self.clock.set_own(now, time_ms, posted_ms);
     }
 
     /// Begins an operation, which ends with exactly one [`Completion`].
@@ -333,8 +337,17 @@ impl Session {
         self.token_at(0)
     }
 
-    /// Returns a token that also has a time, for an update whose idempotency key has none.
-    pub fn token_at(&self, time_ms: u64) -> SessionToken {
+    /// Returns a token that also has the present time, for an update with an idempotency key.
+    pub fn dated_token(&self, now: Duration) -> SessionToken {
+        self.token_at(self.clock.time_ms(now))
+    }
+
+    /// Returns whether the session has merged a token of [`Session::dated_token`].
+    pub fn has_dated_token(&self) -> bool {
+        self.requests.has_dated_token()
+    }
+
+    fn token_at(&self, time_ms: u64) -> SessionToken {
         self.trust.token(self.setup.codec.cluster, self.seen(), self.state().label.period, time_ms)
     }
 
@@ -728,9 +741,18 @@ impl Session {
     }
 
     fn on_status(&mut self, now: Duration, replica: Contact, round: u32, status: Box<Status>) {
-        let (requests, subscription, mut cx) = self.split(now);
         // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
-        let is_prompt = requests.count() + subscription.waiter_count() > 0;
+        let is_prompt = self.requests.count() + self.subscription.waiter_count() > 0;
+        // A member that starts has not compared its clock with those of its peers.
+        if let Some(time_ms) = status.time_ms
+            && is_prompt
+            && self.replicas.is_current_round(round)
+            && !(status.recovering && self.clock.follows_members())
+        {
+            self.clock.on_status(now, time_ms);
+        }
+
+        let (requests, _, mut cx) = self.split(now);
         let dispatcher = requests.dispatcher_mut();
         cx.replicas.on_status(is_prompt.then_some(now), replica, round, status);
         if cx.trust.is_verified() {
@@ -790,6 +812,7 @@ impl Session {
     }
 
     fn split(&mut self, now: Duration) -> (&mut Requests, &mut Subscription, Context<'_>) {
+        self.requests.dispatcher_mut().set_time(self.clock.time_ms(now));
         let Self { setup, requests, replicas, subscription, trust, outbox, .. } = self;
         (requests, subscription, Context { now, setup, replicas, trust, outbox })
     }

@@ -153,9 +153,6 @@ pub struct IdempotencyKey {
     /// A collision-resistant digest of the operation. Replicas can differ permanently if two different
     /// operations have the same one.
     pub operation: [u8; 32],
-    /// When the client made the update, in milliseconds since 1970. With `None`, the update has the latest
-    /// time in the tokens of its session.
-    pub time_ms: Option<u64>,
     /// The version of the service in which the client made the update, before any migration. With `None`, it
     /// is the version of the session.
     pub version: Option<u32>,
@@ -224,13 +221,8 @@ mod tests {
 
     #[test]
     fn identifier_of_a_key_tells_origins_apart() {
-        let key = IdempotencyKey {
-            name: "order".into(),
-            number: 0,
-            operation: [1; 32],
-            time_ms: None,
-            version: None,
-        };
+        let key =
+            IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], version: None };
         let ordered = Timestamp::zero(2).with(ReplicaId::SEQUENCER, 1);
         let all = [Timestamp::from_iter([1, 0]), Timestamp::from_iter([0, 1]), ordered];
 

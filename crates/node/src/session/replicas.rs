@@ -442,6 +442,11 @@ impl Replicas {
         (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered, waiting_at })
     }
 
+    /// Returns whether a status with this round answers the latest requests.
+    pub fn is_current_round(&self, round: u32) -> bool {
+        round == self.status_round
+    }
+
     /// Begins a round of status requests, in which replies to earlier ones do not count.
     pub fn forget_statuses(&mut self) {
         for replica in &mut self.replicas {

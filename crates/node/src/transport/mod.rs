@@ -191,6 +191,25 @@ pub trait Clock {
     }
 }
 
+/// One reading of a clock with the time of day, which a monotonic clock carries forward.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TimeOfDay {
+    read_at: Duration,
+    time_ms: u64,
+}
+
+impl TimeOfDay {
+    pub fn new(read_at: Duration, time_ms: u64) -> Self {
+        Self { read_at, time_ms }
+    }
+
+    /// Returns the time of day at this monotonic time, in milliseconds since 1970.
+    pub fn at(self, now: Duration) -> u64 {
+        let elapsed_ms = now.saturating_sub(self.read_at).as_millis();
+        self.time_ms.saturating_add(elapsed_ms.try_into().unwrap_or(u64::MAX))
+    }
+}
+
 /// A network in memory with its own clock, which clients use in the place of sockets and of real time.
 pub trait VirtualNetwork: Clock + fmt::Debug + Send + Sync + RefUnwindSafe {
     /// Opens the transport of a session. It never waits, and reports each message to `waker`.

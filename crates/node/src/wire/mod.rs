@@ -55,7 +55,7 @@ pub use names::Names;
 pub use notification::{
     Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
 };
-pub use packet::{Direction, LAGS_MAX, Losses, Packet, PeerReport};
+pub use packet::{ClockReading, Direction, LAGS_MAX, Losses, Packet, PeerReport};
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
 pub use position::Position;
 pub use readers::{Pace, ReaderAnswer, ReaderPoll};

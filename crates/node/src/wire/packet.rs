@@ -11,7 +11,7 @@ use chinwag_proto::{
     Gap, Group, KeyId, Promises, RecordKey, RequestId, ServiceTypes, Timelines, Timestamp,
 };
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 /// Maximum number of replicas whose lag a status reports.
 pub const LAGS_MAX: u16 = 64;
@@ -75,6 +75,8 @@ pub enum Packet {
     Heartbeat {
         /// The updates that the sender has.
         replica_ts: Timestamp,
+        /// The monotonic time of the sender, which the reply repeats. The maximum if it needs no clock.
+        sent_at: Duration,
     },
     /// A reader asks a member for its next records.
     ReaderPoll(ReaderPoll),
@@ -170,6 +172,17 @@ pub struct PeerReport {
     pub promises: Promises,
     /// The addresses at which the peer hears members that its group record has elsewhere.
     pub moved: Vec<SocketAddr>,
+    /// The peer's own clock, if the report answers a heartbeat.
+    pub clock: Option<ClockReading>,
+}
+
+/// The time of day at which a peer has answered a heartbeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ClockReading {
+    /// The time in the heartbeat, which shows how old the reading can be.
+    pub asked_at: Duration,
+    /// The time of day, in milliseconds since 1970.
+    pub time_ms: u64,
 }
 
 /// The updates that a cluster has given up, as far as one replica knows.

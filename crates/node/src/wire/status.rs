@@ -61,6 +61,10 @@ pub struct Status {
     pub links: Vec<PeerLink>,
     /// How often the replica has followed or become another leader of the vote since its start.
     pub leader_changes: u64,
+    /// The time for new updates, in milliseconds since 1970. A reader has none.
+    pub time_ms: Option<u64>,
+    /// Whether the member's clock differs from those of most peers that it hears.
+    pub has_wrong_clock: bool,
     // The optional fields must be the last ones: see `Status::serialize_all_fields`.
     /// Why the replica cannot make a checkpoint or cannot read the data of a peer, in at most
     /// [`DATA_PROBLEM_BYTES_MAX`] bytes.

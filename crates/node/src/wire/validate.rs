@@ -58,7 +58,7 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         }
         Packet::ValueReport(_, ValueReport { value_ts: ts, .. })
         | Packet::Audit(AuditMessage::Report(_, ValueReport { value_ts: ts, .. }))
-        | Packet::Heartbeat { replica_ts: ts }
+        | Packet::Heartbeat { replica_ts: ts, .. }
         | Packet::HeartbeatReply(PeerReport { replica_ts: ts, .. }) => timestamp(ts, members),
         Packet::Audit(AuditMessage::Outcome(digests)) => {
             ensure(digests.is_sorted_by(|a, b| a.0 < b.0), DecodeError::Malformed)?;

@@ -254,6 +254,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                         (waiting % 3) as usize
                     ],
                     leader_changes: dropped,
+                    time_ms: None,
+                    has_wrong_clock: false,
                     divergence: (log % 2 == 1)
                         .then(|| Divergence { peers: vec![ReplicaId(2)], is_outvoted: true }),
                     lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
@@ -266,10 +268,12 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         },
     );
     let start = prop_oneof![
-        timestamp().prop_map(|replica_ts| Packet::Heartbeat { replica_ts }),
+        timestamp()
+            .prop_map(|replica_ts| Packet::Heartbeat { replica_ts, sent_at: Default::default() }),
         (timestamp(), proptest::option::of(request_id())).prop_map(|(replica_ts, id)| {
             let number = id.map_or(0, |id| id.serial.number);
             Packet::HeartbeatReply(PeerReport {
+                clock: None,
                 moved: vec![([10, 0, 0, 1], 7).into()],
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],

@@ -29,7 +29,7 @@ pub use table::ServiceTable;
 use crate::ValueDigest;
 use chinwag_proto::{
     AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Refresh, RequestId, Samples, Service,
-    StaleCopy, Tables, Timestamp,
+    StaleCopy, Tables, Timeout, Timestamp,
     encoding::{self, DataError, Encode, Erasure, Origin},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error, ser};
@@ -263,12 +263,16 @@ impl Service for ErasedService {
         (op.service().declined)(op)
     }
 
-    fn tick(&self, elapsed_ms: u64) -> Option<ErasedOp> {
-        (self.service().tick)(self, elapsed_ms)
+    fn expiry(&self, now_ms: u64) -> Option<ErasedOp> {
+        (self.service().expiry)(self, now_ms)
     }
 
-    fn tick_interval_ms(&self) -> u64 {
-        (self.service().tick_interval_ms)(self)
+    fn tick(&self, due: &[Timeout]) -> Option<ErasedOp> {
+        (self.service().tick)(self, due)
+    }
+
+    fn timeouts(&self) -> Vec<Timeout> {
+        (self.service().timeouts)(self)
     }
 
     fn answer(&self, query: &ErasedQuery) -> ErasedAnswer {

@@ -8,7 +8,7 @@ use super::{
 use crate::{ValueDigest, tracer};
 use chinwag_proto::{
     AppliedUpdate, Datum, Encoding, Keys, Order, Refresh, RequestId, Samples, Service, StaleCopy,
-    Tables, Timestamp,
+    Tables, Timeout, Timestamp,
     encoding::{self, DataError, Origin},
 };
 use serde::de::Error;
@@ -64,8 +64,9 @@ pub struct ServiceTable {
     pub(super) is_decision: fn(&ErasedOp) -> bool,
     fence: fn() -> Option<ErasedOp>,
     pub(super) declined: fn(&ErasedOp) -> Option<ErasedOp>,
-    pub(super) tick: fn(&ErasedService, u64) -> Option<ErasedOp>,
-    pub(super) tick_interval_ms: fn(&ErasedService) -> u64,
+    pub(super) tick: fn(&ErasedService, &[Timeout]) -> Option<ErasedOp>,
+    pub(super) expiry: fn(&ErasedService, u64) -> Option<ErasedOp>,
+    pub(super) timeouts: fn(&ErasedService) -> Vec<Timeout>,
     pub(super) answer: fn(&ErasedService, &ErasedQuery) -> ErasedAnswer,
     pub(super) shortened: fn(&ErasedAnswer) -> Option<ErasedAnswer>,
     pub(super) concerns: fn(&ErasedOp, &ErasedQuery) -> Option<bool>,
@@ -189,8 +190,9 @@ impl ServiceTable {
             is_decision: |op| S::is_decision(op.get::<S>()),
             fence: || S::fence().map(ErasedOp::new::<S>),
             declined: |op| S::declined(op.get::<S>()).map(ErasedOp::new::<S>),
-            tick: |value, elapsed_ms| value.get::<S>().tick(elapsed_ms).map(ErasedOp::new::<S>),
-            tick_interval_ms: |value| value.get::<S>().tick_interval_ms(),
+            tick: |value, due| value.get::<S>().tick(due).map(ErasedOp::new::<S>),
+            expiry: |value, now_ms| value.get::<S>().expiry(now_ms).map(ErasedOp::new::<S>),
+            timeouts: |value| value.get::<S>().timeouts(),
             answer: |value, query| Erased::new::<S>(value.get::<S>().answer(query.get::<S>())),
             shortened: |answer| S::shortened(answer.get::<S>()).map(ErasedAnswer::new::<S>),
             concerns: |op, query| S::concerns(op.get::<S>(), query.get::<S>()),

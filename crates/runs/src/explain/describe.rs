@@ -65,7 +65,8 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
     );
     also("barrier", votes.barrier > 0, json!(votes.barrier));
     also("disk", local.disk != *replica, json!(format!("has {:?}", local.disk.replica_ts())));
-    let measured_ms = local.state.sequencer.stopwatch.map(|own| own.elapsed_ms);
+    let measured_ms =
+        local.state.sequencer.stopwatch.as_ref().map(|own| Vec::from_iter(own.elapsed_ms.values()));
     also("stopwatch_ms", measured_ms.is_some(), json!(measured_ms));
     let finite = (1..UNLIMITED).contains(&local.crashes);
     also("crashes_left", finite, json!(local.crashes));

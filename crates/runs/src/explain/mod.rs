@@ -260,7 +260,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     also(crashes > 0, format!("crashes: {times}"));
     let Model { clock_steps, elapsed_ms, .. } = model;
     let clocks = format!("steps of the clocks: {clock_steps:?}, each by one of {elapsed_ms:?} ms");
-    also(!clock_steps.is_empty(), clocks);
+    also(!elapsed_ms.is_empty(), clocks);
     match model.links {
         Links::Mesh => {}
         Links::Ring => also(true, "gossip along a ring".to_owned()),

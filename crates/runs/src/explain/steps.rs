@@ -202,6 +202,10 @@ pub fn describe_event(event: &NodeEvent) -> String {
         NodeEvent::Membership(MembershipEvent::Heartbeat) => "sends heartbeats".to_owned(),
         NodeEvent::Membership(MembershipEvent::Renew) => "asks for a renewal".to_owned(),
         NodeEvent::Membership(MembershipEvent::TimePasses(ms)) => format!("waits for {ms} ms"),
+        NodeEvent::Membership(MembershipEvent::ReadsClocks(index)) => {
+            let reading = &chinwag_catalogue::node::READINGS[usize::from(*index)];
+            format!("reads the time {} ms, and its peers {:?}", reading.own_ms, reading.peers_ms)
+        }
         NodeEvent::Membership(MembershipEvent::Trim) => "trims its log".to_owned(),
         NodeEvent::Membership(MembershipEvent::Repair(source)) => {
             format!("asks {source:?} for a copy")

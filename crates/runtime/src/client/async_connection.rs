@@ -89,7 +89,7 @@ impl AsyncConnection {
     #[cfg(feature = "http")]
     pub(crate) fn dated_token(&self) -> SessionToken {
         let connection = &self.driver.lock().connection;
-        connection.session.token_at(connection.clock.time_ms())
+        connection.session.dated_token(connection.clock.now())
     }
 
     pub(crate) fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {

@@ -259,7 +259,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         if reads_statuses || self.session.expects_messages() {
             self.drain_inbox();
         }
-        self.session.set_time(time_ms.unwrap_or_else(|| self.clock.time_ms()));
+        self.session.set_time(self.clock.now(), self.clock.time_ms(), time_ms);
         let is_refusable =
             reads_statuses || matches!(operation, Operation::Update(_) | Operation::Query(_));
         let id = self.session.submit(self.clock.now(), operation)?;

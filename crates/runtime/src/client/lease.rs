@@ -32,7 +32,7 @@ use tokio::{
 /// let client = Client::connect(&config).await?;
 /// let lease = Lease::acquire(&config, &client, "printer", Duration::from_secs(10), None).await?;
 /// println!("printing with fencing number {}", lease.fence());
-/// lease.update(&client, StoreOp::Add { key: "pages".into(), amount: 3 }).await?;
+/// lease.update(&client, StoreOp::Add { key: "pages".into(), amount: 3, ttl_ms: None }).await?;
 /// lease.release(&client).await?;
 /// # Ok(())
 /// # }

@@ -8,9 +8,6 @@ use serde::Serialize;
 /// The header that identifies an update, so that its repetition has no effect.
 pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// The header with the time at which the client made an update that has a key.
-const TIME: HeaderName = HeaderName::from_static("chinwag-time");
-
 /// Returns the key of an update, if the request has one. `source` is the JSON from which `op` was read.
 pub fn key(
     headers: &HeaderMap,
@@ -18,29 +15,17 @@ pub fn key(
     op: &impl Serialize,
     source: Option<&[u8]>,
 ) -> Result<Option<IdempotencyKey>, Problem> {
-    let time_ms = time_ms(headers)?;
-    let Some(value) = headers.get(KEY) else {
-        let reason = "Chinwag-Time: only an update with `Idempotency-Key` can have its own time";
-        return if time_ms.is_none() { Ok(None) } else { Err(Problem::invalid(reason)) };
-    };
+    let Some(value) = headers.get(KEY) else { return Ok(None) };
     let key = parse_idempotency_key(value.to_str().unwrap_or_default(), owner, op, source);
     let key = key.map_err(|reason| Problem::invalid(format!("Idempotency-Key: {reason}")))?;
-    Ok(Some(IdempotencyKey { time_ms, ..key }))
-}
-
-fn time_ms(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
-    let Some(value) = headers.get(TIME) else { return Ok(None) };
-    let time_ms = value.to_str().ok().and_then(|text| text.parse().ok());
-    let reason =
-        || format!("Chinwag-Time: {value:?} is not a whole number of milliseconds since 1970");
-    time_ms.map(Some).ok_or_else(|| Problem::invalid(reason()))
+    Ok(Some(key))
 }
 
 /// Returns the error for a key without a session token.
 pub fn session_required(token: &SessionToken) -> Problem {
     let reason = format!(
-        "a request with `Idempotency-Key` needs a session token. Send it again with the header \
-         `Chinwag-Session: {token}`, and keep this header for every repetition"
+        "a request with `Idempotency-Key` needs the session token of an HTTP response. Send it again with \
+         the header `Chinwag-Session: {token}`, and keep this header for every repetition"
     );
     Problem::new(StatusCode::PRECONDITION_REQUIRED, "session_required", reason)
 }

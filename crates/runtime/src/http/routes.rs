@@ -24,7 +24,7 @@ use axum::{
 };
 use chinwag_node::{
     host::Subscriptions,
-    pool::{ApiRequest, Preparation, reveals_data},
+    pool::{ApiRequest, Preparation, TokenSource, reveals_data},
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, validate},
     session::{ClientError, IdempotencyKey, Output},
     wire::SessionError,
@@ -143,7 +143,10 @@ pub async fn change(
     let is_ordered = ErasedService::order(&op) != Order::Causal;
     let sent = is_ordered.then(|| op.clone());
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
-    let request = ApiRequest::Update { op, key, tokens: seen.source() };
+    // A keyed update takes its time from the token. Without one, its values would expire at once.
+    let lacks_time = key.is_some() && !session.with_session(|session| session.has_dated_token());
+    let tokens = if lacks_time { TokenSource::None } else { seen.source() };
+    let request = ApiRequest::Update { op, key, tokens };
     api.prepare(&session, preparation(&request, headers)?).await?;
     let Some(operation) = request.into_operation() else {
         let token = session.dated_token();

@@ -157,7 +157,9 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
     /// Answers the reads that have arrived, and then handles one batch of other messages and the timers.
     fn run_once(&mut self) -> Result<(), ServerError> {
         let wait = self.wake_at.saturating_sub(self.clock.now()).min(STOP_POLL);
-        if let Some(first) = self.receive(wait)?
+        let first = self.receive(wait)?;
+        self.host.set_time_of_day(self.clock.now(), self.clock.time_ms());
+        if let Some(first) = first
             && let Some(next) = self.handle_reads(first)?
         {
             self.handle_batch(next)?;

@@ -58,8 +58,8 @@ pub(super) mod rows;
 mod sum;
 mod table;
 
-pub(super) use expiring::{Deadlines, Lifetimes, Timed};
-pub use expiring::{Expiring, Tick};
+pub(super) use expiring::{Deadlines, NEVER_MS, Timed};
+pub use expiring::{Expiring, Expiry};
 pub use list::{List, NoPlace, Place};
 pub use sum::Sum;
 pub use table::DataTable;
@@ -263,6 +263,11 @@ impl<T: Datum> Register<T> {
     /// Returns the times of the updates that have written the values.
     pub(super) fn times(&self) -> impl Iterator<Item = u64> {
         self.0.0.iter().map(|change| change.time_ms)
+    }
+
+    /// Returns the last ordered update that the timestamp of each value covers.
+    pub(super) fn positions(&self) -> impl Iterator<Item = u64> {
+        self.0.0.iter().map(|change| change.stamps.first().ordered())
     }
 
     /// Returns the updates that have written the values.

@@ -40,7 +40,9 @@ impl Kind {
             | StoreOp::WithContext { .. }
             | StoreOp::Lock { .. }
             | StoreOp::Unlock { .. }
-            | StoreOp::Tick(_)
+            | StoreOp::Expire(_)
+            | StoreOp::Evict(_)
+            | StoreOp::BeginFolds
             | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => None,
         }

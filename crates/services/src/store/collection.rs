@@ -2,16 +2,18 @@
 //! changes of one row.
 
 use super::{
-    Version,
+    Expired, StoreOp, Version,
+    counters::AdditionName,
     deletions::Budget,
     requests::PLACE_BYTES,
     zones::{Deleted, ZonedTable},
 };
-use crate::data::{Data, Place, Register};
+use crate::data::{Data, Deadlines, Expiry, Place, Register, Timed};
 use chinwag_proto::{AppliedUpdate, ClientId, Datum, Key, RequestId, Serial, Tables, Timestamp};
 use serde::{Deserialize, Serialize, Serializer};
 use std::{
     borrow::Cow,
+    collections::BTreeSet,
     num::Wrapping,
     ops::{Bound, RangeInclusive},
 };
@@ -21,8 +23,11 @@ use std::{
 /// Invariant: no register is empty, and the [`Tally`] of each key describes its rows. Both include the
 /// changes that a mark hides. So each read gets the dependencies of the marked deletions, as `hidden`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent, bound = "N: Name, T: Datum")]
-pub(super) struct Collection<N: Name, T: Clone>(ZonedTable<(String, N), Register<T>>);
+#[serde(bound = "N: Name, T: Datum")]
+pub(super) struct Collection<N: Name, T: Clone> {
+    table: ZonedTable<RowKey<N>, Register<Timed<T>>>,
+    deadlines: Deadlines<RowKey<N>>,
+}
 
 /// The visible rows of one key, which are read while they are written.
 struct Serialized<'a, N: Name, T: Clone> {
@@ -36,6 +41,8 @@ struct Serialized<'a, N: Name, T: Clone> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct Tally {
     pub rows: u64,
+    /// The rows whose latest value has a time to live.
+    pub expiring_rows: u64,
     /// The sum of [`Measured::measure`] over the rows.
     pub total: i128,
     /// The sum of the versions of the rows.
@@ -61,12 +68,14 @@ pub(super) trait Measured<N>: Datum {
 
 impl<N: Name, T: Measured<N>> Collection<N, T> {
     pub fn add_to(&mut self, tables: &mut Tables<'_>, name: &str) {
-        tables.add(name, &mut self.0.rows);
+        tables.add(name, &mut self.table.rows);
+        self.deadlines.add_to(tables, name);
     }
 
     /// Returns the latest value of a row.
     pub fn get(&self, key: &str, name: &N, hidden: &[&Timestamp]) -> Option<T> {
-        visible(self.0.rows.get(&(key.to_owned(), name.clone()))?, hidden)?.latest().cloned()
+        let row = visible(self.table.rows.get(&(key.to_owned(), name.clone()))?, hidden)?;
+        Some(row.latest()?.value.clone())
     }
 
     /// Returns the names and latest values of a key's rows, in ascending order.
@@ -76,7 +85,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         tally: &Tally,
         after: Option<&N>,
         hidden: Vec<&'a Timestamp>,
-    ) -> impl Iterator<Item = (N, T)> + use<'a, N, T> {
+    ) -> impl Iterator<Item = (N, Timed<T>)> + use<'a, N, T> {
         let start = after.map_or(Bound::Included(N::least()), |name| Bound::Excluded(name.clone()));
         let rows = self.rows(key, tally, start, hidden);
         rows.filter_map(|(name, row)| Some((name, row.latest()?.clone())))
@@ -89,13 +98,13 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         tally: &Tally,
         start: Bound<N>,
         hidden: Vec<&'a Timestamp>,
-    ) -> impl Iterator<Item = (N, Cow<'a, Register<T>>)> + use<'a, N, T> {
+    ) -> impl Iterator<Item = (N, Cow<'a, Register<Timed<T>>>)> + use<'a, N, T> {
         let rows = (tally.rows > 0).then(|| {
             let marks = hidden.clone();
             let deleted = move |(key, _): &(String, N)| {
                 marks.iter().map(|seen| Deleted { seen, end: Some(end_of_key(key)) }).collect()
             };
-            self.0.search(range_of(key, start), deleted, move |_, row| visible(row, &hidden))
+            self.table.search(range_of(key, start), deleted, move |_, row| visible(row, &hidden))
         });
         rows.into_iter().flatten().map(|((_, name), row)| (name, row))
     }
@@ -119,18 +128,38 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
     }
 
     /// Writes a row. `value` gets the latest value before the write.
-    pub fn write<Op>(
+    pub fn write(
         &mut self,
-        update: AppliedUpdate<'_, Op>,
+        update: AppliedUpdate<'_, StoreOp>,
         (key, name): (&str, &N),
         tally: &mut Tally,
         zone_rows: usize,
         value: impl FnOnce(Option<&T>) -> T,
     ) {
         let key = (key.to_owned(), name.clone());
-        self.0.prepare(key.clone(), update.ts, zone_rows);
-        let row = self.0.rows.or_default(key);
-        tally.follow(name, row, |row| row.set(update, value(row.latest())));
+        self.table.prepare(key.clone(), update.ts, zone_rows);
+        let row = self.table.rows.or_default(key.clone());
+
+        let before = row.deadlines();
+        let value = value(row.latest().map(|latest| &latest.value));
+        tally.follow(name, row, |row| row.set(update, Timed { value, ttl_ms: update.op.ttl_ms() }));
+        self.deadlines.replace(&key, &before, &row.deadlines());
+    }
+
+    /// Returns the first rows with overdue values.
+    pub fn overdue(&self, now_ms: u64) -> Vec<RowKey<N>> {
+        self.deadlines.overdue(now_ms)
+    }
+
+    /// Removes the overdue values of a row.
+    pub fn expire(
+        &mut self,
+        update: AppliedUpdate<'_, Expiry<Expired>>,
+        key: &str,
+        tally: &mut Tally,
+        name: &N,
+    ) {
+        self.reduce(key, tally, name, |row| row.expire(update));
     }
 
     /// Removes a row, as far as the client had seen it.
@@ -158,9 +187,8 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         let mut names = Vec::new();
         let mut rest = None;
         for (name, row) in self.rows(key, tally, start.clone(), Vec::new()) {
-            if !budget
-                .take_row(key.len() + row.values().map(|value| value.bytes(&name)).sum::<usize>())
-            {
+            let bytes: usize = row.values().map(|timed| timed.value.bytes(&name)).sum();
+            if !budget.take_row(key.len() + bytes) {
                 rest = Some(name);
                 break;
             }
@@ -170,7 +198,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
             self.reduce(key, tally, &name, |row| budget.delete(row, seen));
         }
         // This search lets the table note the freed range, which each page would pass otherwise.
-        rest.inspect(|_| drop(self.0.rows.range_keys(range_of(key, start)).next()))
+        rest.inspect(|_| drop(self.table.rows.range_keys(range_of(key, start)).next()))
     }
 
     /// Removes and returns the rows in a range that `seen` covers.
@@ -180,9 +208,9 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         tally: &mut Tally,
         names: RangeInclusive<N>,
         seen: &Timestamp,
-    ) -> Vec<Register<T>> {
+    ) -> Vec<Register<Timed<T>>> {
         let (first, last) = names.into_inner();
-        let rows = self.0.rows.range((key.to_owned(), first)..=(key.to_owned(), last));
+        let rows = self.table.rows.range((key.to_owned(), first)..=(key.to_owned(), last));
         let rows = rows.filter(|(_, row)| row.has_change_seen_by(seen));
         let mut taken = Vec::new();
         for name in rows.map(|(key, _)| key.1.clone()).collect::<Vec<_>>() {
@@ -193,16 +221,18 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
 
     pub fn merge_duplicate<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &str, name: &N) {
         // The row is missing if an update that covers the first timestamp has removed it.
-        if let Some(row) = self.0.rows.get_mut(&(key.to_owned(), name.clone())) {
+        if let Some(row) = self.table.rows.get_mut(&(key.to_owned(), name.clone())) {
             row.merge_duplicate(update.id, update.ts);
         }
     }
 
-    /// Makes the zones again. Returns each key with its true tally, and a timestamp that has seen its rows.
+    /// Makes the indexes again. Returns each key with its true tally, and a timestamp that has seen its rows.
     pub fn reindex(&mut self, zone_rows: usize) -> Vec<(String, Tally, Timestamp)> {
-        self.0.reindex(Register::written, zone_rows);
+        self.table.reindex(Register::written, zone_rows);
         let mut keys: Vec<(String, Tally, Timestamp)> = Vec::new();
-        for (key, row) in self.0.rows.iter() {
+        self.deadlines.clear();
+        for (key, row) in self.table.rows.iter() {
+            self.deadlines.replace(&*key, &BTreeSet::new(), &row.deadlines());
             if keys.last().is_none_or(|(last, ..)| *last != key.0) {
                 keys.push((key.0.clone(), Tally::default(), row.written()));
             }
@@ -219,13 +249,15 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         key: &str,
         tally: &mut Tally,
         name: &N,
-        reduce: impl FnOnce(&mut Register<T>),
+        reduce: impl FnOnce(&mut Register<Timed<T>>),
     ) {
         let key = (key.to_owned(), name.clone());
-        let Some(row) = self.0.rows.get_mut(&key) else { return };
+        let Some(row) = self.table.rows.get_mut(&key) else { return };
+        let before = row.deadlines();
         tally.follow(name, row, reduce);
+        self.deadlines.replace(&key, &before, &row.deadlines());
         if row.is_empty() {
-            self.0.remove(&key);
+            self.table.remove(&key);
         }
     }
 }
@@ -244,9 +276,9 @@ impl<N: Name, T: Measured<N>> Serialize for Serialized<'_, N, T> {
 
 /// Returns a row without the changes that one of these timestamps covers, if any is left.
 fn visible<'a, T: Datum>(
-    mut row: Cow<'a, Register<T>>,
+    mut row: Cow<'a, Register<Timed<T>>>,
     hidden: &[&Timestamp],
-) -> Option<Cow<'a, Register<T>>> {
+) -> Option<Cow<'a, Register<Timed<T>>>> {
     for seen in hidden {
         row.to_mut().forget(seen);
     }
@@ -278,7 +310,7 @@ impl Collection<Place, String> {
         let start = (key.to_owned(), first.clone());
         let end = (key.to_owned(), first.search_end(next, id));
         let end = if start < end { Bound::Excluded(end) } else { Bound::Included(end) };
-        let rows = self.0.rows.range((Bound::Included(start), end));
+        let rows = self.table.rows.range((Bound::Included(start), end));
         rows.filter(move |(_, row)| row.has_change_of(id)).map(|(key, _)| key.1.clone())
     }
 }
@@ -288,11 +320,12 @@ impl Tally {
     fn follow<N: Name, T: Measured<N>>(
         &mut self,
         name: &N,
-        row: &mut Register<T>,
-        change: impl FnOnce(&mut Register<T>),
+        row: &mut Register<Timed<T>>,
+        change: impl FnOnce(&mut Register<Timed<T>>),
     ) {
-        if let Some(value) = row.latest() {
+        if let Some(Timed { value, ttl_ms }) = row.latest() {
             self.rows -= 1;
+            self.expiring_rows -= u64::from(ttl_ms.is_some());
             self.total -= value.measure(name);
         }
         self.version -= Version::sum(name, row.ids());
@@ -301,10 +334,11 @@ impl Tally {
     }
 
     /// Adds a row.
-    pub fn count<N: Name, T: Measured<N>>(&mut self, name: &N, row: &Register<T>) {
+    pub fn count<N: Name, T: Measured<N>>(&mut self, name: &N, row: &Register<Timed<T>>) {
         self.version += Version::sum(name, row.ids());
-        if let Some(value) = row.latest() {
+        if let Some(Timed { value, ttl_ms }) = row.latest() {
             self.rows += 1;
+            self.expiring_rows += u64::from(ttl_ms.is_some());
             self.total += value.measure(name);
         }
     }
@@ -316,9 +350,9 @@ impl Name for String {
     }
 }
 
-impl Name for RequestId {
+impl Name for AdditionName {
     fn least() -> Self {
-        Self { client: ClientId(0), serial: Serial::default() }
+        (0, RequestId { client: ClientId(0), serial: Serial::default() })
     }
 }
 
@@ -328,12 +362,12 @@ impl Name for Place {
     }
 }
 
-impl Measured<RequestId> for i128 {
-    fn measure(&self, _: &RequestId) -> i128 {
+impl Measured<AdditionName> for i128 {
+    fn measure(&self, _: &AdditionName) -> i128 {
         *self
     }
 
-    fn bytes(&self, _: &RequestId) -> usize {
+    fn bytes(&self, _: &AdditionName) -> usize {
         0
     }
 }
@@ -358,6 +392,6 @@ impl Measured<Place> for String {
 
 impl<N: Name, T: Clone> Default for Collection<N, T> {
     fn default() -> Self {
-        Self(ZonedTable::default())
+        Self { table: ZonedTable::default(), deadlines: Deadlines::default() }
     }
 }

@@ -129,13 +129,13 @@ impl Content {
     /// Returns a digest of the item, if the key has only texts and bytes, and one of them expires. Unlike the
     /// version, it depends on the order of the values.
     pub(super) fn digest_if_expiring(&self) -> Option<u64> {
-        let expires = self.text.values().any(|timed| timed.ttl_ms().is_some());
+        let expires = self.text.values().any(|timed| timed.ttl_ms.is_some());
         let chain = |digest, version: u64| xxh3_64_with_seed(&version.to_le_bytes(), digest);
         (expires && self.tallies.is_none()).then(|| self.text_versions().fold(0, chain))
     }
 
     fn text_versions(&self) -> impl Iterator<Item = u64> {
-        self.text.ids().zip(self.text.values()).map(|(id, timed)| match timed.ttl_ms() {
+        self.text.ids().zip(self.text.values()).map(|(id, timed)| match timed.ttl_ms {
             Some(ttl_ms) => Version::of_expiring(&timed.value, ttl_ms).0,
             None => Version::of_write(id).0,
         })
@@ -212,7 +212,9 @@ impl Facts {
             | StoreOp::Unlock { .. }
             | StoreOp::Batch { .. }
             | StoreOp::WithContext { .. }
-            | StoreOp::Tick(_)
+            | StoreOp::Expire(_)
+            | StoreOp::Evict(_)
+            | StoreOp::BeginFolds
             | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => None,
         }
@@ -220,7 +222,7 @@ impl Facts {
 }
 
 impl StoreOp {
-    /// Returns the keys of an operation that is neither a batch nor a tick.
+    /// Returns the keys of an operation that is neither a batch nor made by a replica.
     pub(super) fn changed_keys(&self) -> Keys<'_> {
         self.deleted_prefix().map_or(Keys::One(self.key()), Keys::Prefix)
     }

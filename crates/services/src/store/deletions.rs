@@ -4,7 +4,10 @@
 //! A mark needs only the dependencies of its update. They cover no change that is applied later, so it makes
 //! no difference when a row is freed, and writes need not look at the marks.
 
-use super::{Collections, Content, Kind, Store, Tallies, collection::Name, zones::Deleted};
+use super::{
+    Collections, Content, Kind, Store, Tallies, collection::Name, counters::AdditionName,
+    zones::Deleted,
+};
 use crate::data::{Data, Place, Register};
 use chinwag_proto::{Datum, RequestId, Timestamp};
 use serde::{Deserialize, Serialize, Serializer};
@@ -35,7 +38,7 @@ struct Mark<T> {
 /// The next row to free in each collection of a key. `None` if there is none, or if the update keeps it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct NextRows {
-    counter: Option<RequestId>,
+    counter: Option<AdditionName>,
     set: Option<String>,
     map: Option<String>,
     list: Option<Place>,

@@ -4,15 +4,29 @@
 //! Only ordered updates add, renew and release places, so all replicas have the same queue at each position.
 
 use super::{Blob, Content, Store, StoreOp, batch::Kind};
-use crate::data::{Register, Timed};
-use chinwag_proto::AppliedUpdate;
+use crate::data::{NEVER_MS, Register, Timed};
+use chinwag_proto::{AppliedUpdate, Timeout};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Maximum number of clients in the queue of one lock, with its holder.
 pub const LOCK_QUEUE_MAX: usize = 1_000;
 
 /// A register ranks its values by their times. A place has this time plus its fencing number, so that it
-/// keeps its rank when it is renewed, and comes after every ordinary value of the key.
-pub(super) const PLACES_FROM_MS: u64 = 1 << 63;
+/// keeps its rank when it is renewed, comes after every ordinary value of the key, and has no deadline.
+pub(super) const PLACES_FROM_MS: u64 = NEVER_MS;
+
+/// One update ends leases until their keys reach this size, in bytes.
+const EVICTED_KEY_BYTES: usize = 4 << 10;
+
+/// The end of a place in the queue of a lock.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Eviction {
+    /// The key of the lock.
+    pub key: String,
+    /// The position of the update that has added the place or renewed it last.
+    pub position: u64,
+}
 
 /// The values of a key, for a decision.
 #[derive(Default)]
@@ -30,6 +44,41 @@ struct Place {
 }
 
 impl Store {
+    /// Returns the timeouts of all places.
+    pub(super) fn lease_timeouts(&self) -> Vec<Timeout> {
+        // The limit spares the search the removed rows behind the last one.
+        let rows = self.leases.range_keys(..).take(self.leases.len());
+        rows.map(|row| Timeout { position: row.0, after_ms: row.1 }).collect()
+    }
+
+    /// Returns the first places that still have one of these timeouts.
+    pub(super) fn evictions(&self, due: &[Timeout]) -> Vec<Eviction> {
+        let mut evictions = Vec::new();
+        let mut bytes = 0;
+        for &Timeout { position, after_ms } in due {
+            let rows = (position, after_ms, String::new())..(position, after_ms + 1, String::new());
+            for row in self.leases.range_keys(rows) {
+                bytes += row.2.len();
+                evictions.push(Eviction { key: row.into_owned().2, position });
+            }
+            if bytes >= EVICTED_KEY_BYTES {
+                break;
+            }
+        }
+        evictions
+    }
+
+    pub(super) fn evict(&mut self, Eviction { key, position }: &Eviction) {
+        self.change(key, |Content { text, .. }, _| {
+            let is_evicted =
+                |(time_ms, own): &(u64, u64)| *time_ms >= PLACES_FROM_MS && own == position;
+            let place = text.times().zip(text.positions()).find(is_evicted);
+            if let Some((evicted_ms, _)) = place {
+                text.remove_if(|time_ms, _| time_ms == evicted_ms);
+            }
+        });
+    }
+
     /// Returns the queue of a key after the earlier operations of the same proposal.
     pub(super) fn queue(&self, so_far: &[StoreOp], key: &str) -> Queue {
         let mut queue = self.content(key).map_or_else(Queue::default, |row| Queue::of(&row));
@@ -64,7 +113,7 @@ impl Queue {
             match time_ms.checked_sub(PLACES_FROM_MS) {
                 None => queue.is_blocked = true,
                 fence => {
-                    let ttl_ms = timed.ttl_ms().unwrap_or_default();
+                    let ttl_ms = timed.ttl_ms.unwrap_or_default();
                     queue.places.push(Place { holder: timed.value.clone(), fence, ttl_ms });
                 }
             }
@@ -99,6 +148,18 @@ impl Queue {
     }
 }
 
+/// Returns the timeout of each place among the values of a key.
+pub(super) fn leases(values: &Register<Timed<Blob>>) -> BTreeSet<Timeout> {
+    let mut leases = BTreeSet::new();
+    for ((time_ms, position), timed) in values.times().zip(values.positions()).zip(values.values())
+    {
+        if time_ms >= PLACES_FROM_MS {
+            leases.insert(Timeout { position, after_ms: timed.ttl_ms.unwrap_or_default() });
+        }
+    }
+    leases
+}
+
 /// Applies a decided `Lock` or `Unlock`. It does not depend on the present values, because replicas apply a
 /// concurrent deletion before it or after it.
 pub(super) fn apply(values: &mut Register<Timed<Blob>>, update: AppliedUpdate<'_, StoreOp>) {
@@ -106,7 +167,7 @@ pub(super) fn apply(values: &mut Register<Timed<Blob>>, update: AppliedUpdate<'_
     values.remove_if(|time_ms, timed| time_ms >= PLACES_FROM_MS && timed.value.is_text(holder));
     if let StoreOp::Lock { ttl_ms, fence, .. } = update.op {
         let time_ms = PLACES_FROM_MS.saturating_add(fence.unwrap_or(update.ts.ordered()));
-        let place = Timed::new(Blob::Text(holder.clone()), Some(*ttl_ms));
+        let place = Timed { value: Blob::Text(holder.clone()), ttl_ms: Some(*ttl_ms) };
         values.add(AppliedUpdate { time_ms, ..update }, place);
     }
 }

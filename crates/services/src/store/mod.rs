@@ -8,6 +8,7 @@ mod context;
 mod counters;
 mod deletions;
 mod elements;
+mod expiry;
 mod locks;
 mod requests;
 #[cfg(test)]
@@ -19,21 +20,22 @@ pub use conditions::{Condition, NoVersion, Version};
 pub use context::{Context, NoContext};
 pub use counters::{FOLD_AFTER_MS, Fold};
 pub use elements::{Cursor, ElementPage, Elements, NoCursor};
-pub use locks::LOCK_QUEUE_MAX;
+pub use expiry::Expired;
+pub use locks::{Eviction, LOCK_QUEUE_MAX};
 pub use requests::{
     BATCH_LEN_MAX, Blob, Item, PAGE_BYTES, Page, StoreAnswer, StoreOp, StoreQuery, StoreValue,
     TTL_MS_MAX, binary,
 };
 pub use watch::Changes;
 
-use super::data::{Data, Deadlines, Lifetimes, Place, Register, Tick, Timed};
+use super::data::{Data, Deadlines, Expiry, Place, Register, Timed};
 use batch::Kind;
 use chinwag_proto::{
     AppliedUpdate, Encoding, KEY_BYTES_MAX, Keys, Order, Refresh, RequestId, Service, StaleCopy,
-    TICK_INTERVAL_MS, Table, Tables, Timestamp,
+    Table, Tables, Timeout, Timestamp,
 };
 use collection::{Collection, Tally};
-use counters::{Folded, Folding};
+use counters::{AdditionName, Folded, Folding};
 use deletions::{Budget, Marks, Visible, end_of_prefix};
 use derive_where::derive_where;
 use elements::Position;
@@ -59,8 +61,9 @@ const BATCH_PREFIXES_MAX: usize = 16;
 /// Maximum number of steps in a place of a list.
 const PLACE_DEPTH_MAX: usize = 1_024;
 
-const _: () = assert!(2 * (NAME_BYTES_MAX + 1) <= KEY_BYTES_MAX);
-const _: () = assert!(NAME_BYTES_MAX + 1 + Place::key_bytes(PLACE_DEPTH_MAX) <= KEY_BYTES_MAX);
+// The longest keys of rows begin with a deadline.
+const _: () = assert!(8 + 2 * (NAME_BYTES_MAX + 1) <= KEY_BYTES_MAX);
+const _: () = assert!(8 + NAME_BYTES_MAX + 1 + Place::key_bytes(PLACE_DEPTH_MAX) <= KEY_BYTES_MAX);
 
 /// Maximum number of elements of a collection that a query reads whole.
 const WHOLE_ELEMENTS_MAX: u64 = 1 << 16;
@@ -106,8 +109,11 @@ pub struct Store {
     keys: ZonedTable<String, Content>,
     collections: Collections,
     deadlines: Deadlines<String>,
+    /// Invariant: for each place in the queue of a lock, the two fields of its [`Timeout`], and its key.
+    #[serde(with = "crate::data::rows")]
+    leases: Table<(u64, u64, String), ()>,
     marks: Marks,
-    /// Invariant: the keys whose counters have more than [`Limits::counter_rows`] rows.
+    /// Invariant: the keys whose counters have more than [`Limits::counter_rows`] rows that never expire.
     long_counters: Table<String, ()>,
     #[serde(skip)]
     #[derive_where(skip)]
@@ -164,7 +170,7 @@ struct Tallies {
 /// The values of all keys other than texts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Collections {
-    counters: Collection<RequestId, i128>,
+    counters: Collection<AdditionName, i128>,
     sets: Collection<String, ()>,
     maps: Collection<String, String>,
     lists: Collection<Place, String>,
@@ -172,7 +178,7 @@ struct Collections {
 
 impl Service for Store {
     const NAME: &str = "kv";
-    const VERSION: u32 = 6;
+    const VERSION: u32 = 7;
     const REPLACES_LATEST: bool = true;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = StoreOp;
@@ -198,6 +204,9 @@ impl Service for Store {
             }
         }
         for (number, change) in (1..).zip(changes) {
+            if matches!(change, StoreOp::Expire(_)) {
+                return Err(format!("change {number} is an expiry, which only a member can make"));
+            }
             let is_causal = Self::order(change) == Order::Causal;
             if matches!(change, StoreOp::WithContext { .. })
                 || !is_causal && matches!(op, StoreOp::WithContext { .. })
@@ -230,19 +239,12 @@ impl Service for Store {
 
     fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
         let renewable = self.renewable(update.op);
-        if let StoreOp::Tick(tick) = update.op {
-            for key in &tick.expired {
-                self.change(key, |content, _| tick.expire(&mut content.text));
-            }
-            for key in &tick.started {
-                self.change(key, |content, _| tick.start(update, &mut content.text));
-            }
-            self.deadlines.advance(tick);
-            self.end_finished_pass();
-            self.folding.on_tick(tick.now_ms);
-        }
-        if let StoreOp::Fold(fold) = update.op {
-            self.apply_fold(fold);
+        match update.op {
+            StoreOp::Expire(expiry) => self.apply_expiry(update.with_op(expiry)),
+            StoreOp::Evict(all) => all.iter().for_each(|eviction| self.evict(eviction)),
+            StoreOp::BeginFolds => self.begin_folds(update.ts.ordered()),
+            StoreOp::Fold(fold) => self.apply_fold(fold),
+            _ => {}
         }
         let seen = match update.op {
             StoreOp::WithContext { context, .. } => &context.within(update.prev),
@@ -287,8 +289,12 @@ impl Service for Store {
         note(lists.reindex(zone_rows), |tallies| &mut tallies.list);
 
         self.deadlines.clear();
+        self.leases.clear();
         for (key, content) in self.keys.rows.iter() {
-            self.deadlines.replace(&*key, &Lifetimes::default(), &Lifetimes::of(&content.text));
+            self.deadlines.replace(&*key, &BTreeSet::new(), &content.text.deadlines());
+            for lease in locks::leases(&content.text) {
+                self.leases.insert((lease.position, lease.after_ms, key.to_string()), ());
+            }
             if let Some(stored) = &content.tallies {
                 written.merge(&stored.folded.written());
                 found.entry(key.into_owned()).or_default().folded = stored.folded.clone();
@@ -296,7 +302,7 @@ impl Service for Store {
         }
         self.long_counters.clear();
         for (key, tallies) in found {
-            if tallies.counter.rows > self.limits.counter_rows {
+            if tallies.foldable_rows() > self.limits.counter_rows {
                 self.long_counters.insert(key.clone(), ());
             }
             let content = self.keys.rows.or_default(key.clone());
@@ -334,7 +340,8 @@ impl Service for Store {
         sets.add_to(tables, "sets");
         maps.add_to(tables, "maps");
         lists.add_to(tables, "lists");
-        self.deadlines.add_to(tables, "deadlines");
+        self.deadlines.add_to(tables, "keys");
+        tables.add("leases", &mut self.leases);
     }
 
     /// A name that is too long cannot be stored, so its removal would only fill the log.
@@ -353,7 +360,7 @@ impl Service for Store {
 
     /// Replicas free deleted rows at different times.
     fn comparable(&self, _: &Timestamp) -> Option<impl Serialize> {
-        Some((self.deadlines.now_ms(), Visible(self)))
+        Some(Visible(self))
     }
 
     fn concerns(op: &StoreOp, query: &StoreQuery) -> Option<bool> {
@@ -396,11 +403,15 @@ impl Service for Store {
             query.part_of(change.changed_keys()).into_iter().map(part).collect::<Vec<_>>()
         };
         let batch = |changes| StoreOp::Batch { conditions: Vec::new(), changes };
+        let is_read = |key: &str| !query.part_of(Keys::One(key)).is_empty();
         match op {
-            StoreOp::Tick(tick) => {
-                let is_read = |key: &&String| !query.part_of(Keys::One(key)).is_empty();
-                let expired = tick.expired.iter().filter(is_read).cloned().collect();
-                Some(StoreOp::Tick(Tick { started: Vec::new(), expired, ..*tick }))
+            StoreOp::Expire(expiry) => {
+                let expired =
+                    expiry.expired.iter().filter(|one| is_read(&one.key)).cloned().collect();
+                Some(StoreOp::Expire(Expiry { expired, ..*expiry }))
+            }
+            StoreOp::Evict(all) => {
+                Some(StoreOp::Evict(all.iter().filter(|one| is_read(&one.key)).cloned().collect()))
             }
             StoreOp::Batch { changes, .. } | StoreOp::WithContext { changes, .. } => {
                 Some(batch(changes.iter().flat_map(parts).collect()))
@@ -414,7 +425,11 @@ impl Service for Store {
 
     fn keys_of_update(op: &StoreOp) -> Vec<Keys<'_>> {
         match op {
-            StoreOp::Tick(tick) => tick.expired.iter().map(|key| Keys::One(key)).collect(),
+            StoreOp::Expire(expiry) => {
+                expiry.expired.iter().map(|one| Keys::One(&one.key)).collect()
+            }
+            StoreOp::Evict(all) => all.iter().map(|one| Keys::One(&one.key)).collect(),
+            StoreOp::BeginFolds => Vec::new(),
             StoreOp::Batch { changes, .. } | StoreOp::WithContext { changes, .. } => {
                 changes.iter().map(StoreOp::changed_keys).collect()
             }
@@ -482,7 +497,8 @@ impl Service for Store {
             | StoreOp::Lock { .. }
             | StoreOp::Unlock { .. }
             | StoreOp::Unexpected(_)
-            | StoreOp::Tick(_)
+            | StoreOp::Evict(_)
+            | StoreOp::BeginFolds
             | StoreOp::Fold(_) => Order::Forced,
             _ => Order::Causal,
         }
@@ -506,30 +522,27 @@ impl Service for Store {
     }
 
     fn is_decision(op: &StoreOp) -> bool {
-        matches!(op, StoreOp::Unexpected(_) | StoreOp::Tick(_) | StoreOp::Fold(_))
+        matches!(
+            op,
+            StoreOp::Unexpected(_)
+                | StoreOp::Expire(_)
+                | StoreOp::Evict(_)
+                | StoreOp::BeginFolds
+                | StoreOp::Fold(_)
+        )
     }
 
-    fn tick(&self, elapsed_ms: u64) -> Option<StoreOp> {
-        if self.deadlines.is_empty() && self.long_counters.is_empty() {
-            return None;
-        }
-        let tick = self.deadlines.tick(elapsed_ms);
-        let has_keys = !tick.started.is_empty() || !tick.expired.is_empty();
-        let fold =
-            if has_keys && self.folding.was_last { None } else { self.next_fold(tick.now_ms) };
-        Some(fold.map_or(StoreOp::Tick(tick), |fold| StoreOp::Fold(Box::new(fold))))
+    fn expiry(&self, now_ms: u64) -> Option<StoreOp> {
+        self.next_expiry(now_ms)
     }
 
-    fn tick_interval_ms(&self) -> u64 {
-        if self.next_to_fold().is_some() {
-            return 0;
-        }
-        let for_deadlines = self.deadlines.tick_interval_ms().unwrap_or(TICK_INTERVAL_MS);
-        if self.long_counters.is_empty() {
-            for_deadlines
-        } else {
-            for_deadlines.min(TICK_INTERVAL_MS)
-        }
+    fn timeouts(&self) -> Vec<Timeout> {
+        [self.lease_timeouts(), self.fold_timeouts()].concat()
+    }
+
+    fn tick(&self, due: &[Timeout]) -> Option<StoreOp> {
+        let evictions = self.evictions(due);
+        if evictions.is_empty() { self.fold_tick(due) } else { Some(StoreOp::Evict(evictions)) }
     }
 
     fn refusal(decided: &StoreOp) -> Option<String> {
@@ -672,13 +685,23 @@ impl Store {
         let Some(content) = self.keys.rows.get_mut(key) else { return };
         let counter_rows = self.limits.counter_rows;
         let is_long = |content: &Content| {
-            content.tallies.as_ref().is_some_and(|tallies| tallies.counter.rows > counter_rows)
+            content.tallies.as_ref().is_some_and(|tallies| tallies.foldable_rows() > counter_rows)
         };
         let was_long = is_long(content);
-        let before = Lifetimes::of(&content.text);
+        let old_deadlines = content.text.deadlines();
+        let old_leases = locks::leases(&content.text);
+
         change(content, &mut self.collections);
         content.drop_empty_tallies();
-        self.deadlines.replace(key, &before, &Lifetimes::of(&content.text));
+
+        self.deadlines.replace(key, &old_deadlines, &content.text.deadlines());
+        let leases = locks::leases(&content.text);
+        for ended in old_leases.difference(&leases) {
+            self.leases.remove(&(ended.position, ended.after_ms, key.to_owned()));
+        }
+        for begun in leases.difference(&old_leases) {
+            self.leases.insert((begun.position, begun.after_ms, key.to_owned()), ());
+        }
         if is_long(content) != was_long {
             if was_long {
                 self.long_counters.remove(key);
@@ -702,14 +725,14 @@ impl Store {
                     content.text.merge_duplicate(update.id, update.ts);
                 }
             }
-            StoreOp::Add { key, .. } => {
-                counters.merge_duplicate(update, key, &update.id);
+            StoreOp::Add { key, ttl_ms, .. } => {
+                counters.merge_duplicate(update, key, &(ttl_ms.unwrap_or(0), update.id));
                 let content = self.keys.rows.get_mut(key);
                 if let Some(tallies) = content.and_then(|content| content.tallies.as_mut()) {
                     tallies.folded.merge_duplicate(update.id, update.ts);
                 }
             }
-            StoreOp::Insert { key, element } => sets.merge_duplicate(update, key, element),
+            StoreOp::Insert { key, element, .. } => sets.merge_duplicate(update, key, element),
             StoreOp::SetField { key, field, .. } => maps.merge_duplicate(update, key, field),
             StoreOp::Push { key, .. } | StoreOp::PushBetween { key, .. } => {
                 let (first, next) = first_place(update);
@@ -728,7 +751,9 @@ impl Store {
             | StoreOp::Unlock { .. }
             | StoreOp::Batch { .. }
             | StoreOp::WithContext { .. }
-            | StoreOp::Tick(_)
+            | StoreOp::Expire(_)
+            | StoreOp::Evict(_)
+            | StoreOp::BeginFolds
             | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => {}
         }
@@ -749,7 +774,7 @@ impl Store {
     }
 
     fn item(&self, key: &str, content: &Content) -> Item {
-        let mut earlier = content.text.values().map(Timed::ttl_ms).collect::<Vec<_>>();
+        let mut earlier = content.text.values().map(|timed| timed.ttl_ms).collect::<Vec<_>>();
         let ttl_ms = earlier.pop().flatten();
         Item {
             key: key.into(),
@@ -757,6 +782,7 @@ impl Store {
             values: self.values(key, content),
             ttl_ms,
             earlier_ttls_ms: if earlier.iter().any(Option::is_some) { earlier } else { Vec::new() },
+            has_expiring_parts: content.tallies.as_deref().is_some_and(Tallies::has_expiring_rows),
         }
     }
 
@@ -766,23 +792,29 @@ impl Store {
         let Tallies { counter, folded, set, map, list } = &**tallies;
         let Collections { sets, maps, lists, .. } = &self.collections;
         let hidden = |kind| self.marks.of(key, kind);
-        let elements =
-            || sets.after(key, set, None, hidden(Kind::Set)).map(|(element, ())| element);
+        let elements = || sets.after(key, set, None, hidden(Kind::Set)).map(|(element, _)| element);
+        let fields = || {
+            maps.after(key, map, None, hidden(Kind::Map)).map(|(field, text)| (field, text.value))
+        };
+        let items = || {
+            lists
+                .after(key, list, None, hidden(Kind::List))
+                .map(|(place, text)| (place, text.value))
+        };
         let sum = counter.total + folded.latest().map_or(0, |folded| folded.total);
         let kinds = [
             (counter.rows > 0 || !folded.is_empty()).then_some(StoreValue::Counter(sum)),
             whole(set, || StoreValue::Set(elements().collect())),
-            whole(map, || StoreValue::Map(maps.after(key, map, None, hidden(Kind::Map)).collect())),
-            whole(list, || {
-                StoreValue::List(lists.after(key, list, None, hidden(Kind::List)).collect())
-            }),
+            whole(map, || StoreValue::Map(fields().collect())),
+            whole(list, || StoreValue::List(items().collect())),
         ];
         kinds.into_iter().flatten().chain(texts).collect()
     }
 
     fn elements(&self, ElementPage { key, after, limit }: &ElementPage) -> Elements {
         let tallies = self.content(key).and_then(|content| content.tallies.clone());
-        let Tallies { set, map, list, .. } = &*tallies.unwrap_or_default();
+        let tallies = tallies.unwrap_or_default();
+        let Tallies { set, map, list, .. } = &*tallies;
         let Collections { sets, maps, lists, .. } = &self.collections;
         // `None` skips a kind, and `Some(None)` reads it from its beginning.
         let (in_set, in_map, in_list) = match after.as_ref().map(|cursor| &cursor.0) {
@@ -790,6 +822,9 @@ impl Store {
             Some(Position::Set(element)) => (Some(Some(element)), Some(None), None),
             Some(Position::Map(field)) => (None, Some(Some(field)), None),
             Some(Position::List(place)) => (None, None, Some(place)),
+            Some(Position::Counter(name)) => {
+                return self.counter_parts(key, &tallies, *name, *limit);
+            }
         };
         let hidden = |kind| self.marks.of(key, kind);
         let elements =
@@ -798,10 +833,24 @@ impl Store {
             in_map.into_iter().flat_map(|after| maps.after(key, map, after, hidden(Kind::Map)));
         let items = lists.after(key, list, in_list, hidden(Kind::List));
         let all = elements
-            .map(|(element, ())| (Position::Set(element), String::new()))
+            .map(|(element, Timed { ttl_ms, .. })| {
+                (Position::Set(element), Timed { value: String::new(), ttl_ms })
+            })
             .chain(fields.map(|(field, text)| (Position::Map(field), text)))
             .chain(items.map(|(place, text)| (Position::List(place), text)));
         Elements::take(all, *limit, set.rows + map.rows + list.rows)
+    }
+}
+
+impl Tallies {
+    fn foldable_rows(&self) -> u64 {
+        self.counter.rows - self.counter.expiring_rows
+    }
+
+    fn has_expiring_rows(&self) -> bool {
+        [&self.counter, &self.set, &self.map, &self.list]
+            .iter()
+            .any(|tally| tally.expiring_rows > 0)
     }
 }
 
@@ -821,11 +870,11 @@ impl Content {
         match update.op {
             StoreOp::Put { value, .. } | StoreOp::CompareAndSet { value: Some(value), .. } => {
                 self.text.clear(update);
-                self.text.add(original, Timed::new(Blob::Text(value.clone()), None));
+                self.text.add(original, Timed { value: Blob::Text(value.clone()), ttl_ms: None });
             }
             StoreOp::Write { value, ttl_ms, .. } => {
                 self.text.clear(update);
-                self.text.add(original, Timed::new(value.clone(), *ttl_ms));
+                self.text.add(original, Timed { value: value.clone(), ttl_ms: *ttl_ms });
             }
             StoreOp::Lock { .. } | StoreOp::Unlock { .. } => locks::apply(&mut self.text, update),
             StoreOp::Delete(_) | StoreOp::CompareAndSet { value: None, .. } => {
@@ -835,23 +884,26 @@ impl Content {
             | StoreOp::DeleteAll
             | StoreOp::Batch { .. }
             | StoreOp::WithContext { .. }
-            | StoreOp::Tick(_)
+            | StoreOp::Expire(_)
+            | StoreOp::Evict(_)
+            | StoreOp::BeginFolds
             | StoreOp::Fold(_)
             | StoreOp::Unexpected(_) => {}
-            StoreOp::Add { key, amount } => {
+            StoreOp::Add { key, amount, ttl_ms } => {
+                let name = (ttl_ms.unwrap_or(0), update.id);
                 let tally = &mut self.without_text(update).counter;
                 let sum = |earlier: Option<&i128>| earlier.unwrap_or(&0) + i128::from(*amount);
-                collections.counters.write(update, (key, &update.id), tally, zone_rows, sum);
+                collections.counters.write(update, (key, &name), tally, zone_rows, sum);
             }
-            StoreOp::Insert { key, element } => {
+            StoreOp::Insert { key, element, .. } => {
                 let tally = &mut self.without_text(update).set;
                 collections.sets.write(update, (key, element), tally, zone_rows, |_| ());
             }
-            StoreOp::SetField { key, field, value } => {
+            StoreOp::SetField { key, field, value, .. } => {
                 let tally = &mut self.without_text(update).map;
                 collections.maps.write(update, (key, field), tally, zone_rows, |_| value.clone());
             }
-            StoreOp::Push { key, value } | StoreOp::PushBetween { key, value, .. } => {
+            StoreOp::Push { key, value, .. } | StoreOp::PushBetween { key, value, .. } => {
                 let tally = &mut self.without_text(update).list;
                 let (first, next) = first_place(original);
                 let last = collections.lists.run(key, &first, next, update.id).next_back();
@@ -914,6 +966,9 @@ fn check_change(op: &StoreOp) -> Result<(), String> {
         return Ok(());
     }
     check_name("key", op.key())?;
+    if let Some(ttl_ms) = op.ttl_ms() {
+        checked_ttl_ms(ttl_ms.into())?;
+    }
     match op {
         StoreOp::Insert { element, .. } => check_name("element", element),
         StoreOp::SetField { field, .. } => check_name("name of the field", field),
@@ -923,9 +978,6 @@ fn check_change(op: &StoreOp) -> Result<(), String> {
         StoreOp::Lock { key, .. } if key.is_empty() => Err("the key of the lock is empty".into()),
         StoreOp::Lock { holder, .. } if holder.is_empty() || holder.len() > HOLDER_BYTES_MAX => {
             Err(format!("the holder of a lock is a text of 1 to {HOLDER_BYTES_MAX} bytes"))
-        }
-        StoreOp::Write { ttl_ms: Some(ttl_ms), .. } | StoreOp::Lock { ttl_ms, .. } => {
-            checked_ttl_ms((*ttl_ms).into()).map(drop)
         }
         _ => Ok(()),
     }

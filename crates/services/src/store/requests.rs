@@ -1,7 +1,7 @@
 //! The operations, queries and answers of the store.
 
-use super::{Changes, Condition, Context, ElementPage, Elements, Fold, Version};
-use crate::data::{Place, Tick};
+use super::{Changes, Condition, Context, ElementPage, Elements, Eviction, Expired, Fold, Version};
+use crate::data::{Expiry, Place};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeMap;
 
@@ -26,6 +26,9 @@ pub enum StoreOp {
         key: String,
         /// The number to add, which may be negative.
         amount: i64,
+        /// The time after which this addition leaves the sum, as in [`StoreOp::Write`].
+        #[serde(default)]
+        ttl_ms: Option<u64>,
     },
     /// Adds an element to a set.
     Insert {
@@ -33,6 +36,9 @@ pub enum StoreOp {
         key: String,
         /// The new element.
         element: String,
+        /// The time after which this write expires, as in [`StoreOp::Write`].
+        #[serde(default)]
+        ttl_ms: Option<u64>,
     },
     /// Removes an element from a set.
     Remove {
@@ -49,6 +55,9 @@ pub enum StoreOp {
         field: String,
         /// The new text.
         value: String,
+        /// The time after which this write expires, as in [`StoreOp::Write`].
+        #[serde(default)]
+        ttl_ms: Option<u64>,
     },
     /// Deletes a field of a map.
     DeleteField {
@@ -63,6 +72,9 @@ pub enum StoreOp {
         key: String,
         /// The new element.
         value: String,
+        /// The time after which this write expires, as in [`StoreOp::Write`].
+        #[serde(default)]
+        ttl_ms: Option<u64>,
     },
     /// Adds an element between two others of a list.
     PushBetween {
@@ -74,6 +86,9 @@ pub enum StoreOp {
         after: Option<Box<Place>>,
         /// The place of the element behind it, or none for the end.
         before: Option<Box<Place>>,
+        /// The time after which this write expires, as in [`StoreOp::Write`].
+        #[serde(default)]
+        ttl_ms: Option<u64>,
     },
     /// Removes an element from a list.
     Pull {
@@ -104,8 +119,7 @@ pub enum StoreOp {
         key: String,
         /// The new value.
         value: Blob,
-        /// The time to live in milliseconds, from 1 to [`TTL_MS_MAX`]. The value never expires earlier, and
-        /// normally up to two seconds later. `None`: it never expires.
+        /// The time to live in milliseconds, from 1 to [`TTL_MS_MAX`]. `None`: the value never expires.
         #[serde(default)]
         ttl_ms: Option<u64>,
     },
@@ -122,8 +136,12 @@ pub enum StoreOp {
         #[serde(default)]
         changes: Vec<StoreOp>,
     },
-    /// Lets time pass, and removes expired values. Only the leader of the ordered updates makes it.
-    Tick(Tick),
+    /// Removes overdue values. Only a member makes this causal update.
+    Expire(Expiry<Expired>),
+    /// Ends leases that were not renewed in time. Only the leader of the ordered updates makes it.
+    Evict(Vec<Eviction>),
+    /// Selects the additions for the next folds. Only the leader of the ordered updates makes it.
+    BeginFolds,
     /// Replaces old additions to a counter by their sum. Only the leader of the ordered updates makes it.
     Fold(Box<Fold>),
     /// Deletes all keys.
@@ -224,20 +242,29 @@ pub mod binary {
 }
 
 impl StoreOp {
-    /// Returns the changes of a batch, nothing for a decision of the leader, and otherwise the operation.
+    /// Returns the changes of a batch, nothing for a decision of a replica, and otherwise the operation.
     pub fn changes(&self) -> &[Self] {
         match self {
             Self::Batch { changes, .. } | Self::WithContext { changes, .. } => changes,
-            Self::Tick(_) | Self::Fold(_) | Self::Unexpected(_) => &[],
+            Self::Expire(_)
+            | Self::Evict(_)
+            | Self::BeginFolds
+            | Self::Fold(_)
+            | Self::Unexpected(_) => &[],
             _ => std::slice::from_ref(self),
         }
     }
 
-    /// Returns the key or the prefix that the operation changes. It is empty for a batch and a tick: see
+    /// Returns the key or the prefix that the operation changes. It is empty if there can be several: see
     /// [`Service::keys_of_update`](chinwag_proto::Service::keys_of_update).
     pub fn key(&self) -> &str {
         match self {
-            Self::Batch { .. } | Self::WithContext { .. } | Self::DeleteAll | Self::Tick(_) => "",
+            Self::Batch { .. }
+            | Self::WithContext { .. }
+            | Self::DeleteAll
+            | Self::Expire(_)
+            | Self::Evict(_)
+            | Self::BeginFolds => "",
             Self::Fold(fold) => fold.key(),
             Self::DeletePrefix(key)
             | Self::Write { key, .. }
@@ -255,6 +282,20 @@ impl StoreOp {
             | Self::Lock { key, .. }
             | Self::Unlock { key, .. }
             | Self::Pull { key, .. } => key,
+        }
+    }
+
+    /// Returns the time to live of the value that this operation writes, in milliseconds.
+    pub fn ttl_ms(&self) -> Option<u64> {
+        match self {
+            Self::Write { ttl_ms, .. }
+            | Self::Add { ttl_ms, .. }
+            | Self::Insert { ttl_ms, .. }
+            | Self::SetField { ttl_ms, .. }
+            | Self::Push { ttl_ms, .. }
+            | Self::PushBetween { ttl_ms, .. } => *ttl_ms,
+            Self::Lock { ttl_ms, .. } => Some(*ttl_ms),
+            _ => None,
         }
     }
 
@@ -437,10 +478,12 @@ pub struct Item {
     pub version: Version,
     /// At least one value, as in [`StoreAnswer::Values`].
     pub values: Vec<StoreValue>,
-    /// The time to live with which the last value was written, in milliseconds. It does not count down.
+    /// The time to live of the last text or bytes, in milliseconds. It does not count down.
     pub ttl_ms: Option<u64>,
     /// The times to live of the texts and bytes before the last value. Empty if none of them expires.
     pub earlier_ttls_ms: Vec<Option<u64>>,
+    /// Whether an addition or an element expires. [`StoreQuery::Elements`] has their times to live.
+    pub has_expiring_parts: bool,
 }
 
 impl Item {

@@ -58,8 +58,13 @@ fn long_list_of_keys_comes_in_pages() {
 #[test]
 fn operations_read_few_rows_of_a_large_collection() {
     let place = Box::new(with_update(5, 4, &push(0), Place::end));
-    let between =
-        StoreOp::PushBetween { key: key(), value: key(), after: Some(place.clone()), before: None };
+    let between = StoreOp::PushBetween {
+        key: key(),
+        value: key(),
+        after: Some(place.clone()),
+        before: None,
+        ttl_ms: None,
+    };
     let cases: [(Fill, _); 5] = [
         (add, add(0)),
         (insert, StoreOp::Remove { key: key(), element: name(5) }),
@@ -197,11 +202,15 @@ fn head_of_a_queue_does_not_pass_its_removed_rows() {
 fn first_fold(store: &mut Store, additions: u64) -> StoreOp {
     store.settled(&Timestamp::from_iter([additions, additions]));
     for _ in 0..2 {
-        let tick = store.tick(FOLD_AFTER_MS).unwrap();
-        assert!(matches!(tick, StoreOp::Tick(_)), "the additions are young");
+        assert_eq!(next_fold(store), None, "the additions are young");
+        let tick = store.tick(&store.timeouts()).unwrap();
         with_update(0, 0, &tick, |update| store.apply(update));
     }
-    store.tick(0).unwrap()
+    next_fold(store).unwrap()
+}
+
+fn next_fold(store: &Store) -> Option<StoreOp> {
+    store.tick(&[Timeout { position: 0, after_ms: 0 }])
 }
 
 #[test]
@@ -212,9 +221,8 @@ fn counter_keeps_only_its_recent_additions() {
 
     let mut next = Some(first_fold(&mut store, 2_990));
     while let Some(fold) = next {
-        assert_eq!(store.tick_interval_ms(), 0);
         with_update(0, 0, &fold, |update| store.apply(update));
-        next = store.tick(0);
+        next = next_fold(&store);
     }
 
     let rows = store.keys.rows.get(&key()).unwrap().tallies.as_ref().unwrap().counter.rows;
@@ -288,7 +296,7 @@ fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
         store.limits.step_rows = 0;
         with_update(4_002, deleted, &deletion, |update| store.apply(update));
         store.limits = Limits::default();
-        let fold = if is_fold_first { early } else { store.tick(0).unwrap() };
+        let fold = if is_fold_first { early } else { next_fold(&store).unwrap() };
 
         with_update(4_003, 0, &fold, |update| store.apply(update));
 
@@ -301,36 +309,20 @@ fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
 }
 
 #[test]
-fn long_pass_of_folds_delays_no_expiry() {
+fn pass_of_folds_delays_no_eviction() {
     let mut store = filled(200, add);
     first_fold(&mut store, 200);
-    store.limits.step_rows = 1;
-    let lease = StoreOp::Write { key: name(0), value: Blob::Text(key()), ttl_ms: Some(25) };
+    let lease = StoreOp::Lock { key: name(0), holder: key(), ttl_ms: 25, fence: None };
     with_update(201, 0, &lease, |update| store.apply(update));
 
-    let are_folds = [202, 203, 204, 205, 206, 207].map(|number| {
-        let tick = store.tick(10).unwrap();
-        with_update(number, number - 1, &tick, |update| store.apply(update));
-        matches!(tick, StoreOp::Fold(_))
-    });
-
-    assert_eq!(are_folds, [true, false, true, true, false, true]);
-    assert_eq!(store.answer(&StoreQuery::Get(name(0))), StoreAnswer::Values(Vec::new()));
+    assert!(matches!(store.tick(&store.timeouts()), Some(StoreOp::Evict(_))));
 }
 
 #[test]
-fn ticks_are_rare_while_each_deadline_is_far() {
-    let op = StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: Some(3_600_000) };
-    let mut store = Store::default();
-    with_update(1, 0, &op, |update| store.apply(update));
+fn expiring_additions_need_no_vote() {
+    let store = filled(200, |_| StoreOp::Add { key: key(), amount: 1, ttl_ms: Some(1) });
 
-    let mut ticks = 0;
-    while let Some(tick) = store.tick(store.tick_interval_ms()) {
-        with_update(2, 1, &tick, |update| store.apply(update));
-        ticks += 1;
-    }
-
-    assert!(ticks < 100 && store.deadlines.now_ms() < 3_602_000, "{ticks}");
+    assert_eq!(store.timeouts(), []);
 }
 
 #[test]
@@ -350,30 +342,23 @@ fn store_is_consistent_after_a_loss_of_rows() {
 }
 
 #[test]
-fn tick_does_not_pass_the_rows_of_started_keys() {
-    let write = |store: &mut Store, number, ttl_ms| {
-        let op =
-            StoreOp::Write { key: name(number), value: Blob::Text(key()), ttl_ms: Some(ttl_ms) };
-        with_update(number, 0, &op, |update| {
-            store.apply(AppliedUpdate { time_ms: number, ..update })
-        });
+fn expiry_does_not_pass_the_removed_rows_again() {
+    let write = |number| StoreOp::Write {
+        key: name(number),
+        value: Blob::Text(key()),
+        ttl_ms: Some(number),
     };
-    let mut store = Store::default();
-    for number in 1..=2_600 {
-        write(&mut store, number, 60_000);
+    let (mut store, disk) = on_disk(&filled(2_600, write));
+    for number in 2_601..=2_610 {
+        let expiry = store.expiry(3_000).unwrap();
+        with_update(number, number - 1, &expiry, |update| store.apply(update));
     }
-    let (mut store, disk) = on_disk(&store);
-    for number in 2_601..=2_604 {
-        let tick = store.tick(1).unwrap();
-        with_update(number, number - 1, &tick, |update| store.apply(update));
-    }
-    write(&mut store, 2_605, 1_000);
     disk.reads.store(0, Relaxed);
 
-    let Some(StoreOp::Tick(tick)) = store.tick(1) else { panic!() };
+    let expiry = store.expiry(3_000).unwrap();
 
-    assert_eq!(tick.started[..2], [name(2_605), name(801)]);
-    assert!((199..300).contains(&disk.reads.load(Relaxed)));
+    assert_eq!(Store::keys_of_update(&expiry)[0], Keys::One(&name(2_001)));
+    assert!((199..500).contains(&disk.reads.load(Relaxed)), "{:?}", disk.reads);
 }
 
 #[test]
@@ -440,13 +425,14 @@ fn long_names_and_deep_places_are_refused() {
         let after = Some(Box::new(place.parse().unwrap()));
         [
             StoreOp::Put { key: long(), value: key() },
-            StoreOp::Insert { key: key(), element: long() },
-            StoreOp::SetField { key: key(), field: long(), value: key() },
+            StoreOp::Insert { key: key(), element: long(), ttl_ms: None },
+            StoreOp::SetField { key: key(), field: long(), value: key(), ttl_ms: None },
             StoreOp::PushBetween {
                 key: "n".repeat(NAME_BYTES_MAX),
                 value: key(),
                 after,
                 before: None,
+                ttl_ms: None,
             },
         ]
     };
@@ -498,19 +484,19 @@ fn name(number: u64) -> String {
 }
 
 fn add(_: u64) -> StoreOp {
-    StoreOp::Add { key: key(), amount: 1 }
+    StoreOp::Add { key: key(), amount: 1, ttl_ms: None }
 }
 
 fn insert(number: u64) -> StoreOp {
-    StoreOp::Insert { key: key(), element: name(number) }
+    StoreOp::Insert { key: key(), element: name(number), ttl_ms: None }
 }
 
 fn set_field(number: u64) -> StoreOp {
-    StoreOp::SetField { key: key(), field: name(number), value: key() }
+    StoreOp::SetField { key: key(), field: name(number), value: key(), ttl_ms: None }
 }
 
 fn push(number: u64) -> StoreOp {
-    StoreOp::Push { key: key(), value: name(number) }
+    StoreOp::Push { key: key(), value: name(number), ttl_ms: None }
 }
 
 /// Calls `run` with an update of rm0 whose client had seen the first `seen` updates.

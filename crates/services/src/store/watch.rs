@@ -68,7 +68,7 @@ fn hash(update: RequestId, key: &str) -> u64 {
 impl Store {
     /// Returns the keys that an update may only renew, each with a digest of its item before the update.
     pub(super) fn renewable<'a>(&self, op: &'a StoreOp) -> Vec<(&'a str, u64)> {
-        if self.deadlines.is_empty() || op.changes().is_empty() {
+        if self.deadlines.is_empty() && self.leases.is_empty() || op.changes().is_empty() {
             return Vec::new();
         }
         let keys = Self::keys_of_update(op).into_iter().filter_map(|keys| match keys {

@@ -24,7 +24,8 @@ use crate::{
     protocol::{Gossip, ManagerState, Message, Sequencing},
     transport::{Link, canonical},
     wire::{
-        Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, Rejection,
+        ClockReading, Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink,
+        Rejection,
     },
 };
 use chinwag_proto::{
@@ -361,13 +362,13 @@ impl Peers {
         arrival: &Arrival<'_>,
     ) -> Result<DropReason, HostError> {
         let (now, from) = arrival.time_and_address();
-        if let Packet::Heartbeat { replica_ts: peer_ts } = arrival.packet {
+        if let Packet::Heartbeat { replica_ts: peer_ts, .. } = arrival.packet {
             let replica_ts = cx.machine.replica().replica_ts().clone();
             if replica_ts.weight() == 0 && peer_ts.weight() > 0 {
                 return Err(HostError::OtherCluster { from });
             }
             let reply = if peer_ts.weight() == 0 && replica_ts.weight() > 0 {
-                Packet::Heartbeat { replica_ts }
+                Packet::Heartbeat { replica_ts, sent_at: Duration::ZERO }
             } else {
                 Packet::Rejected {
                     to: arrival.instance,
@@ -424,8 +425,8 @@ impl Peers {
         // With this report, the peer finds the difference too.
         match arrival.packet {
             Packet::Message(Message::Gossip(Gossip { ts: peer_ts, .. }))
-            | Packet::Heartbeat { replica_ts: peer_ts } => {
-                peer.send_report(peer_ts, Vec::new(), &cx.machine, &mut cx.outbox);
+            | Packet::Heartbeat { replica_ts: peer_ts, .. } => {
+                peer.send_report(peer_ts, Vec::new(), None, &cx.machine, &mut cx.outbox);
             }
             Packet::HeartbeatReply(_) => peer.liveness.on_reply(now),
             _ => {}
@@ -499,7 +500,7 @@ impl Peers {
         replica_ts: &Timestamp,
         outbox: &mut Outbox,
     ) {
-        let heartbeat = || Packet::Heartbeat { replica_ts: replica_ts.clone() };
+        let heartbeat = || Packet::Heartbeat { replica_ts: replica_ts.clone(), sent_at: now };
         let mut must_search = false;
         for peer in self.active_mut() {
             if peer.liveness.probe(now) || also.contains(&peer.id) {
@@ -518,11 +519,23 @@ impl Peers {
     }
 
     /// Answers the heartbeat of a peer that has the records in `peer_ts`.
-    pub fn on_heartbeat(&mut self, cx: &mut Context, peer: ReplicaId, peer_ts: &Timestamp) {
+    pub fn on_heartbeat(
+        &mut self,
+        cx: &mut Context,
+        peer: ReplicaId,
+        peer_ts: &Timestamp,
+        clock: Option<ClockReading>,
+    ) {
         let others = self.active().filter(|other| other.id != peer);
         let moved = others
             .filter_map(|other| other.heard_from(cx.now).filter(|at| Some(*at) != other.address));
-        self.all[peer.index()].send_report(peer_ts, moved.collect(), &cx.machine, &mut cx.outbox);
+        self.all[peer.index()].send_report(
+            peer_ts,
+            moved.collect(),
+            clock,
+            &cx.machine,
+            &mut cx.outbox,
+        );
         self.all[peer.index()].liveness.on_heartbeat(cx.now);
     }
 
@@ -932,8 +945,10 @@ impl Peer {
         let heard = self.identity.address();
         let configured = self.address.filter(|at| Some(*at) != heard);
         for to in [heard, configured].into_iter().flatten().filter(|at| *at != duplicate) {
-            outbox
-                .queue_addressed(to.into(), &Packet::Heartbeat { replica_ts: replica_ts.clone() });
+            outbox.queue_addressed(
+                to.into(),
+                &Packet::Heartbeat { replica_ts: replica_ts.clone(), sent_at: Duration::MAX },
+            );
         }
     }
 
@@ -953,11 +968,13 @@ impl Peer {
         &self,
         peer_ts: &Timestamp,
         moved: Vec<SocketAddr>,
+        clock: Option<ClockReading>,
         machine: &StateMachine,
         outbox: &mut Outbox,
     ) {
         let mut report = self.history.report(self.id, peer_ts, machine);
         report.moved = moved;
+        report.clock = clock;
         if self.is_newer {
             // The row in the timestamp table belongs to an earlier member.
             report.replica_ts = Timestamp::zero(1);
@@ -992,7 +1009,7 @@ mod tests {
         let mut lifecycle = Lifecycle::start(&config(), Duration::ZERO, &parts.machine);
         let mut peers = Peers::new(&config(), 1, Duration::ZERO);
         peers.set_address(PEER, address(1));
-        let packet = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
+        let packet = Packet::Heartbeat { replica_ts: MEMBERS.zero(), sent_at: Duration::ZERO };
         let mut header = header(Sender::Replica(PEER)).clone();
         header.instance = InstanceId { directory: 7, process: 2 };
 

@@ -177,6 +177,10 @@ impl Requests {
         Ok(())
     }
 
+    pub fn has_dated_token(&self) -> bool {
+        self.token_time_ms > 0
+    }
+
     // ---- submission ----
 
     /// Checks that the replicas can process an operation.
@@ -232,7 +236,7 @@ impl Requests {
 
     /// Sends an update with an idempotency key at once, because its identifier covers the dependencies.
     ///
-    /// Only the key and the tokens decide its period and its time, because they are equal in all repetitions.
+    /// Only the tokens decide its period and its time, because they are equal in all repetitions.
     pub fn submit_keyed(
         &mut self,
         cx: &mut Context<'_>,
@@ -246,7 +250,7 @@ impl Requests {
         }
         Self::check_op(cx.setup.codec, &op)?;
         let own_id = self.next_id();
-        let time_ms = key.time_ms.unwrap_or(self.token_time_ms);
+        let time_ms = self.token_time_ms;
         let version = key.version.unwrap_or(cx.setup.codec.service.version);
         let of_key = key.identifier(self.seen(), self.token_period, time_ms, version);
         self.dispatcher.restart(RequestId { client, ..of_key }, self.seen().clone());

@@ -98,13 +98,7 @@ fn idle_session_asks_for_the_period_first() {
 #[test]
 fn keyed_update_has_the_period_of_its_token() {
     let token = session_in(7).token();
-    let key = IdempotencyKey {
-        name: "order".into(),
-        number: 0,
-        operation: [1; 32],
-        time_ms: None,
-        version: None,
-    };
+    let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], version: None };
     let mut session = session_in(40);
     session.restart(START, ClientId(1));
     session.merge_token(&token).unwrap();
@@ -122,13 +116,8 @@ fn keyed_update_has_the_period_of_its_token() {
 #[test]
 fn keyed_update_has_another_identifier_in_another_version() {
     let identifier = |op: ErasedOp| {
-        let key = IdempotencyKey {
-            name: "order".into(),
-            number: 0,
-            operation: [1; 32],
-            time_ms: None,
-            version: None,
-        };
+        let key =
+            IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], version: None };
         let mut session = session_in(7);
         session.setup.codec.service = op.service();
         session.submit(START, Operation::Keyed { client: key.client_id(), key, op }).unwrap();

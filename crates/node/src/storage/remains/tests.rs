@@ -92,7 +92,8 @@ fn pairs_of_rows() -> impl Iterator<Item = (usize, usize)> {
 
 /// Returns a replica whose sets `a` and `b` have this element.
 fn with_sets(element: &str) -> Replica {
-    let insert = |key: &str| StoreOp::Insert { key: key.into(), element: element.into() };
+    let insert =
+        |key: &str| StoreOp::Insert { key: key.into(), element: element.into(), ttl_ms: None };
     after(empty_replica(STORE, 2), [store_change(1, insert("a")), store_change(2, insert("b"))])
 }
 

@@ -66,8 +66,8 @@ fn update_needs_rights_for_every_key() {
         assert_eq!(status(op), 403, "{op}");
     }
     let nested = batch(&[], &[batch(&[], &[put("read/1")])]);
-    let tick = json!({ "tick": { "now_ms": 1, "swept_ms": 1, "started": [], "expired": [] } });
-    assert_eq!([status(&nested), status(&tick)], [422, 422]);
+    let expiry = json!({ "expire": { "now_ms": 1, "expired": [] } });
+    assert_eq!([status(&nested), status(&expiry)], [422, 422]);
     let all = cluster.ask(0, "GET kv", &[("Authorization", OPERATOR)], "").body;
     assert_eq!(all, json!({ "entries": [] }));
     let changes = [put("own/1"), put("write/1"), json!({ "delete_prefix": "write/2" })];
@@ -98,7 +98,7 @@ fn reads_and_conditions_need_rights_for_every_key() {
 }
 
 #[test]
-fn watcher_gets_only_its_part_of_batches_and_ticks() {
+fn watcher_gets_only_its_part_of_batches_and_expiries() {
     let cluster = cluster();
     let mut watchers = Vec::new();
     for url in &cluster.urls {
@@ -125,7 +125,7 @@ fn watcher_gets_only_its_part_of_batches_and_ticks() {
             &[r#""cleared":["own/"]"#]
         } else {
             &[
-                r#""expired":["own/2"]"#,
+                r#""expired":[{"key":"own/2","part":"value"}]"#,
                 r#""put":{"key":"own/1""#,
                 r#"{"delete"#,
                 r#""write":{"key":"own/2""#,

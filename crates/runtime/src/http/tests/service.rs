@@ -1,6 +1,6 @@
 //! Updates and queries of a user-defined service.
 
-use super::common::{Cluster, open_to_all};
+use super::common::{Cluster, begin, open_to_all, read_until};
 use chinwag_proto::{AppliedUpdate, Order, RequestId, Service};
 use chinwag_services::Store;
 use serde::{Deserialize, Serialize};
@@ -144,28 +144,20 @@ fn update_with_the_same_key_is_applied_once() {
 }
 
 #[test]
-fn update_with_a_key_has_the_time_of_its_client() {
+fn update_with_a_key_needs_a_token_with_a_time() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
-    let old_token = cluster.ask(0, "GET session", &[], "").session;
-    let send = |value: &str, time: &[(&str, &str)]| {
-        let op = json!({ "set_field": { "key": "flags", "field": "beta", "value": value } });
-        let headers =
-            [&[("Idempotency-Key", value), ("Chinwag-Session", &old_token)], time].concat();
-        let status = cluster.ask(0, "POST update", &headers, &op.to_string()).status;
-        (status, cluster.ask(0, "GET kv/flags", &[], "").body["values"][0]["map"]["beta"].clone())
+    let mut watch = begin(&cluster.urls[0], "GET watch?key=hits", &[], "");
+    let event = read_until(&mut watch, "position");
+    let (_, position) = event.split_once(r#""position":""#).unwrap();
+    let op = json!({ "add": { "key": "hits", "amount": 1, "ttl_ms": 600_000 } }).to_string();
+    let send = |token: &str| {
+        cluster.ask(0, "POST update", &[("Idempotency-Key", "a"), ("Chinwag-Session", token)], &op)
     };
 
-    let found = [
-        send("second", &[("Chinwag-Time", "2000")]),
-        send("first", &[("Chinwag-Time", "1000")]),
-        send("first", &[("Chinwag-Time", "3000")]),
-        send("first", &[("Chinwag-Time", "soon")]),
-        send("now", &[]),
-    ];
+    let refused = send(position.split(['-', '"']).next().unwrap());
+    let repeated = send(&refused.session);
 
-    let expected =
-        [(200, "second"), (200, "second"), (422, "second"), (400, "second"), (200, "now")];
-    assert_eq!(found, expected.map(|(status, value)| (status, json!(value))));
+    assert_eq!([refused.status, repeated.status], [428, 200]);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn elements_come_in_pages() {
 
     let page = |element: &str, next: Option<&str>| {
         let values = json!([{ "set": [element] }]);
-        json!({ "elements": { "values": values, "total": "2", "next": next } })
+        json!({ "elements": { "values": values, "total": "2", "next": next, "ttls_ms": [] } })
     };
     assert_eq!([first.body, second.body], [page("blue", Some("set:blue")), page("red", None)]);
     assert_eq!(wrong.status, 400);
@@ -92,7 +92,10 @@ fn description_has_every_path_and_method() {
         }
     }
     let item = &description["components"]["schemas"]["service.Item"];
-    assert_eq!(item["required"], json!(["key", "version", "values", "earlier_ttls_ms"]));
+    assert_eq!(
+        item["required"],
+        json!(["key", "version", "values", "earlier_ttls_ms", "has_expiring_parts"])
+    );
     let problem = &description["components"]["schemas"]["Problem"];
     let fields: Vec<_> =
         problem["required"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
