@@ -75,6 +75,91 @@ fn client_fails_over_and_a_restart_loses_nothing() {
     assert_eq!(cluster.value(0), cluster.value(2));
 }
 
+/// Lets rm0 crash with an update of this client that no peer has.
+fn crash_with_update(cluster: &Cluster<Store>, client: &Client<Store>) {
+    cluster.assert_converged();
+    cluster.isolate(0);
+    client.set_route(Route::Only(ReplicaId(0)));
+    set(client, "lost");
+    client.set_route(Route::Fastest);
+    cluster.crash(0);
+}
+
+fn is_lost<T>(result: Result<T, ClientError>) -> bool {
+    matches!(result, Err(ClientError::SessionLost { .. }))
+}
+
+#[test]
+fn lost_session_is_reported_to_clones_watches_and_leases() {
+    let cluster = Cluster::<Store>::new(3);
+    let client = cluster.client();
+    let clone = client.clone();
+    let lease = Lease::acquire(&cluster.config(), &client, "lock", SECOND * 60, None).unwrap();
+    crash_with_update(&cluster, &client);
+    client.subscribe(&StoreQuery::Get("flags".into()), Since::Now).unwrap();
+
+    assert!(is_lost(client.next_notification(SECOND * 5)));
+
+    assert!(!lease.is_held());
+    assert!(is_lost(clone.catch_up()));
+    assert_eq!([flag(&client), flag(&clone)], [None, None]);
+    assert!(client.next_notification(SECOND).unwrap().unwrap().answer.is_some());
+}
+
+#[test]
+fn client_that_only_posts_begins_again() {
+    let cluster = Cluster::<Store>::new(2);
+    let client = cluster.client();
+    let post = |key: &str| client.post(StoreOp::Put { key: key.into(), value: "1".into() });
+    crash_with_update(&cluster, &client);
+
+    let mut losses = 0;
+    for _ in 0..50 {
+        losses += u32::from(is_lost(post("early")));
+        cluster.advance(SECOND / 10);
+    }
+    let before = cluster.value(1);
+    post("late").unwrap();
+    client.flush().unwrap();
+
+    assert_eq!(losses, 1);
+    assert_ne!(cluster.value(1), before);
+}
+
+#[test]
+fn named_session_waits_for_a_crashed_replica() {
+    let cluster = Cluster::<Store>::new(3);
+    let client = cluster.client();
+    client.merge_token(&cluster.client().token()).unwrap();
+    crash_with_update(&cluster, &client);
+
+    let query = client.query(StoreQuery::Get("flags".into())).unwrap_err();
+    let update = client.update(StoreOp::Delete("flags".into())).unwrap_err();
+    cluster.restart(0);
+
+    for error in [query, update] {
+        assert!(matches!(error, ClientError::DependencyUnavailable(_)), "{error}");
+    }
+    assert_eq!(flag(&client), Some("lost".into()));
+}
+
+#[test]
+fn busy_member_that_is_cut_off_blocks_no_ordered_update() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.isolate(0);
+    cluster.advance(SECOND * 4);
+    for _ in 0..20 {
+        set(&cluster.client_at(0), "busy");
+    }
+
+    for key in ["a", "b", "c"] {
+        let put = StoreOp::Put { key: key.into(), value: "1".into() };
+        let client = cluster.client();
+        client.update(put.only_if(Condition::Absent(key.into()))).unwrap();
+        client.synchronize().unwrap();
+    }
+}
+
 #[test]
 fn each_partition_is_a_side_of_its_own() {
     let cluster = Cluster::<Store>::new(4);

@@ -13,7 +13,7 @@ use crate::{
 use chinwag_node::{
     config::Config,
     protocol::ServiceTable,
-    session::{Acknowledged, ClientError, REQUEST_TIMEOUT, Route},
+    session::{Acknowledged, ClientError, REQUEST_TIMEOUT, Route, Scope},
     wire::{Codec, MESSAGE_BYTES_MAX, NotificationKind, Position, Schema, SessionToken, Since},
 };
 use chinwag_proto::{Order, Refusal, ReplicaId, Service};
@@ -62,10 +62,9 @@ pub struct CallArgs {
     /// Send the request to this replica only.
     #[arg(long = "replica", value_name = "NUMBER")]
     at: Option<u16>,
-    /// Begin with the state of the nearest replica, and do not wait for distant ones. The request can miss
-    /// updates that other replicas have acknowledged.
+    /// First learn the updates of all reachable replicas, also of those at other sites.
     #[arg(long)]
-    nearest: bool,
+    catch_up: bool,
     /// How long to wait before giving up, in milliseconds [default: 10000, and 20 round trips].
     #[arg(long)]
     timeout_ms: Option<u64>,
@@ -116,7 +115,7 @@ pub struct QueryArgs {
 #[derive(Args, Default)]
 struct FenceArgs {
     /// Read every ordered update that was acknowledged before. This needs a majority of the replicas.
-    #[arg(long, conflicts_with = "nearest")]
+    #[arg(long)]
     fresh: bool,
 }
 
@@ -181,10 +180,9 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
         op = ErasedOp::new::<Store>(op.into_typed::<Store>().only_if(guard.clone()));
     }
     let (mut client, session) = session(service.table, args, &config)?;
-    // A session with a history builds on that history.
-    if args.nearest && client.seen().entries().all(|(_, count)| count == 0) {
+    if args.catch_up {
         let order = Some(ErasedService::order(&op));
-        client.catch_up_nearest(order).map_err(|error| to_cli_error(&error))?;
+        client.catch_up_with(order, Scope::Cluster).map_err(|error| to_cli_error(&error))?;
     }
     let result = send_update(service, &mut client, op, args.json)
         .map_err(|error| lock::explain(&error, &guards));
@@ -267,10 +265,11 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
         client.set_route(Route::Fastest);
         client.synchronize().map_err(|error| to_cli_error(&error))?;
         client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
-    }
-    // Otherwise, a query directly after an update could miss it.
-    else if !args.nearest && args.session.is_none() && args.token.is_none() && args.at.is_none() {
+    } else if args.catch_up {
         client.catch_up().map_err(|error| to_cli_error(&error))?;
+    } else if args.session.is_none() && args.token.is_none() && args.at.is_none() {
+        // Otherwise, the first answer of a watch could miss an update directly before it.
+        client.catch_up_with(None, Scope::Site).map_err(|error| to_cli_error(&error))?;
     }
     let result = match since {
         Some(_) if options.raw => Err(CliError::usage("--raw is only for `query get KEY`")),
@@ -347,14 +346,15 @@ fn send_update(
     as_json: bool,
 ) -> Result<(), ClientError> {
     let Acknowledged { id, ts, outcome } = client.update(op.clone())?;
-    // The update is recorded, so an error of this query does not matter.
+    // The update is recorded, so an error of this query does not matter. The token must still cover it.
+    let token = client.token();
     let answer = (service.follow_up_query)(&op).and_then(|query| client.query(query).ok());
-    let remark = answer.and_then(|answer| (service.warning)(&op, &answer));
+    let remark = answer.as_ref().and_then(|answer| (service.warning)(&op, answer));
     let position = (ErasedService::order(&op) != Order::Causal).then(|| ts.ordered());
     let outcome = outcome.filter(|decided| *decided != op);
     match (as_json, position) {
         (true, _) => {
-            let token = client.token();
+            let token = if answer.is_some() { client.token() } else { token };
             let done = json!({
                 "id": id, "ts": ts, "position": position, "remark": remark, "token": token,
                 "outcome": outcome.as_ref().and_then(|op| serde_json::to_value(op).ok()),
@@ -429,7 +429,8 @@ fn print_changes(
             Ok(None) => continue,
             Err(error) if !has_begun || ends_watch(&error) => return Err(to_cli_error(&error)),
             Err(error) => {
-                if !std::mem::replace(&mut is_lost, true) {
+                let begins_again = matches!(error, ClientError::SessionLost { .. });
+                if !std::mem::replace(&mut is_lost, true) || begins_again {
                     eprintln!(
                         "{}: the watch is interrupted, and keeps trying: {error}",
                         program_name()
@@ -479,6 +480,7 @@ fn ends_watch(error: &ClientError) -> bool {
         error,
         ClientError::TimedOut { .. }
             | ClientError::DependencyUnavailable(_)
+            | ClientError::SessionLost { .. }
             | ClientError::NoAddress(_)
             | ClientError::Refused(Refusal::Overloaded | Refusal::Damaged)
     )
@@ -487,12 +489,13 @@ fn ends_watch(error: &ClientError) -> bool {
 /// Adds the exit code to the error of a request.
 pub fn to_cli_error(error: &ClientError) -> CliError {
     let code = match error {
-        ClientError::OutcomeUnknown { .. } => 3,
+        _ if !error.had_no_effect() => 3,
         ClientError::TooLarge(_)
         | ClientError::UnencodableRequest(_)
         | ClientError::Invalid(_)
         | ClientError::Refused(Refusal::Invalid) => 2,
         ClientError::DependencyUnavailable(_)
+        | ClientError::SessionLost { .. }
         | ClientError::Refused(Refusal::Restored | Refusal::UnknownSession) => 6,
         _ => 1,
     };

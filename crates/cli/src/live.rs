@@ -14,7 +14,7 @@ use crate::{
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    session::KnownReplica,
+    session::{KnownReplica, Scope},
     transport::Clock,
 };
 use chinwag_proto::{Order, ReplicaId};
@@ -148,7 +148,7 @@ impl SnapshotCache {
             _ => {
                 let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
                 // The first reply shows a change, and a later call gets the new members.
-                let _ = client.catch_up_nearest(Some(Order::Causal));
+                let _ = client.catch_up_with(Some(Order::Causal), Scope::Nearest);
                 let mut snapshot = cluster(&self.main, &client.known_replicas());
                 snapshot["links"] = json!(self.links.all());
                 let text = snapshot.to_string();

@@ -305,6 +305,7 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
     for peer in 1..3 {
         let packet = Packet::HeartbeatReply(PeerReport {
             moved: Vec::new(),
+            overdue: Vec::new(),
             replica_ts: GROUP.zero(),
             digests: Vec::new(),
             promises: Default::default(),

@@ -276,6 +276,11 @@ impl Holding {
         }
     }
 
+    /// Ends the lease, because its holder may no longer see the writes of earlier holders.
+    pub(crate) fn on_session_lost(&self) {
+        self.validity.lock().unwrap_or_else(PoisonError::into_inner).end = None;
+    }
+
     /// Returns the condition of a guarded write.
     pub fn guard(&self) -> Condition {
         Condition::Holder { key: self.terms.key.clone(), holder: self.terms.holder.clone() }

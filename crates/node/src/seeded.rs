@@ -23,6 +23,8 @@ pub enum SeededBug {
     ComparesOnlyCounts,
     /// A write replaces only the values that its session has seen, and not all that its replica has.
     SkipsCatchUp,
+    /// A session keeps waiting for updates that no reachable replica can get.
+    AwaitsUnreachableUpdates,
 }
 
 thread_local! {

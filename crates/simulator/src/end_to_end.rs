@@ -4,6 +4,7 @@
 //! The checkers of other runs follow the state of every replica, which restores, old copies and upgrades
 //! would confuse. Here, `oracle.rs` knows only the responses, the notifications and the durable data.
 
+mod availability;
 mod connection;
 mod console;
 mod gateway;
@@ -28,7 +29,7 @@ use crate::{
 use chinwag_node::session::{self, ClientError, Route};
 use chinwag_proto::ReplicaId;
 use chinwag_services::StoreOp;
-use connection::Connection;
+use connection::{Completed, Connection};
 use gateway::Gateway;
 use holder::Holder;
 use operator::Operator;
@@ -125,13 +126,7 @@ impl EndToEnd {
         }
 
         let entry = self.oracle.new_lock_update(op);
-        connection.submit(&mut self.cluster, session::Operation::Update(entry.clone().erased()));
-        let result = loop {
-            match connection.poll(&mut self.cluster) {
-                Some(result) => break result,
-                None => self.pass(1),
-            }
-        };
+        let result = self.call(&mut connection, session::Operation::Update(entry.clone().erased()));
         connection.close(&mut self.cluster);
         match result {
             Ok(_) => self.oracle.on_acknowledged(&mut self.cluster.counts, &entry),
@@ -139,6 +134,17 @@ impl EndToEnd {
             Err(_) => return None,
         }
         Some(true)
+    }
+
+    /// Lets time pass until an operation has ended.
+    fn call(&mut self, connection: &mut Connection, operation: session::Operation) -> Completed {
+        connection.submit(&mut self.cluster, operation);
+        loop {
+            match connection.poll(&mut self.cluster) {
+                Some(result) => return result,
+                None => self.pass(1),
+            }
+        }
     }
 
     /// Drops the rest of the plan, ends the faults, and makes all checks of the end of a run.
@@ -339,6 +345,12 @@ impl Simulation for EndToEnd {
             subscriber.close(&mut self.cluster);
         }
         None
+    }
+
+    fn check_availability(&mut self) {
+        if let Err(property) = self.crash_under_client() {
+            self.cluster.fail(property);
+        }
     }
 
     fn check_rest(&mut self) {

@@ -56,6 +56,7 @@ features! {
     Restore: "restores of the whole cluster",
     DirectoryRestore: "of these, from the directory of a survivor",
     LostSession: "sessions refused after a loss",
+    SessionBegunAgain: "sessions that began again after a crash",
     Acknowledgement: "updates of users that were acknowledged",
     LostUpdate: "of these, lost by a decision of the operator",
     Reader: "readers that have applied an update",

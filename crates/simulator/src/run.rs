@@ -52,6 +52,9 @@ pub(crate) trait Simulation {
 
     /// Makes further checks after everything has ended.
     fn check_rest(&mut self) {}
+
+    /// Checks that clients get over a last crash in time.
+    fn check_availability(&mut self) {}
 }
 
 impl<C: Checker> Simulation for Cluster<C> {
@@ -110,7 +113,9 @@ fn complete(mut simulation: impl Simulation) -> RunResult {
 fn run_phases(simulation: &mut impl Simulation) -> Option<u64> {
     let faults_end = simulation.cluster().plan.settings.faults_end_ms * 1_000;
     run_until(simulation, faults_end)?;
-    finish(simulation)
+    let healed = finish(simulation)?;
+    simulation.check_availability();
+    Some(healed)
 }
 
 /// Ends the faults, and runs until convergence. Returns how long this took.

@@ -198,8 +198,10 @@ fn blocked_query_names_the_replica_that_waits() {
     };
 
     let bound = problem(&mut client, Route::Only(ReplicaId(2)));
-    // After a write on the other side too, no replica has all updates of the session.
-    client.update(1).unwrap();
+    // With a write on the other side too, no replica has all updates of the session.
+    let mut other = cluster.client_of(2, TIMEOUT);
+    other.update(1).unwrap();
+    client.merge_token(&other.token()).unwrap();
     let free = problem(&mut client, Route::Fastest);
 
     assert!(bound.contains("rm2 has not received rm0's update 1, which"), "{bound}");
@@ -227,7 +229,7 @@ fn update_with_lost_dependencies_names_them() {
     let error = client.update(1).unwrap_err();
     assert!(!error.had_no_effect(), "a copy may be on its way: {error}");
     let ClientError::OutcomeUnknown { refused, missing, .. } = error else { panic!("{error}") };
-    assert_eq!(refused, Some(Refusal::Overloaded));
+    assert_eq!(refused, Some(Refusal::MissingDependency));
     assert_eq!(missing.unwrap().missing, PHANTOM);
 
     let accepting = cluster(3);

@@ -168,6 +168,19 @@ fn restore_ends_the_sessions_that_saw_later_updates() {
 }
 
 #[test]
+fn crash_costs_a_client_one_error() {
+    let plan = plan("faults_end_ms 1000");
+
+    assert_passes_with(&plan, &[Feature::SessionBegunAgain]);
+    #[cfg(feature = "mutants")]
+    {
+        let _bug = chinwag_node::seeded::SeededBug::AwaitsUnreachableUpdates.activate();
+        let end = run(&plan, None, false).end;
+        assert_eq!(end, End::Violated("a crash costs one error, and no outage".into()));
+    }
+}
+
+#[test]
 fn old_and_new_replicas_serve_together() {
     let plan = plan(
         "do 1000 0 update\nfault 2000 upgrade 0 0 300\ndo 3000 0 update\ndo 3000 1 update\ndo 4000 0 query",

@@ -238,6 +238,37 @@ fn new_session_uses_the_nearest_replica() {
     assert!(cluster.now() - start < 10 * MS, "{:?}", cluster.now() - start);
 }
 
+#[test]
+fn new_session_sees_its_own_site_and_waits_for_no_other() {
+    let cluster = Shared::<Counter>::connected(FAST, 250);
+    cluster.set_round_trip((0, 1), 2);
+    cluster.set_round_trip((1, CLIENTS), 8);
+    cluster.set_round_trip((2, CLIENTS), 250);
+    cluster.pass(3 * SECOND);
+    cluster.client_of(1, TIMEOUT).update(7).unwrap();
+    let mut client = cluster.client(0, TIMEOUT);
+    client.build_on_latest(true);
+    let start = cluster.now();
+
+    client.update(1).unwrap();
+
+    assert_eq!(client.query(()).unwrap(), 8);
+    assert!(cluster.now() - start < 100 * MS, "{:?}", cluster.now() - start);
+}
+
+#[test]
+fn origin_is_reachable_while_a_peer_hears_it() {
+    let cluster = Shared::<Counter>::connected(FAST, 200);
+
+    let unreachable = [0, 1].map(|peer| {
+        cluster.sever(peer, 2);
+        cluster.pass(4 * SECOND);
+        cluster.host(0).status().unreachable
+    });
+
+    assert_eq!(unreachable, [vec![], vec![ReplicaId(2)]]);
+}
+
 /// The distant replica answers after the client's usual wait of 200 ms.
 #[test]
 fn catch_up_sees_a_distant_write() {

@@ -198,6 +198,7 @@ fn status(ts: &Timestamp) -> Status {
         ack_replicas: 2,
         full: true,
         was_full: true,
+        unreachable: vec![ReplicaId(2)],
         needs_copy: false,
         cannot_acknowledge: false,
         recovering: true,
@@ -219,6 +220,7 @@ fn status(ts: &Timestamp) -> Status {
             round_trip_us: 150_000,
             in_flight_bytes: 1 << 20,
             loss_permille: 9,
+            is_distant: true,
         }],
         leader_changes: 3,
         divergence: Some(Divergence { peers: vec![ReplicaId(1)], is_outvoted: true }),
@@ -229,5 +231,11 @@ fn status(ts: &Timestamp) -> Status {
 fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
     let key = RecordKey { origin: ReplicaId(1), seq: number };
     let promises = Promises { barrier: number, ..Default::default() };
-    PeerReport { moved: Vec::new(), replica_ts, digests: vec![(key, number)], promises }
+    PeerReport {
+        moved: Vec::new(),
+        overdue: Vec::new(),
+        replica_ts,
+        digests: vec![(key, number)],
+        promises,
+    }
 }

@@ -35,11 +35,11 @@ fn paused_replica_resumes_without_a_message_storm() {
 
 /// The replicas cannot reach each other, and the client is far from the only one with a value.
 #[test]
-fn request_for_the_nearest_state_does_not_wait_for_a_distant_update() {
+fn deletion_after_a_catch_up_removes_a_distant_value() {
     let deployment = Deployment::start(seed());
     deployment.network().set(|from, to| LinkFaults {
         cut: matches!((from, to), (End::Replica(_), End::Replica(_))),
-        latency_ms: if [from, to].contains(&End::Replica(0)) { 0 } else { 400 },
+        latency_ms: if [from, to].contains(&End::Replica(0)) { 0 } else { 100 },
         ..LinkFaults::default()
     });
     put_at_rm1(&deployment, "far");
@@ -47,12 +47,10 @@ fn request_for_the_nearest_state_does_not_wait_for_a_distant_update() {
     patient.client.retry_after_ms = 5_000;
     fs::write(deployment.client_config(), toml_of(&patient)).unwrap();
 
-    text(&call(&deployment, &["update", "--nearest", "put", "door", "near"]));
-    let answer = text(&call(&deployment, &["query", "--nearest", "get", "door"]));
+    text(&call(&deployment, &["update", "--catch-up", "delete", "door"]));
 
-    assert_eq!(answer, "near");
     deployment.network().calm();
-    assert_eq!(deployment.read_replicas()[0]["door"].len(), 2, "the distant value stays");
+    assert!(deployment.read_replicas()[0].get("door").is_none_or(|values| values.is_empty()));
 }
 
 #[test]

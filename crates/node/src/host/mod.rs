@@ -499,7 +499,11 @@ impl Host {
             data_problem: problem
                 .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
             conflicts: self.peers.conflicts(),
-            links: self.peers.links().take(LAGS_MAX.into()).collect(),
+            unreachable: self.unreachable_origins(),
+            links: match &self.role {
+                Role::Member(_) => self.peers.links().take(LAGS_MAX.into()).collect(),
+                Role::Reader(reader) => reader.following.links().take(LAGS_MAX.into()).collect(),
+            },
             divergence: self.audits.divergence(),
             ..status
         }
@@ -759,7 +763,7 @@ impl Host {
                 self.peers.on_heartbeat(&mut self.cx, peer, &replica_ts);
             }
             (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
-                self.peers.on_heartbeat_reply(now, peer, &report.moved);
+                self.peers.on_heartbeat_reply(now, peer, &report);
                 self.lifecycle.on_report(peer);
             }
             (_, Packet::LossesRequest) => {
@@ -1165,8 +1169,13 @@ impl Host {
         let is_foreign = matches!(sender, Sender::FrontEnd(_))
             && self.cx.outbox.codec().names_other_cluster(header);
         let is_installing = self.role.is_member() && self.installer.is_installing();
-        let candidate =
-            admission::Candidate { envelope, message: &message, is_foreign, is_installing };
+        let candidate = admission::Candidate {
+            envelope,
+            message: &message,
+            is_foreign,
+            is_installing,
+            has_unreachable_dependency: self.has_unreachable_dependency(&message),
+        };
         match self.admission.check(&mut self.cx, &candidate, &self.lifecycle)? {
             Decision::Accept => self.accept(envelope, message)?,
             Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
@@ -1620,6 +1629,28 @@ impl Host {
         manager.membership.members().filter(answers).count()
     }
 
+    /// Returns the origins of which this replica can get no further updates at present.
+    fn unreachable_origins(&self) -> Vec<ReplicaId> {
+        match &self.role {
+            Role::Member(_) => {
+                self.peers.unreachable(self.cx.now, self.cx.machine.replica().replica_ts())
+            }
+            Role::Reader(reader) if reader.following.is_lost() => {
+                let members = self.cx.machine.manager().membership.members();
+                members.chain([ReplicaId::SEQUENCER]).collect()
+            }
+            Role::Reader(_) => Vec::new(),
+        }
+    }
+
+    /// Returns whether a message is an update with dependencies that this replica lacks and cannot get.
+    fn has_unreachable_dependency(&self, message: &Message) -> bool {
+        let Message::Update(Update { prev, .. }) = message else { return false };
+        let replica_ts = self.cx.machine.replica().replica_ts();
+        let is_missing = |origin| prev.get(origin) > replica_ts.get(origin);
+        !replica_ts.covers(prev) && self.unreachable_origins().into_iter().any(is_missing)
+    }
+
     fn needs_copy(&self) -> bool {
         self.damage.is_some()
             || self.peers.have_trimmed_beyond(self.cx.machine.replica().replica_ts())
@@ -1858,6 +1889,7 @@ mod tests {
             digests: Vec::new(),
             promises: Default::default(),
             moved: Vec::new(),
+            overdue: Vec::new(),
         });
         let flow = host.peers.flow(PEER, &MEMBERS.zero());
 

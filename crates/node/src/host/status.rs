@@ -72,6 +72,7 @@ impl Statistics {
             queries: self.queries,
             panic: self.worst_panic(replica).map(Box::new),
             lost: self.lost.iter().copied().take(LOST_PEERS_MAX.into()).collect(),
+            unreachable: Vec::new(),
             ack_replicas: 1,
             full: false,
             was_full: false,

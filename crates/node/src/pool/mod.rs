@@ -117,28 +117,16 @@ pub enum ApiRequest {
 /// The work of a session before it sends a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preparation {
-    /// [`Operation::CatchUp`], or the result of a [`SharedCatchUp`].
+    /// [`Operation::CatchUp`] with the site, or the result of a [`SharedCatchUp`].
     CatchUp(Option<Order>),
-    /// [`Operation::CatchUpNearest`].
-    CatchUpNearest(Option<Order>),
     /// [`Operation::Synchronize`].
     Synchronize,
-}
-
-impl Preparation {
-    /// Returns the preparation for a client that is content with the state of the nearest replica.
-    pub fn nearest(self) -> Self {
-        match self {
-            Self::CatchUp(order) => Self::CatchUpNearest(order),
-            Self::CatchUpNearest(_) | Self::Synchronize => self,
-        }
-    }
 }
 
 impl ApiRequest {
     /// Returns the work that must succeed first.
     ///
-    /// Without a token, a request builds on all that the replicas hold. Otherwise, an update would replace
+    /// Without a token, a request builds on all that its site holds. Otherwise, an update would replace
     /// nothing, and a query directly after an update could miss it.
     pub fn preparation(&self) -> Option<Preparation> {
         match self {

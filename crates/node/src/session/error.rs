@@ -159,6 +159,20 @@ pub enum ClientError {
     /// Try again when the updates have arrived. A new session does not depend on them.
     #[error("dependency unavailable: {0}. Try again later")]
     DependencyUnavailable(UnavailableDependencies),
+    /// The client's own session depended on updates that no reachable replica can get, usually after a crash.
+    /// The client has begun a new session, so further requests work, but can read older data. The earlier
+    /// updates of the old session may still appear.
+    ///
+    /// A session that has got a token never begins again: see [`ClientError::DependencyUnavailable`].
+    #[error(
+        "the session is lost, because it has seen updates that no reachable replica can get. {}. Further \
+         requests use a new session, which can read older data",
+        if *.may_take_effect { "The update may or may not take effect" } else { "The request has no effect" }
+    )]
+    SessionLost {
+        /// Whether an update of this call was sent, and may take effect now or later.
+        may_take_effect: bool,
+    },
     /// The answer exceeds the size limit.
     #[error(
         "the answer takes {bytes} bytes, which is more than four times `value_bytes_max`. Ask for less, or \
@@ -192,7 +206,7 @@ pub enum ClientError {
 impl ClientError {
     /// Returns whether the request certainly has no effect, now or later.
     pub fn had_no_effect(&self) -> bool {
-        !matches!(self, Self::OutcomeUnknown { .. })
+        !matches!(self, Self::OutcomeUnknown { .. } | Self::SessionLost { may_take_effect: true })
     }
 
     /// Turns the error of an earlier update into the error of a request that has waited for it.
@@ -200,6 +214,7 @@ impl ClientError {
     pub fn for_later_request(self) -> Self {
         match self {
             Self::PostFailed { .. } | Self::Stopped | Self::QueueFull => self,
+            Self::SessionLost { .. } => Self::SessionLost { may_take_effect: false },
             _ => Self::EarlierUpdatePending,
         }
     }
@@ -275,8 +290,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "the replica takes no updates, because it is a reader or leaves the cluster"
         }
         Refusal::MissingDependency => {
-            "this session has seen an update that the replica lacks: the replica lost data, or \
-             the session belongs to another cluster"
+            "this session has seen an update that the replica lacks: the replica cannot reach its origin or \
+             has lost data, or the session belongs to another cluster"
         }
         Refusal::Overloaded => {
             "the request would have to wait, but too many are waiting at the replica, or updates of this \

@@ -6,6 +6,7 @@
 //! | `Requests` | for each operation: catch-up, attempts, deadline and result; the protocol's client |
 //! | `ReplicaDirectory` | addresses, the group, and the replica behind each address |
 //! | `Replicas` | response times, status, and the selection of a replica |
+//! | `DependencyCheck` | the search for a replica that can get the updates which the session has seen |
 //! | `Subscription` | the position of the subscription, and its poll |
 //! | `TimelineGuard` | the search for a majority, before the session changes to another timeline |
 //! | `Trust` | the secret and the timeline of the cluster, and the tokens that are not verified yet |
@@ -13,6 +14,7 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
+mod dependencies;
 mod directory;
 mod error;
 mod operation;
@@ -25,22 +27,26 @@ mod timeline_guard;
 mod trust;
 
 use crate::protocol::{ErasedOp, ErasedQuery, ErasedService};
+pub use dependencies::SessionKind;
 pub use directory::{KnownGroup, KnownReplica};
 pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
 pub use operation::{
     Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
 };
 pub use replicas::{PROBE_INTERVAL, Route};
+pub use requests::Scope;
 
 use self::{
+    dependencies::{DependencyCheck, Finding},
     directory::{Contact, ReplicaDirectory, SenderInfo},
     replicas::Replicas,
-    requests::{Requests, Scope},
+    requests::Requests,
     subscription::Subscription,
     timeline_guard::TimelineGuard,
     trust::{Issuer, Trust, Verdict},
 };
 use crate::{
+    lease::Holding,
     protocol::{FrontEndState, Message, Request},
     transport::Link,
     wire::{
@@ -52,7 +58,13 @@ use chinwag_proto::{
     ClientId, MemberName, Refusal, ReplicaId, RequestId, Sender, Service, ServiceTypes, Timeline,
     Timestamp,
 };
-use std::{collections::VecDeque, net::SocketAddr, time::Duration};
+use std::{
+    collections::VecDeque,
+    net::SocketAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use tracing::debug;
 
 /// Maximum number of operations of one session that have no result yet. Further ones fail with
 /// [`ClientError::QueueFull`].
@@ -135,6 +147,11 @@ pub struct Session {
     subscription: Subscription,
     trust: Trust,
     guard: TimelineGuard,
+    dependency_check: Option<DependencyCheck>,
+    /// How often the session was lost, and has begun again.
+    loss_count: u64,
+    /// The leases that end with the session.
+    leases: Vec<Weak<Holding>>,
     outbox: VecDeque<Transmit>,
     next_operation: u64,
     /// The version of the roster for which the requests and the subscription have their receivers.
@@ -171,6 +188,9 @@ impl Session {
             trust: Trust::default(),
             guard: TimelineGuard::default(),
             outbox: VecDeque::new(),
+            dependency_check: None,
+            loss_count: 0,
+            leases: Vec::new(),
             next_operation: 0,
             roster_version: 0,
             setup,
@@ -213,12 +233,7 @@ impl Session {
             Operation::Keyed { key, client, op } => {
                 requests.submit_keyed(&mut cx, id, key, client, op)?;
             }
-            Operation::CatchUp(order) => {
-                requests.submit_catch_up(&cx, id, order, Scope::Cluster)?
-            }
-            Operation::CatchUpNearest(order) => {
-                requests.submit_catch_up(&cx, id, order, Scope::Nearest)?;
-            }
+            Operation::CatchUp(order, scope) => requests.submit_catch_up(&cx, id, order, scope)?,
             Operation::Synchronize => requests.submit_synchronize(&cx, id)?,
             Operation::Flush => requests.submit_flush(&cx, id)?,
             Operation::Status { replicas, wait } => {
@@ -305,8 +320,13 @@ impl Session {
 
     /// Returns when to call [`Session::handle_timeout`]. `None` while the session waits for nothing.
     pub fn next_deadline(&self) -> Option<Duration> {
-        let deadlines =
-            [self.requests.deadline(), self.subscription.deadline(), self.probe_deadline()];
+        let check = self.dependency_check.as_ref().filter(|_| self.can_report_loss());
+        let deadlines = [
+            self.requests.deadline(),
+            self.subscription.deadline(),
+            self.probe_deadline(),
+            check.and_then(DependencyCheck::deadline),
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -343,6 +363,15 @@ impl Session {
     /// If the token cannot be verified at once, requests wait for the reply of a replica. They are never sent
     /// if [`Session::check_tokens`] then returns [`SessionError::NotIssued`] or [`SessionError::Lost`].
     pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
+        self.merge_own_token(token)?;
+        if self.kind() == SessionKind::Own {
+            self.set_kind(SessionKind::Named);
+        }
+        Ok(())
+    }
+
+    /// Merges the token of a session that works for the same client. This does not name the session.
+    pub fn merge_own_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
         self.requests.merge_token(&self.setup, &mut self.trust, token)
     }
 
@@ -386,9 +415,110 @@ impl Session {
         let (requests, subscription, mut cx) = self.split(now);
         requests.restart(&mut cx, client);
         subscription.stop();
-        self.replicas.set_first_choice(None);
-        self.trust.restart();
+        self.forget_dependencies();
         self.advance(now);
+    }
+
+    fn forget_dependencies(&mut self) {
+        self.replicas.set_first_choice(None);
+        self.dependency_check = None;
+        self.trust.restart();
+    }
+
+    // ---- the loss of the session ----
+
+    /// Returns who decides if the updates of the session are out of reach.
+    pub fn kind(&self) -> SessionKind {
+        self.requests.kind()
+    }
+
+    /// Sets who decides if the updates of the session are out of reach. A new session counts as named.
+    pub fn set_kind(&mut self, kind: SessionKind) {
+        self.requests.set_kind(kind);
+        self.dependency_check = None;
+    }
+
+    /// Returns how often the session was lost, and has begun again.
+    pub fn loss_count(&self) -> u64 {
+        self.loss_count
+    }
+
+    /// Lets a lease end when the session is lost.
+    pub fn add_lease(&mut self, holding: &Arc<Holding>) {
+        self.leases.retain(|lease| lease.strong_count() > 0);
+        self.leases.push(Arc::downgrade(holding));
+    }
+
+    /// Ends all operations with [`ClientError::SessionLost`], and all leases, and continues as a session that
+    /// has seen nothing. Does nothing to a named session.
+    pub fn begin_again(&mut self, now: Duration) {
+        if self.kind() == SessionKind::Named {
+            return;
+        }
+        debug!("a session is lost, because no reachable replica can get {:?}", self.seen());
+        self.loss_count += 1;
+        for lease in self.leases.drain(..).filter_map(|lease| lease.upgrade()) {
+            lease.on_session_lost();
+        }
+
+        let (requests, subscription, mut cx) = self.split(now);
+        requests.on_session_lost(&mut cx);
+        subscription.on_session_lost(&requests.dispatcher().state().ts);
+        self.forget_dependencies();
+        self.advance(now);
+    }
+
+    fn can_report_loss(&self) -> bool {
+        self.requests.can_fail() || self.subscription.waiter_count() > 0
+    }
+
+    /// Looks for the updates of the session, if an operation may be waiting for them. Returns whether they
+    /// are out of reach, so that the session must begin again.
+    fn check_dependencies(&mut self, now: Duration) -> bool {
+        let waits = self.kind() == SessionKind::Named;
+        #[cfg(feature = "mutants")]
+        let waits = waits || crate::seeded::SeededBug::AwaitsUnreachableUpdates.is_active();
+
+        if self.replicas.take_dependency_check() {
+            if waits || !self.can_report_loss() {
+                // The statuses explain a timeout.
+                self.replicas.request_all_statuses();
+            } else if self.dependency_check.is_none() {
+                self.dependency_check = Some(DependencyCheck::new(self.seen().clone()));
+            }
+        }
+
+        let can_report = self.can_report_loss();
+        let Some(check) = self.dependency_check.as_mut().filter(|_| can_report) else {
+            return false;
+        };
+        if self.requests.kind() == SessionKind::Lent
+            && self.replicas.only().is_some_and(|only| check.is_unreachable_at(only))
+        {
+            return true;
+        }
+        match check.poll(now, &mut self.replicas, self.requests.needs_member()) {
+            Finding::Undecided => {}
+            Finding::Available => self.dependency_check = None,
+            Finding::Unreachable => return true,
+        }
+        false
+    }
+
+    /// Turns the refusals that say that the cluster has given up updates of the client's own session into
+    /// [`ClientError::SessionLost`]. Returns whether there were any.
+    fn report_final_loss(&mut self) -> bool {
+        if self.kind() != SessionKind::Own {
+            return false;
+        }
+        let mut is_lost = false;
+        for ended in self.requests.completions().chain(self.subscription.own_completions()) {
+            if matches!(ended.result, Err(ClientError::Refused(Refusal::Restored))) {
+                ended.result = Err(ClientError::SessionLost { may_take_effect: false });
+                is_lost = true;
+            }
+        }
+        is_lost
     }
 
     // ---- the subscription ----
@@ -400,7 +530,9 @@ impl Session {
         if query.len() > POLL_QUERY_BYTES_MAX {
             return Err(SubscribeError::QueryTooLarge);
         }
-        if let Since::Session(token) = &since {
+        if let Since::Session(token) = &since
+            && *token != self.token()
+        {
             self.merge_token(token).map_err(SubscribeError::Token)?;
         }
         let id = self.requests.dispatcher().id(0);
@@ -532,8 +664,8 @@ impl Session {
         self.requests.dispatcher_mut().share();
     }
 
-    /// Sets whether the first update of a session that has seen nothing catches up with all replicas first. A
-    /// new session does not.
+    /// Sets whether the first update of a session that has seen nothing catches up with its site first. A new
+    /// session does not. In a client's own session, this also holds for the first query.
     ///
     /// With `true`, the first update replaces all values that a reader sees, which costs one round trip.
     pub fn build_on_latest(&mut self, builds_on_latest: bool) {
@@ -728,6 +860,9 @@ impl Session {
     }
 
     fn on_status(&mut self, now: Duration, replica: Contact, round: u32, status: Box<Status>) {
+        if let Some(check) = &mut self.dependency_check {
+            check.on_status(replica, &status);
+        }
         let (requests, subscription, mut cx) = self.split(now);
         // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
         let is_prompt = requests.count() + subscription.waiter_count() > 0;
@@ -765,6 +900,9 @@ impl Session {
         if let Some((address, poll)) = poll {
             let codec = self.trust.request_codec(self.setup.codec, self.seen());
             self.send(self.subscription.poll_codec(codec), address, &Packet::Poll(poll));
+        }
+        if self.report_final_loss() || self.check_dependencies(now) {
+            return self.begin_again(now);
         }
         for (address, round) in self.replicas.take_status_requests(now) {
             self.trust.on_question();

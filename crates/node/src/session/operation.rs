@@ -3,7 +3,7 @@
 use super::{directory::KnownGroup, trust::Issuer};
 use crate::{
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery},
-    session::ClientError,
+    session::{ClientError, Scope},
     wire::Status,
 };
 use chinwag_proto::{ClientId, Order, Period, ReplicaId, RequestId, Service, Timestamp};
@@ -39,12 +39,9 @@ pub enum Operation {
     },
     /// Sends a query after all earlier requests have ended. Ends with [`Output::Answer`].
     Query(ErasedQuery),
-    /// Makes the session see all updates that the reachable replicas hold, and selects the replica for an
-    /// update of this order, or with `None` for a query. Ends with [`Output::CaughtUp`].
-    CatchUp(Option<Order>),
-    /// Catches up only with the first replica that answers and can serve the request. The session can then
-    /// miss updates that other replicas have acknowledged. Ends with [`Output::CaughtUp`].
-    CatchUpNearest(Option<Order>),
+    /// Makes the session see the updates of the replicas in a scope, and selects the replica for an update of
+    /// this order, or with `None` for a query. Ends with [`Output::CaughtUp`].
+    CatchUp(Option<Order>, Scope),
     /// Catches up, and then sends the fence of the service with a timeout of its own. Ends with
     /// [`Output::Done`].
     Synchronize,

@@ -61,6 +61,8 @@ pub(super) struct Replicas {
     /// Whether a replica has become silent since the last status requests, so that it may have left.
     needs_group_search: bool,
     group_search_at: Duration,
+    /// Whether an operation may be waiting for missing dependencies.
+    needs_dependency_check: bool,
     /// The number in the status requests since [`Replicas::forget_statuses`].
     status_round: u32,
     /// Whether the replicas should send their gossip together with the statuses of this round.
@@ -107,6 +109,7 @@ impl Replicas {
             needs_lookup: false,
             needs_group_search: false,
             group_search_at: Duration::ZERO,
+            needs_dependency_check: false,
             // An earlier client can have used the same port.
             status_round: (setup.client.0 >> 32) as u32,
             hurries_gossip: true,
@@ -375,9 +378,21 @@ impl Replicas {
         *penalty = (*penalty * 2).clamp(PENALTY_MIN, PENALTY_MAX);
     }
 
+    pub fn is_penalised(&self, replica: Contact) -> bool {
+        !self.replicas[replica.index()].penalty.is_zero()
+    }
+
+    /// Prefers the replicas that have answered to all others. It was not their fault that requests waited.
+    pub fn avoid_silent(&mut self, has_answered: impl Fn(Contact) -> bool) {
+        for (contact, replica) in (0..).map(Contact).zip(&mut self.replicas) {
+            replica.penalty = if has_answered(contact) { Duration::ZERO } else { PENALTY_MIN };
+        }
+    }
+
     /// Returns whether the member with this status has contact with a majority.
     pub fn has_majority(&self, status: &Status) -> bool {
         2 * status.lost.len() < self.directory.members().count()
+            && !status.unreachable.contains(&ReplicaId::SEQUENCER)
     }
 
     /// Turns away from a replica without a majority, once another member has shown that it has a majority and
@@ -470,6 +485,15 @@ impl Replicas {
         for replica in self.directory.in_use().collect::<Vec<_>>() {
             self.request_status(replica);
         }
+    }
+
+    /// Notes that an operation may be waiting for missing dependencies, which only new statuses can show.
+    pub fn request_dependency_check(&mut self) {
+        self.needs_dependency_check = true;
+    }
+
+    pub fn take_dependency_check(&mut self) -> bool {
+        std::mem::take(&mut self.needs_dependency_check)
     }
 
     /// Returns the status requests to send now. Each client asks another replica first, so that equally near

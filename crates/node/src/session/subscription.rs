@@ -10,7 +10,7 @@ use crate::{
         PollResult, SessionError, SessionToken,
     },
 };
-use chinwag_proto::{Refusal, RequestId, Timeline, encoding};
+use chinwag_proto::{Refusal, RequestId, Timeline, Timestamp, encoding};
 use std::{
     collections::{BTreeSet, VecDeque},
     net::SocketAddr,
@@ -32,6 +32,8 @@ pub(super) struct Subscription {
     completions: VecDeque<Completion>,
     /// The number of the last poll, in all subscriptions of this session.
     polls: u64,
+    /// Whether the session has begun again, and no operation has reported this yet.
+    is_session_lost: bool,
 }
 
 struct State {
@@ -64,6 +66,7 @@ impl Subscription {
         poll.id.serial.number = self.polls;
         let reported = Some(poll.ts.weight());
         self.notifications.clear();
+        self.is_session_lost = false;
         self.state = Some(State {
             poll,
             resumed,
@@ -80,6 +83,28 @@ impl Subscription {
     pub fn stop(&mut self) {
         self.state = None;
         self.notifications.clear();
+    }
+
+    /// Lets the next wait fail, and then continues as a new subscription to the same query. One that still
+    /// waits at the position that its caller has named stays there.
+    pub fn on_session_lost(&mut self, zero: &Timestamp) {
+        if let Some(State { poll, .. }) = self.state.take_if(|state| state.resumed.is_none()) {
+            self.start(
+                Poll { ts: zero.clone(), answer: None, proof: 0, last_key: None, ..poll },
+                None,
+            );
+        }
+        let is_told = self
+            .completions
+            .iter()
+            .any(|ended| matches!(ended.result, Err(ClientError::SessionLost { .. })));
+        self.is_session_lost = self.is_active() && !is_told;
+    }
+
+    /// Returns the results that no caller has got yet, unless they concern a position that a caller has named.
+    pub fn own_completions(&mut self) -> impl Iterator<Item = &mut Completion> {
+        let is_own = self.state.as_ref().is_some_and(|state| state.resumed.is_none());
+        self.completions.iter_mut().filter(move |_| is_own)
     }
 
     pub fn is_active(&self) -> bool {
@@ -160,7 +185,9 @@ impl Subscription {
             return None;
         }
         let mut result = Ok(());
-        if self.is_active() && self.notifications.is_empty() {
+        if std::mem::take(&mut self.is_session_lost) {
+            result = Err(ClientError::SessionLost { may_take_effect: false });
+        } else if self.is_active() && self.notifications.is_empty() {
             result = match self.read_reply(cx, merge_token) {
                 Ok(()) if self.notifications.is_empty() => match self.next_poll(cx) {
                     Ok(poll) => return poll,
@@ -288,7 +315,7 @@ impl Subscription {
                 if state.failures == 0 {
                     cx.replicas.forget_statuses();
                 }
-                cx.replicas.request_all_statuses();
+                cx.replicas.request_dependency_check();
             }
             state.failures += 1;
         }

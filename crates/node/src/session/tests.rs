@@ -431,7 +431,7 @@ fn later_restore_does_not_hide_the_loss_in_an_earlier_one() {
 #[test]
 fn status_from_before_the_restore_is_forgotten() {
     let mut session = session_before_the_restore(5);
-    session.submit(START, Operation::CatchUp(None)).unwrap();
+    session.submit(START, Operation::CatchUp(None, Scope::Cluster)).unwrap();
     let sent = transmits(&mut session);
     let request = session.setup.codec.decode(&sent[0].bytes);
     let Packet::StatusRequest { round, .. } = request.unwrap().1 else { panic!("it asks") };

@@ -171,9 +171,20 @@ pub struct Link {
     pub is_receiving_gossip: bool,
     /// How many of 1,000 packets of the connection were lost. Zero while it has sent only a few.
     pub loss_permille: u16,
+    /// Whether the other end is at another site: even without load, the round trip exceeds
+    /// [`SITE_ROUND_TRIP_MAX`].
+    pub is_distant: bool,
 }
 
+/// The longest round trip between two machines of one site.
+pub const SITE_ROUND_TRIP_MAX: Duration = Duration::from_millis(10);
+
 impl Link {
+    /// Returns the measurements of a link of which only the round trip is known.
+    pub fn idle(round_trip: Duration) -> Self {
+        Self { round_trip, is_distant: round_trip > SITE_ROUND_TRIP_MAX, ..Self::default() }
+    }
+
     /// Returns whether a long message other than gossip is on its way, in either direction.
     pub fn is_busy(&self) -> bool {
         self.sending_bytes > 0 || self.is_receiving

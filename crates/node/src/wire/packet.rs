@@ -170,6 +170,8 @@ pub struct PeerReport {
     pub promises: Promises,
     /// The addresses at which the peer hears members that its group record has elsewhere.
     pub moved: Vec<SocketAddr>,
+    /// For each member that does not answer the peer, the last record of this member that the peer has.
+    pub overdue: Vec<RecordKey>,
 }
 
 /// The updates that a cluster has given up, as far as one replica knows.

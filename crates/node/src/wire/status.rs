@@ -1,6 +1,9 @@
 //! The status of a replica, for operators and clients.
 
-use crate::wire::{Conflict, LostPeer, Names};
+use crate::{
+    transport::Link,
+    wire::{Conflict, LostPeer, Names},
+};
 use chinwag_proto::{RecordKey, ReplicaId, ServicePanic, Timestamp};
 use serde::{Deserialize, Serialize, Serializer};
 use std::{fmt, time::Duration};
@@ -54,6 +57,9 @@ pub struct Status {
     pub service_version: u32,
     /// The first [`LOST_PEERS_MAX`](crate::wire::LOST_PEERS_MAX) peers without contact.
     pub lost: Vec<LostPeer>,
+    /// The origins of which the replica can get no further updates, neither directly nor through a peer.
+    /// [`ReplicaId::SEQUENCER`] stands for the ordered updates.
+    pub unreachable: Vec<ReplicaId>,
     /// Peers that it refuses or that refuse it, within the last minute; at most
     /// [`LAGS_MAX`](crate::wire::LAGS_MAX).
     pub conflicts: Vec<(ReplicaId, Conflict)>,
@@ -108,9 +114,19 @@ pub struct PeerLink {
     pub in_flight_bytes: u64,
     /// How many of 1,000 packets to the peer were lost. Zero while only a few were sent.
     pub loss_permille: u16,
+    /// Whether the peer is at another site.
+    pub is_distant: bool,
 }
 
 impl PeerLink {
+    /// Returns the measurements of a link, unless it was never connected.
+    pub(crate) fn of(peer: ReplicaId, link: Link, in_flight_bytes: u64) -> Option<Self> {
+        let Link { round_trip, loss_permille, is_distant, .. } = link;
+        let round_trip_us = u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX);
+        let measured = Self { peer, round_trip_us, in_flight_bytes, loss_permille, is_distant };
+        (!round_trip.is_zero()).then_some(measured)
+    }
+
     /// Returns the smoothed round-trip time.
     pub fn round_trip(&self) -> Duration {
         Duration::from_micros(self.round_trip_us.into())
@@ -118,6 +134,11 @@ impl PeerLink {
 }
 
 impl Status {
+    /// Returns whether the replica lacks some of these updates, and cannot get them at present.
+    pub fn cannot_get(&self, needed: &Timestamp) -> bool {
+        self.unreachable.iter().any(|origin| needed.get(*origin) > self.replica_ts.get(*origin))
+    }
+
     /// Returns whether the replica accepts updates, or the reason why it does not.
     pub fn readiness(&self) -> Readiness {
         let is_outvoted = self.divergence.as_ref().is_some_and(|found| found.is_outvoted);

@@ -230,6 +230,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     ack_replicas: pending as u16,
                     full: waiting % 2 == 1,
                     was_full: true,
+                    unreachable: vec![ReplicaId(1), ReplicaId::SEQUENCER],
                     needs_copy: false,
                     cannot_acknowledge: false,
                     recovering: dedup_entries % 2 == 1,
@@ -249,7 +250,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                             peer: ReplicaId(1),
                             round_trip_us: log as u32,
                             in_flight_bytes: pending,
-                            loss_permille: 7
+                            loss_permille: 7,
+                            is_distant: true
                         };
                         (waiting % 3) as usize
                     ],
@@ -271,6 +273,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
             let number = id.map_or(0, |id| id.serial.number);
             Packet::HeartbeatReply(PeerReport {
                 moved: vec![([10, 0, 0, 1], 7).into()],
+                overdue: vec![RecordKey { origin: ReplicaId(1), seq: 3 }],
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
                 promises: Promises { barrier: number, ..Default::default() },

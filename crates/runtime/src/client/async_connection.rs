@@ -13,7 +13,8 @@ use chinwag_node::{
     config::Config,
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService},
     session::{
-        Acknowledged, CausalContext, ClientError, IdempotencyKey, Operation, Output, Route, Session,
+        Acknowledged, CausalContext, ClientError, IdempotencyKey, Operation, Output, Route, Scope,
+        Session, SessionKind,
     },
     transport::Clock,
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
@@ -93,7 +94,41 @@ impl AsyncConnection {
     }
 
     pub(crate) fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
-        self.driver.lock().connection.merge_token(token)
+        // A loss that the background sender has noticed concerns the session before this token.
+        self.loss_count();
+        self.driver.lock().connection.merge_token(token)?;
+        self.share_kind();
+        Ok(())
+    }
+
+    /// Tells the background sender if a token has named the session.
+    fn share_kind(&self) {
+        if let Some(sender) = &self.posts().sender {
+            sender.set_kind(self.with_session(|session| session.kind()));
+        }
+    }
+
+    /// Returns how often the session was lost. The background sender shares each loss, whichever of the two
+    /// has noticed it.
+    pub(super) fn loss_count(&self) -> u64 {
+        let mut posts = self.posts();
+        if let Some(sender) = &posts.sender {
+            let is_outdated = || self.with_session(|session| sender.is_outdated(session));
+            if sender.is_lost() && !is_outdated() {
+                self.begin_again();
+            }
+            if is_outdated()
+                && let Some(sender) = posts.sender.take()
+            {
+                sender.abandon();
+            }
+        }
+        self.with_session(|session| session.loss_count())
+    }
+
+    /// See [`Session::begin_again`].
+    pub(super) fn begin_again(&self) {
+        self.interrupt(Session::begin_again);
     }
 
     /// Gives access to the tokens and settings of the session. Operations go through
@@ -104,9 +139,14 @@ impl AsyncConnection {
 
     /// Begins another session that has seen nothing: see [`Session::restart`].
     pub fn restart(&self) {
+        self.interrupt(|session, now| session.restart(now, self.id));
+    }
+
+    /// Makes a change that ends the open operations, and wakes their callers.
+    fn interrupt(&self, change: impl FnOnce(&mut Session, Duration)) {
         let mut state = self.driver.lock();
         let connection = &mut state.connection;
-        connection.session.restart(connection.clock.now(), self.id);
+        change(&mut connection.session, connection.clock.now());
         connection.take_output();
         state.notify();
     }
@@ -119,6 +159,8 @@ impl AsyncConnection {
         let mut state = self.driver.lock();
         state.connection.subscribe(query, since)?;
         state.notify();
+        drop(state);
+        self.share_kind();
         Ok(())
     }
 
@@ -163,7 +205,7 @@ impl AsyncConnection {
 
         let needs_catch_up = self.with_session(|session| session.check_update(&op))?;
         if needs_catch_up && self.posts().sender.as_ref().is_none_or(BackgroundSender::is_idle) {
-            self.catch_up(Some(ErasedService::order(&op))).await?;
+            self.catch_up(Some(ErasedService::order(&op)), Scope::Site).await?;
         }
 
         match self.try_post(op) {
@@ -182,8 +224,10 @@ impl AsyncConnection {
     pub(crate) async fn catch_up(
         &self,
         order: Option<Order>,
+        scope: Scope,
     ) -> Result<CausalContext, ClientError> {
-        let Output::CaughtUp(context) = self.execute(Operation::CatchUp(order)).await? else {
+        let Output::CaughtUp(context) = self.execute(Operation::CatchUp(order, scope)).await?
+        else {
             unreachable!("a catch-up ends with its context")
         };
         Ok(context)
@@ -268,6 +312,13 @@ impl AsyncConnection {
         if let Err(failure @ ClientError::PostFailed { .. }) = &result {
             posts.last_failure = Some(failure.clone());
             posts.failure_count += 1;
+        }
+        // The session was named while its sender was lost, so only the sender is replaced.
+        if result.is_err()
+            && self.with_session(|session| session.kind()) == SessionKind::Named
+            && let Some(sender) = posts.sender.take_if(|sender| sender.is_lost())
+        {
+            sender.abandon();
         }
         result
     }

@@ -11,7 +11,7 @@ use super::{
 use chinwag_node::{
     config::Config,
     protocol::ErasedOp,
-    session::{CausalContext, ClientError, ClientSetup, Operation, Route, Session},
+    session::{CausalContext, ClientError, ClientSetup, Operation, Route, Session, SessionKind},
 };
 use chinwag_proto::{RequestId, Serial};
 use std::{
@@ -53,6 +53,8 @@ struct Shared {
     driver: Driver,
     queued: Notify,
     progressed: Notify,
+    /// The [`Session::loss_count`] of the client's session to which the updates belong.
+    loss_count: u64,
 }
 
 #[derive(Default)]
@@ -69,6 +71,8 @@ struct State {
     further_failures: usize,
     /// How long the client waits for each acknowledgement.
     timeout: Duration,
+    /// Whether the session of the task or that of its client is lost. The task then sends nothing more.
+    is_lost: bool,
 }
 
 #[derive(Clone)]
@@ -84,6 +88,7 @@ impl BackgroundSender {
     pub fn start(config: &Config, client: &QuicConnection) -> io::Result<Self> {
         let signal = Arc::<Signal>::default();
         let connection = open_sender(config, client, Arc::clone(&signal).into())?;
+        let loss_count = client.session.loss_count();
         let ClientSetup { client, incarnation, .. } = connection.session.setup();
         let serial = Serial { incarnation: incarnation.into(), number: 0 };
 
@@ -92,6 +97,7 @@ impl BackgroundSender {
             driver: Driver::spawn(connection, signal),
             queued: Notify::new(),
             progressed: Notify::new(),
+            loss_count,
         });
         let (open, closed) = oneshot::channel();
         let task = tokio::spawn(Arc::clone(&shared).run(closed));
@@ -102,12 +108,34 @@ impl BackgroundSender {
         self.shared.driver.lock().connection.set_route(route);
     }
 
+    pub fn set_kind(&self, kind: SessionKind) {
+        self.shared.driver.lock().connection.session.set_kind(kind);
+    }
+
+    /// Returns whether the task has lost its session.
+    pub fn is_lost(&self) -> bool {
+        self.shared.lock().is_lost
+    }
+
+    /// Returns whether the client has begun another session since the start of the task.
+    pub fn is_outdated(&self, session: &Session) -> bool {
+        session.loss_count() != self.shared.loss_count
+    }
+
+    /// Drops the updates of a lost session.
+    pub fn abandon(self) {
+        self.task.abort();
+        self.shared.on_session_lost();
+        // The client reports the loss.
+        self.shared.lock().queue.clear();
+    }
+
     pub fn set_timeout(&self, timeout: Duration) {
         self.shared.lock().timeout = timeout;
     }
 
     /// Queues an update that depends on everything that the session has seen. Returns the operation if the
-    /// queue is full, or if the session has a token that is not verified.
+    /// queue is full, or if the session is lost or has a token that is not verified.
     pub fn post(
         &mut self,
         session: &mut Session,
@@ -115,7 +143,7 @@ impl BackgroundSender {
         time_ms: u64,
     ) -> Result<RequestId, ErasedOp> {
         let mut state = self.shared.lock();
-        if state.queue.len() >= POSTED_MAX {
+        if state.queue.len() >= POSTED_MAX || state.is_lost || self.is_outdated(session) {
             return Err(op);
         }
         let Some(context) = session.delegate() else { return Err(op) };
@@ -149,16 +177,20 @@ impl BackgroundSender {
 impl Barrier {
     /// Waits until the barrier opens, or until one update takes too long.
     pub async fn wait(&self) {
-        self.shared.wait_until(|state| state.finished >= self.target).await;
+        self.shared.wait_until(|state| state.finished >= self.target || state.is_lost).await;
     }
 
     /// Makes the session see the acknowledged updates.
     ///
-    /// Errors: the barrier is not open, or an update has failed since the last call.
+    /// Errors: the barrier is not open, the session is lost, or an update has failed since the last call.
     pub fn finish(self, session: &mut Session) -> Result<(), ClientError> {
         let mut state = self.shared.lock();
-        if let Some(acknowledged) = state.acknowledged.take() {
+        let is_current = session.loss_count() == self.shared.loss_count;
+        if is_current && let Some(acknowledged) = state.acknowledged.take() {
             session.adopt(&acknowledged);
+        }
+        if state.is_lost || !is_current {
+            return Err(ClientError::SessionLost { may_take_effect: true });
         }
         if state.finished < self.target {
             return Err(ClientError::OutcomeUnknown {
@@ -175,6 +207,11 @@ impl Barrier {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn on_session_lost(&self) {
+        self.lock().is_lost = true;
+        self.progressed.notify_waiters();
     }
 
     /// Waits until the state has a property, or until one update takes too long.
@@ -195,7 +232,7 @@ impl Shared {
     async fn run(self: Arc<Self>, closed: oneshot::Receiver<()>) {
         let end = async {
             let _ = closed.await;
-            self.wait_until(|state| state.queue.is_empty()).await;
+            self.wait_until(|state| state.queue.is_empty() || state.is_lost).await;
         };
         tokio::select! {
             biased;
@@ -205,7 +242,7 @@ impl Shared {
     }
 
     async fn send_all(&self) {
-        loop {
+        while !self.lock().is_lost {
             let next = self.lock().queue.front().cloned();
             match next {
                 Some(posted) => self.send(posted).await,
@@ -218,6 +255,9 @@ impl Shared {
     async fn send(&self, Posted { id, op, time_ms, context }: Posted) {
         self.driver.lock().connection.session.adopt(&context);
         let result = self.driver.execute(Operation::Persistent(op), Some(time_ms)).await;
+        if matches!(result, Err(ClientError::SessionLost { .. })) {
+            return self.on_session_lost();
+        }
 
         let mut state = self.lock();
         state.queue.pop_front();

@@ -82,12 +82,6 @@ impl<S: Service> Client<S> {
         self.block_on(self.inner.catch_up())
     }
 
-    /// Makes the session see the updates that the nearest member has applied.
-    /// See [`Client::catch_up_nearest`](super::Client::catch_up_nearest).
-    pub fn catch_up_nearest(&self) -> Result<(), ClientError> {
-        self.block_on(self.inner.catch_up_nearest())
-    }
-
     /// Catches up, and makes the session see every ordered update that was acknowledged before.
     /// See [`Client::synchronize`](super::Client::synchronize).
     pub fn synchronize(&self) -> Result<(), ClientError> {

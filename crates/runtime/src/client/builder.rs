@@ -8,7 +8,7 @@ use crate::{
 use chinwag_node::{
     config::Config,
     protocol::ServiceTable,
-    session::{ClientSetup, REQUEST_TIMEOUT, Session},
+    session::{ClientSetup, REQUEST_TIMEOUT, Session, SessionKind},
     transport::Clock,
     wire::{SessionError, SessionToken},
 };
@@ -94,7 +94,8 @@ impl<C> ClientBuilder<C> {
         }
     }
 
-    /// Continues after another session: the client sees all updates that this token names.
+    /// Continues after another session: the client sees all updates that this token names. Such a session
+    /// waits for them, and never begins again by itself.
     pub fn token(self, token: SessionToken) -> Self {
         Self { token: Some(token), ..self }
     }
@@ -199,7 +200,9 @@ impl<C> ClientBuilder<C> {
             give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),
             update_copies: config.client.update_copies,
         };
+        let kind = if seen.weight() == 0 { SessionKind::Own } else { SessionKind::Named };
         let mut session = Session::new(setup, seen);
+        session.set_kind(kind);
         if timeout.is_none() {
             session.allow_for_distance();
         }
@@ -235,6 +238,7 @@ pub(super) fn open_sender(
 
     let mut connection = Connection::new(setup, transport, clock);
     connection.session.begin_at_nearest();
+    connection.session.set_kind(session.kind());
     connection.continue_lookups(lookups, found);
     connection.set_route(session.route());
     if let Some(replica) = session.preferred() {

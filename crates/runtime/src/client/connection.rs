@@ -9,7 +9,7 @@ use chinwag_node::{
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
     session::{
         Acknowledged, ClientError, ClientSetup, Completion, KnownReplica, Operation, OperationId,
-        Output, Route, Session, Transmit,
+        Output, Route, Scope, Session, Transmit,
     },
     transport::{Clock, Transport},
     wire::{
@@ -151,15 +151,12 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     /// Makes the session see all updates that the reachable replicas hold now.
     pub fn catch_up(&mut self) -> Result<(), ClientError> {
-        self.call(Operation::CatchUp(None)).map(drop)
+        self.catch_up_with(None, Scope::Cluster)
     }
 
-    /// Makes the session see the updates of the nearest replica that can serve a request of this order, or
-    /// with `None` a query. The first update then asks no further replica.
-    pub fn catch_up_nearest(&mut self, order: Option<Order>) -> Result<(), ClientError> {
-        self.call(Operation::CatchUpNearest(order))?;
-        self.build_on_latest(false);
-        Ok(())
+    /// Makes the session see the updates in a scope, for an update of this order, or with `None` for a query.
+    pub fn catch_up_with(&mut self, order: Option<Order>, scope: Scope) -> Result<(), ClientError> {
+        self.call(Operation::CatchUp(order, scope)).map(drop)
     }
 
     /// Catches up, and also makes the session see every ordered update that was acknowledged before.
@@ -252,10 +249,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         time_ms: Option<u64>,
     ) -> Result<OperationId, ClientError> {
         // A status that has waited in the inbox can be from a cluster that was deleted since.
-        let reads_statuses = matches!(
-            operation,
-            Operation::CatchUp(_) | Operation::CatchUpNearest(_) | Operation::Synchronize
-        );
+        let reads_statuses = matches!(operation, Operation::CatchUp(..) | Operation::Synchronize);
         if reads_statuses || self.session.expects_messages() {
             self.drain_inbox();
         }

@@ -4,9 +4,10 @@ use super::{Client, ClientClock, ConnectError};
 use chinwag_node::{
     config::Config,
     lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Request},
-    session::{Acknowledged, ClientError, Session},
+    session::{Acknowledged, ClientError, Scope, Session},
     wire::{SessionError, Since},
 };
+use chinwag_proto::Order;
 use chinwag_services::{Condition, Store, StoreOp, StoreQuery};
 use std::{fmt, io, sync::Arc, time::Duration};
 use tokio::{
@@ -56,7 +57,8 @@ pub enum LeaseError {
     Taken(String),
     /// The lease has ended before its release, so another client may have held the lock since.
     #[error(
-        "the lease on {0:?} is lost: no renewal succeeded in time, or somebody changed the key"
+        "the lease on {0:?} is lost: no renewal succeeded in time, somebody changed the key, or the session \
+         of its client was lost"
     )]
     Lost(String),
     /// The replicas need longer for an ordered update than the lease lasts.
@@ -121,11 +123,36 @@ impl Lease {
         ttl: Duration,
         wait: Option<Duration>,
     ) -> Result<Self, LeaseError> {
+        client.check_session()?;
+        let loss_count = client.connection.loss_count();
+        let result = Self::take(config, client, key, ttl, wait).await;
+
+        // The session of the lease has continued that of the client, so they are lost together.
+        let is_lost = matches!(result, Err(LeaseError::Request(ClientError::SessionLost { .. })));
+        if is_lost && client.connection.loss_count() == loss_count {
+            client.connection.begin_again();
+        }
+        if client.connection.loss_count() != loss_count {
+            client.noting_failure(Err(ClientError::SessionLost { may_take_effect: true }))?;
+        }
+        result
+    }
+
+    async fn take(
+        config: &Config,
+        client: &Client<Store>,
+        key: &str,
+        ttl: Duration,
+        wait: Option<Duration>,
+    ) -> Result<Self, LeaseError> {
         let own = Client::connect(config).await?;
+        let kind = client.connection.with_session(|session| session.kind());
+        own.connection.with_session(|session| session.set_kind(kind));
         own.connection().with_session(Session::replace_only_seen);
-        own.merge_token(&client.token())?;
+        continue_after(&own, client)?;
         // Otherwise a wrong configuration would look like a lock that is never free.
-        own.catch_up_nearest().await?;
+        own.connection.catch_up(Some(Order::Forced), Scope::Nearest).await?;
+        own.connection.with_session(|session| session.build_on_latest(false));
 
         let clock = ClientClock::of(config);
         let mut acquisition = begin(&clock, key, ttl, wait)?;
@@ -135,7 +162,8 @@ impl Lease {
             let _ = send(&own, request).await;
         }
         let holding = turn?;
-        client.merge_token(&own.token())?;
+        continue_after(client, &own)?;
+        client.connection.with_session(|session| session.add_lease(&holding));
 
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(hold(clock.clone(), Arc::clone(&holding), own.clone(), stopped));
@@ -185,10 +213,10 @@ impl Lease {
         let was_held = holding.is_held(clock.instant());
         // Posted updates belong to the holder's work too.
         let flushed = client.flush().await;
-        own.merge_token(&client.token())?;
+        continue_after(&own, client)?;
         drop(stop);
         holding.on_release(was_held, task.await.map_err(io::Error::from)?.and(flushed))?;
-        Ok(client.merge_token(&own.token())?)
+        Ok(continue_after(client, &own)?)
     }
 
     /// Frees the lock as a drop does, and waits for the end of that attempt.
@@ -203,6 +231,12 @@ impl fmt::Debug for Lease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.holding.describe(f.debug_struct("Lease"))
     }
+}
+
+/// Lets a session see all that another session of the same holder has seen.
+fn continue_after(client: &Client<Store>, other: &Client<Store>) -> Result<(), SessionError> {
+    let token = other.token();
+    client.connection.with_session(|session| session.merge_own_token(&token))
 }
 
 /// Renews the lease while it lasts, and frees the lock when the channel closes.
@@ -234,8 +268,7 @@ async fn wait_for_turn(
     loop {
         let result = send(client, acquisition.attempt(clock.instant())?).await;
         let mut next = acquisition.on_reply(clock.instant(), result)?;
-        let is_subscribed =
-            client.subscribe(&StoreQuery::Get(key.into()), Since::Session(client.token())).is_ok();
+        let is_subscribed = client.subscribe(&StoreQuery::Get(key.into()), Since::Now).is_ok();
         while is_subscribed
             && let Next::Watch(until) = next
             && let left = until.saturating_duration_since(clock.instant())

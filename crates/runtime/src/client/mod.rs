@@ -33,11 +33,11 @@ pub use session_file::{SessionFile, SessionFileError};
 
 use chinwag_node::{
     config::Config,
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
-    session::{Acknowledged, ClientError, Operation, Route},
+    protocol::{ErasedOp, ErasedQuery, ServiceTable},
+    session::{Acknowledged, ClientError, Route, Scope},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
-use chinwag_proto::{Order, RequestId, Service};
+use chinwag_proto::{RequestId, Service};
 use chinwag_services::{Context, Store, StoreAnswer, StoreQuery};
 use std::{
     fmt,
@@ -76,6 +76,9 @@ pub type QuicConnection = Connection<AnyTransport, ClientClock>;
 /// Up to 64 requests are in flight, and further ones wait. While 10,000 calls are in progress, further ones
 /// fail with [`ClientError::QueueFull`].
 ///
+/// If the session is lost, all open calls fail with [`ClientError::SessionLost`]. So does the next call of
+/// each other clone, unless that clone was made afterwards.
+///
 /// # The runtime
 ///
 /// A task on the runtime of `connect` handles the replies and timeouts. That runtime must have its drivers
@@ -89,6 +92,8 @@ pub struct Client<S: Service> {
     connection: Arc<AsyncConnection>,
     /// The number of reports of failed posts that this clone has got, or that are older than it.
     known_failures: AtomicU64,
+    /// The number of lost sessions that this clone has reported, or that are older than it.
+    known_losses: AtomicU64,
     service: PhantomData<fn() -> S>,
 }
 
@@ -97,6 +102,7 @@ impl<S: Service> Clone for Client<S> {
         Self {
             connection: Arc::clone(&self.connection),
             known_failures: self.connection.failure_count().into(),
+            known_losses: self.connection.with_session(|session| session.loss_count()).into(),
             service: PhantomData,
         }
     }
@@ -128,24 +134,26 @@ impl<S: Service> Client<S> {
 
     /// Changes the value, and waits until a replica has stored the update.
     ///
-    /// After [`ClientError::OutcomeUnknown`], the update can still take effect. After any other error, it has
-    /// no effect.
+    /// After an error, [`ClientError::had_no_effect`] tells whether the update can still take effect.
     pub async fn update(&self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
-        self.noting_failure(self.connection.update(ErasedOp::new::<S>(op)).await)
+        self.call(self.connection.update(ErasedOp::new::<S>(op)))
+            .await
             .map(Acknowledged::typed::<S>)
     }
 
     /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
     pub async fn query(&self, query: S::Query) -> Result<S::Answer, ClientError> {
-        self.noting_failure(self.connection.query(ErasedQuery::new::<S>(query)).await)
-            .map(ErasedAnswer::into_typed::<S>)
+        let answer = self.call(self.connection.query(ErasedQuery::new::<S>(query))).await?;
+        // Another thread can have begun the next session just before the query was sent.
+        self.check_session()?;
+        Ok(answer.into_typed::<S>())
     }
 
     /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all.
     ///
     /// A task sends and repeats the updates in order. Later updates and queries wait for them, so the session
     /// still reads its own writes. If 1,024 updates have no acknowledgement yet, this method waits for one.
-    /// After an error other than [`ClientError::OutcomeUnknown`], this update has no effect.
+    /// After an error, [`ClientError::had_no_effect`] tells whether this update can still take effect.
     ///
     /// Call `flush` before the runtime ends. After the last clone is dropped, the task continues until an
     /// update times out or the runtime ends, and then logs the remaining updates as an error.
@@ -153,7 +161,7 @@ impl<S: Service> Client<S> {
     /// An ordered update waits for its reply, because the service can decline it. So does every update of a
     /// client with a token that no replica has verified yet.
     pub async fn post(&self, op: S::Op) -> Result<RequestId, ClientError> {
-        self.noting_failure(self.connection.post(ErasedOp::new::<S>(op)).await)
+        self.call(self.connection.post(ErasedOp::new::<S>(op))).await
     }
 
     /// Waits until a replica has stored every update that any clone has posted before, and every update that
@@ -165,28 +173,17 @@ impl<S: Service> Client<S> {
     /// unless that clone was made afterwards.
     pub async fn flush(&self) -> Result<(), ClientError> {
         self.noting_failure(self.connection.flush().await)?;
+        self.check_session().map_err(|_| ClientError::SessionLost { may_take_effect: true })?;
         let known = self.known_failures.load(Ordering::Relaxed);
         self.noting_failure(self.connection.last_failure_after(known).map_or(Ok(()), Err))
     }
 
     /// Makes the session see all updates that the reachable replicas hold now.
     ///
-    /// Costs one round trip. The first update of a new session does this by itself. Errors: no replica
-    /// answered, or the cluster has not issued a token of the session.
+    /// Costs one round trip to the most distant member. By itself, a new session catches up only with its own
+    /// site. Errors: no replica answered, or the cluster has not issued a token of the session.
     pub async fn catch_up(&self) -> Result<(), ClientError> {
-        self.connection.catch_up(None).await.map(drop)
-    }
-
-    /// Makes the session see the updates that the nearest member has applied, without waiting for
-    /// distant ones.
-    ///
-    /// A new session can call this in the place of the catch-up before its first update. That update then
-    /// replaces only the values at this replica, and stays beside those that are still on their way from
-    /// other sites. Errors are those of `catch_up`.
-    pub async fn catch_up_nearest(&self) -> Result<(), ClientError> {
-        self.connection.execute(Operation::CatchUpNearest(Some(Order::Causal))).await?;
-        self.connection.with_session(|session| session.build_on_latest(false));
-        Ok(())
+        self.call(self.connection.catch_up(None, Scope::Cluster)).await.map(drop)
     }
 
     /// Makes the session see every ordered update that was acknowledged before, and all other updates that
@@ -196,7 +193,7 @@ impl<S: Service> Client<S> {
     /// replicas, and a service with a [`fence`](Service::fence). Errors: [`ClientError::NoFence`], and those
     /// of an update, except that a missing reply is [`ClientError::NoMajority`].
     pub async fn synchronize(&self) -> Result<(), ClientError> {
-        self.noting_failure(self.connection.synchronize().await)
+        self.call(self.connection.synchronize()).await
     }
 
     /// Returns a token with which another process can continue from the updates that this session has seen.
@@ -205,6 +202,7 @@ impl<S: Service> Client<S> {
     }
 
     /// Continues after another session: from now on, all clones see everything that the other one has seen.
+    /// The session then counts as named, so it waits for missing updates and never begins again by itself.
     ///
     /// Errors: the cluster has not issued the token. A session that has seen no updates may find this out
     /// only with the next reply. All requests of all clones then fail with
@@ -226,9 +224,11 @@ impl<S: Service> Client<S> {
     /// Dropping the future loses no notification. If several clones wait, each notification goes to one.
     ///
     /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
-    /// large. The subscription keeps its position, so the next call continues without a loss.
+    /// large. The subscription keeps its position, so the next call continues without a loss. Only after
+    /// [`ClientError::SessionLost`], it starts again with the present answer.
     pub async fn next_notification(&self) -> Result<Option<Notification<S>>, ClientError> {
-        Ok(self.connection.next_notification().await?.as_ref().map(Notification::typed))
+        let notification = self.noting_failure(self.connection.next_notification().await)?;
+        Ok(notification.as_ref().map(Notification::typed))
     }
 
     /// Selects the replicas for all further requests of all clones.
@@ -241,10 +241,31 @@ impl<S: Service> Client<S> {
         self.connection.set_timeout(timeout);
     }
 
-    /// Returns the result. If it reports a failed post, this clone does not report it again.
+    /// Runs a request, unless this clone has yet to report that its session is lost.
+    async fn call<T>(
+        &self,
+        request: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        self.check_session()?;
+        self.noting_failure(request.await)
+    }
+
+    /// Returns an error if the session was lost, and this clone has not reported that yet.
+    fn check_session(&self) -> Result<(), ClientError> {
+        let count = self.connection.loss_count();
+        if self.known_losses.fetch_max(count, Ordering::Relaxed) < count {
+            return Err(ClientError::SessionLost { may_take_effect: false });
+        }
+        Ok(())
+    }
+
+    /// Returns the result. If it reports a failed post or a lost session, this clone does not report it again.
     fn noting_failure<T>(&self, result: Result<T, ClientError>) -> Result<T, ClientError> {
         if matches!(result, Err(ClientError::PostFailed { .. })) {
             self.known_failures.store(self.connection.failure_count(), Ordering::Relaxed);
+        }
+        if matches!(result, Err(ClientError::SessionLost { .. })) {
+            self.known_losses.fetch_max(self.connection.loss_count(), Ordering::Relaxed);
         }
         result
     }
@@ -257,8 +278,9 @@ impl Client<Store> {
         &self,
         query: StoreQuery,
     ) -> Result<(StoreAnswer, Context), ClientError> {
-        let output = self.connection.query_with_ts(ErasedQuery::new::<Store>(query)).await;
-        let (answer, ts) = self.noting_failure(output)?;
+        let output = self.connection.query_with_ts(ErasedQuery::new::<Store>(query));
+        let (answer, ts) = self.call(output).await?;
+        self.check_session()?;
         Ok((answer.into_typed::<Store>(), Context::of(ts)))
     }
 }
@@ -267,6 +289,11 @@ impl<S: Service> ClientBuilder<Client<S>> {
     /// Looks up the names of the replicas. The first request connects to them.
     pub async fn connect(self) -> Result<Client<S>, ConnectError> {
         let connection = Arc::new(AsyncConnection::connect(self.erased()).await?);
-        Ok(Client { connection, known_failures: AtomicU64::new(0), service: PhantomData })
+        Ok(Client {
+            connection,
+            known_failures: AtomicU64::new(0),
+            known_losses: AtomicU64::new(0),
+            service: PhantomData,
+        })
     }
 }

@@ -17,6 +17,8 @@ use tracing::debug;
 /// How long a client should wait after the error `overloaded`, in seconds.
 const RETRY_AFTER_S: u16 = 1;
 
+const DEPENDENCY_UNREACHABLE: &str = "dependency_unreachable";
+
 /// An error: `{"status":504,"code":"outcome_unknown","message":"…","may_take_effect":true}`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Problem {
@@ -44,6 +46,25 @@ impl Problem {
     /// Returns the error for a session or position that can never continue.
     pub fn session_lost(message: impl Into<String>) -> Self {
         Self::new(StatusCode::GONE, "session_lost", message)
+    }
+
+    /// Returns the error for a token whose updates this server cannot get. Another server may have them, so
+    /// only the client can give its session up.
+    fn unreachable(may_take_effect: bool) -> Self {
+        let reason = "the session has seen updates that this server cannot get, because their replica is down \
+                      or cut off. Try another server, wait, or begin a new session without the token";
+        if may_take_effect {
+            return Self {
+                may_take_effect,
+                ..Self::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", reason)
+            };
+        }
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, DEPENDENCY_UNREACHABLE, reason)
+    }
+
+    /// Returns whether the token of the request needs updates that this server cannot get.
+    pub fn is_unreachable(&self) -> bool {
+        self.code == DEPENDENCY_UNREACHABLE
     }
 
     /// Logs and returns the error for a token that has met a limit, such as that of "open connections".
@@ -115,6 +136,9 @@ impl From<ClientError> for Problem {
             | ClientError::TimedOut { .. }
             | ClientError::NoMajority => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
             ClientError::DependencyUnavailable(_) => (unavailable, "dependency_unavailable"),
+            ClientError::SessionLost { may_take_effect } => {
+                return Self::unreachable(*may_take_effect);
+            }
             // Clients repeat a request after `outcome_unknown`, and each repetition would panic again.
             ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. } => {
                 (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")

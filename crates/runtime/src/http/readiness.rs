@@ -7,7 +7,7 @@ use crate::{
     telemetry::pages::{Pages, Response},
 };
 use axum::{Router, routing::get};
-use chinwag_node::session::Operation;
+use chinwag_node::session::Scope;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -88,7 +88,7 @@ impl Probe {
             None => self.sessions.connect().await.ok()?,
         };
         connection.restart();
-        connection.execute(Operation::CatchUpNearest(None)).await.ok()?;
+        connection.catch_up(None, Scope::Nearest).await.ok()?;
         self.sessions.exchange_group(&connection);
         self.connection = Some(connection);
         Some(())

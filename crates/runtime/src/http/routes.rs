@@ -24,9 +24,9 @@ use axum::{
 };
 use chinwag_node::{
     host::Subscriptions,
-    pool::{ApiRequest, Preparation, reveals_data},
+    pool::{ApiRequest, reveals_data},
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, validate},
-    session::{ClientError, IdempotencyKey, Output},
+    session::{ClientError, IdempotencyKey, Output, Scope},
     wire::SessionError,
 };
 use chinwag_proto::{Order, Refusal, ReplicaId, Service};
@@ -46,9 +46,6 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The header of queries that reflect every ordered update that was acknowledged before.
 const FRESH: &str = "Chinwag-Fresh";
-
-/// The header of requests without a token that begin with the state of the nearest replica.
-const NEAREST: &str = "Chinwag-Nearest";
 
 pub type Result<T = Response> = std::result::Result<T, Problem>;
 
@@ -144,7 +141,7 @@ pub async fn change(
     let sent = is_ordered.then(|| op.clone());
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
     let request = ApiRequest::Update { op, key, tokens: seen.source() };
-    api.prepare(&session, preparation(&request, headers)?).await?;
+    api.prepare(&session, request.preparation()).await?;
     let Some(operation) = request.into_operation() else {
         let token = session.dated_token();
         let problem = idempotency::session_required(&token);
@@ -187,18 +184,13 @@ pub async fn ask(
     let is_fresh = is_true(headers, FRESH)?;
     let (session, seen) = begin(api, rights, headers, is_fresh).await?;
     let request = ApiRequest::Query { query, is_fresh, tokens: seen.source() };
-    api.prepare(&session, preparation(&request, headers)?).await?;
+    api.prepare(&session, request.preparation()).await?;
     let operation = request.into_operation().expect("only an update can lack a token");
     let Output::Answer { answer, .. } = session.execute(operation).await? else {
         unreachable!("a query ends with its answer")
     };
     api.note_served(&session);
     Ok((answer, seen.after(&session)))
-}
-
-fn preparation(request: &ApiRequest, headers: &HeaderMap) -> Result<Option<Preparation>> {
-    let is_nearest = is_true(headers, NEAREST)?;
-    Ok(request.preparation().map(|all| if is_nearest { all.nearest() } else { all }))
 }
 
 /// Reads a header that is `true` or `false`. A missing one is `false`.
@@ -237,11 +229,10 @@ pub async fn begin(
 async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let mut session = api.begin(&rights).await?;
     let mut seen = Seen::of(&headers, &session, api.cluster())?;
-    let catch_up = Preparation::CatchUp(Some(Order::Causal));
-    if seen.is_nothing() && !is_true(&headers, NEAREST)? {
-        api.prepare(&session, Some(catch_up)).await?;
-    } else if seen.is_nothing() || api.service().replaces_latest {
-        api.prepare(&session, Some(catch_up.nearest())).await?;
+    if seen.is_nothing() {
+        api.catch_up(&session, Some(Order::Causal)).await?;
+    } else if api.service().replaces_latest {
+        session.catch_up(Some(Order::Causal), Scope::Nearest).await?;
         session.with_session(|session| session.check_tokens())?;
     } else {
         session.learn_period().await?;

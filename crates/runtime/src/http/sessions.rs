@@ -19,7 +19,7 @@ use chinwag_node::{
     config::Config,
     pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
     protocol::ServiceTable,
-    session::{ClientError, KnownGroup, Operation, Output},
+    session::{ClientError, KnownGroup, Operation, Output, Scope, SessionKind},
     wire::VALUE_BYTES_DEFAULT,
 };
 use chinwag_proto::{Order, ReplicaId, Timeline};
@@ -196,14 +196,11 @@ impl Sessions {
         match preparation {
             None => Ok(()),
             Some(Preparation::CatchUp(order)) => self.catch_up(session, order).await,
-            Some(Preparation::CatchUpNearest(order)) => {
-                session.execute(Operation::CatchUpNearest(order)).await.map(drop)
-            }
             Some(Preparation::Synchronize) => session.synchronize().await,
         }
     }
 
-    /// Makes a new session depend on the updates that the reachable replicas hold now.
+    /// Makes a new session depend on the updates that the replicas of this site hold now.
     pub async fn catch_up(
         &self,
         session: &Session,
@@ -215,7 +212,7 @@ impl Sessions {
             Some(result) => result,
             None => {
                 let begun = self.started.elapsed();
-                let result = session.catch_up(order).await;
+                let result = session.catch_up(order, Scope::Site).await;
                 shared.record(begun, result.clone());
                 result
             }
@@ -229,6 +226,7 @@ impl Sessions {
     pub async fn connect(&self) -> Result<AsyncConnection, ConnectError> {
         let builder = ClientBuilder::new(self.service, &self.config).keys(self.credentials.keys());
         let client = AsyncConnection::connect(builder.in_process(self.in_process.clone())).await?;
+        client.with_session(|session| session.set_kind(SessionKind::Lent));
         self.exchange_group(&client);
         let last_timeline = *self.last_timeline.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(timeline) = self.member_timeline.get() {
@@ -290,7 +288,7 @@ async fn take_turn(turns: &Quota, rights: &Rights) -> Result<Permit, Problem> {
 impl Session {
     /// Asks the nearest replica for the present period. The session has seen nothing afterwards.
     pub async fn learn_period(&mut self) -> Result<(), ClientError> {
-        self.execute(Operation::CatchUpNearest(None)).await?;
+        self.catch_up(None, Scope::Nearest).await?;
         if let Some(own) = &mut self.own {
             own.restart();
         }

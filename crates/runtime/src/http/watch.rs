@@ -95,6 +95,7 @@ pub async fn watch(
     let Query(mut parameters) = parameters.map_err(|error| Problem::invalid(error.body_text()))?;
     let since = parameters.extract_if(.., |(name, _)| name == "since").next().map(|(_, text)| text);
     let last = headers.get(LAST_EVENT_ID).and_then(|value| value.to_str().ok());
+    let mut is_new_session = false;
     let since = match last.or(since.as_deref()) {
         Some(position) => {
             let position = position.parse();
@@ -102,7 +103,8 @@ pub async fn watch(
         }
         None => {
             let session = api.begin(&rights).await?;
-            if Seen::of(&headers, &session, api.cluster())?.is_nothing() {
+            is_new_session = Seen::of(&headers, &session, api.cluster())?.is_nothing();
+            if is_new_session {
                 api.catch_up(&session, None).await?;
             }
             Since::Session(session.token())
@@ -110,9 +112,12 @@ pub async fn watch(
     };
     let query = watched(&version, parameters)?;
     rights.check_read(&ErasedService::keys_of_query(&query))?;
-    // A gateway cannot check the start itself.
-    if local.is_none() {
-        check_start(&*api.begin_slow(&rights).await?, &query, &since).await?;
+    // A gateway cannot check the start itself. A replica can, but would wait for missing updates forever.
+    if (local.is_none() || !is_new_session)
+        && let Err(problem) = check_start(&*api.begin_slow(&rights).await?, &query, &since).await
+        && (local.is_none() || problem.is_unreachable())
+    {
+        return Err(problem);
     }
     let source = match local {
         Some(local) => Source::Replica(

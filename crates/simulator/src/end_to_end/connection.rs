@@ -71,7 +71,7 @@ impl Connection {
     /// Begins an operation, whose result comes from [`Connection::poll`].
     pub fn submit(&mut self, cluster: &mut Replicas, operation: Operation) {
         self.now = Duration::from_micros(cluster.now);
-        if matches!(operation, Operation::CatchUp(_) | Operation::Synchronize)
+        if matches!(operation, Operation::CatchUp(..) | Operation::Synchronize)
             || self.session.expects_messages()
         {
             self.receive(cluster);

@@ -16,7 +16,7 @@ use chinwag_node::{
         reveals_data,
     },
     protocol::ErasedQuery,
-    session::{Operation, Output},
+    session::{Operation, Output, Scope, SessionKind},
     wire::{SessionError, SessionToken},
 };
 use chinwag_proto::{Order, ReplicaId};
@@ -130,7 +130,6 @@ impl Gateway {
             Some(Preparation::CatchUp(order)) => {
                 Stage::AwaitsCatchUp { order, arrived: Duration::from_micros(cluster.now) }
             }
-            Some(Preparation::CatchUpNearest(_)) => unreachable!("no user sends this header"),
             Some(Preparation::Synchronize) => {
                 connection.submit(cluster, Operation::Synchronize);
                 Stage::Synchronizes
@@ -167,6 +166,7 @@ impl Gateway {
             return connection;
         }
         let mut connection = Connection::open(cluster, self.number);
+        connection.session.set_kind(SessionKind::Lent);
         // Every second server runs inside a replica.
         if self.number.is_multiple_of(2) {
             connection.session.prefer(ReplicaId(self.number % cluster.config.membership.replicas));
@@ -238,7 +238,7 @@ impl Gateway {
                 Stage::AwaitsCatchUp { order, arrived } => {
                     let shared = &self.catch_ups[SharedCatchUp::index(order)];
                     let Some(result) = shared.result_for(arrived) else {
-                        connection.submit(cluster, Operation::CatchUp(order));
+                        connection.submit(cluster, Operation::CatchUp(order, Scope::Site));
                         *stage = Stage::CatchesUp { order, begun: now };
                         continue;
                     };

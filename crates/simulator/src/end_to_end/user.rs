@@ -240,7 +240,10 @@ impl User {
                 cluster.counts.add(Feature::SessionRequired);
                 call.request.tokens = vec![token.to_string()];
             }
-            Response::Completed(Err(ClientError::Refused(_)), None) => {
+            Response::Completed(
+                Err(ClientError::Refused(_) | ClientError::SessionLost { may_take_effect: false }),
+                None,
+            ) => {
                 if let Body::Update { entry, key: None } = &call.request.body {
                     oracle.on_refused(entry.tag);
                 }

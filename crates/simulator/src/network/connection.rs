@@ -167,7 +167,7 @@ impl Connection {
     pub fn link(&self, now: u64, side: usize, own: SocketAddr, path: Path) -> Option<Link> {
         let round_trip = Duration::from_micros(path.round_trip);
         if !self.is_open(now) {
-            return self.was_open.then_some(Link { round_trip, ..Link::default() });
+            return self.was_open.then_some(Link::idle(round_trip));
         }
         let sending = self.directions[side].streams[LONG].transfers();
         let incoming = &self.directions[1 - side].streams;
@@ -177,7 +177,6 @@ impl Connection {
                 && transfer.begins_at.is_some_and(|at| at <= now)
         };
         Some(Link {
-            round_trip,
             window_bytes: (path.rate * path.round_trip / 1_000).max(WINDOW_BYTES_MIN),
             sending_bytes: sending
                 .filter(|long| long.parcel.from == own)
@@ -186,6 +185,7 @@ impl Connection {
             is_receiving: incoming[LONG].transfers().any(is_arriving),
             is_receiving_gossip: incoming[GOSSIP].transfers().next().is_some_and(is_arriving),
             loss_permille: path.loss as u16,
+            ..Link::idle(round_trip)
         })
     }
 }

@@ -18,7 +18,10 @@ pub struct Blocking {
 
 impl Blocking {
     pub fn new(config: &Path, rng: TestRng) -> Self {
-        Self { client: blocking::Client::connect(&Config::read(config).unwrap()).unwrap(), rng }
+        let client = blocking::Client::connect(&Config::read(config).unwrap()).unwrap();
+        // The history has one session for each client, so the session must be a named one.
+        client.merge_token(&client.token()).unwrap();
+        Self { client, rng }
     }
 
     fn call(&mut self, request: Request) -> Result<Reply, ClientError> {
@@ -60,7 +63,9 @@ impl Async {
         config.client.update_copies = 2;
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let connecting = client::Client::builder(&config).timeout(TIMEOUT).connect();
-        Self { client: runtime.block_on(connecting).unwrap(), runtime, rng }
+        let client = runtime.block_on(connecting).unwrap();
+        client.merge_token(&client.token()).unwrap();
+        Self { client, runtime, rng }
     }
 }
 

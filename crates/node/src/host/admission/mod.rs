@@ -43,6 +43,8 @@ pub(super) struct Candidate<'a> {
     pub is_foreign: bool,
     /// Whether a copy is about to replace the state, so that any change would be lost.
     pub is_installing: bool,
+    /// Whether an update depends on one that this replica lacks and cannot get.
+    pub has_unreachable_dependency: bool,
 }
 
 /// The fate of a message.
@@ -84,7 +86,7 @@ impl Admission {
         candidate: &Candidate<'_>,
         lifecycle: &Lifecycle,
     ) -> Result<Decision, HostError> {
-        let Candidate { envelope, message, is_foreign, is_installing } = *candidate;
+        let Candidate { envelope, message, is_foreign, is_installing, .. } = *candidate;
         let Envelope { now, header, bytes, .. } = envelope;
         let sender = header.sender;
         let request = match message {
@@ -125,6 +127,10 @@ impl Admission {
                 // A duplicate has taken effect without its lost dependencies.
                 if !is_duplicate && is_lost(&update.prev) {
                     return refuse(Refusal::Restored.into());
+                }
+                // Otherwise its client would keep writing values that nobody can read.
+                if class == UpdateClass::New && candidate.has_unreachable_dependency {
+                    return refuse(Refusal::MissingDependency.into());
                 }
                 Self::check_update(update, class, &cx.machine)
             }
@@ -255,6 +261,7 @@ mod tests {
                 message: &Message::Update(update),
                 is_foreign: false,
                 is_installing: false,
+                has_unreachable_dependency: false,
             };
 
             match self.admission.check(&mut self.parts, &candidate, &self.lifecycle).unwrap() {

@@ -81,6 +81,7 @@ impl History {
             digests: machine.digests().shared_with(peer_ts),
             promises: self.promises,
             moved: Vec::new(),
+            overdue: Vec::new(),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! An idle cluster sends nothing, so silence alone means nothing. A replica therefore sends each peer a
 //! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that messages arrive in both directions. So does
 //! the report that the peer has seen further gossip, which therefore saves a heartbeat. The lost contact of a
-//! peer never stops a replica from serving: it is only reported.
+//! peer affects only the requests that need this peer.
 
 use crate::{
     transport::canonical,
@@ -33,6 +33,10 @@ pub const LOST_AFTER: Duration = Duration::from_secs(5);
 
 /// How many heartbeats must be unanswered as well. A process that was suspended for a minute has sent none.
 const UNANSWERED_MIN: u32 = 4;
+
+/// After this time without a reply, requests no longer wait for the updates of an overdue peer. It is shorter
+/// than [`LOST_AFTER`], because clients are waiting, and a mistake costs each of them only one error.
+const AWAITED_FOR: Duration = Duration::from_secs(3);
 
 /// The contact with one peer.
 #[derive(Debug)]
@@ -130,6 +134,16 @@ impl Liveness {
             seconds,
             link_error: self.diagnose(now, address),
         })
+    }
+
+    /// Returns whether a heartbeat had to be repeated, and still has no reply.
+    pub fn is_overdue(&self) -> bool {
+        self.unanswered > 1
+    }
+
+    /// Returns whether requests should still wait for updates from the peer.
+    pub fn is_awaited(&self, now: Duration) -> bool {
+        !self.is_overdue() || now < self.replied_at + AWAITED_FOR
     }
 
     pub fn is_lost(&self, now: Duration) -> bool {

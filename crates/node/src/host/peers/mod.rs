@@ -24,12 +24,13 @@ use crate::{
     protocol::{Gossip, ManagerState, Message, Sequencing},
     transport::{Link, canonical},
     wire::{
-        Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, Rejection,
+        Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, PeerReport,
+        Rejection,
     },
 };
 use chinwag_proto::{
-    Destination, GossipWindow, Group, MEMBERS_MAX, MemberName, Relation, ReplicaId, ReplicaManager,
-    Timeline, Timestamp, View,
+    Destination, GossipWindow, Group, MEMBERS_MAX, MemberName, RecordKey, Relation, ReplicaId,
+    ReplicaManager, Timeline, Timestamp, View,
 };
 use history::History;
 use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
@@ -99,6 +100,8 @@ struct Peer {
     heard: Option<(Duration, SocketAddr)>,
     /// The addresses at which the peer hears members that have moved.
     hints: Vec<SocketAddr>,
+    /// [`PeerReport::overdue`] in the last reply to a heartbeat.
+    overdue: Vec<RecordKey>,
     link: Link,
     identity: PeerIdentity,
     history: History,
@@ -425,7 +428,7 @@ impl Peers {
         match arrival.packet {
             Packet::Message(Message::Gossip(Gossip { ts: peer_ts, .. }))
             | Packet::Heartbeat { replica_ts: peer_ts } => {
-                peer.send_report(peer_ts, Vec::new(), &cx.machine, &mut cx.outbox);
+                peer.send_report(peer_ts, Vec::new(), Vec::new(), &cx.machine, &mut cx.outbox);
             }
             Packet::HeartbeatReply(_) => peer.liveness.on_reply(now),
             _ => {}
@@ -449,7 +452,8 @@ impl Peers {
         );
         let is_news = flow.is_some_and(|flow| peer.replication.on_flow(now, flow));
         // The objection of a silent peer can still arrive through another one, in the reply to a heartbeat.
-        if is_news && lifecycle.has_all_answers() {
+        // Only such a reply also tells that an overdue member is back.
+        if is_news && lifecycle.has_all_answers() && peer.overdue.is_empty() {
             peer.liveness.on_report(now);
         }
     }
@@ -501,8 +505,17 @@ impl Peers {
     ) {
         let heartbeat = || Packet::Heartbeat { replica_ts: replica_ts.clone() };
         let mut must_search = false;
-        for peer in self.active_mut() {
-            if peer.liveness.probe(now) || also.contains(&peer.id) {
+        let due: Vec<_> = self
+            .active_mut()
+            .filter_map(|peer| peer.liveness.probe(now).then_some(peer.id))
+            .collect();
+        let overdue = due.iter().filter(|id| self.all[id.index()].liveness.is_overdue());
+
+        for peer in self.active() {
+            // The reply tells whether this peer can still forward the updates of an overdue one.
+            let may_forward = !peer.liveness.is_overdue()
+                && overdue.clone().any(|origin| peer.last_record_of(*origin).is_none());
+            if due.contains(&peer.id) || also.contains(&peer.id) || may_forward {
                 outbox.queue_packet(peer.id, heartbeat());
                 must_search |= peer.heard_from(now).is_none();
             }
@@ -522,13 +535,48 @@ impl Peers {
         let others = self.active().filter(|other| other.id != peer);
         let moved = others
             .filter_map(|other| other.heard_from(cx.now).filter(|at| Some(*at) != other.address));
-        self.all[peer.index()].send_report(peer_ts, moved.collect(), &cx.machine, &mut cx.outbox);
+        let overdue = self.active().filter(|other| other.id != peer && other.liveness.is_overdue());
+        let last_record = |other: &Peer| RecordKey {
+            origin: other.id,
+            seq: cx.machine.replica().count_of(other.id),
+        };
+        let overdue = overdue.map(last_record).collect();
+
+        self.all[peer.index()].send_report(
+            peer_ts,
+            moved.collect(),
+            overdue,
+            &cx.machine,
+            &mut cx.outbox,
+        );
         self.all[peer.index()].liveness.on_heartbeat(cx.now);
     }
 
-    pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId, moved: &[SocketAddr]) {
-        self.all[peer.index()].hints = moved.iter().copied().take(MEMBERS_MAX.into()).collect();
-        self.all[peer.index()].liveness.on_reply(now);
+    pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId, report: &PeerReport) {
+        let peer = &mut self.all[peer.index()];
+        peer.hints = report.moved.iter().copied().take(MEMBERS_MAX.into()).collect();
+        peer.overdue = report.overdue.iter().copied().take(MEMBERS_MAX.into()).collect();
+        peer.liveness.on_reply(now);
+    }
+
+    /// Returns the origins of which no records beyond `replica_ts` can arrive: they do not answer, and no
+    /// peer that answers hears them or has more of their records.
+    pub fn unreachable(&self, now: Duration, replica_ts: &Timestamp) -> Vec<ReplicaId> {
+        let awaited = || self.active().filter(|peer| peer.liveness.is_awaited(now));
+        let may_forward = |peer: &Peer, origin| {
+            peer.last_record_of(origin).is_none_or(|count| count > replica_ts.get(origin))
+        };
+        let silent = self.active().filter(|peer| !peer.liveness.is_awaited(now));
+        let mut origins: Vec<_> = silent.map(|peer| peer.id).collect();
+        origins.retain(|origin| !awaited().any(|peer| may_forward(peer, *origin)));
+
+        // A majority can recover every ordered update.
+        if !self.is_majority_with(|peer| !origins.contains(&peer.id))
+            && awaited().all(|peer| peer.reported.ordered() <= replica_ts.ordered())
+        {
+            origins.push(ReplicaId::SEQUENCER);
+        }
+        origins
     }
 
     /// Records why a message from or to this address did not arrive.
@@ -562,7 +610,7 @@ impl Peers {
     /// Takes over the measurements of the transport.
     pub fn measure(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
         for peer in self.active_mut() {
-            let idle = Link { round_trip: peer.link.round_trip, ..Link::default() };
+            let idle = Link::idle(peer.link.round_trip);
             peer.link = peer.route(now).and_then(&link).unwrap_or(idle);
             peer.liveness.set_round_trip(peer.link.round_trip);
         }
@@ -579,12 +627,8 @@ impl Peers {
 
     /// Returns the measurements for the peers that were ever connected.
     pub fn links(&self) -> impl Iterator<Item = PeerLink> {
-        self.active().filter(|peer| !peer.link.round_trip.is_zero()).map(|peer| PeerLink {
-            peer: peer.id,
-            round_trip_us: u32::try_from(peer.link.round_trip.as_micros()).unwrap_or(u32::MAX),
-            in_flight_bytes: peer.replication.in_flight_bytes(),
-            loss_permille: peer.link.loss_permille,
-        })
+        self.active()
+            .filter_map(|peer| PeerLink::of(peer.id, peer.link, peer.replication.in_flight_bytes()))
     }
 
     // ---- sending records ----
@@ -835,6 +879,7 @@ impl Peer {
             address: None,
             heard: None,
             hints: Vec::new(),
+            overdue: Vec::new(),
             link: Link::default(),
             identity: PeerIdentity::default(),
             history: History::default(),
@@ -858,6 +903,11 @@ impl Peer {
 
     fn heard_from(&self, now: Duration) -> Option<SocketAddr> {
         self.heard.filter(|(at, _)| now < *at + LOST_AFTER).map(|(_, address)| address)
+    }
+
+    /// Returns how many records of an origin the peer has, if it has reported that the origin is overdue.
+    fn last_record_of(&self, origin: ReplicaId) -> Option<u64> {
+        self.overdue.iter().find(|key| key.origin == origin).map(|key| key.seq)
     }
 
     fn name(&self) -> MemberName {
@@ -953,11 +1003,13 @@ impl Peer {
         &self,
         peer_ts: &Timestamp,
         moved: Vec<SocketAddr>,
+        overdue: Vec<RecordKey>,
         machine: &StateMachine,
         outbox: &mut Outbox,
     ) {
         let mut report = self.history.report(self.id, peer_ts, machine);
         report.moved = moved;
+        report.overdue = overdue;
         if self.is_newer {
             // The row in the timestamp table belongs to an earlier member.
             report.replica_ts = Timestamp::zero(1);

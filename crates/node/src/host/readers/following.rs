@@ -13,7 +13,7 @@ use crate::{
     },
     protocol::{Gossip, ReaderReply},
     transport::{Address, Link, canonical},
-    wire::{LinkError, LostPeer, Pace, Packet, ReaderAnswer, ReaderPoll},
+    wire::{LinkError, LostPeer, Pace, Packet, PeerLink, ReaderAnswer, ReaderPoll},
 };
 use chinwag_proto::{Group, MemberName, ReaderProgress, ReplicaId, Timestamp};
 use std::{net::SocketAddr, time::Duration};
@@ -170,6 +170,11 @@ impl Following {
             *since = now;
             self.answered_at = now;
         }
+    }
+
+    /// Returns the measurements for the members that were ever connected.
+    pub fn links(&self) -> impl Iterator<Item = PeerLink> {
+        self.members.iter().filter_map(|member| PeerLink::of(member.id, member.link, 0))
     }
 
     pub fn on_link_error(&mut self, address: SocketAddr, error: LinkError) {

@@ -259,6 +259,11 @@ impl Attempts {
         self.refusals
     }
 
+    /// Returns whether the last refusal came from a replica that cannot get the dependencies.
+    pub fn lacks_dependencies(&self) -> bool {
+        self.last_refusal == Some(Refusal::MissingDependency)
+    }
+
     pub fn last_refusal(&self) -> Option<Refusal> {
         self.last_refusal
     }

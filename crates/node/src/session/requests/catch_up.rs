@@ -2,8 +2,8 @@
 //!
 //! A replica keeps an update beside all others that its session has not seen. A new session has seen nothing,
 //! so its first `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks
-//! all members for their timestamps. This costs one round trip, and only for the first update. If the service
-//! asks for it, each later update catches up with the nearest replica.
+//! the members of its site for their timestamps. This costs one local round trip. If the service asks for it,
+//! each later update catches up with the nearest replica.
 
 use crate::{
     session::{ClientError, Contact, Context, Replicas, Route},
@@ -17,14 +17,16 @@ const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The replicas whose updates a session wants to see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::session) enum Scope {
+pub enum Scope {
     /// All that are reachable.
     Cluster,
+    /// The first one that answers, and the members that are near it.
+    Site,
     /// The first one that answers and can serve the request.
     Nearest,
 }
 
-/// The search for a replica that has applied all updates of the reachable replicas.
+/// The search for a replica that has applied all updates of the replicas in a [`Scope`].
 #[derive(Debug)]
 pub(super) struct CatchUp {
     /// The order of the update that follows, or `None` for a query.
@@ -41,19 +43,38 @@ pub(super) struct CatchUp {
     version: u64,
     /// The replica that is asked first. The others are asked only if it does not answer at once.
     first: Option<Contact>,
+    /// The replica that has answered first. Its links tell which members are at other sites.
+    local: Option<Contact>,
+    /// The updates that the session has seen.
+    seen: Timestamp,
 }
 
 impl CatchUp {
-    pub fn begin(cx: &mut Context<'_>, order: Option<Order>, scope: Scope) -> Self {
+    pub fn begin(
+        cx: &mut Context<'_>,
+        order: Option<Order>,
+        scope: Scope,
+        seen: Timestamp,
+    ) -> Self {
         cx.replicas.forget_statuses();
-        if scope == Scope::Nearest {
+        if scope != Scope::Cluster {
             cx.replicas.spare_gossip();
         }
         let late_at = cx.now + cx.setup.retry_after;
         let version = cx.replicas.directory().version();
         let (ask_at, target_at) = (cx.now, cx.now);
-        let mut catch_up =
-            Self { order, scope, late_at, ask_at, target: None, target_at, version, first: None };
+        let mut catch_up = Self {
+            order,
+            scope,
+            late_at,
+            ask_at,
+            target: None,
+            target_at,
+            version,
+            first: None,
+            local: None,
+            seen,
+        };
         if scope == Scope::Nearest {
             catch_up.first = catch_up.nearest(cx.replicas);
         }
@@ -64,8 +85,12 @@ impl CatchUp {
         self.ask_at
     }
 
-    pub fn is_of_cluster(&self) -> bool {
-        self.scope == Scope::Cluster
+    pub fn is_for_update(&self) -> bool {
+        self.order.is_some()
+    }
+
+    pub fn is_of_site(&self) -> bool {
+        self.scope == Scope::Site
     }
 
     /// Returns the replica for the next request and the updates that it has applied, or asks again.
@@ -76,32 +101,40 @@ impl CatchUp {
         cx: &mut Context<'_>,
     ) -> Result<Option<(Contact, Timestamp)>, ClientError> {
         let replicas = &mut *cx.replicas;
-        let membership = replicas.directory().membership();
         let version = replicas.directory().version();
         // New members need their own time to answer.
         if std::mem::replace(&mut self.version, version) != version {
             self.late_at = self.late_at.max(cx.now + cx.setup.retry_after);
             self.ask_at = cx.now;
         }
-        // The most distant replica may need a handshake before it can answer.
-        let is_late = cx.now >= self.late_at + replicas.longest_round_trip() * 2;
-        let all_answered = !replicas.directory().is_outdated()
-            && !replicas.directory().in_use().any(|replica| is_awaited(replicas, replica));
-        if self.scope == Scope::Nearest {
-            self.target = replicas.statuses().next().map(|_| membership.zero());
-        } else if self.target.is_none() && (all_answered || is_late) {
+        if self.local.is_none() {
+            self.local = replicas.statuses().next().map(|(replica, _)| replica);
+        }
+        let is_late = cx.now >= self.late_at + self.round_trip(replicas) * 2;
+
+        // The nearest replica is not enough if another one may serve the session better.
+        let is_sound =
+            |status| !Status::cannot_get(status, &self.seen) && replicas.has_majority(status);
+        let has_enough =
+            self.scope == Scope::Nearest && replicas.statuses().any(|(_, status)| is_sound(status));
+        if self.first.take_if(|first| replicas.status(*first).is_some()).is_some() {
+            self.ask_at = cx.now;
+        }
+        if self.target.is_none() && (has_enough || is_late || self.all_answered(replicas)) {
             self.target_at = cx.now;
             self.ask_at = self.ask_at.min(cx.now + ASK_AGAIN_INTERVAL);
-            for (_, status) in replicas.statuses() {
-                self.target.get_or_insert_with(|| membership.zero()).merge(&status.replica_ts);
-            }
+            self.target = self.updates_in_scope(replicas);
         }
+
         if let Some(found) = self.most_recent(replicas, is_late)
             && !replicas.is_route_unsure()
             && (is_late || !self.awaits_nearer(cx.now, replicas, found.0))
         {
-            if let Some(first) = self.first.filter(|first| replicas.status(*first).is_none()) {
-                replicas.penalise(first);
+            let is_silent = |replica: &Contact| {
+                self.first == Some(*replica) || is_late && self.is_awaited(replicas, *replica)
+            };
+            for replica in replicas.directory().in_use().filter(is_silent).collect::<Vec<_>>() {
+                replicas.penalise(replica);
             }
             return Ok(Some(found));
         }
@@ -115,20 +148,113 @@ impl CatchUp {
         }
         if cx.now >= self.ask_at {
             let has_target = self.target.is_some();
+            let lacks_dependencies =
+                replicas.statuses().any(|(_, status)| status.cannot_get(&self.seen));
+            if lacks_dependencies {
+                replicas.request_dependency_check();
+            }
+
+            let awaits_gossip = has_target && !lacks_dependencies;
             self.ask_at =
-                cx.now + if has_target { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
+                cx.now + if awaits_gossip { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
             for replica in replicas.directory().in_use().collect::<Vec<_>>() {
                 // Each reply repeats a request for the group that got lost.
                 let is_new = replicas.status(replica).is_none()
                     || is_late && replicas.directory().is_outdated();
-                let is_passed_over =
-                    cx.now == self.target_at && self.first.is_some_and(|first| first != replica);
+                let is_passed_over = cx.now == self.target_at
+                    && !is_late
+                    && !has_target
+                    && self.first.is_some_and(|first| first != replica);
                 if self.is_asked(replicas, replica) && (has_target || is_new) && !is_passed_over {
                     replicas.request_status(replica);
                 }
             }
         }
         Ok(None)
+    }
+
+    fn is_ordered(&self) -> bool {
+        self.order.is_some_and(|order| order != Order::Causal)
+    }
+
+    /// Returns the round trip to the most distant replica that the catch-up may need.
+    fn round_trip(&self, replicas: &Replicas) -> Duration {
+        match self.local {
+            Some(local) if self.scope != Scope::Cluster && !self.is_ordered() => {
+                replicas.link(local).round_trip
+            }
+            _ => replicas.longest_round_trip(),
+        }
+    }
+
+    /// Returns whether a replica is at another site, and so outside the scope. One without a measured link
+    /// counts as near, unless its contact is lost.
+    fn is_distant(&self, replicas: &Replicas, replica: Contact) -> bool {
+        let Some(local) = self.local.and_then(|local| replicas.status(local)) else { return false };
+        let id = replicas.directory().id_of(replica);
+        let is_distant = match local.links.iter().find(|link| Some(link.peer) == id) {
+            Some(link) => link.is_distant,
+            None => reports_lost(local, id) && replicas.status(replica).is_none(),
+        };
+        is_distant && self.scope != Scope::Cluster
+    }
+
+    fn all_answered(&self, replicas: &Replicas) -> bool {
+        let directory = replicas.directory();
+        !directory.is_outdated()
+            && !directory.in_use().any(|replica| self.is_awaited(replicas, replica))
+    }
+
+    /// Returns whether a needed replica has not answered yet, and no other one reports that it has lost
+    /// contact to it.
+    fn is_awaited(&self, replicas: &Replicas, replica: Contact) -> bool {
+        let directory = replicas.directory();
+        let is_needed = directory.is_member(replica) && !self.is_distant(replicas, replica)
+            || replicas.only() == Some(replica);
+        // A member that is cut off reports a working majority as lost, so the session tries for itself once.
+        let is_credible = |status| {
+            replicas.has_majority(status)
+                || directory.members().count() <= 2
+                || replicas.route() != Route::Fastest
+                || replicas.is_penalised(replica)
+        };
+        let id = directory.id_of(replica);
+
+        is_needed
+            && (directory.address(replica).is_some() || directory.awaits_address(replica))
+            && replicas.status(replica).is_none()
+            && !replicas
+                .statuses()
+                .any(|(_, status)| reports_lost(status, id) && is_credible(status))
+    }
+
+    /// Returns the updates that the session should see, or `None` if no replica has answered.
+    fn updates_in_scope(&self, replicas: &Replicas) -> Option<Timestamp> {
+        replicas.statuses().next()?;
+        let mut updates = replicas.directory().membership().zero();
+        for (replica, status) in replicas.statuses() {
+            match self.scope {
+                _ if self.is_cut_off(replicas, status) || self.is_distant(replicas, replica) => {}
+                Scope::Cluster => updates.merge(&status.replica_ts),
+                // A blocked update waits for another site, or for a member that has crashed.
+                Scope::Site => updates.merge(&status.value_ts),
+                Scope::Nearest => {}
+            }
+        }
+        Some(updates)
+    }
+
+    /// Returns whether to avoid the updates of a member without a majority. No leader could get them, so they
+    /// would block all ordered updates of the session.
+    fn is_cut_off(&self, replicas: &Replicas, status: &Status) -> bool {
+        let is_alternative = |(replica, other): (Contact, &Status)| {
+            self.scope != Scope::Cluster
+                && self.may_serve(replicas, replica)
+                && replicas.has_majority(other)
+                && other.replica_ts.covers(&self.seen)
+        };
+        !replicas.has_majority(status)
+            && (self.is_ordered() || replicas.statuses().any(is_alternative))
     }
 
     /// Returns the replica that would get the request, unless the session has yet to find it.
@@ -172,7 +298,7 @@ impl CatchUp {
         let nearest = replicas.fastest(able.filter(|replica| self.may_serve(replicas, *replica)));
         let saved = replicas.cost(found).saturating_sub(replicas.cost(nearest.unwrap_or(found)));
         let is_leader = replicas.status(found).is_some_and(|status| status.leads);
-        let is_direct = is_leader && self.order.is_some_and(|order| order != Order::Causal);
+        let is_direct = is_leader && self.is_ordered();
         !is_direct && saved > ASK_AGAIN_INTERVAL * 2 && now < self.target_at + saved / 2
     }
 
@@ -184,21 +310,21 @@ impl CatchUp {
     fn most_recent(&self, replicas: &Replicas, is_late: bool) -> Option<(Contact, Timestamp)> {
         let target = self.target.as_ref()?;
         let is_update = self.order.is_some();
-        let is_ordered = self.order.is_some_and(|order| order != Order::Causal);
         let rank = |(replica, status): (Contact, &Status)| {
             // A replica that is recovering drops updates, and a damaged one also queries.
             let is_able = self.may_serve(replicas, replica)
-                && !(status.recovering && (is_update || status.needs_copy));
+                && !(status.recovering && (is_update || status.needs_copy))
+                && !status.cannot_get(&self.seen);
             // After a panic of its service, a replica never applies all that it has received.
             let is_blocked = matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. }));
             let reached = if is_blocked { &status.replica_ts } else { &status.value_ts };
             // Any other replica would forward an ordered update to the leader.
-            let is_direct = is_ordered && status.leads;
+            let is_direct = self.is_ordered() && status.leads;
             let weight = if is_late { status.value_ts.weight() } else { 0 };
-            let rank = (!status.full, status.value_ts.covers(target), weight, is_direct);
-            // No leader could get the updates that only an isolated replica has.
-            let is_cut_off =
-                is_ordered && self.scope == Scope::Nearest && !replicas.has_majority(status);
+            let is_cut_off = self.is_cut_off(replicas, status);
+            let has_session = status.replica_ts.covers(&self.seen);
+            let has_target = status.value_ts.covers(target);
+            let rank = (!status.full, !is_cut_off, has_target, has_session, weight, is_direct);
             (is_able && (is_late || reached.covers(target) && !is_cut_off))
                 .then_some((replica, rank))
         };
@@ -210,17 +336,9 @@ impl CatchUp {
     }
 }
 
-/// Returns whether a needed replica has not answered yet, and no other one reports that it has lost
-/// contact to it.
-fn is_awaited(replicas: &Replicas, replica: Contact) -> bool {
-    let directory = replicas.directory();
-    let id = directory.id_of(replica);
-    let reports_lost = |status: &Status| status.lost.iter().any(|lost| Some(lost.peer) == id);
-    let is_needed = directory.is_member(replica) || replicas.only() == Some(replica);
-    is_needed
-        && (directory.address(replica).is_some() || directory.awaits_address(replica))
-        && replicas.status(replica).is_none()
-        && !replicas.statuses().any(|(_, status)| reports_lost(status))
+fn reports_lost(status: &Status, peer: Option<ReplicaId>) -> bool {
+    let lost = status.lost.iter().map(|lost| &lost.peer);
+    lost.chain(&status.unreachable).any(|lost| Some(*lost) == peer)
 }
 
 /// Status requests to some replicas, repeated until each has answered.

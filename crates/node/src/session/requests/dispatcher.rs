@@ -232,7 +232,7 @@ impl Dispatcher {
         let has_no_alternative = cx.replicas.route() != Route::Fastest;
         let is_hopeless = move |attempts: &Attempts| {
             attempts.is_hopeless(cx.replicas.directory())
-                || has_no_alternative && attempts.refusals() > 0
+                || has_no_alternative && attempts.refusals() > 0 && !attempts.lacks_dependencies()
         };
         let hopeless =
             self.attempts.with_failures().filter(move |(_, attempts)| is_hopeless(attempts));
@@ -315,7 +315,7 @@ impl Dispatcher {
             }
             let in_flight = self.state.in_flight.get(&number);
             if must_check && in_flight.is_some_and(|in_flight| in_flight.prev.weight() > 0) {
-                cx.replicas.request_all_statuses();
+                cx.replicas.request_dependency_check();
             }
         }
     }
@@ -412,6 +412,10 @@ impl Dispatcher {
         attempts.on_refusal(replica, reason);
         if !reason.is_of_service() {
             cx.replicas.penalise(replica);
+        }
+        if attempts.lacks_dependencies() {
+            cx.replicas.request_dependency_check();
+            return false;
         }
         if is_abandoned && attempts.is_refused_for_good() {
             self.retract(cx, id);
@@ -552,7 +556,19 @@ impl Dispatcher {
             let attempts = Attempts::new(bytes, period, cx.now, cx.now + check_after);
             if id.same_key().is_some() { attempts.with_key() } else { attempts }
         });
-        if let Some(replica) = cx.replicas.select(to, &receivers_of(number, receivers)) {
+
+        let mut excluded = receivers_of(number, receivers);
+        if attempts.lacks_dependencies()
+            && let Message::Update(update) = message
+        {
+            // A copy to the silent origin of the dependencies would only make the outcome unknown.
+            let is_useless = |replica: &Contact| {
+                cx.replicas.status(*replica).is_none_or(|status| status.cannot_get(&update.prev))
+            };
+            excluded.extend(cx.replicas.directory().in_use().filter(is_useless));
+            cx.replicas.request_dependency_check();
+        }
+        if let Some(replica) = cx.replicas.select(to, &excluded) {
             receivers.push((number, replica));
             send_copy(cx, attempts, replica);
         }

@@ -11,7 +11,7 @@ mod dispatcher;
 use crate::protocol::{
     ErasedOp, ErasedQuery, ErasedService, ServiceTable, check_request, validate,
 };
-pub(super) use catch_up::Scope;
+pub use catch_up::Scope;
 
 use self::{
     catch_up::{CatchUp, StatusRound},
@@ -21,7 +21,7 @@ use crate::{
     protocol::Request,
     session::{
         CausalContext, ClientError, ClientSetup, Completion, Context, IdempotencyKey, OperationId,
-        Output, Replicas, TIMEOUT_ROUND_TRIPS, Trust,
+        Output, Replicas, Route, SessionKind, TIMEOUT_ROUND_TRIPS, Trust,
     },
     wire::{Claim, Codec, SessionError, SessionToken},
 };
@@ -47,8 +47,11 @@ pub(super) struct Requests {
     catch_up_serves: Option<OperationId>,
     /// Whether that catch-up has succeeded.
     has_caught_up: bool,
-    /// Whether the first update of a session that has seen nothing catches up with the whole cluster.
+    /// Whether the first update of a session that has seen nothing catches up with its site.
     builds_on_latest: bool,
+    /// Whether this incarnation has finished any catch-up.
+    has_begun: bool,
+    kind: SessionKind,
     /// Whether each update catches up with the nearest replica.
     replaces_latest: bool,
     /// Whether the timeouts of further operations grow with the round trip.
@@ -107,6 +110,8 @@ impl Requests {
             catch_up_serves: None,
             has_caught_up: false,
             builds_on_latest: false,
+            has_begun: false,
+            kind: SessionKind::Named,
             replaces_latest: setup.codec.service.replaces_latest,
             allows_for_distance: false,
             own_id: None,
@@ -130,6 +135,24 @@ impl Requests {
         self.open.len()
     }
 
+    pub fn kind(&self) -> SessionKind {
+        self.kind
+    }
+
+    pub fn set_kind(&mut self, kind: SessionKind) {
+        self.kind = kind;
+    }
+
+    /// Returns whether an operation is open that can report the loss of the session.
+    pub fn can_fail(&self) -> bool {
+        self.open.values().any(|open| open.kind != Kind::Status)
+    }
+
+    /// Returns whether an update is in progress, which no reader can serve.
+    pub fn needs_member(&self) -> bool {
+        self.dispatcher.has_update() || self.catch_up.as_ref().is_some_and(CatchUp::is_for_update)
+    }
+
     pub fn build_on_latest(&mut self, builds_on_latest: bool) {
         self.builds_on_latest = builds_on_latest;
     }
@@ -150,6 +173,13 @@ impl Requests {
     /// Returns whether an update would have to catch up first.
     pub fn needs_catch_up(&self) -> bool {
         self.builds_on_latest && self.seen().weight() == 0 && !self.dispatcher.has_update()
+    }
+
+    /// Returns whether a query would have to catch up first. A caller that names the session or the replica
+    /// has said itself what the answer must reflect.
+    fn query_needs_catch_up(&self, replicas: &Replicas) -> bool {
+        let is_free = self.kind == SessionKind::Own && replicas.route() == Route::Fastest;
+        is_free && !self.has_begun && self.needs_catch_up()
     }
 
     pub fn context(&self, replicas: &Replicas, trust: &Trust) -> CausalContext {
@@ -212,6 +242,7 @@ impl Requests {
         if self.dispatcher.is_shared()
             && self.catch_up.is_some()
             && matches!(request, Request::Query(_))
+            && !self.query_needs_catch_up(cx.replicas)
         {
             self.register(id, Kind::Plain, Some(cx.deadline()));
             self.submit_or_hold(cx, id, request);
@@ -408,9 +439,16 @@ impl Requests {
     ) -> Result<Option<Task>, ClientError> {
         match task {
             Task::Send(request) => {
-                if let Request::Update(op) | Request::Independent(op) = &request
-                    && !self.prepare_update(cx, id, ErasedService::order(op))?
-                {
+                let is_prepared = match &request {
+                    Request::Update(op) | Request::Independent(op) => {
+                        self.prepare_update(cx, id, ErasedService::order(op))?
+                    }
+                    _ if self.catch_up.is_some() || self.query_needs_catch_up(cx.replicas) => {
+                        self.poll_catch_up(cx, None, Scope::Site)?
+                    }
+                    _ => true,
+                };
+                if !is_prepared {
                     return Ok(Some(Task::Send(request)));
                 }
                 self.submit_or_hold(cx, id, request);
@@ -422,7 +460,9 @@ impl Requests {
                 self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.trust))));
             }
             Task::Synchronize => {
-                let Some(applied) = self.find_latest(cx, None, Scope::Cluster)? else {
+                let order =
+                    ordered_fence(cx.setup.codec.service).map(|op| ErasedService::order(&op));
+                let Some(applied) = self.find_latest(cx, order, Scope::Cluster)? else {
                     return Ok(Some(task));
                 };
                 let fence = required_fence(cx.setup.codec.service, cx.replicas)?;
@@ -481,8 +521,8 @@ impl Requests {
         #[cfg(feature = "mutants")]
         let replaces = replaces && !crate::seeded::SeededBug::SkipsCatchUp.is_active();
 
-        if self.catch_up.as_ref().map_or(self.needs_catch_up(), CatchUp::is_of_cluster) {
-            return self.poll_catch_up(cx, Some(order), Scope::Cluster);
+        if self.catch_up.as_ref().map_or(self.needs_catch_up(), CatchUp::is_of_site) {
+            return self.poll_catch_up(cx, Some(order), Scope::Site);
         }
         if !replaces || is_served {
             return Ok(true);
@@ -524,9 +564,12 @@ impl Requests {
         order: Option<Order>,
         scope: Scope,
     ) -> Result<Option<Timestamp>, ClientError> {
-        let catch_up = self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order, scope));
+        let seen = &self.dispatcher.state().ts;
+        let catch_up =
+            self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order, scope, seen.clone()));
         let Some((replica, applied)) = catch_up.poll(cx)? else { return Ok(None) };
         self.catch_up = None;
+        self.has_begun = true;
         cx.replicas.set_first_choice(Some(replica));
         Ok(Some(applied))
     }
@@ -565,7 +608,10 @@ impl Requests {
                 return self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
             }
             if index == 0 && self.catch_up.take().is_some() {
-                error = ClientError::TimedOut { tried: Vec::new() };
+                error = match cx.replicas.missing_dependencies(self.seen()) {
+                    Some(missing) => ClientError::DependencyUnavailable(missing),
+                    None => ClientError::TimedOut { tried: Vec::new() },
+                };
             }
         }
         let sent_to = self.dispatcher.destinations(id);
@@ -583,6 +629,7 @@ impl Requests {
             self.give_up(cx, id);
         }
         self.end_keyed();
+        self.has_begun = false;
         self.token_period = 0;
         self.token_time_ms = 0;
         let mut next = self.next_id();
@@ -594,6 +641,23 @@ impl Requests {
             next.serial = chinwag_proto::Serial { incarnation: 0, number: self.loans };
         }
         self.dispatcher.restart(next, cx.replicas.directory().membership().zero());
+    }
+
+    /// Does [`Requests::restart`], and gives the open operations the error [`ClientError::SessionLost`].
+    pub fn on_session_lost(&mut self, cx: &mut Context<'_>) {
+        let earlier = self.completions.len();
+        self.restart(cx, self.own_id.unwrap_or(self.next_id()).client);
+
+        for completion in self.completions.range_mut(earlier..) {
+            if let Err(error) = &mut completion.result {
+                *error = ClientError::SessionLost { may_take_effect: !error.had_no_effect() };
+            }
+        }
+    }
+
+    /// Returns the results that no caller has got yet.
+    pub fn completions(&mut self) -> impl Iterator<Item = &mut Completion> {
+        self.completions.iter_mut()
     }
 
     fn complete(&mut self, id: OperationId, result: Result<Output, ClientError>) {

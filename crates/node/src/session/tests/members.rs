@@ -230,7 +230,7 @@ fn any_list_leads_to_all_members() {
         cluster.running.insert(4, READER);
         let mut session = configured(list, &[]);
 
-        let ended = cluster.run(&mut session, Operation::CatchUp(None));
+        let ended = cluster.run(&mut session, Operation::CatchUp(None, Scope::Cluster));
 
         assert!(matches!(ended, Some(Ok(_))), "{list:?}: {ended:?}");
         assert_eq!(known(&session), ["rm0 1", "rm1 2", "rm2 3"], "{list:?}");
@@ -429,7 +429,7 @@ fn names_of_new_members_are_looked_up() {
     let mut session = configured(&[1], &[]);
     cluster.join(2);
     cluster.group.entries[1].address = "new:2".into();
-    assert!(cluster.run(&mut session, Operation::CatchUp(None)).is_none());
+    assert!(cluster.run(&mut session, Operation::CatchUp(None, Scope::Cluster)).is_none());
 
     let [(number, name)] = &session.take_names().unwrap()[..] else { panic!("one name is new") };
     session.handle_lookup(START, *number, name.clone(), Some(address(2)));

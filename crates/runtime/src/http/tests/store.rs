@@ -178,9 +178,7 @@ fn every_route_refuses_unknown_input() {
         ("POST query?", r#"{"get":"a"}"#),
     ] {
         assert_eq!(status(&format!("{what}ttl=1"), &[], body), 400, "{what}");
-        for name in
-            ["If-Match", "Content-Range", "Chinwag-Fresh", "Chinwag-Nearest", "Chinwag-Sesion"]
-        {
+        for name in ["If-Match", "Content-Range", "Chinwag-Fresh", "Chinwag-Sesion"] {
             assert_eq!(status(what, &[(name, "1")], body), 400, "{what} {name}");
         }
     }

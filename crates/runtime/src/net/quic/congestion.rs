@@ -5,9 +5,9 @@
 //! - The library's BBR overestimates the bandwidth, and then loses more than half of its packets. Its window
 //!   is limited to twice the measured bandwidth-delay product, as the design of BBR intends.
 
-use chinwag_node::transport::CongestionControl;
+use chinwag_node::transport::{CongestionControl, SITE_ROUND_TRIP_MAX};
 use quinn_proto::{
-    RttEstimator,
+    Connection, RttEstimator,
     congestion::{BbrConfig, Controller, ControllerFactory, CubicConfig},
 };
 use std::{
@@ -25,6 +25,27 @@ const ROUND_TRIP_MIN: Duration = Duration::from_millis(10);
 /// The part of BBR's window that needs no measurement.
 const WINDOW_BYTES_MIN: u64 = 32 << 10;
 
+/// A path that was short counts as long once no round trip was below this value for [`SHORT_PATH_KEPT_FOR`].
+const LONGER_PATH_ROUND_TRIP: Duration = SITE_ROUND_TRIP_MAX.saturating_mul(2);
+
+/// This time covers a heartbeat of an idle cluster.
+const SHORT_PATH_KEPT_FOR: Duration = Duration::from_millis(2_500);
+
+/// Returns whether the other end of a connection is at another site.
+///
+/// Load raises the mean round trip, and the least one never notices that a path has become longer. If the two
+/// disagree, the recent samples decide, which only the controller gets.
+pub(super) fn is_distant(quic: &Connection) -> bool {
+    if quic.min_rtt() > SITE_ROUND_TRIP_MAX {
+        return true;
+    }
+    if quic.rtt() <= LONGER_PATH_ROUND_TRIP {
+        return false;
+    }
+    let controller = quic.congestion_state().clone_box().into_any().downcast::<Corrected>();
+    controller.is_ok_and(|controller| controller.short_at.elapsed() > SHORT_PATH_KEPT_FOR)
+}
+
 pub(super) struct Factory(pub CongestionControl);
 
 impl ControllerFactory for Factory {
@@ -35,7 +56,7 @@ impl ControllerFactory for Factory {
                 (Arc::new(BbrConfig::default()).build(now, mtu), Some(Delivery::new(now)))
             }
         };
-        Box::new(Corrected { inner, reached_at: None, delivery })
+        Box::new(Corrected { inner, reached_at: None, short_at: now, delivery })
     }
 }
 
@@ -43,6 +64,8 @@ struct Corrected {
     inner: Box<dyn Controller>,
     /// When the first acknowledged packet was sent.
     reached_at: Option<Instant>,
+    /// When a round trip was last below [`LONGER_PATH_ROUND_TRIP`].
+    short_at: Instant,
     delivery: Option<Delivery>,
 }
 
@@ -92,6 +115,9 @@ impl Controller for Corrected {
         rtt: &RttEstimator,
     ) {
         self.reached_at.get_or_insert(sent);
+        if now < sent + LONGER_PATH_ROUND_TRIP {
+            self.short_at = now;
+        }
         if let Some(delivery) = &mut self.delivery {
             delivery.on_ack(now, bytes, rtt.min(), is_limited);
         }
@@ -157,7 +183,8 @@ mod tests {
         let start = Instant::now();
         let [early, reached, late] = [1, 2, 3].map(|count| start + ROUND_TRIP * count);
         let inner = Arc::new(CubicConfig::default()).build(start, 1_200);
-        let mut controller = Corrected { inner, reached_at: Some(reached), delivery: None };
+        let mut controller =
+            Corrected { inner, reached_at: Some(reached), short_at: start, delivery: None };
         controller.on_congestion_event(late, early, false, 1_200);
         assert_eq!(controller.window(), controller.initial_window());
         controller.on_congestion_event(late, late, false, 1_200);

@@ -269,6 +269,7 @@ impl Connection {
             is_receiving: self.streams.is_receiving(session),
             is_receiving_gossip: self.streams.is_receiving_gossip(),
             loss_permille: u16::try_from(loss).unwrap_or(1_000),
+            is_distant: super::congestion::is_distant(&self.quic),
         }
     }
 

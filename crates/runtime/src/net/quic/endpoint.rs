@@ -259,7 +259,7 @@ impl Endpoint {
         let route = self.routes.get(&canonical(to))?;
         match route.current {
             Some(handle) => Some(self.connections[&handle].connection.link(session)),
-            None => Some(Link { round_trip: route.round_trip?, ..Link::default() }),
+            None => route.round_trip.map(Link::idle),
         }
     }
 

@@ -1,0 +1,98 @@
+//! Checks that a crash costs a client one error, and no outage. The check needs a time limit, so it runs
+//! after all other faults have ended, with the members, readers and distances that the run has left.
+
+use super::{EndToEnd, connection::Connection};
+use crate::{ledger::First, outcome::Feature, random::Random};
+use chinwag_node::{
+    protocol::ErasedQuery,
+    session::{ClientError, Operation, Output, Route, SessionKind, TIMEOUT_ROUND_TRIPS},
+};
+use chinwag_proto::ReplicaId;
+
+/// How soon after a crash a client has service again, beside the round trips of a request, in milliseconds.
+const SERVICE_WITHIN_MS: u64 = 5_000;
+
+/// The pause between two requests, in milliseconds.
+const PAUSE_MS: u64 = 100;
+
+const AVAILABLE: &str = "a crash costs one error, and no outage";
+
+impl EndToEnd {
+    /// Lets a member crash with an update that no peer has, while its client only reads or only writes.
+    pub(super) fn crash_under_client(&mut self) -> Result<(), &'static str> {
+        let members: Vec<_> = self.cluster.group.members().collect();
+        let is_applicable = members.len() > 1
+            && self.cluster.group.settings.ack_replicas() == 1
+            && self.oracle.is_causal()
+            && self.cluster.nodes.iter().all(|node| node.service.version == 1);
+        if !is_applicable {
+            return Ok(());
+        }
+
+        let mut random = Random::of(&[self.cluster.plan.seed, 0xa7a1]);
+        let (name, member) = random.pick(&members);
+        let machine = self.cluster.node_of(member).id;
+        let mut client = Connection::open(&mut self.cluster, 0);
+        client.session.set_kind(SessionKind::Own);
+        client.session.allow_for_distance();
+        client.session.set_route(Route::Only(name.id));
+        for other in 0..self.cluster.nodes.len() as u16 {
+            self.cluster.network.sever((machine.0, other));
+        }
+        self.write(&mut client).map_err(|_| "a member that is cut off takes updates")?;
+
+        client.session.set_route(Route::Fastest);
+        self.expect_loss(&mut client, machine, random.chance(500))?;
+
+        let tag = self.write(&mut client).map_err(|_| AVAILABLE)?;
+        let Ok(Output::Answer { answer, .. }) = self.read(&mut client) else {
+            return Err(AVAILABLE);
+        };
+        if !answer.into_typed::<First>().applied.has(tag) {
+            return Err("the writes after a lost session are visible");
+        }
+        self.cluster.counts.add(Feature::SessionBegunAgain);
+        Ok(())
+    }
+
+    fn expect_loss(
+        &mut self,
+        client: &mut Connection,
+        machine: ReplicaId,
+        only_writes: bool,
+    ) -> Result<(), &'static str> {
+        let mut limit_ms = SERVICE_WITHIN_MS;
+        // Connections keep their delays after the faults.
+        if self.cluster.network.has_connections() {
+            limit_ms += 2 * self.cluster.plan.settings.delay_ms * u64::from(TIMEOUT_ROUND_TRIPS);
+        }
+        let deadline = self.cluster.now + limit_ms * 1_000;
+        self.cluster.stop(machine, u64::MAX);
+
+        loop {
+            let error =
+                if only_writes { self.write(client).err() } else { self.read(client).err() };
+            self.cluster
+                .log(|| format!("the client of crashed machine {} gets {error:?}", machine.0));
+            match error {
+                _ if self.cluster.now > deadline => return Err(AVAILABLE),
+                Some(ClientError::SessionLost { .. }) => return Ok(()),
+                Some(_) => return Err(AVAILABLE),
+                None if only_writes => self.pass(PAUSE_MS),
+                None => return Err("a session that has seen a lost update gets an error"),
+            }
+        }
+    }
+
+    /// Sends an update, and returns its tag.
+    fn write(&mut self, client: &mut Connection) -> Result<u32, ClientError> {
+        let entry = self.oracle.new_empty_update();
+        let tag = entry.tag;
+        self.call(client, Operation::Update(entry.erased())).map(|_| tag)
+    }
+
+    fn read(&mut self, client: &mut Connection) -> Result<Output, ClientError> {
+        let query = ErasedQuery::new::<First>(self.oracle.new_query());
+        self.call(client, Operation::Query(query))
+    }
+}
