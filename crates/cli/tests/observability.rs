@@ -306,6 +306,7 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
         let packet = Packet::HeartbeatReply(PeerReport {
             clock: None,
             moved: Vec::new(),
+            overdue: Vec::new(),
             replica_ts: GROUP.zero(),
             digests: Vec::new(),
             promises: Default::default(),

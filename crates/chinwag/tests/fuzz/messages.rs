@@ -202,6 +202,7 @@ fn status(ts: &Timestamp) -> Status {
         ack_replicas: 2,
         full: true,
         was_full: true,
+        unreachable: vec![ReplicaId(2)],
         needs_copy: false,
         cannot_acknowledge: false,
         recovering: true,
@@ -223,6 +224,7 @@ fn status(ts: &Timestamp) -> Status {
             round_trip_us: 150_000,
             in_flight_bytes: 1 << 20,
             loss_permille: 9,
+            is_distant: true,
         }],
         leader_changes: 3,
         time_ms: None,
@@ -236,8 +238,9 @@ fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
     let key = RecordKey { origin: ReplicaId(1), seq: number };
     let promises = Promises { barrier: number, ..Default::default() };
     PeerReport {
-        clock: None,
-        moved: Vec::new(),
+clock: None,
+moved: Vec::new(),
+overdue: Vec::new(),
         replica_ts,
         digests: vec![(key, number)],
         promises,

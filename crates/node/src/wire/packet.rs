@@ -172,6 +172,8 @@ pub struct PeerReport {
     pub promises: Promises,
     /// The addresses at which the peer hears members that its group record has elsewhere.
     pub moved: Vec<SocketAddr>,
+    /// For each member that does not answer the peer, the last record of this member that the peer has.
+    pub overdue: Vec<RecordKey>,
     /// The peer's own clock, if the report answers a heartbeat.
     pub clock: Option<ClockReading>,
 }
