@@ -84,7 +84,7 @@ impl<S: Service> Gossip<S> {
 /// The reason why a replica refuses a request. Each one means that this copy of the request has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Refusal {
-    /// A reader, or a member that leaves, accepts no updates. Any other replica does.
+    /// A reader, or a member that leaves or stops, accepts no updates. Any other replica does.
     ReadOnly,
     /// The request depends on an update of this replica that it does not have. Either the client is wrong, or
     /// the replica has lost data.
@@ -129,6 +129,8 @@ pub enum Refusal {
     },
     /// The key of the client is unknown or revoked, or its role does not permit the request.
     NotPermitted,
+    /// The update needs a vote, and the replica has lost contact with a majority of the members.
+    NoMajority,
 }
 
 impl Refusal {

@@ -62,8 +62,8 @@ pub fn run(args: &GatewayArgs) -> Result<(), CliError> {
     let api = Api::new(service, config, &settings, None).map_err(failed)?;
     let metrics = args.http.map(|at| api.serve_metrics(at)).transpose();
     let _metrics = metrics.map_err(|error| CliError::new(1, format!("--http: {error}")))?;
-    let _server = api.listen(args.listen).map_err(failed)?;
-    while !stop.load(Ordering::Relaxed) {
+    let mut server = api.listen(args.listen).map_err(failed)?;
+    while !stop.load(Ordering::Relaxed) || !server.drain() {
         thread::sleep(STOP_POLL);
     }
     Ok(())

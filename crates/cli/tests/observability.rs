@@ -304,6 +304,7 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
         let packet = Packet::HeartbeatReply(PeerReport {
+            has_majority: true,
             moved: Vec::new(),
             replica_ts: GROUP.zero(),
             digests: Vec::new(),

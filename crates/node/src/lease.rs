@@ -2,7 +2,7 @@
 //! The caller sends, waits and reads the clock: the `Lease` of the runtime, or the simulator.
 
 use crate::session::{Acknowledged, ClientError, REQUEST_TIMEOUT};
-use chinwag_proto::Service;
+use chinwag_proto::{Refusal, Service};
 use chinwag_services::{Condition, Store, StoreAnswer, StoreOp, StoreValue};
 use std::{
     fmt,
@@ -171,6 +171,7 @@ impl Acquisition {
             Err(
                 ClientError::OutcomeUnknown { .. }
                 | ClientError::EarlierUpdatePending
+                | ClientError::Refused(Refusal::NoMajority | Refusal::ReadOnly)
                 | ClientError::TimedOut { .. },
             ) => Ok(Next::Retry),
             Err(error) => Err(Failure::Request(error)),

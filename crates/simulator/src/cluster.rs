@@ -469,6 +469,12 @@ impl<C: Checker> Cluster<C> {
                 } else {
                     self.check(Phase::Any);
                 }
+
+                let node = &self.nodes[id.index()];
+                if node.host.as_ref().is_some_and(|host| host.has_stopped()) {
+                    let down_ms = if self.network.is_healed { 1 } else { node.down_ms };
+                    self.stop(id, now + down_ms * 1_000);
+                }
             }
             Err(error) => self.stopped(id, error),
         }

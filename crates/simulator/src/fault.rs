@@ -10,6 +10,8 @@ pub enum Kind {
     /// The process of `target` is killed between two steps, and its disk loses nothing. It restarts after
     /// `duration_ms`.
     Kill,
+    /// `target` stops cleanly, and restarts `duration_ms` after it has handed its records over.
+    Stop,
     /// The next sync of `target`'s disk fails, and the system discards the unwritten data.
     SyncFails,
     /// `target`'s disk reports success for syncs that it does not perform, for `duration_ms`.
@@ -126,6 +128,7 @@ pub enum Kind {
 pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Crash, "crash"),
     (Kind::Kill, "kill"),
+    (Kind::Stop, "stop"),
     (Kind::SyncFails, "sync-fails"),
     (Kind::Lie, "lie"),
     (Kind::Full, "full"),

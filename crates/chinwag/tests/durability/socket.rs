@@ -173,7 +173,9 @@ fn read_does_not_wait_for_due_timers() {
 
     serve(&mut host, &mut socket, &SystemClock::default(), &channel().1, &stop).unwrap();
 
-    let [_, before_timers, _] = socket.flushes[..] else { panic!("the round has no two commits") };
+    let [_, before_timers, _, _of_stop] = socket.flushes[..] else {
+        panic!("the round has no two commits")
+    };
     let mut early = socket.sent[..before_timers].iter().map(|bytes| super::codec().decode(bytes));
     assert!(early.any(|sent| matches!(sent, Ok((_, Packet::Message(Message::QueryReply { .. }))))));
 }

@@ -229,5 +229,11 @@ fn status(ts: &Timestamp) -> Status {
 fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
     let key = RecordKey { origin: ReplicaId(1), seq: number };
     let promises = Promises { barrier: number, ..Default::default() };
-    PeerReport { moved: Vec::new(), replica_ts, digests: vec![(key, number)], promises }
+    PeerReport {
+        moved: Vec::new(),
+        has_majority: true,
+        replica_ts,
+        digests: vec![(key, number)],
+        promises,
+    }
 }

@@ -37,7 +37,7 @@ use std::{
 pub const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a replica that was asked to stop may take.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The key ring of a new cluster. It needs keys even on loopback, because other users of the machine can
 /// reach it.

@@ -432,12 +432,6 @@ impl ReplicaConfig {
         self.advertise.as_ref().or(listed).or(self.listen.as_ref()).map(String::as_str)
     }
 
-    /// Returns whether this is a member whose address is not at the place of its number in `replicas`.
-    pub fn is_unlisted(&self, config: &Config) -> bool {
-        self.follow.is_none()
-            && self.address(config) != config.replicas.get(usize::from(self.id)).map(String::as_str)
-    }
-
     /// Returns the shared settings that this section names.
     pub fn shared_settings(&self) -> Settings {
         let value_of = |setting| match setting {

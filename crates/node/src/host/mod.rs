@@ -31,6 +31,7 @@ mod deferred;
 mod error;
 #[cfg(test)]
 pub(crate) mod fixtures;
+mod handover;
 mod installer;
 mod journal;
 mod lifecycle;
@@ -58,6 +59,7 @@ pub use changes::COMMAND_KEPT_FOR;
 pub use clients::QUERY_TIMEOUT;
 pub use config::{HostConfig, START_GRACE, replica_manager};
 pub use error::HostError;
+pub use handover::HANDOVER_TIMEOUT;
 pub use journal::{
     CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, CHECKPOINT_WHEN_IDLE_FOR, SPACE_RETRY_INTERVAL,
 };
@@ -87,7 +89,7 @@ use crate::{
     wire::{
         AuditMessage, Chunk, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GroupReply,
         GroupRequest, Header, LAGS_MAX, LinkError, Losses, NameProbe, Names, Packet, Readiness,
-        Schema, Status, description, group_bytes_max, payload,
+        Relay, Requester, Schema, Status, description, group_bytes_max, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -100,6 +102,7 @@ use clients::Clients;
 use context::Context;
 use damage::guard;
 use deferred::Deferred;
+use handover::Handover;
 use installer::{SnapshotInstaller, SnapshotProgress};
 use journal::{Journal, OwnedStorage};
 use lifecycle::Lifecycle;
@@ -141,6 +144,8 @@ pub struct Host {
     /// The key of this replica, if it has one of its own.
     key: Option<KeyId>,
     lifecycle: Lifecycle,
+    /// `Some` from the request for a clean stop on.
+    handover: Option<Handover>,
     /// The description of a damage in the stored data, until a copy has replaced them.
     damage: Option<String>,
     /// Whether the service has found garbage at the last tick of the host, and so can have more.
@@ -274,6 +279,7 @@ impl Host {
             report_links_at: now,
             spare_effects: Effects::default(),
             lifecycle,
+            handover: None,
             damage: None,
             has_garbage: false,
             cx: Context { now, machine, journal, outbox, observer },
@@ -373,6 +379,17 @@ impl Host {
     /// Returns whether the state in memory is the one that belongs on the disk.
     fn may_store(&self) -> bool {
         !self.installer.is_installing() && !self.awaits_data()
+    }
+
+    /// Begins a clean stop. The caller continues with [`Input::Tick`] and all other inputs, until
+    /// [`Host::has_stopped`] is true after a commit. That takes at most [`HANDOVER_TIMEOUT`].
+    pub fn begin_stop(&mut self, now: Duration) {
+        self.handover.get_or_insert(Handover::new(now));
+    }
+
+    /// Returns whether a clean stop has handed the records of this replica over, as far as it could.
+    pub fn has_stopped(&self) -> bool {
+        self.handover.as_ref().is_some_and(Handover::is_finished)
     }
 
     /// Marks the end of the journal, so that the next start can tell damage from a power failure.
@@ -759,9 +776,11 @@ impl Host {
                 self.peers.on_heartbeat(&mut self.cx, peer, &replica_ts);
             }
             (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
-                self.peers.on_heartbeat_reply(now, peer, &report.moved);
+                self.peers.on_heartbeat_reply(now, peer, &report);
                 self.lifecycle.on_report(peer);
             }
+            (Sender::Replica(peer), Packet::Stopped) => self.peers.on_stopped(now, peer),
+            (_, Packet::Relay(relay)) => return Ok(self.on_relay(envelope, relay)),
             (_, Packet::LossesRequest) => {
                 let replica = self.cx.machine.replica();
                 let losses = Losses {
@@ -852,6 +871,7 @@ impl Host {
                 _,
                 Packet::Heartbeat { .. }
                 | Packet::HeartbeatReply(_)
+                | Packet::Stopped
                 | Packet::ReaderPoll(_)
                 | Packet::ReaderAnswer(_)
                 | Packet::SnapshotRequest(_)
@@ -874,6 +894,45 @@ impl Host {
             ) => return Ok(Some(DropReason::Unexpected)),
         }
         Ok(None)
+    }
+
+    /// Takes the next step of a client's request for the status of a peer.
+    fn on_relay(&mut self, envelope: Envelope<'_>, relay: Relay) -> Option<DropReason> {
+        let Envelope { now, from, header, .. } = envelope;
+        let manager = self.cx.machine.manager();
+        let is_peer =
+            |id| !manager.is_reader() && id != manager.id && manager.membership.is_member(id);
+
+        match (header.sender, relay) {
+            (Sender::FrontEnd(_), Relay::FromClient { peer, round }) if is_peer(peer) => {
+                let requester = Requester { socket: from.socket, channel: from.channel, round };
+                self.cx.outbox.queue_packet(peer, Packet::Relay(Relay::ToPeer(requester)));
+            }
+            (Sender::Replica(peer), Relay::ToPeer(requester)) => {
+                // The client cannot come here for the updates in this status, so they go to its member.
+                if self.peers.has_unsent(peer, self.cx.machine.replica().replica_ts()) {
+                    self.timers.bring_forward(Timer::Gossip { to: peer }, now);
+                }
+                let status = Box::new(self.status());
+                self.cx
+                    .outbox
+                    .queue_packet(peer, Packet::Relay(Relay::FromPeer(requester, status)));
+            }
+            (
+                Sender::Replica(peer),
+                Relay::FromPeer(Requester { socket, channel, round }, status),
+            ) => {
+                let client = Address { channel, ..socket.into() };
+                self.cx.outbox.queue_addressed(
+                    client,
+                    &Packet::Relay(Relay::ToClient { peer, round, status }),
+                );
+                // The gossip has usually arrived too, so the client need not ask for this status again.
+                self.clients.on_status_request(client, round);
+            }
+            _ => return Some(DropReason::Unexpected),
+        }
+        None
     }
 
     /// Requests the missing updates up to the target of a comparison, because gossip can be too rare for it.
@@ -1165,8 +1224,14 @@ impl Host {
         let is_foreign = matches!(sender, Sender::FrontEnd(_))
             && self.cx.outbox.codec().names_other_cluster(header);
         let is_installing = self.role.is_member() && self.installer.is_installing();
-        let candidate =
-            admission::Candidate { envelope, message: &message, is_foreign, is_installing };
+        let candidate = admission::Candidate {
+            envelope,
+            message: &message,
+            is_foreign,
+            is_installing,
+            is_stopping: self.handover.is_some(),
+            can_order: self.peers.can_order(envelope.now),
+        };
         match self.admission.check(&mut self.cx, &candidate, &self.lifecycle)? {
             Decision::Accept => self.accept(envelope, message)?,
             Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
@@ -1362,6 +1427,9 @@ impl Host {
         self.handle_spooled()?;
         self.handle_deferred()?;
         self.repeat_early_gossip()?;
+        if let Some(handover) = &mut self.handover {
+            handover.advance(&mut self.cx, &mut self.peers, &mut self.timers, &self.lifecycle);
+        }
         // This replica may have an old copy of its data. Its messages would claim that it still has
         // everything.
         let is_paused = !self.lifecycle.accepts_updates(now) || self.installer.suspends_timers();
@@ -1628,7 +1696,8 @@ impl Host {
     fn cannot_acknowledge(&self) -> bool {
         let needed = usize::from(self.cx.machine.settings().ack_replicas());
         let lacks_peers = needed > 1 && self.answering_members() < needed;
-        self.role.is_member() && (lacks_peers || self.cx.machine.replica().leave().is_some())
+        let is_ending = self.handover.is_some() || self.cx.machine.replica().leave().is_some();
+        self.role.is_member() && (lacks_peers || is_ending)
     }
 
     fn readiness(&self) -> Readiness {
@@ -1659,6 +1728,7 @@ impl Host {
             self.peers.deadline(),
             self.role.deadline(&self.cx, &self.installer),
             self.lifecycle.deadline(),
+            self.handover.as_ref().and_then(Handover::deadline),
             if self.may_publish() { self.subscribers.deadline(now) } else { None },
             self.audits.deadline(),
         ];
@@ -1854,6 +1924,7 @@ mod tests {
         let mut host = open(config(), TestStorage::default());
         host.cx.outbox.set_issuer(Some(secret), codec.timeline);
         let report = Packet::HeartbeatReply(crate::wire::PeerReport {
+            has_majority: true,
             replica_ts: MEMBERS.zero().with(PEER, 1),
             digests: Vec::new(),
             promises: Default::default(),

@@ -312,6 +312,7 @@ impl From<Refusal> for DropReason {
             Refusal::Encoding => Self::Undecodable(DecodeError::Data),
             Refusal::OtherVersion { .. } => Self::Undecodable(DecodeError::ServiceVersion),
             Refusal::ReadOnly
+            | Refusal::NoMajority
             | Refusal::Restored
             | Refusal::KeyReused
             | Refusal::OutsideWindow { .. }

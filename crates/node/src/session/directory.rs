@@ -64,6 +64,9 @@ pub(super) struct ReplicaDirectory {
     has_new_names: bool,
     /// The contacts that have got another member's address since [`ReplicaDirectory::take_reused`].
     reused: Vec<Contact>,
+    /// The member through which the session reaches all others, if it has no connections of its own. Each
+    /// contact then has the number of its member, and the address of this one.
+    relay: Option<Contact>,
 }
 
 struct Entry {
@@ -146,6 +149,7 @@ impl ReplicaDirectory {
             version: 0,
             has_new_names: false,
             reused: Vec::new(),
+            relay: None,
         }
     }
 
@@ -242,12 +246,20 @@ impl ReplicaDirectory {
 
     // ---- addresses ----
 
+    pub fn set_relay(&mut self, member: ReplicaId) {
+        self.relay = Some(Contact(member.0));
+    }
+
+    pub fn relay(&self) -> Option<Contact> {
+        self.relay
+    }
+
     pub fn address(&self, contact: Contact) -> Option<SocketAddr> {
         self.entry(contact).address
     }
 
     pub fn contact_at(&self, address: SocketAddr) -> Option<Contact> {
-        self.all_at(address).max_by_key(|contact| self.is_in_use(*contact))
+        self.relay.or_else(|| self.all_at(address).max_by_key(|contact| self.is_in_use(*contact)))
     }
 
     /// Returns the contact from which a reply has come. Without a known address, the name of a member
@@ -426,6 +438,22 @@ impl ReplicaDirectory {
     /// address in the group can be unreachable from here, for example behind a NAT.
     fn assign_roles(&mut self) {
         let Some(KnownGroup { group, .. }) = self.known.clone() else { return };
+        if let Some(relay) = self.relay {
+            let address = self.address(relay);
+            let new = || Entry {
+                name: None,
+                address,
+                is_unresolved: false,
+                role: Role::Spare,
+                heard: None,
+            };
+            self.entries.resize_with(self.entries.len().max(group.entries.len()), new);
+            for (id, entry) in (0..).map(ReplicaId).zip(&mut self.entries) {
+                entry.role = group.name_of(id).map_or(Role::Spare, Role::Member);
+            }
+            return;
+        }
+
         let before: Vec<_> = self.entries.iter().map(|entry| entry.role).collect();
         for (number, entry) in (0..).zip(&mut self.entries) {
             let is_reader =

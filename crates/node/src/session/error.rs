@@ -272,7 +272,11 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
              shows that update"
         }
         Refusal::ReadOnly => {
-            "the replica takes no updates, because it is a reader or leaves the cluster"
+            "the replica takes no updates, because it is a reader, stops, or leaves the cluster"
+        }
+        Refusal::NoMajority => {
+            "the replica reaches no majority of the members, which conditions, locks, fresh reads and other \
+             ordered updates need. `chinwag doctor` shows the broken links"
         }
         Refusal::MissingDependency => {
             "this session has seen an update that the replica lacks: the replica lost data, or \

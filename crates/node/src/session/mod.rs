@@ -44,7 +44,7 @@ use crate::{
     protocol::{FrontEndState, Message, Request},
     transport::Link,
     wire::{
-        Codec, Header, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, SessionError,
+        Codec, Header, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Relay, SessionError,
         SessionToken, Since, Status, SubscribeError, Unreadable, description,
     },
 };
@@ -151,6 +151,12 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Asks all replicas for their status, to find one with a majority. Returns how long to wait for them.
+    fn search_majority(&mut self) -> Duration {
+        self.replicas.request_all_statuses();
+        self.now + self.setup.retry_after + self.replicas.longest_round_trip() * 2
+    }
+
     /// Returns the deadline of an operation that begins now.
     fn deadline(&self) -> Duration {
         self.now.saturating_add(self.setup.give_up_after)
@@ -492,9 +498,10 @@ impl Session {
         self.guard.merge_refused(timeline)
     }
 
-    /// Lets the session ignore all other timelines.
-    pub fn pin_timeline(&mut self, timeline: Timeline) {
-        self.guard.pin(timeline);
+    /// Lets a new session reach the cluster only through this member, which serves all requests and asks
+    /// its peers for their status. All of [`ClientSetup::replicas`] must be the address of this member.
+    pub fn bind_to_member(&mut self, member: ReplicaId) {
+        self.replicas.bind_to_member(member);
     }
 
     // ---- settings and addresses ----
@@ -683,7 +690,9 @@ impl Session {
             // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
             (_, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. }) => true,
             // A request that was sent before the session got its lost updates must still end.
-            (Verdict::Refuted(Refusal::Restored), packet) => !matches!(packet, Packet::Status(..)),
+            (Verdict::Refuted(Refusal::Restored), packet) => {
+                !matches!(packet, Packet::Status(..) | Packet::Relay(_))
+            }
             (Verdict::NeedsLosses | Verdict::Refuted(_), _) => false,
         };
         if !is_usable {
@@ -699,6 +708,11 @@ impl Session {
             Packet::AnswerTooLarge { id, bytes } => dispatcher.on_oversized_reply(id, bytes),
             Packet::PollReply { id, result } => subscription.on_reply(sender, timeline, id, result),
             Packet::Status(round, status) => self.on_status(now, sender, round, status),
+            Packet::Relay(Relay::ToClient { peer, round, status }) => {
+                if let Some(peer) = self.replicas.directory().contact_of(peer) {
+                    self.on_status(now, peer, round, status);
+                }
+            }
             // All other packets are for replicas or for tools.
             _ => {}
         }
@@ -731,6 +745,7 @@ impl Session {
         let (requests, subscription, mut cx) = self.split(now);
         // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
         let is_prompt = requests.count() + subscription.waiter_count() > 0;
+        requests.on_status(&mut cx, replica, &status);
         let dispatcher = requests.dispatcher_mut();
         cx.replicas.on_status(is_prompt.then_some(now), replica, round, status);
         if cx.trust.is_verified() {
@@ -766,10 +781,9 @@ impl Session {
             let codec = self.trust.request_codec(self.setup.codec, self.seen());
             self.send(self.subscription.poll_codec(codec), address, &Packet::Poll(poll));
         }
-        for (address, round) in self.replicas.take_status_requests(now) {
+        for (address, request) in self.replicas.take_status_requests(now) {
             self.trust.on_question();
-            let hurries_gossip = self.replicas.hurries_gossip();
-            self.send(self.setup.codec, address, &Packet::StatusRequest { round, hurries_gossip });
+            self.send(self.setup.codec, address, &request);
         }
         self.requests.end_keyed();
     }

@@ -5,7 +5,7 @@ use super::directory::{Contact, KnownGroup, ReplicaDirectory, SenderInfo};
 use crate::{
     session::{ClientError, ClientSetup, MissingUpdates, UnavailableDependencies},
     transport::Link,
-    wire::{Description, Readiness, Status},
+    wire::{Description, Packet, Readiness, Relay, Status},
 };
 use chinwag_proto::{Destination, ReplicaId, Timestamp};
 use std::{net::SocketAddr, time::Duration};
@@ -236,6 +236,12 @@ impl Replicas {
         self.route = route;
     }
 
+    pub fn bind_to_member(&mut self, member: ReplicaId) {
+        self.directory.set_relay(member);
+        self.route = Route::Only(member);
+        self.prefer(member);
+    }
+
     pub fn is_on_route(&self, replica: Contact) -> bool {
         let id = self.directory.id_of(replica);
         id.is_some_and(|id| self.route == Route::Fastest || self.route == Route::Only(id))
@@ -456,10 +462,6 @@ impl Replicas {
         self.hurries_gossip = false;
     }
 
-    pub fn hurries_gossip(&self) -> bool {
-        self.hurries_gossip
-    }
-
     pub fn request_status(&mut self, replica: Contact) {
         // The next answer cannot be matched to one request.
         self.replicas[replica.index()].probed_at = None;
@@ -474,14 +476,19 @@ impl Replicas {
 
     /// Returns the status requests to send now. Each client asks another replica first, so that equally near
     /// replicas share the clients.
-    pub fn take_status_requests(&mut self, now: Duration) -> Vec<(SocketAddr, u32)> {
+    pub fn take_status_requests(&mut self, now: Duration) -> Vec<(SocketAddr, Packet)> {
         self.search_group(now);
         let mut requests = std::mem::take(&mut self.status_requests);
         requests.sort_by_key(|(replica, _)| self.turn(*replica));
         let addressed = requests.into_iter().filter_map(|(replica, round)| {
             let address = self.directory.address(replica)?;
             self.replicas[replica.index()].first_asked_at.get_or_insert(now);
-            Some((address, round))
+            let request = if self.directory.relay().is_some_and(|relay| relay != replica) {
+                Packet::Relay(Relay::FromClient { peer: self.directory.id_of(replica)?, round })
+            } else {
+                Packet::StatusRequest { round, hurries_gossip: self.hurries_gossip }
+            };
+            Some((address, request))
         });
         addressed.collect()
     }

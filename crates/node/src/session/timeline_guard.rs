@@ -17,8 +17,6 @@ const QUESTIONS_MIN: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct TimelineGuard {
-    /// The only timeline that the session may use, if it belongs to the server of a member.
-    pinned: Option<Timeline>,
     /// The timeline of the session until its first reply.
     expected: Option<Timeline>,
     /// The other timeline that has answered last.
@@ -42,10 +40,6 @@ struct Search {
 }
 
 impl TimelineGuard {
-    pub fn pin(&mut self, timeline: Timeline) {
-        self.pinned = Some(timeline);
-    }
-
     pub fn expect(&mut self, timeline: Timeline) {
         self.expected = Some(timeline);
     }
@@ -64,8 +58,9 @@ impl TimelineGuard {
         issuer: Issuer,
         status: Option<&Status>,
     ) -> bool {
-        if let Some(pinned) = self.pinned {
-            return issuer.timeline == pinned;
+        // A member passes on nothing from another timeline.
+        if cx.replicas.directory().relay().is_some() {
+            return true;
         }
         let own = match cx.trust.issuer() {
             Some(known) if known.secret != issuer.secret => return true,
@@ -78,6 +73,9 @@ impl TimelineGuard {
             if status.is_some_and(refuses_timeline) {
                 self.merge_refused(self.last_foreign);
             }
+            // Against the address of a removed member, one present member is enough.
+            let is_member = |contact: &Contact| cx.replicas.directory().is_member(*contact);
+            self.search.take_if(|search| status.is_some() && !search.foreign.iter().any(is_member));
             if status.is_some_and(|status| cx.replicas.has_majority(status)) {
                 self.search = None;
             }

@@ -4,7 +4,7 @@ use crate::{
     protocol::Message,
     wire::{
         AuditMessage, Chunk, ChunkRequest, GroupReply, GroupRequest, InstanceId, Poll,
-        ReaderAnswer, ReaderPoll, Rejection, Status, ValueReport,
+        ReaderAnswer, ReaderPoll, Rejection, Relay, Status, ValueReport,
     },
 };
 use chinwag_proto::{
@@ -141,6 +141,10 @@ pub enum Packet {
         /// The key with which it was heard.
         key: KeyId,
     },
+    /// A step of a request for the status of a peer.
+    Relay(Relay),
+    /// The last packet of a member that stops cleanly.
+    Stopped,
     // `outline.rs` encodes the variants with data of the service. The skipped variants must be the last ones,
     // because serde counts them when it writes, but not when it reads.
     /// A message of the protocol.
@@ -168,6 +172,8 @@ pub struct PeerReport {
     pub digests: Vec<(RecordKey, u64)>,
     /// The votes that the receiver has sent to the peer.
     pub promises: Promises,
+    /// Whether the peer has contact with a majority, so that it could lead a vote for the receiver.
+    pub has_majority: bool,
     /// The addresses at which the peer hears members that its group record has elsewhere.
     pub moved: Vec<SocketAddr>,
 }

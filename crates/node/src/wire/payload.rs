@@ -2,7 +2,7 @@
 //! header, and `validate.rs` checks the decoded content.
 
 use crate::wire::{
-    Codec, DecodeError, Direction, POLL_QUERY_BYTES_MAX, Packet, Reader,
+    Codec, DecodeError, Direction, POLL_QUERY_BYTES_MAX, Packet, Reader, Relay,
     outline::Outline,
     validate::{self, ensure},
 };
@@ -100,6 +100,11 @@ fn kind_and_name(packet: &Packet) -> (Kind, &'static str) {
         Packet::ValueReport(..) => (Kind::ToClient, "value report"),
         Packet::Losses(_) => (Kind::ToClient, "losses"),
         Packet::BackupChunk(_) => (Kind::BackupChunk, "backup part"),
+        Packet::Relay(Relay::FromClient { .. }) => (Kind::Read, "status request"),
+        Packet::Relay(Relay::ToPeer(_)) => (Kind::ToPeer, "status request"),
+        Packet::Relay(Relay::FromPeer(..)) => (Kind::ToPeer, "status"),
+        Packet::Relay(Relay::ToClient { .. }) => (Kind::ToClient, "status"),
+        Packet::Stopped => (Kind::ToPeer, "stopped"),
         Packet::Audit(_) => (Kind::ToPeer, "audit"),
         Packet::Heartbeat { .. } => (Kind::ToPeer, "recovering"),
         Packet::HeartbeatReply(_) => (Kind::ToPeerWithFlow, "known"),

@@ -39,7 +39,8 @@ pub struct Status {
     pub recovering: bool,
     /// Whether the member lacks updates that its peers have trimmed, and so needs a copy.
     pub needs_copy: bool,
-    /// Whether the member cannot acknowledge updates: it leaves, or fewer than `ack_replicas` members answer.
+    /// Whether the member cannot acknowledge updates: it leaves or stops, or fewer than `ack_replicas`
+    /// members answer.
     pub cannot_acknowledge: bool,
     /// Whether the replica leads the vote on ordered updates, as far as it knows.
     pub leads: bool,
@@ -228,8 +229,8 @@ impl fmt::Display for Readiness {
                 "it needs a copy, because it lacks trimmed updates or has damaged data: see its log"
             }
             Self::ReadOnly => {
-                "it acknowledges no update, because it leaves, or hears fewer members than `ack_replicas`. \
-                 In the second case, start or add members, or use `chinwag set`"
+                "it acknowledges no update, because it leaves, stops, or hears fewer members than \
+                 `ack_replicas`. In the last case, start or add members, or use `chinwag set`"
             }
             Self::Ready => "ready",
         })

@@ -5,7 +5,7 @@ use crate::{
     protocol::{Change, Gossip, Message, Proposal, ReaderReply, Sequencing, Update},
     wire::{
         AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, Header,
-        LAGS_MAX, LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, ValueReport,
+        LAGS_MAX, LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, Relay, ValueReport,
         fields::written_entries,
     },
 };
@@ -45,7 +45,8 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         }
         Packet::PollReply { id, .. } | Packet::AnswerTooLarge { id, .. } => request(*id, sender),
         Packet::Declined { id, ts, .. } => request(*id, sender).and(timestamp(ts, members)),
-        Packet::Status(_, status) => {
+        Packet::Status(_, status)
+        | Packet::Relay(Relay::FromPeer(_, status) | Relay::ToClient { status, .. }) => {
             timestamp(&mut status.replica_ts, members)?;
             timestamp(&mut status.value_ts, members)?;
             timestamp(&mut status.discarded, members)?;
@@ -92,6 +93,8 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         | Packet::Losses(_)
         | Packet::KeyRevoked { .. }
         | Packet::LossesRequest
+        | Packet::Relay(Relay::FromClient { .. } | Relay::ToPeer(_))
+        | Packet::Stopped
         | Packet::GroupRequest(GroupRequest::Probe { .. })
         | Packet::GroupReply(_)
         | Packet::Removed { .. } => Ok(()),

@@ -185,6 +185,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         Refusal::MissingDependency,
         Refusal::Overloaded,
         Refusal::DiskFull,
+        Refusal::NoMajority,
         Refusal::Damaged,
         Refusal::Restored,
         Refusal::UnknownSession,
@@ -270,6 +271,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         (timestamp(), proptest::option::of(request_id())).prop_map(|(replica_ts, id)| {
             let number = id.map_or(0, |id| id.serial.number);
             Packet::HeartbeatReply(PeerReport {
+                has_majority: true,
                 moved: vec![([10, 0, 0, 1], 7).into()],
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],

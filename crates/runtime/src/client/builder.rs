@@ -123,22 +123,9 @@ impl<C> ClientBuilder<C> {
         Self { keys, ..self }
     }
 
-    /// Reaches the replica of the configuration inside this process, if there is a way to it.
+    /// Reaches this replica at the address [`IN_PROCESS`](crate::net::IN_PROCESS).
     #[cfg(feature = "http")]
-    pub(crate) fn in_process(mut self, in_process: Option<InProcess>) -> Self {
-        if let (Some(replica), Some(_)) = (&self.config.replica, &in_process) {
-            let own = crate::net::IN_PROCESS.to_string();
-            let is_unlisted = replica.is_unlisted(&self.config);
-            match self.config.replicas.get_mut(usize::from(replica.id)) {
-                // The listed members can have left, and this one always knows the others.
-                _ if is_unlisted => {
-                    self.config.replicas = vec![own];
-                    self.config.readers.clear();
-                }
-                Some(address) => *address = own,
-                None => self.config.readers = vec![own],
-            }
-        }
+    pub(crate) fn in_process(self, in_process: Option<InProcess>) -> Self {
         Self { in_process, ..self }
     }
 
@@ -182,7 +169,7 @@ impl<C> ClientBuilder<C> {
                 ClientOptions { keys, congestion_control, ..ClientOptions::default() }
             }
         };
-        // A member that has joined starts with its own address only, and its peers have the same kind.
+        // The members have the same kind of address as the reader in this process.
         let listen = config.replica.as_ref().and_then(|replica| replica.listen.as_deref());
         let is_ipv6 = addresses.found.iter().flat_map(|found| &found.all).any(SocketAddr::is_ipv6)
             || in_process.is_some() && listen.is_some_and(|own| own.starts_with('['));

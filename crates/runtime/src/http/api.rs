@@ -96,9 +96,9 @@ impl Api {
         Ok(Self { service, credentials, metrics, sessions, of_gateway })
     }
 
-    /// Lets the API of a member ignore the replicas of other timelines.
-    pub(crate) fn pin_timeline(&self, timeline: chinwag_proto::Timeline) {
-        self.sessions.pin_timeline(timeline);
+    /// Refuses all further requests for data, because the replica in this process has ended.
+    pub(crate) fn close(&self) {
+        self.sessions.close();
     }
 
     /// Serves the metrics of the API at this address, for a gateway. A replica has them among its own.

@@ -6,12 +6,15 @@ use crate::http::{
     credentials::Credentials,
 };
 use axum::{
-    body::Body,
+    body::{Body, HttpBody},
     extract::{ConnectInfo, Request},
     response::Response,
 };
 use chinwag_node::transport::canonical;
-use futures_util::future::select;
+use futures_util::{
+    StreamExt, TryFutureExt,
+    future::{Either, select},
+};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{
@@ -21,13 +24,13 @@ use std::{
     pin::pin,
     sync::Arc,
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, copy, sink},
     net::{TcpListener, TcpStream},
     runtime::Runtime,
-    sync::{Semaphore, oneshot},
+    sync::{Semaphore, oneshot, watch},
     task,
     time::{sleep, timeout},
 };
@@ -43,6 +46,9 @@ const TLS_BUFFER_BYTES: usize = 16 << 10;
 
 /// The pause after an error of the listening socket, for example because all file descriptors are in use.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long a stop waits for the requests in progress.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A service that answers the requests of a server.
 pub(super) type HttpService = BoxCloneSyncService<Request, Response, Infallible>;
@@ -75,12 +81,33 @@ pub struct Listening {
     address: SocketAddr,
     /// Dropping the sender stops the thread.
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    closing: watch::Sender<bool>,
+    closing_since: Option<Instant>,
+}
+
+/// Tells the port or a connection that the server closes. [`Listening::drain`] waits for all clones.
+#[derive(Clone)]
+struct Closing(watch::Receiver<bool>);
+
+impl Closing {
+    async fn wait(mut self) {
+        // After an error, the server has been dropped.
+        let _ = self.0.wait_for(|is_closing| *is_closing).await;
+    }
 }
 
 impl Listening {
     /// Returns the address of the server.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Closes the port, the idle connections and the watches, and each other connection after its response.
+    /// Returns whether all have ended, or have had 3 s since the first call.
+    pub fn drain(&mut self) -> bool {
+        self.closing.send_replace(true);
+        let since = self.closing_since.get_or_insert_with(Instant::now);
+        self.closing.is_closed() || since.elapsed() >= DRAIN_TIMEOUT
     }
 
     /// Lets the server run until the process ends.
@@ -92,6 +119,7 @@ impl Listening {
 impl Drop for Listening {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.running.take() {
+            self.drain();
             drop(stop);
             // The thread has already reported a panic.
             let _ = thread.join();
@@ -111,16 +139,20 @@ impl Listener {
         // Without `writev`, hyper would copy each response into a buffer that has no permit.
         self.http.timer(TokioTimer::new()).writev(true);
         let (stop, stopped) = oneshot::channel();
+        let (closing, receiver) = watch::channel(false);
         let thread = thread::Builder::new().name("http".into()).spawn(move || {
             runtime.block_on(async {
-                select(stopped, pin!(Arc::new(self).accept(socket))).await;
+                let closing = Closing(receiver);
+                let accepting = Arc::new(self).accept(socket, closing.clone());
+                select(pin!(closing.wait()), pin!(accepting)).await;
+                let _ = stopped.await;
             });
             runtime.shutdown_background();
         })?;
-        Ok(Listening { address, running: Some((stop, thread)) })
+        Ok(Listening { address, running: Some((stop, thread)), closing, closing_since: None })
     }
 
-    async fn accept(self: Arc<Self>, socket: TcpListener) {
+    async fn accept(self: Arc<Self>, socket: TcpListener, closing: Closing) {
         let connections = Connections::new(self.anonymous_max, self.authenticated_max);
         // One more, for the connection that displaces another one.
         let descriptors = Arc::new(Semaphore::new(self.anonymous_max + self.authenticated_max + 1));
@@ -135,9 +167,13 @@ impl Listener {
 
             let connection = connections.open(from.ip());
             let listener = Arc::clone(&self);
+            let closing = closing.clone();
             tokio::spawn(async move {
-                select(pin!(connection.evicted()), pin!(listener.serve(stream, from, &connection)))
-                    .await;
+                select(
+                    pin!(connection.evicted()),
+                    pin!(listener.serve(stream, from, &connection, closing)),
+                )
+                .await;
                 drop(descriptor);
             });
             // Otherwise a burst of connections could close one whose request has arrived but was not read.
@@ -145,7 +181,13 @@ impl Listener {
         }
     }
 
-    async fn serve(&self, mut socket: TcpStream, from: SocketAddr, connection: &Arc<Connection>) {
+    async fn serve(
+        &self,
+        mut socket: TcpStream,
+        from: SocketAddr,
+        connection: &Arc<Connection>,
+        closing: Closing,
+    ) {
         let Ok(to) = socket.local_addr() else { return };
         let ends = (ConnectInfo(canonical(from)), LocalAddress(canonical(to)));
 
@@ -166,9 +208,9 @@ impl Listener {
                 return;
             };
             stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_BYTES));
-            self.serve_requests(stream, ends, connection).await
+            self.serve_requests(stream, ends, connection, closing).await
         } else {
-            self.serve_requests(&mut socket, ends, connection).await
+            self.serve_requests(&mut socket, ends, connection, closing).await
         };
 
         if has_responded {
@@ -182,17 +224,37 @@ impl Listener {
         stream: impl AsyncRead + AsyncWrite + Unpin,
         (from, to): (ConnectInfo<SocketAddr>, LocalAddress),
         connection: &Arc<Connection>,
+        closing: Closing,
     ) -> bool {
         let service = service_fn(|mut request: Request<Incoming>| {
             request.extensions_mut().insert(from);
             request.extensions_mut().insert(to);
             request.extensions_mut().insert(Arc::clone(connection));
-            self.service.clone().oneshot(request.map(Body::new))
+            self.service
+                .clone()
+                .oneshot(request.map(Body::new))
+                .map_ok(|response| response.map(|body| end_stream_at_close(body, &closing)))
         });
+        let mut serving = pin!(self.http.serve_connection(TokioIo::new(stream), service));
+        let result = match select(serving.as_mut(), pin!(closing.clone().wait())).await {
+            Either::Left((result, _)) => result,
+            Either::Right(((), mut serving)) => {
+                serving.as_mut().graceful_shutdown();
+                serving.await
+            }
+        };
+
         // Errors are not logged, because they affect only this connection, and its client can retry.
-        let result = self.http.serve_connection(TokioIo::new(stream), service).await;
         result.err().is_none_or(|error| error.is_parse())
     }
+}
+
+/// Lets the body of a watch end when the server closes, because it never ends by itself.
+fn end_stream_at_close(body: Body, closing: &Closing) -> Body {
+    if body.size_hint().exact().is_some() {
+        return body;
+    }
+    Body::from_stream(body.into_data_stream().take_until(closing.clone().wait()))
 }
 
 #[cfg(test)]
@@ -234,6 +296,27 @@ mod tests {
         stream.read_to_string(&mut response).unwrap();
 
         assert!(response.ends_with(&stream.local_addr().unwrap().to_string()), "{response}");
+    }
+
+    #[test]
+    fn closing_server_finishes_a_request_and_ends_its_stream() {
+        let (arrived, arrivals) = std::sync::mpsc::channel();
+        let slow = move || async move {
+            let (release, released) = oneshot::channel::<()>();
+            arrived.send(release).unwrap();
+            released.await.unwrap();
+            Body::from_stream(futures_util::stream::pending::<io::Result<Bytes>>())
+        };
+        let (mut server, mut stream) =
+            request(HttpService::new(slow.with_state(())), HANDSHAKE_TIMEOUT);
+        let release = arrivals.recv().unwrap();
+
+        assert!(!server.drain());
+        release.send(()).unwrap();
+        wait_until("the connection has ended", || server.closing.is_closed());
+        drop(server);
+
+        assert!(io::read_to_string(&mut stream).unwrap().starts_with("HTTP/1.0 200"));
     }
 
     #[test]

@@ -91,6 +91,7 @@ impl From<ClientError> for Problem {
                 Refusal::DependencyFailed => (unavailable, "dependency_failed"),
                 Refusal::Damaged => (unavailable, "damaged"),
                 Refusal::ReadOnly => (unavailable, "read_only"),
+                Refusal::NoMajority => (unavailable, "no_majority"),
                 Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
                 Refusal::Overloaded => (unavailable, "overloaded"),
                 Refusal::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
@@ -115,6 +116,9 @@ impl From<ClientError> for Problem {
             | ClientError::TimedOut { .. }
             | ClientError::NoMajority => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
             ClientError::DependencyUnavailable(_) => (unavailable, "dependency_unavailable"),
+            ClientError::OutcomeUnknown { refused: Some(reason), .. } if reason.ends_session() => {
+                (StatusCode::GONE, "session_lost")
+            }
             // Clients repeat a request after `outcome_unknown`, and each repetition would panic again.
             ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. } => {
                 (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")

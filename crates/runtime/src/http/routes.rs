@@ -143,6 +143,7 @@ pub async fn change(
     let is_ordered = ErasedService::order(&op) != Order::Causal;
     let sent = is_ordered.then(|| op.clone());
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
+    let has_key = key.is_some();
     let request = ApiRequest::Update { op, key, tokens: seen.source() };
     api.prepare(&session, preparation(&request, headers)?).await?;
     let Some(operation) = request.into_operation() else {
@@ -161,6 +162,10 @@ pub async fn change(
         }
         Err(error) if needs_token => {
             return Ok(seen.after(&session).mark(Problem::from(error).into_response()));
+        }
+        // An earlier attempt can have reached another server, or this one before a restart.
+        Err(error @ ClientError::Refused(Refusal::NoMajority | Refusal::ReadOnly)) if has_key => {
+            return Err(Problem::from(error).at("this attempt"));
         }
         Err(error) => return Err(error.into()),
     };

@@ -11,7 +11,7 @@ use crate::{
         problem::Problem,
         quota::{Permit, Quota},
     },
-    net::InProcess,
+    net::{IN_PROCESS, InProcess},
     telemetry::ApiMetrics,
 };
 use axum::{extract::State, http::StatusCode};
@@ -22,11 +22,14 @@ use chinwag_node::{
     session::{ClientError, KnownGroup, Operation, Output},
     wire::VALUE_BYTES_DEFAULT,
 };
-use chinwag_proto::{Order, ReplicaId, Timeline};
+use chinwag_proto::{Order, Refusal, ReplicaId, Timeline};
 use std::{
     ops::Deref,
     panic::resume_unwind,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Instant,
 };
 
@@ -55,8 +58,10 @@ pub struct Sessions {
     pool: Mutex<Pool<Own>>,
     /// The newest group that a session of a gateway has learnt.
     group: Mutex<Option<KnownGroup>>,
-    /// The timeline of the member in this process, which no session leaves.
-    member_timeline: OnceLock<Timeline>,
+    /// The member in this process, through which alone the sessions reach the cluster.
+    member: Option<ReplicaId>,
+    /// Whether the replica in this process has ended. A mounted router can outlive it.
+    is_closed: AtomicBool,
     /// The timeline that a session has used last, in which new sessions begin.
     last_timeline: Mutex<Option<Timeline>>,
     /// The latest timeline that the members have refused, as far as any session has learnt.
@@ -88,16 +93,30 @@ pub struct Session {
 impl Sessions {
     pub fn new(
         service: &'static ServiceTable,
-        config: Config,
+        mut config: Config,
         credentials: Arc<Credentials>,
         in_process: Option<InProcess>,
         metrics: ApiMetrics,
     ) -> Self {
+        let mut member = None;
+        if let (Some(replica), Some(_)) = (&config.replica, &in_process) {
+            let own = IN_PROCESS.to_string();
+            if replica.follow.is_some() {
+                config.readers = vec![own];
+            } else {
+                member = Some(ReplicaId(replica.id));
+                config.replicas = vec![own; config.replicas.len().max(usize::from(replica.id) + 1)];
+                config.readers.clear();
+                config.members_file = None;
+            }
+        }
+
         let value_bytes = config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT);
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
             group: Mutex::default(),
-            member_timeline: OnceLock::new(),
+            member,
+            is_closed: AtomicBool::new(false),
             last_timeline: Mutex::default(),
             refused_timeline: Mutex::default(),
             slow_turns: Quota::new(SESSIONS_MAX / 2),
@@ -174,6 +193,10 @@ impl Sessions {
 
     /// Borrows a session.
     pub async fn begin(self: &Arc<Self>, rights: &Rights) -> Result<Session, Problem> {
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Err(ClientError::Refused(Refusal::ReadOnly).into());
+        }
+
         let turn = take_turn(&self.turns, rights).await?;
         let idle = self.pool().lend();
         let own = match idle {
@@ -229,25 +252,28 @@ impl Sessions {
     pub async fn connect(&self) -> Result<AsyncConnection, ConnectError> {
         let builder = ClientBuilder::new(self.service, &self.config).keys(self.credentials.keys());
         let client = AsyncConnection::connect(builder.in_process(self.in_process.clone())).await?;
+        if let Some(member) = self.member {
+            client.with_session(|session| session.bind_to_member(member));
+            return Ok(client);
+        }
+
         self.exchange_group(&client);
         let last_timeline = *self.last_timeline.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(timeline) = self.member_timeline.get() {
-            client.with_session(|session| session.pin_timeline(*timeline));
-        } else if let Some(timeline) = last_timeline {
+        if let Some(timeline) = last_timeline {
             client.with_session(|session| session.expect_timeline(timeline));
         }
         Ok(client)
     }
 
-    /// Keeps all further sessions in the timeline of the member in this process.
-    pub fn pin_timeline(&self, timeline: Timeline) {
-        self.member_timeline.get_or_init(|| timeline);
+    /// Refuses all further requests, because the replica in this process has ended.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
     }
 
     /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a
     /// replica, each session learns the group from that replica.
     pub fn exchange_group(&self, client: &AsyncConnection) {
-        if self.member_timeline.get().is_none() {
+        if self.member.is_none() {
             if let Some(timeline) = client.with_session(|session| session.timeline()) {
                 *self.last_timeline.lock().unwrap_or_else(PoisonError::into_inner) = Some(timeline);
             }
@@ -271,11 +297,10 @@ impl Sessions {
 
     async fn connect_for_pool(&self) -> Result<Own, ConnectError> {
         let client = self.connect().await?;
-        if let Some(replica) = &self.config.replica {
+        if let (Some(replica), None) = (&self.config.replica, self.member) {
             // Otherwise, the subscribers here and the client's next request would wait for gossip.
-            // A reader is the first one after the members, and an unlisted member the only one.
-            let is_alone = replica.is_unlisted(&self.config) && self.in_process.is_some();
-            let own = if is_alone { 0 } else { replica.id.min(self.config.membership().replicas) };
+            // A reader is the first one after the members.
+            let own = replica.id.min(self.config.membership().replicas);
             client.with_session(|session| session.prefer(ReplicaId(own)));
         }
         Ok(Box::new(client))

@@ -89,7 +89,7 @@ pub(super) fn open_with(
     )
 }
 
-/// Serves until `stop` is set. All acknowledged updates are durable when this function returns.
+/// Serves until `stop` is set, and then hands the updates of the replica over to its reachable peers.
 ///
 /// Of the inputs that arrived during a disk write, the reads are answered first, because they need not wait
 /// for the disk. The others are handled together, and share the next write.
@@ -101,7 +101,9 @@ pub fn serve(
     addresses: &Receiver<(ReplicaId, SocketAddr)>,
     stop: &AtomicBool,
 ) -> Result<(), ServerError> {
-    serve_with(host, transport, clock, AddressBook::default(), Some(addresses), stop)
+    serve_with(host, transport, clock, AddressBook::default(), Some(addresses), || {
+        stop.load(Ordering::Relaxed)
+    })
 }
 
 /// Does [`serve`] with the hints and aliases in a book.
@@ -111,7 +113,7 @@ pub(super) fn serve_with(
     clock: &impl Clock,
     book: AddressBook,
     addresses: Option<&Receiver<(ReplicaId, SocketAddr)>>,
-    stop: &AtomicBool,
+    mut must_stop: impl FnMut() -> bool,
 ) -> Result<(), ServerError> {
     let mut event_loop = EventLoop {
         probes: ProbeLookups::new(transport.is_ipv6()),
@@ -127,9 +129,16 @@ pub(super) fn serve_with(
         warnings: Warnings::default(),
     };
     event_loop.update_links();
-    while !stop.load(Ordering::Relaxed) {
+    while !must_stop() {
         event_loop.run_once()?;
     }
+
+    event_loop.host.begin_stop(clock.now());
+    event_loop.wake_at = clock.now();
+    while !event_loop.host.has_stopped() {
+        event_loop.run_once()?;
+    }
+
     host.close()?;
     Ok(())
 }

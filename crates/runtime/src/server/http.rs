@@ -10,7 +10,6 @@ use chinwag_node::{
     host::Subscriptions,
     protocol::ServiceTable,
 };
-use chinwag_proto::Timeline;
 use std::{
     io,
     sync::{Arc, atomic::AtomicBool},
@@ -22,11 +21,10 @@ pub(super) struct HttpServers {
     service: &'static ServiceTable,
     pages: Pages,
     replica: InProcess,
-    /// The timeline of a member. A reader has none here, because it follows a restore.
-    timeline: Option<Timeline>,
     /// Made on demand, so that the port of the API and its routers share their sessions and limits.
     api: Option<Api>,
-    listening: Vec<Listening>,
+    _monitoring_port: Option<Listening>,
+    api_port: Option<Listening>,
 }
 
 impl HttpServers {
@@ -37,7 +35,7 @@ impl HttpServers {
         pages: Pages,
         in_process: InProcess,
     ) -> io::Result<Self> {
-        let mut listening = Vec::new();
+        let mut listening = None;
         if let Some(at) = replica.http_address() {
             let server = pages::serve_monitoring(pages.clone(), at)
                 .map_err(|error| of_setting(&format!("replica.http_listen: {at}"), &error))?;
@@ -45,9 +43,16 @@ impl HttpServers {
                 "the health pages are at http://{}/metrics, /healthz and /readyz",
                 server.address()
             );
-            listening.push(server);
+            listening = Some(server);
         }
-        Ok(Self { service, pages, replica: in_process, timeline: None, api: None, listening })
+        Ok(Self {
+            service,
+            pages,
+            replica: in_process,
+            api: None,
+            _monitoring_port: listening,
+            api_port: None,
+        })
     }
 
     /// Serves the API, if the replica has an address for it.
@@ -56,9 +61,7 @@ impl HttpServers {
         config: &Config,
         subscriptions: &Subscriptions,
         reload: &Arc<AtomicBool>,
-        timeline: Option<Timeline>,
     ) -> io::Result<()> {
-        self.timeline = timeline;
         if let Some(at) = config.replica.as_ref().and_then(ReplicaConfig::api_address) {
             let api = self.api(config, subscriptions, reload)?;
             let failed = |error| of_setting("replica.api", &error);
@@ -72,7 +75,7 @@ impl HttpServers {
                 return api.check_address(at).map_err(failed);
             }
             let server = api.listen(at).map_err(failed)?;
-            self.listening.push(server);
+            self.api_port = Some(server);
         }
         Ok(())
     }
@@ -99,10 +102,13 @@ impl HttpServers {
         let replica = (self.replica.clone(), subscriptions.clone());
         let api = Api::new(self.service, config.clone(), &settings, Some(replica))
             .map_err(|error| of_setting("replica.api", &error))?;
-        if let Some(timeline) = self.timeline {
-            api.pin_timeline(timeline);
-        }
+
         Ok(self.api.insert(api))
+    }
+
+    /// Closes the port of the API. Returns whether its requests have ended, or have had enough time.
+    pub fn drain(&mut self) -> bool {
+        self.api_port.as_mut().is_none_or(Listening::drain)
     }
 
     pub fn monitoring_router(&self) -> axum::Router {
@@ -112,6 +118,14 @@ impl HttpServers {
     /// Returns the flag by which the API passes on each request to reload, because it clears the original.
     pub fn reloaded(&self) -> Option<Arc<AtomicBool>> {
         self.api.as_ref().map(Api::reloaded)
+    }
+}
+
+impl Drop for HttpServers {
+    fn drop(&mut self) {
+        if let Some(api) = &self.api {
+            api.close();
+        }
     }
 }
 

@@ -62,7 +62,7 @@ pub struct ErasedServer {
 /// How a [`Server`] starts and stops.
 #[derive(Clone, Debug, Default)]
 pub struct ServerOptions {
-    /// Set this to stop the replica. It keeps everything that it has acknowledged.
+    /// Set this to stop the replica. It first hands its updates over to its peers, for at most 8 s.
     pub stop: Arc<AtomicBool>,
     /// Set this to read the key ring, the tokens and the certificate again.
     pub reload: Arc<AtomicBool>,
@@ -172,12 +172,7 @@ impl ErasedServer {
         EarlierStarts::read(replica)?.accept(&config, replica, &host.group().settings)?;
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
-        http.start_api(
-            &config,
-            &subscriptions,
-            &start.reload,
-            replica.follow.is_none().then(|| host.group().timeline()),
-        )?;
+        http.start_api(&config, &subscriptions, &start.reload)?;
         Ok(Self {
             config,
             host,
@@ -230,15 +225,21 @@ impl ErasedServer {
         // The other fields live until this function returns, and so do the HTTP servers.
         let Self { config, mut host, mut transport, clock, stop, reload, .. } = self;
         #[cfg(feature = "http")]
-        let reload = self.http.reloaded().unwrap_or(reload);
+        let mut http = self.http;
+        #[cfg(feature = "http")]
+        let reload = http.reloaded().unwrap_or(reload);
         transport.reload_when(reload);
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
         let id = Names::of(host.group()).get(id);
         let at = transport.address();
         let replica_ts = host.state().replica.replica_ts();
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
+
+        let must_stop = || stop.load(Ordering::Relaxed);
+        #[cfg(feature = "http")]
+        let must_stop = || must_stop() && http.drain();
         let served =
-            event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, &stop);
+            event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, must_stop);
         if let Err(ServerError::Host(HostError::HoldsLostUpdates)) = served
             && let Some(temporary) = self.temporary
         {

@@ -6,7 +6,8 @@ use chinwag_node::protocol::Update;
 use chinwag_proto::{Phase, RequestId, Serial};
 
 impl<C: Checker> Cluster<C> {
-    pub(crate) fn fault(&mut self, fault: Fault) {
+    /// Begins a fault now.
+    pub fn fault(&mut self, fault: Fault) {
         let Fault { kind, target, amount, duration_ms, .. } = fault;
         let now = self.now;
         let until = self.now + duration_ms * 1_000;
@@ -45,6 +46,11 @@ impl<C: Checker> Cluster<C> {
                 disk.disk.fails_at = Some(disk.disk.steps() + amount);
             }
             Kind::Kill => self.stop(id, until),
+            Kind::Stop => {
+                let time = node.time(now);
+                node.host.as_mut().expect("the replica is up").begin_stop(time);
+                self.due(id, now);
+            }
             Kind::CrashStart => {
                 self.lose_power(id);
                 self.nodes[id.index()].start_fails = Some(amount);

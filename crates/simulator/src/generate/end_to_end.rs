@@ -63,6 +63,9 @@ pub(super) fn plan(seed: u64) -> Plan {
         // Leases assume that the clock of the leader does not run fast.
         faults.retain(|fault| ![Kind::Jump, Kind::Drift].contains(&fault.kind));
     }
+    for fault in faults.iter_mut().filter(|fault| fault.kind == Kind::Kill).step_by(2) {
+        fault.kind = Kind::Stop;
+    }
     faults.extend(of_operator);
     add_faults(random, &settings, &mut faults);
     add_damage(&mut Random::of(&[seed, 0xda3a]), &settings, &mut faults);

@@ -109,7 +109,14 @@ fn class(error: &(dyn Error + 'static)) -> &'static str {
         (Some(LeaseError::NoMajority(_)), _) => "Unavailable",
         (_, Some(ClientError::Declined(_))) => "Declined",
         (_, Some(ClientError::Invalid(_))) => "Invalid",
-        (_, Some(ClientError::TimedOut { .. } | ClientError::NoMajority)) => "Unavailable",
+        (
+            _,
+            Some(
+                ClientError::TimedOut { .. }
+                | ClientError::NoMajority
+                | ClientError::Refused(chinwag_proto::Refusal::NoMajority),
+            ),
+        ) => "Unavailable",
         (_, Some(ClientError::OutcomeUnknown { .. })) => "OutcomeUnknown",
         _ => "Error",
     }

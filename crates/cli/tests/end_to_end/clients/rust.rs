@@ -100,9 +100,12 @@ fn failure(error: ClientError) -> Reply {
         | ClientError::EarlierUpdatePending
         | ClientError::Declined(_)
         | ClientError::DependencyUnavailable(_)
-        | ClientError::Refused(Refusal::Overloaded | Refusal::MissingDependency) => {
-            Reply::NoEffect(text)
-        }
+        | ClientError::Refused(
+            Refusal::Overloaded
+            | Refusal::MissingDependency
+            | Refusal::NoMajority
+            | Refusal::ReadOnly,
+        ) => Reply::NoEffect(text),
         _ => Reply::Unexpected(text),
     }
 }

@@ -14,8 +14,9 @@ use super::{
     Context, DropReason, Envelope, HostError, Observer, lifecycle::Lifecycle,
     state_machine::StateMachine,
 };
-use crate::protocol::{ErasedService, Message, Replica, Update};
+use crate::protocol::{ErasedService, ManagerState, Message, Replica, Sequencing, Update};
 use chinwag_proto::{Order, Refusal, RequestId, Sender, Service, ServicePanic, UpdateClass};
+use tracing::debug;
 use waiting::WaitingRequests;
 
 /// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
@@ -43,6 +44,10 @@ pub(super) struct Candidate<'a> {
     pub is_foreign: bool,
     /// Whether a copy is about to replace the state, so that any change would be lost.
     pub is_installing: bool,
+    /// Whether the replica hands its records over, because it stops.
+    pub is_stopping: bool,
+    /// Whether an ordered update can get a vote, as far as the replica knows.
+    pub can_order: bool,
 }
 
 /// The fate of a message.
@@ -84,7 +89,8 @@ impl Admission {
         candidate: &Candidate<'_>,
         lifecycle: &Lifecycle,
     ) -> Result<Decision, HostError> {
-        let Candidate { envelope, message, is_foreign, is_installing } = *candidate;
+        let Candidate { envelope, message, is_foreign, is_installing, is_stopping, .. } =
+            *candidate;
         let Envelope { now, header, bytes, .. } = envelope;
         let sender = header.sender;
         let request = match message {
@@ -114,6 +120,11 @@ impl Admission {
                 Ok(Decision::Drop(DropReason::Starting))
             };
         }
+        // A leader with a stream of updates would never finish. The sender turns to the next leader.
+        if is_stopping && matches!(message, Message::Sequencing(Sequencing::Forward(_))) {
+            return refuse(Refusal::ReadOnly.into());
+        }
+
         cx.observer.received(sender, message);
 
         let is_lost = |prev| cx.outbox.codec().depends_on_lost(header, prev, cx.machine.replica());
@@ -126,7 +137,7 @@ impl Admission {
                 if !is_duplicate && is_lost(&update.prev) {
                     return refuse(Refusal::Restored.into());
                 }
-                Self::check_update(update, class, &cx.machine)
+                Self::check_update(update, class, candidate, &cx.machine)
             }
             Message::Query { prev, .. } => is_lost(prev).then(|| Refusal::Restored.into()),
             _ => is_full_after_failure(message, &cx.machine).then(|| Refusal::Overloaded.into()),
@@ -147,7 +158,12 @@ impl Admission {
     /// Returns the first reason to refuse an update.
     ///
     /// A refusal promises that the update has no effect, so only a new one may be refused for a limit.
-    fn check_update(update: &Update, class: UpdateClass, machine: &StateMachine) -> Option<Denial> {
+    fn check_update(
+        update: &Update,
+        class: UpdateClass,
+        candidate: &Candidate<'_>,
+        machine: &StateMachine,
+    ) -> Option<Denial> {
         let replica = machine.replica();
         let is_duplicate = class == UpdateClass::Duplicate;
         // The host needs the order before the handler validates the operation.
@@ -174,11 +190,28 @@ impl Admission {
         if is_duplicate {
             return None;
         }
+
+        if candidate.is_stopping && !is_in_vote(update.id, machine.state()) {
+            debug!("refusing update {:?}: this replica stops", update.id);
+            return Some(Refusal::ReadOnly.into());
+        }
+        if order != Order::Causal && !candidate.can_order && !is_in_vote(update.id, machine.state())
+        {
+            debug!("refusing the ordered update {:?}: no majority is in reach", update.id);
+            return Some(Refusal::NoMajority.into());
+        }
+
         if !replica.value_ts().covers(&update.prev) && !may_block(update, replica) {
             return Some(Denial::BLOCKED);
         }
         None
     }
+}
+
+/// Returns whether this replica keeps an earlier copy of an ordered update, or has voted for one.
+fn is_in_vote(id: RequestId, state: &ManagerState) -> bool {
+    let mut accepted = state.replica.votes().accepted.iter().flat_map(|proposal| &proposal.records);
+    state.sequencer.requests.contains_key(&id) || accepted.any(|record| record.update.id == id)
 }
 
 /// Returns whether an update may wait for its dependencies. The protocol limits the total of all clients.
@@ -255,6 +288,8 @@ mod tests {
                 message: &Message::Update(update),
                 is_foreign: false,
                 is_installing: false,
+                is_stopping: false,
+                can_order: true,
             };
 
             match self.admission.check(&mut self.parts, &candidate, &self.lifecycle).unwrap() {

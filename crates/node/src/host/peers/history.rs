@@ -77,6 +77,7 @@ impl History {
         machine: &StateMachine,
     ) -> PeerReport {
         PeerReport {
+            has_majority: false,
             replica_ts: machine.state().expected_at(peer),
             digests: machine.digests().shared_with(peer_ts),
             promises: self.promises,

@@ -3,8 +3,8 @@
 //!
 //! An idle cluster sends nothing, so silence alone means nothing. A replica therefore sends each peer a
 //! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that messages arrive in both directions. So does
-//! the report that the peer has seen further gossip, which therefore saves a heartbeat. The lost contact of a
-//! peer never stops a replica from serving: it is only reported.
+//! the report that the peer has seen further gossip, which therefore saves a heartbeat. Lost contacts never
+//! stop a replica from serving queries and causal updates.
 
 use crate::{
     transport::canonical,
@@ -135,6 +135,12 @@ impl Liveness {
     pub fn is_lost(&self, now: Duration) -> bool {
         let patience = LOST_AFTER + self.round_trip * 2;
         now.saturating_sub(self.replied_at) >= patience && self.unanswered >= UNANSWERED_MIN
+    }
+
+    /// Returns whether the contact is lost, and no message has arrived lately that announces its return.
+    pub fn is_gone(&self, now: Duration) -> bool {
+        self.is_lost(now)
+            && self.heard.is_none_or(|(at, _)| now >= at + HEARD_FOR + self.round_trip)
     }
 
     fn diagnose(&self, now: Duration, address: Option<SocketAddr>) -> LinkError {

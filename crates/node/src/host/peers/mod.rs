@@ -24,7 +24,8 @@ use crate::{
     protocol::{Gossip, ManagerState, Message, Sequencing},
     transport::{Link, canonical},
     wire::{
-        Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, Rejection,
+        Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, PeerReport,
+        Rejection,
     },
 };
 use chinwag_proto::{
@@ -61,6 +62,9 @@ const HURRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A peer gets no further proposal while this many bytes of earlier ones are on their way, so that a slow
 /// voter keeps room on its link for gossip. The leader repeats the proposal if it needs this vote.
 const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
+
+/// How long ordered updates wait for a peer that has stopped cleanly, because it is probably restarting.
+const RESTART_GRACE: Duration = Duration::from_secs(5);
 
 /// The peers of a replica.
 #[derive(Debug)]
@@ -105,6 +109,10 @@ struct Peer {
     liveness: Liveness,
     /// Whether the last report has named the peer as lost.
     was_lost: bool,
+    /// When the peer has stopped cleanly, unless it has started since.
+    stopped_at: Option<Duration>,
+    /// Whether the peer had contact with a majority, according to its last reply to a heartbeat.
+    has_majority: bool,
     replication: Replication,
     pulls: Pulls,
     /// The records that the peer has according to its gossip, and when its last gossip was accepted.
@@ -425,7 +433,8 @@ impl Peers {
         match arrival.packet {
             Packet::Message(Message::Gossip(Gossip { ts: peer_ts, .. }))
             | Packet::Heartbeat { replica_ts: peer_ts } => {
-                peer.send_report(peer_ts, Vec::new(), &cx.machine, &mut cx.outbox);
+                let report = peer.report(peer_ts, &cx.machine);
+                cx.outbox.queue_packet(peer.id, Packet::HeartbeatReply(report));
             }
             Packet::HeartbeatReply(_) => peer.liveness.on_reply(now),
             _ => {}
@@ -449,8 +458,9 @@ impl Peers {
         );
         let is_news = flow.is_some_and(|flow| peer.replication.on_flow(now, flow));
         // The objection of a silent peer can still arrive through another one, in the reply to a heartbeat.
-        if is_news && lifecycle.has_all_answers() {
-            peer.liveness.on_report(now);
+        // Only that reply tells a replica without a majority whether the peer has one.
+        if is_news && lifecycle.has_all_answers() && self.has_majority(now) {
+            self.all[arrival.peer.index()].liveness.on_report(now);
         }
     }
 
@@ -522,12 +532,21 @@ impl Peers {
         let others = self.active().filter(|other| other.id != peer);
         let moved = others
             .filter_map(|other| other.heard_from(cx.now).filter(|at| Some(*at) != other.address));
-        self.all[peer.index()].send_report(peer_ts, moved.collect(), &cx.machine, &mut cx.outbox);
+        let report = PeerReport {
+            moved: moved.collect(),
+            has_majority: self.has_majority(cx.now),
+            ..self.all[peer.index()].report(peer_ts, &cx.machine)
+        };
+        cx.outbox.queue_packet(peer, Packet::HeartbeatReply(report));
+
+        self.all[peer.index()].stopped_at = None;
         self.all[peer.index()].liveness.on_heartbeat(cx.now);
     }
 
-    pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId, moved: &[SocketAddr]) {
-        self.all[peer.index()].hints = moved.iter().copied().take(MEMBERS_MAX.into()).collect();
+    pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId, report: &PeerReport) {
+        self.all[peer.index()].has_majority = report.has_majority;
+        self.all[peer.index()].hints =
+            report.moved.iter().copied().take(MEMBERS_MAX.into()).collect();
         self.all[peer.index()].liveness.on_reply(now);
     }
 
@@ -555,6 +574,46 @@ impl Peers {
             self.report_lost_at = (!lost.is_empty()).then_some(now + LOST_REPORT_INTERVAL);
             observer.peers_lost(&lost);
         }
+    }
+
+    // ---- stops and isolation ----
+
+    pub fn on_stopped(&mut self, now: Duration, peer: ReplicaId) {
+        self.all[peer.index()].stopped_at = Some(now);
+    }
+
+    /// Returns whether an ordered update can get a vote: this replica or a peer in reach has a majority.
+    pub fn can_order(&self, now: Duration) -> bool {
+        self.has_majority(now) || self.active().any(|peer| peer.may_vote(now) && peer.has_majority)
+    }
+
+    fn has_majority(&self, now: Duration) -> bool {
+        self.is_majority_with(|peer| peer.may_vote(now))
+    }
+
+    /// Returns the peers for which it is worth waiting in a clean stop that began at this time.
+    pub fn reachable_in_handover(
+        &self,
+        now: Duration,
+        began_at: Duration,
+        lifecycle: &Lifecycle,
+    ) -> Vec<ReplicaId> {
+        let is_reachable = |peer: &&Peer| {
+            let Some((heard_at, _)) = peer.heard else { return !lifecycle.accepts_updates(now) };
+            let silent_at = heard_at.max(began_at) + SILENT_AFTER + peer.link.round_trip * 2;
+            now < silent_at && peer.stopped_at.is_none() && !peer.liveness.is_gone(now)
+        };
+        self.active().filter(is_reachable).map(|peer| peer.id).collect()
+    }
+
+    /// Lets further gossip to this peer carry all records that it lacks.
+    pub fn hand_over_to(&mut self, peer: ReplicaId) {
+        self.all[peer.index()].replication.hand_over();
+    }
+
+    /// See [`Replication::has_confirmed`].
+    pub fn has_confirmed(&self, peer: ReplicaId, ts: &Timestamp) -> bool {
+        self.all[peer.index()].replication.has_confirmed(ts)
     }
 
     // ---- links ----
@@ -840,6 +899,8 @@ impl Peer {
             history: History::default(),
             liveness: Liveness::new(now),
             was_lost: false,
+            stopped_at: None,
+            has_majority: true,
             replication,
             pulls: Pulls::default(),
             reported: Timestamp::zero(1),
@@ -858,6 +919,11 @@ impl Peer {
 
     fn heard_from(&self, now: Duration) -> Option<SocketAddr> {
         self.heard.filter(|(at, _)| now < *at + LOST_AFTER).map(|(_, address)| address)
+    }
+
+    /// Returns whether a vote of the peer can be expected soon.
+    fn may_vote(&self, now: Duration) -> bool {
+        !self.liveness.is_gone(now) || self.stopped_at.is_some_and(|at| now < at + RESTART_GRACE)
     }
 
     fn name(&self) -> MemberName {
@@ -948,21 +1014,14 @@ impl Peer {
         outbox.queue_addressed(address.into(), &rejected);
     }
 
-    /// Tells the peer, which has the records in `peer_ts`, which state it must have.
-    fn send_report(
-        &self,
-        peer_ts: &Timestamp,
-        moved: Vec<SocketAddr>,
-        machine: &StateMachine,
-        outbox: &mut Outbox,
-    ) {
+    /// Returns the state that the peer must have, which has the records in `peer_ts`.
+    fn report(&self, peer_ts: &Timestamp, machine: &StateMachine) -> PeerReport {
         let mut report = self.history.report(self.id, peer_ts, machine);
-        report.moved = moved;
         if self.is_newer {
             // The row in the timestamp table belongs to an earlier member.
             report.replica_ts = Timestamp::zero(1);
         }
-        outbox.queue_packet(self.id, Packet::HeartbeatReply(report));
+        report
     }
 
     fn record_conflict(

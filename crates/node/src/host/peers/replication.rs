@@ -65,6 +65,8 @@ pub(super) struct Replication {
     /// The latest report of the peer. Before the first one, it wants the records of this replica.
     peer_ts: Timestamp,
     wanted: Origins,
+    /// Whether this replica stops. The peer then gets the records of all origins, which may have failed.
+    is_handing_over: bool,
     /// The records of the peer at the last loss, and whether it had the same ones at the loss before.
     peer_ts_at_loss: Option<Timestamp>,
     is_probing: bool,
@@ -111,6 +113,7 @@ impl Replication {
             last_number: 0,
             peer_ts: zero.clone(),
             wanted: [me].into_iter().collect(),
+            is_handing_over: false,
             peer_ts_at_loss: None,
             is_probing: false,
             paused_until: Duration::ZERO,
@@ -132,6 +135,19 @@ impl Replication {
 
     // ---- sending ----
 
+    pub fn hand_over(&mut self) {
+        self.is_handing_over = true;
+    }
+
+    /// Returns whether the peer has reported that it holds these records.
+    pub fn has_confirmed(&self, ts: &Timestamp) -> bool {
+        self.peer_ts.covers(ts)
+    }
+
+    fn sends(&self, origin: ReplicaId) -> bool {
+        self.is_handing_over || self.wanted.contains(origin)
+    }
+
     /// Returns whether the timer for gossip should wait. `own` are the records of this replica.
     pub fn is_throttled(&self, now: Duration, own: &Timestamp, link: &Link) -> bool {
         let Some((told_at, told)) = &self.told else { return false };
@@ -145,13 +161,12 @@ impl Replication {
         } else {
             self.report_interval
         };
-        interval > self.gossip_interval && now < *told_at + interval
+        !self.is_handing_over && interval > self.gossip_interval && now < *told_at + interval
     }
 
     /// Returns whether the peer wants records among `own` that were not sent yet.
     pub fn has_unsent(&self, own: &Timestamp) -> bool {
-        let is_unsent =
-            |(origin, count)| self.wanted.contains(origin) && count > self.sent.get(origin);
+        let is_unsent = |(origin, count)| self.sends(origin) && count > self.sent.get(origin);
         own.entries().any(is_unsent)
     }
 
@@ -177,7 +192,7 @@ impl Replication {
         let bytes = usize::try_from(room).unwrap_or(usize::MAX);
         GossipWindow {
             sent: self.sent.clone(),
-            origins: origins.filter(|origin| self.wanted.contains(*origin)).collect(),
+            origins: origins.filter(|origin| self.sends(*origin)).collect(),
             records: bytes.div_ceil(RECORD_BYTES_MIN).min(STEP_RECORDS_MAX),
             bytes,
         }
@@ -188,8 +203,7 @@ impl Replication {
         let mut room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
         gossip.log.retain(|record| {
             let key = record.key();
-            let is_due =
-                room > 0 && self.wanted.contains(key.origin) && key.seq > self.sent.get(key.origin);
+            let is_due = room > 0 && self.sends(key.origin) && key.seq > self.sent.get(key.origin);
             if is_due {
                 room = room.saturating_sub(record_bytes(record).unwrap_or(0) as u64);
             }

@@ -44,6 +44,8 @@ pub(super) struct Attempts {
     allowance: Duration,
     /// When to check next whether a replica has the dependencies of the request.
     check_at: Duration,
+    /// After a refusal by an isolated replica: until when the update waits for a member with a majority.
+    majority_awaited_until: Option<Duration>,
 }
 
 /// The copies of a request that one replica got.
@@ -75,6 +77,7 @@ impl Attempts {
             retry_at: None,
             allowance: Duration::ZERO,
             check_at,
+            majority_awaited_until: None,
         }
     }
 
@@ -88,6 +91,7 @@ impl Attempts {
         address: SocketAddr,
         is_reader: bool,
     ) -> Vec<u8> {
+        self.majority_awaited_until = None;
         self.addresses.insert(address);
         self.round.push(replica);
         let copies = self.sent.entry(replica).or_default();
@@ -99,6 +103,10 @@ impl Attempts {
 
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.addresses.iter().copied().collect()
+    }
+
+    pub fn receivers(&self) -> impl Iterator<Item = Contact> {
+        self.sent.keys().copied()
     }
 
     pub fn is_unsent(&self) -> bool {
@@ -241,6 +249,22 @@ impl Attempts {
         }
     }
 
+    /// Sends no further copy before this time, unless a member shows a majority. A copy for a silent member
+    /// would make the outcome unknown.
+    pub fn await_majority(&mut self, until: Duration) {
+        self.majority_awaited_until = Some(until);
+        self.retry_at = Some(until);
+    }
+
+    /// Returns whether the update waits for a member with a majority, and this one has not refused it.
+    pub fn awaits_majority_at(&self, member: Contact) -> bool {
+        self.majority_awaited_until.is_some() && !self.sent.contains_key(&member)
+    }
+
+    pub fn has_found_no_majority(&self, now: Duration) -> bool {
+        self.majority_awaited_until.is_some_and(|until| now >= until)
+    }
+
     /// Gives an abandoned update a new chance: earlier refusals do not end the wait of another caller.
     pub fn forget_refusals(&mut self) {
         self.refusals = 0;
@@ -324,10 +348,9 @@ impl Attempts {
         missing: Option<UnavailableDependencies>,
     ) -> ClientError {
         match self.last_refusal {
-            // Every replica refuses this update permanently, so no copy of it can take effect.
-            Some(reason) if reason.ends_session() || reason == Refusal::DecisionFailed => {
-                ClientError::Refused(reason)
-            }
+            // No replica ever applies this update. The end of a session does not prove that, because a
+            // replica of another timeline can have recorded a copy.
+            Some(reason @ Refusal::DecisionFailed) => ClientError::Refused(reason),
             refused if self.may_be_recorded() => ClientError::OutcomeUnknown {
                 id,
                 is_ordered,
@@ -353,8 +376,8 @@ impl Attempts {
 
     /// Returns the missing dependencies, unless a refusal is the cause. It can arrive before the statuses.
     fn blame(&self, missing: Option<UnavailableDependencies>) -> Option<UnavailableDependencies> {
-        let is_refusal =
-            self.is_refused_for_good() || self.last_refusal == Some(Refusal::DependencyFailed);
+        let is_refusal = self.is_refused_for_good()
+            || matches!(self.last_refusal, Some(Refusal::DependencyFailed | Refusal::NoMajority));
         // A replica often lags a little, so its lag does not explain a refusal such as that of a full disk.
         let may_have_waited = matches!(
             self.last_refusal,
@@ -394,6 +417,15 @@ mod tests {
         });
 
         assert_eq!(verdicts, [false, false, true]);
+    }
+
+    #[test]
+    fn refusal_from_another_timeline_leaves_other_copies_open() {
+        let mut attempts = sent_to(&[0, 1]);
+
+        attempts.on_refusal(Contact(1), Refusal::Restored);
+
+        assert!(!has_no_effect(&attempts));
     }
 
     #[test]

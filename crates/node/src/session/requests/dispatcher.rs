@@ -232,6 +232,7 @@ impl Dispatcher {
         let has_no_alternative = cx.replicas.route() != Route::Fastest;
         let is_hopeless = move |attempts: &Attempts| {
             attempts.is_hopeless(cx.replicas.directory())
+                || attempts.has_found_no_majority(cx.now)
                 || has_no_alternative && attempts.refusals() > 0
         };
         let hopeless =
@@ -410,17 +411,47 @@ impl Dispatcher {
         let is_abandoned = !self.owners.contains_key(&id.serial.number);
         let Some(attempts) = self.attempts_mut(id) else { return false };
         attempts.on_refusal(replica, reason);
-        if !reason.is_of_service() {
+        // At a site that is cut off, the isolated replica is the only one in reach.
+        if !reason.is_of_service() && reason != Refusal::NoMajority {
             cx.replicas.penalise(replica);
         }
         if is_abandoned && attempts.is_refused_for_good() {
             self.retract(cx, id);
             return false;
         }
+        if reason == Refusal::NoMajority && !attempts.may_be_recorded() {
+            attempts.await_majority(cx.search_majority());
+            return false;
+        }
         // Trying the next replica at once is a busy loop if all replicas refuse. The timer repeats the
         // request instead.
         attempts.refusals() as usize <= cx.replicas.directory().in_use().count()
             && cx.replicas.route() == Route::Fastest
+    }
+
+    /// Sends the updates that isolated replicas have refused to a member with a majority, if their
+    /// dependencies are among its records in `replica_ts`.
+    pub(super) fn on_majority(
+        &mut self,
+        cx: &mut Context<'_>,
+        member: Contact,
+        replica_ts: &Timestamp,
+    ) {
+        let refused = self
+            .attempts
+            .with_failures()
+            .filter(|(_, attempts)| attempts.awaits_majority_at(member));
+        for number in refused.map(|(number, _)| *number).collect::<Vec<_>>() {
+            if replica_ts.covers(&self.state.in_flight[&number].prev)
+                && let Some(attempts) = self.attempts.get_mut(number)
+            {
+                for isolated in attempts.receivers() {
+                    cx.replicas.penalise(isolated);
+                }
+                attempts.start_round(cx.now, cx.setup.retry_after);
+                transmit(cx, attempts, member);
+            }
+        }
     }
 
     pub fn on_unreadable_reply(&mut self, id: RequestId, problem: DataError) {
@@ -598,7 +629,7 @@ impl Dispatcher {
     }
 }
 
-fn is_ordered(request: &Request) -> bool {
+pub(super) fn is_ordered(request: &Request) -> bool {
     let (Request::Update(op) | Request::Independent(op)) = request else { return false };
     ErasedService::order(op) != Order::Causal
 }

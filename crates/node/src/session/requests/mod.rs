@@ -15,17 +15,17 @@ pub(super) use catch_up::Scope;
 
 use self::{
     catch_up::{CatchUp, StatusRound},
-    dispatcher::Dispatcher,
+    dispatcher::{Dispatcher, is_ordered},
 };
 use crate::{
     protocol::Request,
     session::{
-        CausalContext, ClientError, ClientSetup, Completion, Context, IdempotencyKey, OperationId,
-        Output, Replicas, TIMEOUT_ROUND_TRIPS, Trust,
+        CausalContext, ClientError, ClientSetup, Completion, Contact, Context, IdempotencyKey,
+        OperationId, Output, Replicas, TIMEOUT_ROUND_TRIPS, Trust,
     },
-    wire::{Claim, Codec, SessionError, SessionToken},
+    wire::{Claim, Codec, SessionError, SessionToken, Status},
 };
-use chinwag_proto::{ClientId, Order, Period, ReplicaId, RequestId, Service, Timestamp};
+use chinwag_proto::{ClientId, Order, Period, Refusal, ReplicaId, RequestId, Service, Timestamp};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
@@ -41,6 +41,8 @@ pub(super) struct Requests {
     queue: VecDeque<(OperationId, Task)>,
     /// The requests that have left the queue, and wait for an update with an unknown outcome.
     held: BTreeMap<OperationId, Request>,
+    /// `Some` while ordered updates are among `held`.
+    majority_search: Option<MajoritySearch>,
     /// The catch-up of the first operation in the queue.
     catch_up: Option<CatchUp>,
     /// The last operation that was submitted before the latest catch-up began.
@@ -73,6 +75,13 @@ struct Open {
     awaits_allowance: bool,
 }
 
+/// A round of status requests, which shows whether ordered updates wait in vain.
+struct MajoritySearch {
+    ends_at: Duration,
+    /// Whether one of the members that have answered has a majority. `None` before the first answer.
+    is_found: Option<bool>,
+}
+
 /// How the end of a request becomes the result of its operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -103,6 +112,7 @@ impl Requests {
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
             held: BTreeMap::new(),
+            majority_search: None,
             catch_up: None,
             catch_up_serves: None,
             has_caught_up: false,
@@ -348,6 +358,7 @@ impl Requests {
             self.deadlines.first().map(|(deadline, _)| *deadline),
             self.catch_up.as_ref().map(CatchUp::deadline),
             self.dispatcher.deadline(),
+            self.majority_search.as_ref().map(|search| search.ends_at),
             status_round,
         ];
         deadlines.into_iter().flatten().min()
@@ -370,6 +381,7 @@ impl Requests {
                 self.submit_or_hold(cx, id, request);
             }
             while self.run_first(cx) {}
+            self.refuse_held_without_majority(cx);
             self.add_allowances(cx);
             let failed = self.failed(cx);
             if failed.is_empty() {
@@ -379,6 +391,41 @@ impl Requests {
             for id in failed.into_iter().rev() {
                 self.give_up(cx, id);
             }
+        }
+    }
+
+    /// Passes a status to the updates that wait for a member with a majority.
+    pub fn on_status(&mut self, cx: &mut Context<'_>, replica: Contact, status: &Status) {
+        if !cx.replicas.is_on_route(replica) || !cx.replicas.directory().takes_updates(replica) {
+            return;
+        }
+
+        let has_majority = cx.replicas.has_majority(status);
+        if let Some(search) = &mut self.majority_search {
+            *search.is_found.get_or_insert(false) |= has_majority;
+        }
+        if has_majority {
+            self.dispatcher.on_majority(cx, replica, &status.replica_ts);
+        }
+    }
+
+    /// Ends the held ordered updates if only isolated members answer, which would refuse them. Otherwise,
+    /// one update from the beginning of a partition would make all later ones wait for their timeouts.
+    fn refuse_held_without_majority(&mut self, cx: &mut Context<'_>) {
+        let ended = self.majority_search.take_if(|search| search.ends_at <= cx.now);
+        if ended.is_some_and(|search| search.is_found == Some(false)) {
+            let refused: Vec<_> =
+                self.held.extract_if(.., |_, request| is_ordered(request)).collect();
+            for (id, _) in refused {
+                self.complete(id, Err(ClientError::Refused(Refusal::NoMajority)));
+            }
+        }
+
+        if !self.held.values().any(is_ordered) {
+            self.majority_search = None;
+        } else if self.majority_search.is_none() {
+            self.majority_search =
+                Some(MajoritySearch { ends_at: cx.search_majority(), is_found: None });
         }
     }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     host::fixtures::{COUNTER, add, total},
     protocol::ErasedAnswer,
-    wire::{Conflict, Description},
+    wire::{Conflict, Description, LinkError, LostPeer},
 };
 use chinwag_proto::{Group, Member, MemberEpoch, MemberState};
 use std::collections::BTreeMap;
@@ -16,6 +16,8 @@ struct Cluster {
     stray: Option<u16>,
     /// The conflicts that each status reports.
     conflicts: Vec<(ReplicaId, Conflict)>,
+    /// The lost peers that each status reports.
+    lost: Vec<LostPeer>,
     /// The running replicas by the ports at which the session reaches them.
     running: BTreeMap<u16, MemberName>,
     now: Duration,
@@ -33,6 +35,7 @@ impl Cluster {
             timeline: 0,
             stray: None,
             conflicts: Vec::new(),
+            lost: Vec::new(),
             running: BTreeMap::new(),
             now: START,
             received: Vec::new(),
@@ -173,6 +176,7 @@ impl Cluster {
         Status {
             lag: vec![0; self.group.entries.len()],
             conflicts: self.conflicts.clone(),
+            lost: self.lost.clone(),
             ..empty_status()
         }
     }
@@ -398,17 +402,35 @@ fn outage_moves_no_session_to_a_refused_timeline() {
 }
 
 #[test]
+fn one_member_keeps_a_session_from_a_removed_one() {
+    let mut cluster = Cluster::founded_at(&[1, 2, 3]);
+    let mut session = configured(&[1, 2, 3], &[]);
+    cluster.leave(3);
+    cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+
+    cluster.stray = Some(3);
+    cluster.running.remove(&2);
+    cluster.lost.push(LostPeer {
+        peer: ReplicaId(1),
+        generation: 0,
+        seconds: 9,
+        link_error: LinkError::Silent,
+    });
+    cluster.finish(&mut session, all_statuses());
+
+    assert_eq!(session.timeline(), Some(Timeline::FIRST));
+}
+
+#[test]
 fn new_session_begins_in_the_timeline_of_its_server() {
-    for prepare in [Session::pin_timeline, Session::expect_timeline] {
-        let mut cluster = Cluster { stray: Some(3), ..Cluster::founded_at(&[1, 2, 3]) };
-        cluster.running.remove(&2);
-        let mut session = configured(&[1, 2, 3], &[]);
-        prepare(&mut session, timeline_at(RESTORED));
+    let mut cluster = Cluster { stray: Some(3), ..Cluster::founded_at(&[1, 2, 3]) };
+    cluster.running.remove(&2);
+    let mut session = configured(&[1, 2, 3], &[]);
+    session.expect_timeline(timeline_at(RESTORED));
 
-        cluster.run(&mut session, all_statuses());
+    cluster.run(&mut session, all_statuses());
 
-        assert_eq!(session.timeline(), Some(timeline_at(RESTORED)));
-    }
+    assert_eq!(session.timeline(), Some(timeline_at(RESTORED)));
 }
 
 #[test]

@@ -135,7 +135,12 @@ fn requests_without_a_majority_leave_room_for_others() {
     assert_eq!(put(), 200);
     for request in waiting.iter().map(|request| request.get_ref()) {
         request.set_nonblocking(true).unwrap();
-        assert!(request.peek(&mut [0]).is_err(), "the write has waited for another request");
+        // On a slow machine, the replica refuses the later ones, because it knows that it is isolated.
+        let mut head = [0; 12];
+        assert!(
+            request.peek(&mut head).is_err() || head.ends_with(b"503"),
+            "the write has waited for another request"
+        );
     }
 }
 

@@ -1,0 +1,46 @@
+//! The packets with which a client gets the status of a member through another member.
+//!
+//! The HTTP API of a member has no connections of its own. So it reaches exactly the peers that its replica
+//! reaches and accepts.
+
+use crate::wire::Status;
+use chinwag_proto::ReplicaId;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+
+/// The four steps of a relayed request for a status, in their order.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Relay {
+    /// A client asks its member for the status of a peer.
+    FromClient {
+        /// The peer.
+        peer: ReplicaId,
+        /// A number that the reply repeats, so that the client recognises late replies.
+        round: u32,
+    },
+    /// The member asks the peer.
+    ToPeer(Requester),
+    /// The peer answers the member.
+    FromPeer(Requester, #[serde(serialize_with = "Status::serialize_all_fields")] Box<Status>),
+    /// The member answers its client.
+    ToClient {
+        /// The peer.
+        peer: ReplicaId,
+        /// The number in the request.
+        round: u32,
+        /// The status of the peer.
+        #[serde(serialize_with = "Status::serialize_all_fields")]
+        status: Box<Status>,
+    },
+}
+
+/// The client that waits for a relayed status. The peer repeats it, so that the member keeps no state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Requester {
+    /// The UDP address of the client.
+    pub socket: SocketAddr,
+    /// The channel of its session.
+    pub channel: u64,
+    /// The number in its request.
+    pub round: u32,
+}

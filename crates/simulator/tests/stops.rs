@@ -1,0 +1,109 @@
+//! Clean stops, at which a replica hands its records over.
+
+use crate::support::blocking::Shared;
+use chinwag_node::{
+    host::{HANDOVER_TIMEOUT, SILENT_AFTER},
+    protocol::Message,
+    session::ClientError,
+    transport::Clock,
+    wire::Packet,
+};
+use chinwag_proto::Refusal;
+use chinwag_services::{BankAccount, BankOp};
+use chinwag_simulator::fault::{Fault, Kind};
+use std::time::Duration;
+
+type Bank = Shared<BankAccount>;
+
+const SECOND: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Only rm1 has the deposit of rm0, and its own one. No timer would send them.
+#[test]
+fn stop_hands_over_the_records_of_all_origins() {
+    let cluster = Bank::new(3);
+    cluster.restart_with(|config| config.gossip_interval = 1_000 * SECOND);
+    cluster.sever(0, 2);
+    deposit(&cluster, 0).unwrap();
+    deposit(&cluster, 1).unwrap();
+
+    let with_silent_peer = time_of_stop(&cluster, &[0]);
+    let with_stopped_peer = time_of_stop(&cluster, &[1]);
+
+    assert_eq!(cluster.host(2).status().value_ts.weight(), 2);
+    assert!(with_silent_peer < SILENT_AFTER + SECOND && with_stopped_peer < SECOND / 10);
+}
+
+#[test]
+fn members_that_stop_together_need_no_timeout() {
+    let cluster = Bank::connected(12_500, 200);
+    for replica in 0..3 {
+        deposit(&cluster, replica).unwrap();
+    }
+
+    assert!(time_of_stop(&cluster, &[0, 1, 2]) < SECOND);
+}
+
+#[test]
+fn unconfirmed_stop_refuses_updates_and_ends() {
+    let cluster = Bank::new(2);
+    cluster.watch().borrow_mut().loses =
+        |_, _, packet| matches!(packet, Packet::Message(Message::Gossip(_)));
+    deposit(&cluster, 0).unwrap();
+
+    begin_stop(&cluster, 0, 60_000);
+
+    assert!(matches!(deposit(&cluster, 0), Err(ClientError::Refused(Refusal::ReadOnly))));
+    assert!(time_of_stop(&cluster, &[0]) > HANDOVER_TIMEOUT - SECOND);
+}
+
+#[test]
+fn stopping_leader_finishes_its_vote() {
+    let cluster = Bank::connected(12_500, 200);
+    cluster.client_of(0, SECOND / 20).update(BankOp::Withdraw(0)).unwrap_err();
+
+    time_of_stop(&cluster, &[0]);
+
+    assert_eq!([1, 2].map(|peer| cluster.host(peer).status().value_ts.ordered()), [1, 1]);
+}
+
+#[test]
+fn rolling_restart_fails_no_request() {
+    for members in [2, 3] {
+        let cluster = Bank::new(members);
+        cluster.distance(members, 100);
+        let mut client = cluster.client(0, 3 * TIMEOUT);
+
+        for replica in 0..members {
+            client.update(BankOp::Deposit(1)).unwrap();
+            begin_stop(&cluster, replica, 3_000);
+            let end = cluster.now() + 6 * SECOND;
+            while cluster.now() < end {
+                client.update(BankOp::Withdraw(1)).unwrap();
+                client.update(BankOp::Deposit(1)).unwrap();
+            }
+        }
+    }
+}
+
+fn deposit(cluster: &Bank, replica: u16) -> Result<(), ClientError> {
+    cluster.client_of(replica, TIMEOUT).update(BankOp::Deposit(1)).map(drop)
+}
+
+fn begin_stop(cluster: &Bank, target: u16, duration_ms: u64) {
+    cluster.cluster().fault(Fault { at_ms: 0, kind: Kind::Stop, target, amount: 0, duration_ms });
+}
+
+/// Stops these replicas, and returns the time until the last one has ended.
+fn time_of_stop(cluster: &Bank, replicas: &[u16]) -> Duration {
+    let began = cluster.now();
+    for replica in replicas {
+        begin_stop(cluster, *replica, 60_000);
+    }
+
+    while !replicas.iter().all(|replica| cluster.has_stopped(*replica)) {
+        assert!(cluster.now() < began + HANDOVER_TIMEOUT + SECOND);
+        cluster.pass(SECOND / 100);
+    }
+    cluster.now() - began
+}
