@@ -3,8 +3,8 @@
 
 use chinwag_proto::{
     Change, Destination, Effects, Gossip, Input, LogRecord, ManagerState, Message, Order, Refusal,
-    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer, Timestamp,
-    Update, WaitingQuery, causal, rules::Known,
+    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer, Timestamp, Update,
+    WaitingQuery, causal, rules::Known,
 };
 use std::sync::Arc;
 

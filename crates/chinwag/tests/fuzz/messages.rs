@@ -238,9 +238,10 @@ fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
     let key = RecordKey { origin: ReplicaId(1), seq: number };
     let promises = Promises { barrier: number, ..Default::default() };
     PeerReport {
-clock: None,
-moved: Vec::new(),
-overdue: Vec::new(),
+        moved: Vec::new(),
+        has_majority: true,
+        overdue: Vec::new(),
+        clock: None,
         replica_ts,
         digests: vec![(key, number)],
         promises,

@@ -185,6 +185,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         Refusal::MissingDependency,
         Refusal::Overloaded,
         Refusal::DiskFull,
+        Refusal::NoMajority,
         Refusal::Damaged,
         Refusal::Restored,
         Refusal::UnknownSession,
@@ -276,6 +277,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
             let number = id.map_or(0, |id| id.serial.number);
             Packet::HeartbeatReply(PeerReport {
                 clock: None,
+                has_majority: true,
                 moved: vec![([10, 0, 0, 1], 7).into()],
                 overdue: vec![RecordKey { origin: ReplicaId(1), seq: 3 }],
                 replica_ts,

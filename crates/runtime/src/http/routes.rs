@@ -24,7 +24,7 @@ use axum::{
 };
 use chinwag_node::{
     host::Subscriptions,
-pool::{ApiRequest, TokenSource, reveals_data},
+    pool::{ApiRequest, TokenSource, reveals_data},
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, validate},
     session::{ClientError, IdempotencyKey, Output, Scope},
     wire::SessionError,
@@ -141,7 +141,8 @@ pub async fn change(
     let sent = is_ordered.then(|| op.clone());
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
     // A keyed update takes its time from the token. Without one, its values would expire at once.
-    let lacks_time = key.is_some() && !session.with_session(|session| session.has_dated_token());
+    let has_key = key.is_some();
+    let lacks_time = has_key && !session.with_session(|session| session.has_dated_token());
     let tokens = if lacks_time { TokenSource::None } else { seen.source() };
     let request = ApiRequest::Update { op, key, tokens };
     api.prepare(&session, request.preparation()).await?;
@@ -161,6 +162,10 @@ pub async fn change(
         }
         Err(error) if needs_token => {
             return Ok(seen.after(&session).mark(Problem::from(error).into_response()));
+        }
+        // An earlier attempt can have reached another server, or this one before a restart.
+        Err(error @ ClientError::Refused(Refusal::NoMajority | Refusal::ReadOnly)) if has_key => {
+            return Err(Problem::from(error).at("this attempt"));
         }
         Err(error) => return Err(error.into()),
     };

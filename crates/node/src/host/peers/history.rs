@@ -78,6 +78,7 @@ impl History {
     ) -> PeerReport {
         PeerReport {
             clock: None,
+            has_majority: false,
             replica_ts: machine.state().expected_at(peer),
             digests: machine.digests().shared_with(peer_ts),
             promises: self.promises,

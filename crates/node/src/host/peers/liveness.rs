@@ -151,6 +151,12 @@ impl Liveness {
         now.saturating_sub(self.replied_at) >= patience && self.unanswered >= UNANSWERED_MIN
     }
 
+    /// Returns whether the contact is lost, and no message has arrived lately that announces its return.
+    pub fn is_gone(&self, now: Duration) -> bool {
+        self.is_lost(now)
+            && self.heard.is_none_or(|(at, _)| now >= at + HEARD_FOR + self.round_trip)
+    }
+
     fn diagnose(&self, now: Duration, address: Option<SocketAddr>) -> LinkError {
         let within = |time, at: Duration| now.saturating_sub(at) < time;
         let error =

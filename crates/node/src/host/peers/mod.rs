@@ -24,8 +24,8 @@ use crate::{
     protocol::{Gossip, ManagerState, Message, Sequencing},
     transport::{Link, canonical},
     wire::{
-ClockReading, Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, PeerReport,
-        Rejection,
+        ClockReading, Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink,
+        PeerReport, Rejection,
     },
 };
 use chinwag_proto::{
@@ -62,6 +62,9 @@ const HURRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A peer gets no further proposal while this many bytes of earlier ones are on their way, so that a slow
 /// voter keeps room on its link for gossip. The leader repeats the proposal if it needs this vote.
 const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
+
+/// How long ordered updates wait for a peer that has stopped cleanly, because it is probably restarting.
+const RESTART_GRACE: Duration = Duration::from_secs(5);
 
 /// The peers of a replica.
 #[derive(Debug)]
@@ -108,6 +111,10 @@ struct Peer {
     liveness: Liveness,
     /// Whether the last report has named the peer as lost.
     was_lost: bool,
+    /// When the peer has stopped cleanly, unless it has started since.
+    stopped_at: Option<Duration>,
+    /// Whether the peer had contact with a majority, according to its last reply to a heartbeat.
+    has_majority: bool,
     replication: Replication,
     pulls: Pulls,
     /// The records that the peer has according to its gossip, and when its last gossip was accepted.
@@ -427,9 +434,9 @@ impl Peers {
         // With this report, the peer finds the difference too.
         match arrival.packet {
             Packet::Message(Message::Gossip(Gossip { ts: peer_ts, .. }))
-| Packet::Heartbeat { replica_ts: peer_ts, .. } => {
-let report = peer.report(peer_ts, &cx.machine);
-cx.outbox.queue_packet(peer.id, Packet::HeartbeatReply(report));
+            | Packet::Heartbeat { replica_ts: peer_ts, .. } => {
+                let report = peer.report(peer_ts, &cx.machine);
+                cx.outbox.queue_packet(peer.id, Packet::HeartbeatReply(report));
             }
             Packet::HeartbeatReply(_) => peer.liveness.on_reply(now),
             _ => {}
@@ -453,9 +460,13 @@ cx.outbox.queue_packet(peer.id, Packet::HeartbeatReply(report));
         );
         let is_news = flow.is_some_and(|flow| peer.replication.on_flow(now, flow));
         // The objection of a silent peer can still arrive through another one, in the reply to a heartbeat.
-        // Only such a reply also tells that an overdue member is back.
-        if is_news && lifecycle.has_all_answers() && peer.overdue.is_empty() {
-            peer.liveness.on_report(now);
+        // Only that reply also tells that an overdue member is back, and whether the peer has a majority.
+        if is_news
+            && lifecycle.has_all_answers()
+            && peer.overdue.is_empty()
+            && self.has_majority(now)
+        {
+            self.all[arrival.peer.index()].liveness.on_report(now);
         }
     }
 
@@ -552,14 +563,18 @@ cx.outbox.queue_packet(peer.id, Packet::HeartbeatReply(report));
             moved: moved.collect(),
             overdue: overdue.map(last_record).collect(),
             clock,
+            has_majority: self.has_majority(cx.now),
             ..self.all[peer.index()].report(peer_ts, &cx.machine)
         };
         cx.outbox.queue_packet(peer, Packet::HeartbeatReply(report));
+
+        self.all[peer.index()].stopped_at = None;
         self.all[peer.index()].liveness.on_heartbeat(cx.now);
     }
 
     pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId, report: &PeerReport) {
         let peer = &mut self.all[peer.index()];
+        peer.has_majority = report.has_majority;
         peer.hints = report.moved.iter().copied().take(MEMBERS_MAX.into()).collect();
         peer.overdue = report.overdue.iter().copied().take(MEMBERS_MAX.into()).collect();
         peer.liveness.on_reply(now);
@@ -609,6 +624,46 @@ cx.outbox.queue_packet(peer.id, Packet::HeartbeatReply(report));
             self.report_lost_at = (!lost.is_empty()).then_some(now + LOST_REPORT_INTERVAL);
             observer.peers_lost(&lost);
         }
+    }
+
+    // ---- stops and isolation ----
+
+    pub fn on_stopped(&mut self, now: Duration, peer: ReplicaId) {
+        self.all[peer.index()].stopped_at = Some(now);
+    }
+
+    /// Returns whether an ordered update can get a vote: this replica or a peer in reach has a majority.
+    pub fn can_order(&self, now: Duration) -> bool {
+        self.has_majority(now) || self.active().any(|peer| peer.may_vote(now) && peer.has_majority)
+    }
+
+    fn has_majority(&self, now: Duration) -> bool {
+        self.is_majority_with(|peer| peer.may_vote(now))
+    }
+
+    /// Returns the peers for which it is worth waiting in a clean stop that began at this time.
+    pub fn reachable_in_handover(
+        &self,
+        now: Duration,
+        began_at: Duration,
+        lifecycle: &Lifecycle,
+    ) -> Vec<ReplicaId> {
+        let is_reachable = |peer: &&Peer| {
+            let Some((heard_at, _)) = peer.heard else { return !lifecycle.accepts_updates(now) };
+            let silent_at = heard_at.max(began_at) + SILENT_AFTER + peer.link.round_trip * 2;
+            now < silent_at && peer.stopped_at.is_none() && !peer.liveness.is_gone(now)
+        };
+        self.active().filter(is_reachable).map(|peer| peer.id).collect()
+    }
+
+    /// Lets further gossip to this peer carry all records that it lacks.
+    pub fn hand_over_to(&mut self, peer: ReplicaId) {
+        self.all[peer.index()].replication.hand_over();
+    }
+
+    /// See [`Replication::has_confirmed`].
+    pub fn has_confirmed(&self, peer: ReplicaId, ts: &Timestamp) -> bool {
+        self.all[peer.index()].replication.has_confirmed(ts)
     }
 
     // ---- links ----
@@ -891,6 +946,8 @@ impl Peer {
             history: History::default(),
             liveness: Liveness::new(now),
             was_lost: false,
+            stopped_at: None,
+            has_majority: true,
             replication,
             pulls: Pulls::default(),
             reported: Timestamp::zero(1),
@@ -914,6 +971,11 @@ impl Peer {
     /// Returns how many records of an origin the peer has, if it has reported that the origin is overdue.
     fn last_record_of(&self, origin: ReplicaId) -> Option<u64> {
         self.overdue.iter().find(|key| key.origin == origin).map(|key| key.seq)
+    }
+
+    /// Returns whether a vote of the peer can be expected soon.
+    fn may_vote(&self, now: Duration) -> bool {
+        !self.liveness.is_gone(now) || self.stopped_at.is_some_and(|at| now < at + RESTART_GRACE)
     }
 
     fn name(&self) -> MemberName {
@@ -1006,7 +1068,7 @@ impl Peer {
         outbox.queue_addressed(address.into(), &rejected);
     }
 
-    /// Returns the report that tells the peer, which has the records in `peer_ts`, which state it must have.
+    /// Returns the state that the peer must have, which has the records in `peer_ts`.
     fn report(&self, peer_ts: &Timestamp, machine: &StateMachine) -> PeerReport {
         let mut report = self.history.report(self.id, peer_ts, machine);
         if self.is_newer {
