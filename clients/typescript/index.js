@@ -59,7 +59,7 @@ const EMPTY_READ = '{"read":[]}';
  * @property {string[]} [set]
  * @property {Record<string, string>} [map]
  * @property {[place: string, value: string][]} [list]
- * @property {string} [too_large] The size in bytes of a collection that does not fit into one answer.
+ * @property {string} [too_large] The bytes of a collection, or of earlier values, that exceed one answer.
  */
 
 /**
@@ -217,7 +217,7 @@ export class Client {
    * @param {string | string[]} urls Servers of the API, the preferred one first.
    * @param {object} [options]
    * @param {string} [options.token] The secret of this client, if the server wants one.
-   * @param {string} [options.session] Continues another session: the property `session` of that one.
+   * @param {string} [options.session] Continues another session, as `withSession` does.
    * @param {number} [options.timeoutMs] The time after which a request fails. The default is 30,000.
    * @param {number} [options.serviceVersion] The `Service::VERSION` for which this program was written.
    * Every service but the store needs it.
@@ -236,6 +236,19 @@ export class Client {
   /** Stands for everything that this session has seen. */
   get session() {
     return [...this.#session.seen].join(",");
+  }
+
+  /**
+   * Returns a client that continues another session, and never gives it up. It is cheap, because it shares
+   * the connections of this client, and its knowledge of which server works.
+   * @param {string} token The property `session` of a client, or "" for a session that has seen nothing.
+   * @param {{ timeoutMs?: number }} [options]
+   */
+  withSession(token, options = {}) {
+    const { timeoutMs = this.#session.timeoutMs } = only(options, "timeoutMs");
+    const other = new Client(this.#session.url, { session: token });
+    other.#session = Object.assign(this.#session.fork(), { seen: other.#session.seen, timeoutMs });
+    return other;
   }
 
   /**
@@ -261,17 +274,18 @@ export class Client {
   }
 
   /**
-   * Returns the values of a key: none, one, or several after concurrent writes.
+   * Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one.
    * @param {string} key
    * @param {ReadOptions} [options]
-   * @returns {Promise<Value[]>}
+   * @returns {Promise<Value | undefined>}
    */
   async get(key, options) {
-    return (await this.#ask({ get: text(key, "key") }, options)).answer.values.map(decoded);
+    const { value } = (await this.#ask({ get: text(key, "key") }, options)).answer;
+    return value === null ? undefined : decoded(value);
   }
 
   /**
-   * Returns the values of a key with its version and the context of this read, also if the key is absent.
+   * Returns all values of a key with its version and the context of this read, also if the key is absent.
    * @param {string} key
    * @param {ReadOptions} [options]
    * @returns {Promise<Entry>}
@@ -407,7 +421,7 @@ export class Client {
    */
   async resolve(key, merge) {
     expect(typeof merge === "function", "merge", "a function", merge);
-    const { values, ttlMs, context } = await this.lookup(key);
+    const { values, ttlMs, context } = await this.#whole(key);
     if (values.length < 2) return values[0];
     const merged = await merge(values);
     await this.put(key, merged, { context, ...(ttlMs && { ttlMs }) });
@@ -427,7 +441,7 @@ export class Client {
     only(options, "ttlMs");
     const end = now() + this.#session.timeoutMs;
     for (let pause = 10; ; pause = Math.min(2 * pause, 10 * PAUSE)) {
-      const { values, version } = await this.lookup(key);
+      const { values, version } = await this.#whole(key);
       const value = await change(values);
       const condition = version === null ? { ifAbsent: true } : { ifVersion: version };
       const written = this.put(key, value, { ...condition, ...options });
@@ -632,6 +646,17 @@ export class Client {
   }
 
   /**
+   * Looks up a key for a write that replaces its values, which must not discard unread ones.
+   * @param {string} key
+   */
+  async #whole(key) {
+    const entry = await this.lookup(key);
+    if (!entry.values.some((value) => value.too_large)) return entry;
+    const remedy = "read the key with get or elements, and replace its values with put";
+    throw new ChinwagError("answer_too_large", `the values of ${json(key)} exceed one answer: ${remedy}`);
+  }
+
+  /**
    * Returns the values of one type, in pages if they are large.
    * @template {keyof Value} Type
    * @param {string} key @param {Type} type @param {ReadOptions} [options]
@@ -639,7 +664,7 @@ export class Client {
    */
   async #parts(key, type, options) {
     /** @type {any[]} */
-    let values = await this.get(key, options);
+    const values = (await this.#ask({ lookup: text(key, "key") }, options)).answer.values;
     if (values.some((value) => value.too_large)) values.push(...(await collected(this.elements(key))));
     const parts = values.filter((value) => type in value).map((value) => value[type]);
     if (parts.length || !values.length) return parts;
@@ -1256,7 +1281,7 @@ class Lease {
    * @param {Patience} patience @returns {Promise<number>}
    */
   async #place(patience) {
-    const { answer } = await this.#session.query(json({ get: this.#key }), patience);
+    const { answer } = await this.#session.query(json({ lookup: this.#key }), patience);
     return answer.values.findIndex((/** @type {Value} */ value) => value.text === this.holder);
   }
 

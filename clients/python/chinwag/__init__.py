@@ -3,7 +3,7 @@
     >>> client = Client("http://127.0.0.1:8080")
     >>> receipt = client.put("door", "open")
     >>> client.get("door")
-    ['open']
+    'open'
 
 `AsyncClient` has the same methods for asyncio. The cluster can have any service: `update`, `query` and
 `subscribe` take its requests as JSON. The other methods are for the store `kv`.

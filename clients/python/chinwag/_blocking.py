@@ -1,5 +1,6 @@
 """The client and the lock for threads. Each method runs that of the asynchronous class to its end."""
 
+import copy
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from functools import wraps
@@ -84,7 +85,7 @@ class Client(_Writes):
         urls: str | Iterable[str],
         *,
         token: str | None = None,
-        session: str = "",
+        session: str | None = None,
         timeout: float = 30.0,
         ca: str | os.PathLike[str] | None = None,
         service_version: int | None = None,
@@ -119,6 +120,12 @@ class Client(_Writes):
     def session(self) -> str:
         """Stands for everything that this session has seen. Another client can continue with it."""
         return self._inner.session
+
+    def with_session(self, token: str, *, timeout: float | None = None) -> Self:
+        """Returns a cheap client that continues the session `token`. See `AsyncClient.with_session`."""
+        other = copy.copy(self)
+        other._inner = self._inner.with_session(token, timeout=timeout)
+        return other
 
     def lock(
         self,

@@ -1,6 +1,7 @@
 """The methods of a client. `_blocking` offers them to threads, and `_session` sends their requests."""
 
 import asyncio
+import copy
 import os
 import random
 from collections.abc import AsyncIterator, Callable, Iterable
@@ -30,7 +31,7 @@ class AsyncClient(AsyncWrites):
         urls: str | Iterable[str],
         *,
         token: str | None = None,
-        session: str = "",
+        session: str | None = None,
         timeout: float = 30.0,
         ca: str | os.PathLike[str] | None = None,
         service_version: int | None = None,
@@ -38,7 +39,7 @@ class AsyncClient(AsyncWrites):
         """Uses the first of these servers that can serve the session.
 
         `token` is the secret of the client, if the server wants one. `session` continues another session:
-        it is that one's attribute `session`. After `timeout`, a request fails. `ca` names a file with the
+        see `with_session`. After `timeout`, a request fails. `ca` names a file with the
         certificates that the client trusts in place of those of the system. Every service but the store
         needs `service_version`: the `Service::VERSION` for which this program was written.
         """
@@ -48,6 +49,16 @@ class AsyncClient(AsyncWrites):
     def session(self) -> str:
         """Stands for everything that this session has seen. Another client can continue with it."""
         return ",".join(self._session.seen)
+
+    def with_session(self, token: str, *, timeout: float | None = None) -> Self:
+        """Returns a client that continues another session: `token` is that one's attribute `session`, or "".
+
+        The client never gives up such a named session. It is cheap, because it shares the connections of
+        this one, and its knowledge of which server works.
+        """
+        other = copy.copy(self)
+        other._session = self._session.named(token, timeout)
+        return other
 
     async def update(self, operation: Any) -> Receipt:
         """Sends an update of any service in its JSON form, and returns when it is on disk."""
@@ -73,12 +84,13 @@ class AsyncClient(AsyncWrites):
         replicas = (await self._session.run(self._session.replicas()))["replicas"]
         return [Replica(one["replica"], one["answers"], one["has_session"]) for one in replicas]
 
-    async def get(self, key: str, *, fresh: bool = False) -> list[Any]:
-        """Returns the values of a key: none, one, or several after concurrent writes."""
-        return values_of((await self.query({"get": checked("key", key, str)}, fresh=fresh))["values"])
+    async def get(self, key: str, *, fresh: bool = False) -> Any:
+        """Returns the value of a key, or `None`. Of concurrent values, all replicas choose the same one."""
+        value = (await self.query({"get": checked("key", key, str)}, fresh=fresh))["value"]
+        return None if value is None else values_of([value])[0]
 
     async def lookup(self, key: str, *, fresh: bool = False) -> Entry:
-        """Returns the values of a key with their version and a context for a write, also if it is absent."""
+        """Returns all values of a key with their version and a context for a write, also if it is absent."""
         reply = await self._query({"read": [checked("key", key, str)]}, fresh)
         for item in map(item_of, reply["answer"]["items"]):
             return Entry(item.values, item.version, item.ttl, reply["context"])
@@ -150,7 +162,7 @@ class AsyncClient(AsyncWrites):
         Values that arrive in the meantime stay, and the time to live begins again. This needs no majority.
         """
         checked("merge", merge, Callable)  # type: ignore[arg-type]
-        entry = await self.lookup(key)
+        entry = await self._whole(key)
         if len(entry.values) < 2:
             return entry.values[0] if entry.values else None
         value = merge(entry.values)
@@ -164,7 +176,7 @@ class AsyncClient(AsyncWrites):
         """
         end = monotonic() + self._session.timeout
         while True:
-            entry = await self.lookup(key)
+            entry = await self._whole(key)
             value = change(entry.values)
             version = entry.version or UNSET
             try:
@@ -226,9 +238,17 @@ class AsyncClient(AsyncWrites):
     async def _query(self, query: Any, fresh: bool) -> Any:
         return await self._session.run(self._session.query(to_json(query), checked("fresh", fresh, bool)))
 
+    async def _whole(self, key: str) -> Entry:
+        """Looks up a key for a write that replaces its values, which must not discard unread ones."""
+        entry = await self.lookup(key)
+        if any(isinstance(value, TooLarge) for value in entry.values):
+            remedy = "read the key with `get` or `elements`, and replace its values with `put`"
+            raise Error("answer_too_large", f"the values of key {key!r} exceed one answer: {remedy}")
+        return entry
+
     async def _parts(self, key: str, kind: type, fresh: bool) -> list[Any]:
         """Returns the values of one type. A collection that exceeds one answer comes in several."""
-        values = await self.get(key, fresh=fresh)
+        values = values_of((await self.query({"lookup": checked("key", key, str)}, fresh=fresh))["values"])
         if kind is not int and any(isinstance(value, TooLarge) for value in values):
             values = [part async for part in self.elements(key)]
         parts = [value for value in values if isinstance(value, kind)]

@@ -227,7 +227,7 @@ class AsyncLock(AsyncWrites):
         return await self._session.update(to_json({"unlock": self._place}), timeout, near=self._renewer)
 
     async def _queue(self, timeout: float = math.inf) -> list[Any]:
-        reply = await self._session.query(to_json({"get": self.key}), timeout=timeout)
+        reply = await self._session.query(to_json({"lookup": self.key}), timeout=timeout)
         return values_of(reply["answer"]["values"])
 
     def _remaining(self) -> float:

@@ -70,7 +70,7 @@ class Session:
         self,
         urls: str | Iterable[str],
         token: str | None,
-        session: str,
+        session: str | None,
         timeout: float,
         ca: Any,
         service_version: int | None,
@@ -82,7 +82,7 @@ class Session:
             raise ValueError("`token` is empty or has a line break: pass the secret alone, or None")
         self.timeout = seconds("timeout", timeout)
         #: Responses that arrive at the same time bring different tokens.
-        self.seen = frozenset(filter(None, checked("session", session, str).split(",")))
+        self.seen = frozenset(filter(None, checked("session", session or "", str).split(",")))
         self.is_blocking = False
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
         # The version never comes from a server, because an upgraded one would give requests a new meaning.
@@ -99,6 +99,13 @@ class Session:
         """Returns a session that continues from here on its own."""
         other = copy.copy(self)
         other._loop = None
+        return other
+
+    def named(self, token: str, timeout: float | None) -> Self:
+        """Returns a session that continues the one of `token`."""
+        other = self.fork()
+        other.seen = frozenset(filter(None, checked("token", token, str).split(",")))
+        other.timeout = self.timeout if timeout is None else seconds("timeout", timeout)
         return other
 
     def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:

@@ -106,7 +106,7 @@ class Item:
     """A key of the store that has a value."""
 
     key: str
-    #: The values, as `get` returns them.
+    #: The values: several after concurrent writes, the latest one last.
     values: list[Any]
     #: Changes with the values. `if_version` takes it.
     version: str
@@ -137,7 +137,10 @@ class Replica:
 
 @dataclass(frozen=True)
 class TooLarge:
-    """Stands for `size` bytes of a collection that exceeds one answer. `elements` reads it in pages."""
+    """Stands for `size` bytes that exceed one answer: earlier concurrent values, or a collection.
+
+    `elements` reads a collection in pages.
+    """
 
     size: int
 
