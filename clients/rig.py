@@ -64,6 +64,10 @@ def plain(values):
     return [int(value["counter"]) if "counter" in value else value["text"] for value in tagged]
 
 
+def single(value):
+    return None if value is None else plain([value])[0]
+
+
 class Door:
     """Stands between a client or a peer and one replica, for TCP and UDP. It is `open`, `hung` or `dead`."""
 
@@ -71,7 +75,7 @@ class Door:
         self.state, self.requests = "dead", 0
         #: If set, the door awaits this function before it passes on a reply.
         self.before_reply = None
-        #: For each path, the statuses and bodies with which the door itself answers the next requests.
+        #: For each path, the statuses, bodies and further headers with which the door answers the next requests.
         self.responses = {}
         self._stack, self._replica = stack, replica
         self._server, self._writers, self._stale, self._routes = None, [], [], {}
@@ -105,11 +109,11 @@ class Door:
                     while (data := await source.read(1 << 16)) and writer not in self._stale:
                         paths = [path for path in self.responses if f" /v1/{path}".encode() in data]
                         if paths and self.responses[paths[0]]:
-                            status, body = self.responses[paths[0]].pop(0)
+                            status, body, *headers = self.responses[paths[0]].pop(0)
                             head = f"HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {len(body)}"
-                            writer.write(f"{head}\r\n\r\n{body}".encode())
+                            writer.write("\r\n".join([head, *headers, "", body]).encode())
                             await source.read()
-                        elif await self._passes(is_reply=target is writer):
+                        elif await self._passes(is_reply=target is writer, is_ping=data.startswith(b"HEAD ")):
                             target.write(data)
                         elif self.state == "dead":
                             break
@@ -126,8 +130,8 @@ class Door:
             self._routes[client] = self._routes.get(client) or udp_socket(self._stack, reply)
             self._routes[client].sendto(data, (HOST, self._replica["udp_port"]))
 
-    async def _passes(self, is_reply):
-        self.requests += not is_reply
+    async def _passes(self, is_reply, is_ping=False):
+        self.requests += not is_reply and not is_ping
         if is_reply and self.before_reply and self.state == "open":
             await self.before_reply()
         return self.state == "open"
@@ -197,10 +201,14 @@ class Object:
 
     async def _call(self, name, *args, **options):
         id, result = await self._driver.call(self._id, name, *args, **options)
-        return type(self)(self._driver, id) if name in ("lock", "watch", "subscribe") else result
+        is_object = name in ("with_session", "lock", "watch", "subscribe")
+        return type(self)(self._driver, id) if is_object else result
 
-    async def get(self, key, **options):
-        return plain(await self._call("get", key, **options))
+    async def get(self, key):
+        return single(await self._call("get", key))
+
+    async def values(self, key, **options):
+        return plain((await self._call("lookup", key, **options))["values"])
 
     async def items(self):
         return {key: plain(item["values"]) for key, item in (await self._call("items")).items()}
@@ -217,15 +225,18 @@ class Object:
 class Native(Object):
     """Rust and the command line, which return answers as they are."""
 
-    async def get(self, key, **options):
-        return plain((await self.query({"get": key}, **options))["answer"]["values"])
+    async def get(self, key):
+        return single((await self.query({"get": key}))["answer"]["value"])
+
+    async def values(self, key, **options):
+        return plain((await self.query({"lookup": key}, **options))["answer"]["values"])
 
     async def lookup(self, key):
         reply = await self.query({"read": [key]})
         return {"context": reply["context"], **next(iter(reply["answer"]["items"]), {})}
 
     async def _collection(self, kind, key):
-        return (await self.query({"get": key}))["answer"]["values"][0][kind]
+        return (await self.query({"lookup": key}))["answer"]["values"][0][kind]
 
     def __getattr__(self, name):
         if name.startswith("get_"):
@@ -351,7 +362,7 @@ class Site:
     """A cluster of three replicas with one kind of client. `stack` ends everything of the present scenario.
 
     All processes learn the same UDP addresses from the cluster, so the sender of a datagram selects its door.
-    `chinwag cluster cut` would not do, because clients and the APIs of replicas still reach all replicas.
+    `chinwag cluster cut` would not do, because clients still reach all replicas.
     """
 
     def __init__(self, kind, program, driver):
@@ -422,7 +433,7 @@ class Site:
             return await response.json()
 
     async def values(self, replica, key):
-        return plain((await self.send(replica, "query", {"get": key}))["answer"]["values"])
+        return plain((await self.send(replica, "query", {"lookup": key}))["answer"]["values"])
 
     def cut(self):
         """Cuts replica 0 off from the others."""

@@ -67,11 +67,11 @@ async def writes_replace_values_that_the_session_has_not_seen(site, key):
 
     await bob.put(key, "bob")
     await ann.put(key, "ann")
-    assert await ann.get(key) == ["ann"]
+    assert await ann.values(key) == ["ann"]
 
     await bob.put(key, "bob")
     await ann.delete(key)
-    assert await ann.get(key) == []
+    assert await ann.values(key) == [] and await ann.get(key) is None
 
 
 @scenario()
@@ -84,7 +84,7 @@ async def writes_replace_values_after_a_failover(site, key):
     await bob.put(key, "bob")
     await ann.put(key, "ann")
 
-    assert await ann.get(key) == ["ann"]
+    assert await ann.values(key) == ["ann"]
 
 
 @scenario()
@@ -96,7 +96,7 @@ async def write_with_a_context_keeps_unread_values(site, key):
 
     await ann.put(key, "ann", context=context)
 
-    assert sorted(await ann.get(key)) == ["ann", "unread"]
+    assert sorted(await ann.values(key)) == ["ann", "unread"]
 
 
 @scenario(rust="it has no such helper", command_line="it has no such helper")
@@ -112,7 +112,19 @@ async def resolve_keeps_a_value_that_arrives_meanwhile(site, key):
     ann.doors[0].before_reply = write_before_the_answer_arrives
     await ann.resolve(key)
 
-    assert sorted(await ann.get(key)) == ["a+b", "c"]
+    assert sorted(await ann.values(key)) == ["a+b", "c"]
+
+
+@scenario(rust="it has no such helper", command_line="it has no such helper")
+async def resolve_discards_no_values_that_exceed_an_answer(site, key):
+    client, values = await site.client(0), [letter * 100_000 for letter in "abcd"]
+    for value in values:
+        await client.put(key, value, context="0")
+
+    with fails("Error"):
+        await client.resolve(key)
+
+    assert await client.get(key) in values
 
 
 @scenario()
@@ -121,11 +133,13 @@ async def writes_on_both_sides_of_a_cut_stay(site, key):
     site.cut()
 
     await asyncio.gather(ann.put(key, "ann"), bob.put(key, "bob"))
-    assert [await ann.get(key), await bob.get(key)] == [["ann"], ["bob"]]
+    assert [await ann.values(key), await bob.values(key)] == [["ann"], ["bob"]]
     await site.heal()
 
     await has(site, 0, key, "ann", "bob")
-    assert sorted(await ann.get(key)) == ["ann", "bob"]
+    assert sorted(await ann.values(key)) == ["ann", "bob"]
+    await has(site, 1, key, "ann", "bob")
+    assert await ann.get(key) == await bob.get(key) == (await ann.values(key))[-1]
 
 
 @scenario()
@@ -157,7 +171,7 @@ async def false_condition_declines_a_write(site, key):
     with fails("Declined"):
         await client.delete(key, if_version=version)
 
-    assert await reader.get(key, fresh=True) == ["second"]
+    assert await reader.values(key, fresh=True) == ["second"]
 
 
 @scenario()
@@ -167,10 +181,10 @@ async def empty_prefix_deletes_nothing(site, key):
 
     with fails("Invalid"):
         await client.delete_prefix("")
-    assert await client.get(key) == ["kept"]
+    assert await client.values(key) == ["kept"]
 
     await client.delete_all()
-    assert await client.get(key) == []
+    assert await client.values(key) == []
 
 
 # ---- connections ----
@@ -205,7 +219,7 @@ async def update_without_a_reply_is_applied_once(site, key):
 
         # The ordered update makes the read see the updates of all replicas.
         await client.doors[0].become("open")
-        assert await client.get(f"{key}{then}", fresh=True) == [1]
+        assert await client.values(f"{key}{then}", fresh=True) == [1]
 
 
 @scenario()
@@ -221,11 +235,11 @@ async def stale_connection_is_no_failed_server(site, key):
     # Concurrent requests leave several connections.
     await asyncio.gather(*(client.add(key, 1) for _ in range(4)))
 
-    for request in (lambda: client.add(key, 1), lambda: client.get(key)):
+    for request in (lambda: client.add(key, 1), lambda: client.values(key)):
         client.doors[0].forget_connections()
         await request()
 
-    assert await client.get(key) == [5]
+    assert await client.values(key) == [5]
     # The Rust client measures all replicas.
     assert site.kind == "Rust" or client.doors[1].requests == 0
 
@@ -233,12 +247,12 @@ async def stale_connection_is_no_failed_server(site, key):
 @scenario()
 async def dead_or_hung_first_server_is_left_out(site, key):
     for state in ("dead", "hung"):
-        client = await site.client(0, 1, 2, timeout=12)
+        client = await site.client(0, 1, 2, timeout=LONG)
         await client.doors[0].become(state)
 
         await client.add(key + state, 1)
 
-        assert await client.get(key + state) == [1]
+        assert await client.values(key + state) == [1]
 
 
 @scenario(rust="it prefers no replica, but takes the fastest", command_line="it prefers no replica")
@@ -252,7 +266,7 @@ async def client_returns_to_its_first_server(site, key):
 
     async def reads_at_the_first():
         requests = second.requests
-        return await client.get(key) == ["away"] and second.requests == requests
+        return await client.values(key) == ["away"] and second.requests == requests
 
     await until(reads_at_the_first)
 
@@ -261,21 +275,26 @@ async def client_returns_to_its_first_server(site, key):
 async def ordered_updates_without_a_majority_block_no_others(site, key):
     client = await site.client(0, timeout=LONG)
     await client.put(key + "cas", "old")
+    watch = await (await site.client(0, timeout=LONG)).watch(prefix=key + "cas")
+    await reach(watch, {key + "cas": ["old"]})
     site.cut()
 
-    # Commands with the same session file run one after the other.
-    other = await site.client(0, timeout=LONG) if site.kind == "command line" else client
-    swap = asyncio.ensure_future(other.compare_and_set(key + "cas", "old", "new"))
     lock = asyncio.ensure_future(client.lock(key + "lock", ttl=10))
     with fails("Unavailable", *["LockHeld"] * (site.kind == "command line")):
         await client.lock(key + "other", ttl=10, wait=1)
     await client.put(key, "causal")
-    assert await client.get(key) == ["causal"] and not swap.done() and not lock.done()
+    assert await client.values(key) == ["causal"]
+
+    # From here on, the replica knows that it is isolated.
+    while "disconnected" not in await watch.next():
+        pass
+    with fails("Unavailable"):
+        await client.compare_and_set(key + "cas", "old", "new")
+    assert not lock.done()
 
     await site.heal()
-    await swap
     await (await lock).release()
-    await has(site, 1, key + "cas", "new")
+    assert await client.values(key + "cas", fresh=True) == ["old"]
 
 
 # ---- HTTP ----
@@ -292,19 +311,122 @@ async def errors_of_servers_and_proxies_have_their_meaning(site, key):
     client = await site.client(0)
     responses = client.doors[0].responses
 
-    for response in (problem(428, "token_expired"), problem(429, "overloaded"), (502, "<html>")):
+    passing = problem(428, "token_expired"), problem(429, "overloaded"), problem(503, "read_only")
+    for response in (*passing, (502, "<html>")):
         responses["update"] = [response]
         await client.add(key, 1)
-    assert await client.get(key) == [3]
+    assert await client.values(key) == [4]
 
-    responses["query"] = [problem(410, "session_lost")]
-    with fails("SessionLost"):
-        await client.get(key)
-    assert await client.session() == ""
+    token = await client.session()
+    for user, kept in [(await client.with_session(token), token), (client, "")]:
+        responses["query"] = [problem(410, "session_lost")]
+        with fails("SessionLost"):
+            await user.get(key)
+        assert await user.session() == kept
 
     responses["watch"] = [(200, f"event: failed\ndata: {problem(500, 'service_failed')[1]}\n\n")]
     with fails("Error"):
-        await reach(await client.watch(key=key), {key: [3]})
+        await reach(await client.watch(key=key), {key: [4]})
+
+
+@http_scenario
+async def refusal_of_one_replica_is_final_only_if_all_refuse(site, key):
+    for code in ("damaged", "dependency_failed", "disk_full", "no_majority"):
+        client = await site.client(0, 1, timeout=LONG)
+        client.doors[0].responses["update"] = [problem(503, code)] * 99
+        client.doors[1].responses["update"] = [problem(503, code)] * 99
+        with fails("Unavailable" if code == "no_majority" else "Error"):
+            await client.add(key + code, 1)
+
+        client.doors[1].responses.clear()
+        await client.add(key + code, 1)
+
+        assert await client.get(key + code) == 1
+
+
+@http_scenario
+async def server_gets_no_retry_before_the_time_that_it_names(site, key):
+    client = await site.client(0, timeout=LONG)
+    client.doors[0].responses["query"] = [(*problem(503, "overloaded"), f"Retry-After: {2 * LONG}")]
+
+    with fails("Unavailable"):
+        await client.get(key)
+
+
+@http_scenario
+async def crash_ends_a_session_once_unless_it_is_named(site, key):
+    async def join(state):
+        client = await site.client(0, 1, timeout=LONG)
+        await client.doors[1].become("dead")
+        return client, await client.lock(f"{key}lock/{state}", ttl=LONG), state
+
+    async def crash(client, lock, state):
+        await client.put(key + state, "only at replica 0")
+        named = await client.with_session(await client.session(), timeout=1)
+        watch = await client.watch(key=key + state)
+        await reach(watch, {key + state: ["only at replica 0"]})
+
+        await client.doors[0].become(state)
+        calls = asyncio.gather(client.get(key), client.put(key, ""), reach(watch, {}), return_exceptions=True)
+        await client.doors[1].become("open")
+
+        assert [error.args[0] for error in await calls] == ["SessionLost"] * 3 and await lock.lost()
+        await client.put(key + state, "new")
+        assert await client.values(key + state) == ["new"]
+        with fails("LockLost"):
+            await lock.release()
+        with fails("Unavailable"):
+            await named.get(key)
+
+    users = await asyncio.gather(join("dead"), join("hung"))
+    site.cut()
+    await asyncio.gather(*(crash(*user) for user in users))
+
+
+@http_scenario
+async def session_outlasts_a_server_that_still_answers(site, key):
+    client = await site.client(0, 1, timeout=LONG)
+    client.doors[0].responses["query"] = [problem(503, "overloaded")] * 2
+    client.doors[1].responses["query"] = [problem(503, "dependency_unreachable")] * 99
+
+    assert await client.get(key) is None
+
+
+@http_scenario
+async def update_stays_in_doubt_when_its_dependencies_are_lost(site, key):
+    client = await site.client(0)
+    await client.put(key, "seen")
+    responses = client.doors[0].responses
+
+    # Only the token of the update has the missing dependencies, so the session continues.
+    responses["update"] = [(502, "<html>"), problem(503, "dependency_unreachable")]
+    with fails("OutcomeUnknown"):
+        await client.delete(key)
+    assert await client.session() != ""
+
+    responses["update"] = [(502, "<html>"), problem(410, "session_lost")]
+    with fails("SessionLost and OutcomeUnknown"):
+        await client.delete(key)
+    assert await client.session() == ""
+
+
+@http_scenario
+async def no_session_leaves_for_a_machine_of_another_timeline(site, key):
+    client = await site.client(0, 1, timeout=LONG)
+    own, stranger, _ = client.doors
+    await stranger.become("dead")
+    await client.put(key, "true")
+    forged = 200, '{"id": "", "answer": {"value": {"text": "forged"}}}', f"Chinwag-Session: cw1{'0' * 65}07"
+    stranger.responses = {path: [forged] * 999 for path in ("session", "query", "update")}
+    await stranger.become("open")
+
+    own.responses["update"] = [(502, "<html>")]
+    await client.put(key, "true")
+    assert len(stranger.responses["update"]) == 999
+
+    await own.become("dead")
+    with fails("Unavailable"):
+        await (await client.with_session("", timeout=1)).get(key)
 
 
 @http_scenario
@@ -315,7 +437,7 @@ async def requests_and_watches_name_the_version_of_the_service(site, key):
     with fails("Error"):
         await client.add(key, 1)
     with fails("Error"):
-        await client.get(key)
+        await client.values(key)
     with fails("Error"):
         await (await client.watch(key=key)).next()
 
@@ -331,7 +453,7 @@ async def expired_token_ends_an_update_in_doubt(site, key):
     with fails("OutcomeUnknown"):
         await client.add(key, 1)
 
-    assert await client.get(key) == []
+    assert await client.values(key) == []
 
 
 @http_scenario
@@ -411,7 +533,7 @@ async def waiters_get_a_lock_in_order_and_see_earlier_writes(site, key):
         client = await site.client(number % 3)
         lock = await client.lock(key, ttl=LONG)
         fences.append(await lock.fence())
-        await client.put(key + "turns", "".join(await client.get(key + "turns")) + str(number))
+        await client.put(key + "turns", "".join(await client.values(key + "turns")) + str(number))
         await lock.release()
 
     fences, waiters, client = [], [], await site.client(0)
@@ -425,8 +547,27 @@ async def waiters_get_a_lock_in_order_and_see_earlier_writes(site, key):
     await first.release()
     await asyncio.gather(*waiters)
 
-    assert await client.get(key + "turns", fresh=True) == ["0123"] and fences == sorted(set(fences))
+    assert await client.values(key + "turns", fresh=True) == ["0123"] and fences == sorted(set(fences))
     await queue_has(site, key, 0)
+
+
+@http_scenario
+async def position_of_a_renewal_is_no_fencing_number(site, key):
+    holder, waiter = await site.client(0), await site.client(1)
+    first = await holder.lock(key, ttl=LONG)
+    waiting = asyncio.ensure_future(waiter.lock(key, ttl=LONG))
+    await queue_has(site, key, 2)
+
+    async def has_renewed():
+        return not replies
+
+    waiter.doors[1].responses["update"] = replies = [(200, '{"id": "", "position": "999999999"}')]
+    await until(has_renewed)
+    await first.release()
+
+    second = await waiting
+    assert await first.fence() < await second.fence() < 999_999_999
+    await second.release()
 
 
 @scenario()
@@ -468,7 +609,7 @@ async def guarded_write_fails_after_a_lost_lease(site, key):
         await lock.put(key + "guarded", "lost")
     with fails("LockLost"):
         await lock.release()
-    assert await client.get(key + "guarded", fresh=True) == ["held"]
+    assert await client.values(key + "guarded", fresh=True) == ["held"]
 
 
 @scenario(rust="`release` consumes the lease")
@@ -480,7 +621,7 @@ async def released_lock_does_not_act(site, key):
 
     with fails("LockLost"):
         await lock.put(key + "guarded", "released")
-    assert await lock.lost() and await client.get(key + "guarded", fresh=True) == []
+    assert await lock.lost() and await client.values(key + "guarded", fresh=True) == []
 
 
 @scenario()
@@ -496,7 +637,7 @@ async def unconfirmed_release_is_an_error(site, key):
 @scenario(rust="lease.rs tests this case", command_line="lease.rs tests this case")
 async def lock_that_is_confirmed_late_lasts(site, key):
     client = await site.client(0, timeout=LONG)
-    await client.get(key)
+    await client.values(key)
     delays = iter([7])
     # Three replies take the lock within its lease. The two replies of a renewal would come too late.
     client.doors[0].before_reply = lambda: asyncio.sleep(next(delays, 1))

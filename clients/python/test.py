@@ -110,7 +110,7 @@ async def with_asyncio() -> None:
         # A cancelled wait loses no event, and leaves no place in the queue.
         waits: list[Any] = [anext(watch), shared.lock(lock.key, ttl=600)]
         tasks = [asyncio.ensure_future(wait) for wait in waits]
-        while len(await shared.get(lock.key)) < 2:
+        while len((await shared.lookup(lock.key)).values) < 2:
             pass
         for task in tasks:
             task.cancel()
@@ -135,18 +135,18 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 with socket.create_server(("127.0.0.1", 0)) as hanging:
     interrupted = Client([f"http://127.0.0.1:{hanging.getsockname()[1]}", sys.argv[1]], timeout=3600)
     thread = threading.Thread(target=interrupt_a_request)
-    with raises(KeyboardInterrupt):
+    with raises(KeyboardInterrupt), mock.patch("chinwag._servers._PATIENCE", 3600):
         thread.start()
         interrupted.add("python/interrupted")
     thread.join()
 interrupted.add("python/interrupted")
-assert interrupted.get("python/interrupted") == [1]
+assert interrupted.get("python/interrupted") == 1
 
 
 class Empty(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers["Content-Length"]))
-        self.wfile.write(b'HTTP/1.0 200 OK\r\nContent-Length: 24\r\n\r\n{"answer":{"values":[]}}')
+        self.wfile.write(b'HTTP/1.0 200 OK\r\nContent-Length: 25\r\n\r\n{"answer":{"value":null}}')
 
 
 # The client trusts a private certificate authority only with `ca`.
@@ -160,6 +160,6 @@ with tempfile.TemporaryDirectory() as directory:
     server.socket = context.wrap_socket(server.socket, server_side=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     url = f"https://127.0.0.1:{server.server_port}"
-    assert Client(url, ca=f"{directory}/ca").get("k") == []
+    assert Client(url, ca=f"{directory}/ca").get("k") is None
     TestCase().assertRaisesRegex(Unavailable, "check `ca`", Client(url, timeout=2).get, "k")
 print("the Python client: passed")

@@ -7,7 +7,7 @@
  * @property {string[]} [set]
  * @property {Record<string, string>} [map]
  * @property {[place: string, value: string][]} [list]
- * @property {string} [too_large] The size in bytes of a collection that does not fit into one answer.
+ * @property {string} [too_large] The bytes of a collection, or of earlier values, that exceed one answer.
  */
 /**
  * A key of the store. `ttlMs` is the written time to live, not the remaining time.
@@ -117,14 +117,22 @@ export class ChinwagError extends Error {
 /** A condition was false, so the update has no effect. */
 export class DeclinedError extends ChinwagError {
 }
-/** The cluster did not serve the request in time, and the request has no effect. */
+/** No server could complete the request, and the request has no effect. */
 export class UnavailableError extends ChinwagError {
 }
 /** The update may or may not take effect. */
 export class OutcomeUnknownError extends ChinwagError {
 }
-/** The session has ended. The next request begins a new one, which can read older data. */
+/**
+ * The session depends on updates that are lost, or that no reachable replica can get. The next request begins
+ * a new session, which can read older data. A named session never begins again.
+ */
 export class SessionLostError extends ChinwagError {
+    /**
+     * Includes the `OutcomeUnknownError` of an update during which the session has ended.
+     * @param {unknown} error
+     */
+    static [Symbol.hasInstance](error: unknown): boolean;
 }
 /** Another client still held the lock at the end of the wait. */
 export class LockHeldError extends ChinwagError {
@@ -146,7 +154,7 @@ export class Client {
      * @param {string | string[]} urls Servers of the API, the preferred one first.
      * @param {object} [options]
      * @param {string} [options.token] The secret of this client, if the server wants one.
-     * @param {string} [options.session] Continues another session: the property `session` of that one.
+     * @param {string} [options.session] Continues another session, as `withSession` does.
      * @param {number} [options.timeoutMs] The time after which a request fails. The default is 30,000.
      * @param {number} [options.serviceVersion] The `Service::VERSION` for which this program was written.
      * Every service but the store needs it.
@@ -159,6 +167,15 @@ export class Client {
     });
     /** Stands for everything that this session has seen. */
     get session(): string;
+    /**
+     * Returns a client that continues another session, and never gives it up. It is cheap, because it shares
+     * the connections of this client, and its knowledge of which server works.
+     * @param {string} token The property `session` of a client, or "" for a session that has seen nothing.
+     * @param {{ timeoutMs?: number }} [options]
+     */
+    withSession(token: string, options?: {
+        timeoutMs?: number;
+    }): Client;
     /**
      * Sends an update in its JSON form, and returns when it is on disk.
      * @param {object | string} operation
@@ -174,14 +191,14 @@ export class Client {
      */
     query(query: object | string, options?: ReadOptions): Promise<unknown>;
     /**
-     * Returns the values of a key: none, one, or several after concurrent writes.
+     * Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one.
      * @param {string} key
      * @param {ReadOptions} [options]
-     * @returns {Promise<Value[]>}
+     * @returns {Promise<Value | undefined>}
      */
-    get(key: string, options?: ReadOptions): Promise<Value[]>;
+    get(key: string, options?: ReadOptions): Promise<Value | undefined>;
     /**
-     * Returns the values of a key with its version and the context of this read, also if the key is absent.
+     * Returns all values of a key with its version and the context of this read, also if the key is absent.
      * @param {string} key
      * @param {ReadOptions} [options]
      * @returns {Promise<Entry>}
@@ -421,7 +438,7 @@ export type Value = {
     map?: Record<string, string> | undefined;
     list?: [place: string, value: string][] | undefined;
     /**
-     * The size in bytes of a collection that does not fit into one answer.
+     * The bytes of a collection, or of earlier values, that exceed one answer.
      */
     too_large?: string | undefined;
 };
@@ -657,15 +674,17 @@ export type Attempt = {
     signal?: AbortSignal;
     mayTakeEffect: boolean;
     wasRefused?: boolean;
+    retryAt?: number;
     onAlive?: () => void;
 };
 /**
- * One try of a request at one server. `mayTakeEffect` stays true after a try with an unknown outcome.
+ * A caller that would not pass on `SessionLostError` clears `mayEnd`, so that the next request reports it.
  */
 export type Patience = {
     timeoutMs?: number;
     began?: number;
     signal?: AbortSignal;
     url?: string;
+    mayEnd?: boolean;
 };
 export type Rule = [expected: string, test: (value: any) => boolean];

@@ -2,8 +2,25 @@
 // `index.d.ts` is generated from these comments: clients/test.sh shows how. All times are milliseconds.
 
 /** Errors that another server, or the same one later, may not have. */
-const PASSING =
-  "dependency_unavailable no_address no_answer no_cluster outcome_unknown overloaded timeout".split(" ");
+const PASSING = [
+  ...["dependency_unavailable", "dependency_unreachable", "no_address", "no_answer", "no_cluster"],
+  ...["no_majority", "other_timeline", "outcome_unknown", "overloaded", "read_only", "timeout"],
+];
+
+/** Errors that another server may not have, but that this one has until an operator acts. */
+const LOCAL = ["damaged", "dependency_failed", "disk_full", "other_version"];
+
+/** After this time without any response, a server gets a ping. It has the same time to answer that. */
+const PATIENCE = 400;
+
+/** After this time without any response, a watch with several servers pings its own. */
+const WATCH_PATIENCE = 2_000;
+
+/** A ping is given up after this time. */
+const PING_TIMEOUT = 4_000;
+
+/** A server must be unreachable for this time before a session gives up the updates that only it has. */
+const GONE_AFTER = 3_000;
 
 /** The pause between two attempts. */
 const PAUSE = 100;
@@ -17,7 +34,7 @@ const STALE_MAX = 16;
 /** The time for a probe of the first server, and the shortest pause between two probes. */
 const PROBE_TIME = 1_000;
 
-/** The pause between two probes doubles up to this time, if the first server fails again and again. */
+/** The pause between two probes doubles up to this time, if the first server hangs again and again. */
 const PROBE_PAUSE_MAX = 60_000;
 
 /** A watch leaves a server that is silent for this time. A server sends something every 15 seconds. */
@@ -35,8 +52,8 @@ const VOTE_TIME = 2_000;
 /** The longest time to live of a place in a lock's queue, because a dead waiter blocks all behind it. */
 const WAITER_TTL_MAX = 10_000;
 
-/** The time in which a server must show that it still serves the timeline of the session. */
-const TIMELINE_WAIT = 2_000;
+/** The time in which a server must show that it can serve the session, or its timeline. */
+const CHECK_TIME = 2_000;
 
 /** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
 const TOKENS_MAX = 32;
@@ -185,14 +202,25 @@ export class ChinwagError extends Error {
 /** A condition was false, so the update has no effect. */
 export class DeclinedError extends ChinwagError {}
 
-/** The cluster did not serve the request in time, and the request has no effect. */
+/** No server could complete the request, and the request has no effect. */
 export class UnavailableError extends ChinwagError {}
 
 /** The update may or may not take effect. */
 export class OutcomeUnknownError extends ChinwagError {}
 
-/** The session has ended. The next request begins a new one, which can read older data. */
-export class SessionLostError extends ChinwagError {}
+/**
+ * The session depends on updates that are lost, or that no reachable replica can get. The next request begins
+ * a new session, which can read older data. A named session never begins again.
+ */
+export class SessionLostError extends ChinwagError {
+  /**
+   * Includes the `OutcomeUnknownError` of an update during which the session has ended.
+   * @param {unknown} error
+   */
+  static [Symbol.hasInstance](error) {
+    return error instanceof ChinwagError && error.code === "session_lost";
+  }
+}
 
 /** Another client still held the lock at the end of the wait. */
 export class LockHeldError extends ChinwagError {}
@@ -210,7 +238,7 @@ export class ReleaseUnconfirmedError extends ChinwagError {}
  * `update`, `query` and `subscribe` work with any service. The other methods are for the store `kv`.
  */
 export class Client {
-  #session;
+  #lastSession;
   #order = new WriteOrder();
 
   /**
@@ -225,12 +253,17 @@ export class Client {
   constructor(urls, options = {}) {
     only(options, "token", "session", "timeoutMs", "serviceVersion");
     // The version never comes from a server, because an upgraded one would give requests a new meaning.
-    const { token, session = "", timeoutMs = 30_000, serviceVersion = "kv" } = options;
+    const { token, session, timeoutMs = 30_000, serviceVersion = "kv" } = options;
     const authorization = token && { Authorization: `Bearer ${token}` };
     const headers = { "Chinwag-Service-Version": String(serviceVersion), ...authorization };
     const bases = [urls].flat().map(baseUrl);
     expect(bases.length > 0, "urls", "at least one URL", urls);
-    this.#session = new Session(bases, headers, timeoutMs, session.split(",").filter(Boolean));
+    this.#lastSession = new Session(new Servers(bases, headers), session, timeoutMs);
+  }
+
+  /** The present session. A call of several requests keeps it, and checks it between them. */
+  get #session() {
+    return (this.#lastSession = this.#lastSession.latest());
   }
 
   /** Stands for everything that this session has seen. */
@@ -246,8 +279,8 @@ export class Client {
    */
   withSession(token, options = {}) {
     const { timeoutMs = this.#session.timeoutMs } = only(options, "timeoutMs");
-    const other = new Client(this.#session.url, { session: token });
-    other.#session = Object.assign(this.#session.fork(), { seen: other.#session.seen, timeoutMs });
+    const other = new Client(this.#session.server.url, { session: token });
+    other.#lastSession = this.#session.sibling(token, timeoutMs);
     return other;
   }
 
@@ -260,7 +293,8 @@ export class Client {
   async update(operation, options = {}) {
     only(options);
     const body = json(operation);
-    return this.#order.run(operation, (began) => this.#session.update(body, { began }));
+    const session = this.#session;
+    return this.#order.run(operation, (began) => session.update(body, { began }));
   }
 
   /**
@@ -315,7 +349,9 @@ export class Client {
    * @returns {AsyncGenerator<Item, void>}
    */
   async *scan(prefix, options) {
+    const session = this.#session;
     for (let after = null; ; ) {
+      session.check();
       const { answer } = await this.#ask({ scan: { prefix: text(prefix, "prefix"), after } }, options);
       if (!answer.items.length) return;
       yield* answer.items.map(itemOf);
@@ -340,8 +376,10 @@ export class Client {
    * @returns {AsyncGenerator<Value, void>}
    */
   async *elements(key, options) {
+    const session = this.#session;
     let after = null;
     do {
+      session.check();
       const { answer } = await this.#ask({ elements: { key: text(key, "key"), after } }, options);
       yield* answer.elements.values;
       after = answer.elements.next;
@@ -421,9 +459,11 @@ export class Client {
    */
   async resolve(key, merge) {
     expect(typeof merge === "function", "merge", "a function", merge);
+    const session = this.#session;
     const { values, ttlMs, context } = await this.#whole(key);
     if (values.length < 2) return values[0];
     const merged = await merge(values);
+    session.check();
     await this.put(key, merged, { context, ...(ttlMs && { ttlMs }) });
     return blobOf(merged);
   }
@@ -439,10 +479,12 @@ export class Client {
    */
   async modify(key, change, options = {}) {
     only(options, "ttlMs");
-    const end = now() + this.#session.timeoutMs;
+    const session = this.#session;
+    const end = now() + session.timeoutMs;
     for (let pause = 10; ; pause = Math.min(2 * pause, 10 * PAUSE)) {
       const { values, version } = await this.#whole(key);
       const value = await change(values);
+      session.check();
       const condition = version === null ? { ifAbsent: true } : { ifVersion: version };
       const written = this.put(key, value, { ...condition, ...options });
       if (await (now() < end ? written.catch(nullIfDeclined) : written)) return value;
@@ -612,8 +654,9 @@ export class Client {
     /** @type {Record<string, string>} */
     const selection = "prefix" in what ? { ...what } : { query: json({ read: keys }) };
     const items = new Map();
+    const session = this.#session;
     const start = (/** @type {AbortSignal} */ end) =>
-      mirror(this.#session.follow(selection, end), selection.prefix, items);
+      mirror(session.follow(selection, end), selection.prefix, items);
     return Object.assign(closable(start, only(options, "signal").signal), { items });
   }
 
@@ -626,7 +669,8 @@ export class Client {
   subscribe(query, options = {}) {
     const { signal, ...start } = only(options, "since", "signal");
     const selection = { query: json(query), ...start };
-    return closable((end) => this.#session.follow(selection, end), signal);
+    const session = this.#session;
+    return closable((end) => session.follow(selection, end), signal);
   }
 
   /**
@@ -687,40 +731,324 @@ export class Client {
 /**
  * One try of a request at one server. `mayTakeEffect` stays true after a try with an unknown outcome.
  * @typedef {{ url: string, signal?: AbortSignal, mayTakeEffect: boolean, wasRefused?: boolean,
- *   onAlive?: () => void }} Attempt
- * @typedef {{ timeoutMs?: number, began?: number, signal?: AbortSignal, url?: string }} Patience
+ *   retryAt?: number, onAlive?: () => void }} Attempt
  */
 
-/** The tokens of a session, the choice of its server, and the repetition of its requests. */
-class Session {
-  #urls;
-  /** The headers of every request. */
+/**
+ * A caller that would not pass on `SessionLostError` clears `mayEnd`, so that the next request reports it.
+ * @typedef {{ timeoutMs?: number, began?: number, signal?: AbortSignal, url?: string, mayEnd?: boolean }}
+ *   Patience
+ */
+
+/** One URL of the API, with its signs of life. */
+class Server {
   #headers;
-  /** Idempotency keys that no update uses now. A number acknowledges the lower ones of its name. */
-  #series = /** @type {{ name: string, number: number }[]} */ ([]);
-  #merges = /** @type {Map<string, Promise<unknown>>} */ (new Map());
-  #probePause = PROBE_TIME;
-  #probeAt = 0;
-  #returnedAt = -Infinity;
+  #isNeeded;
+  heardAt = -Infinity;
+  #failedAt = -Infinity;
+  /** The first failure since the last response. */
+  #failingSince = Infinity;
+  /** The first ping since the last response. */
+  #pingedSince = Infinity;
+  /** @type {Promise<void> | undefined} */
+  #pendingPing;
 
   /**
-   * @param {string[]} urls @param {Record<string, string>} headers @param {number} timeoutMs
-   * @param {Iterable<string>} seen
+   * @param {string} url @param {Record<string, string>} headers The headers of every request.
+   * @param {() => boolean} isNeeded Tells whether a request or a watch is in progress.
    */
-  constructor(urls, headers, timeoutMs, seen) {
-    this.#urls = urls;
+  constructor(url, headers, isNeeded) {
+    this.url = url;
     this.#headers = headers;
-    this.timeoutMs = timeoutMs;
-    /** Concurrent requests get different tokens. Each response replaces the tokens of its request. */
-    this.seen = new Set(seen);
-    /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
-    this.url = urls[0];
+    this.#isNeeded = isNeeded;
   }
 
-  /** Returns a session that continues from here on its own. */
+  /** Whether a request would probably wait in vain. A refused connection costs no time. */
+  get isSilent() {
+    return now() >= this.#pingedSince + PATIENCE;
+  }
+
+  /** Whether the server has been unreachable for longer than a short pause or restart. */
+  get isGone() {
+    const until = this.#pendingPing ? now() : this.#failedAt;
+    return until >= Math.min(this.#failingSince, this.#pingedSince) + GONE_AFTER;
+  }
+
+  onFailure() {
+    this.#failedAt = now();
+    this.#failingSince = Math.min(this.#failingSince, this.#pingedSince, this.#failedAt);
+  }
+
+  /** @param {string} path @param {RequestInit} request */
+  async fetch(path, request) {
+    const response = await fetch(this.url + path, {
+      ...request,
+      headers: { ...this.#headers, ...request.headers },
+      // With a cache, a browser lets the second request for an address wait for the end of the first.
+      cache: "no-store",
+      redirect: "manual",
+    });
+
+    // The error page of a proxy is no sign of the server behind it.
+    if (response.status < 500 || response.headers.has("Chinwag-Service-Version")) {
+      this.heardAt = now();
+      this.#failingSince = this.#pingedSince = Infinity;
+    }
+    return response;
+  }
+
+  /** Sends a request that waits for no replica, to tell a silent server from a slow request. */
+  ping() {
+    return (this.#pendingPing ??= this.#ping());
+  }
+
+  /**
+   * Asks for the timeline that the server has now.
+   * @param {number} timeoutMs
+   */
+  async timeline(timeoutMs) {
+    const limit = new Limit().after(timeoutMs);
+    const response = await this.fetch("/v1/session", { signal: limit.signal }).catch(() => null);
+    limit.abort();
+    const token = response?.ok && response.headers.get("Chinwag-Session");
+    return token ? timelineOf(token) : null;
+  }
+
+  async #ping() {
+    const began = now();
+    this.#pingedSince = Math.min(this.#pingedSince, began);
+    const limit = new Limit().after(PING_TIMEOUT);
+    // A ping must not keep a finished program running.
+    const idleCheck = setInterval(() => this.#isNeeded() || limit.abort(), 2 * PATIENCE);
+    await this.fetch("/v1/openapi.json", { method: "HEAD", signal: limit.signal }).catch(() => {});
+    clearInterval(idleCheck);
+    limit.clear();
+
+    this.#pendingPing = undefined;
+    if (this.heardAt < began) this.onFailure();
+    if (now() < began + PATIENCE) this.#pingedSince = Infinity;
+  }
+}
+
+/** The servers in the order of preference, and all else that the sessions of one client share. */
+class Servers {
+  /** Idempotency keys that no update uses now. A number acknowledges the lower ones of its name. */
+  idleSeries = /** @type {{ name: string, number: number }[]} */ ([]);
+  /** The number of requests and watches in progress. */
+  users = 0;
+  /** The timeline in which new sessions begin. @type {bigint | null} */
+  #timeline = null;
+  /** A later timeline that has run beside that one, and so is not its replacement. @type {bigint | null} */
+  #rival = null;
+  /** Since when only servers of other timelines answer. */
+  #missedSince = Infinity;
+
+  /** @param {string[]} urls @param {Record<string, string>} headers */
+  constructor(urls, headers) {
+    this.all = [...new Set(urls)].map((url) => new Server(url, headers, () => this.users > 0));
+  }
+
+  /** Returns the server at which a new session begins. */
+  first() {
+    return this.all.find((server) => !server.isSilent) ?? this.all[0];
+  }
+
+  /** @param {string} url */
+  at(url) {
+    return /** @type {Server} */ (this.all.find((server) => server.url === url));
+  }
+
+  /** @param {Server} server */
+  before(server) {
+    return this.all.slice(0, this.all.indexOf(server));
+  }
+
+  /** @param {Server} server */
+  after(server) {
+    return this.all[(this.all.indexOf(server) + 1) % this.all.length];
+  }
+
+  /**
+   * Calls `leave` when a server answers nothing although another one does. Otherwise, the cause can be the
+   * client's own machine or network, and leaving would gain nothing. Returns a function that ends this.
+   * @param {Server} server @param {number} patience @param {() => void} leave
+   */
+  onSilence(server, patience, leave) {
+    const others = this.all.filter((other) => other !== server);
+    let began = now();
+    let isOver = false;
+    /** @type {ReturnType<typeof setTimeout> | undefined} */
+    let timer;
+
+    const pingIfQuiet = () => {
+      const rest = server.isSilent ? 0 : Math.max(began, server.heardAt) + patience - now();
+      if (rest > 0) {
+        timer = setTimeout(pingIfQuiet, rest);
+        return;
+      }
+      // A timer can fire a little early.
+      timer = setTimeout(judge, 5 + (server.isSilent ? PATIENCE : patience));
+      began = now();
+      server.ping();
+    };
+
+    const answers = (/** @type {Server} */ other) => other.heardAt > now() - 2 * PATIENCE;
+    const judge = async () => {
+      if (server.heardAt < began && !others.some(answers)) {
+        const pings = others.map((other) => other.ping().then(() => answers(other) || Promise.reject()));
+        await Promise.any(pings).catch(() => {});
+      }
+      if (isOver) return;
+      if (server.heardAt < began && others.some(answers)) leave();
+      else pingIfQuiet();
+    };
+
+    if (others.length) pingIfQuiet();
+    return () => {
+      isOver = true;
+      clearTimeout(timer);
+    };
+  }
+
+  /**
+   * Decides whether a session with the tokens `seen` may use a server with the timeline `found`. It follows a
+   * restore of the cluster, but not a machine that was restored beside the cluster.
+   * @param {Server} server @param {bigint | null} found @param {Set<string>} seen @param {number} timeoutMs
+   */
+  async mayUse(server, found, seen, timeoutMs) {
+    if (found !== null && found === this.#timeline) this.#missedSince = Infinity;
+    const own = seen.size ? [...seen].map(timelineOf) : [this.#timeline ?? found];
+    if (own.includes(found)) {
+      this.#timeline ??= found;
+      return true;
+    }
+
+    const asked = this.all.filter((other) => other !== server).map((other) => other.timeline(timeoutMs));
+    const others = await Promise.all(asked);
+    const served = others.filter((timeline) => timeline !== null).filter((one) => own.includes(one));
+    if (served.length) {
+      if (found !== null && served.every((timeline) => found > timeline)) this.#rival = found;
+      return false;
+    }
+
+    if (others.includes(null) && (found === null || found !== this.#timeline)) {
+      // The servers of the session's timeline may only be restarting.
+      this.#missedSince = Math.min(this.#missedSince, now());
+      const isRival = found === this.#rival && !others.includes(found);
+      if (found === null || isRival || now() < this.#missedSince + RESTART_TIME) return false;
+    }
+    if (found !== null && [null, ...own].includes(this.#timeline)) this.#timeline = found;
+    return true;
+  }
+}
+
+/** The failures of one request or watch, and the conclusions from them. */
+class Failures {
+  #servers;
+  last = /** @type {Map<Server, { error: ChinwagError, retryAt: number, patience: number }>} */ (new Map());
+  /** The error that tells the caller most. @type {ChinwagError | undefined} */
+  reported;
+
+  /** @param {Servers} servers */
+  constructor(servers) {
+    this.#servers = servers.all;
+  }
+
+  /** @param {Server} server @param {ChinwagError} error @param {Attempt} attempt */
+  add(server, error, { retryAt = 0 }) {
+    // If a silent server turns out to be only slow, a later try must get enough time.
+    const patience = Math.min(this.patience(server) * (server.isSilent ? 2 : 1), SILENCE);
+    this.last.set(server, { error, retryAt, patience });
+    if (!this.reported || weightOf(error) >= weightOf(this.reported)) this.reported = error;
+    if (error.code === "no_answer" || server.isSilent) server.onFailure();
+  }
+
+  /** @param {Server} server */
+  patience(server) {
+    return this.last.get(server)?.patience ?? PATIENCE;
+  }
+
+  /** @param {Server} server */
+  retryAt(server) {
+    return this.last.get(server)?.retryAt ?? 0;
+  }
+
+  /** Returns a server that cannot get the dependencies of the request, if no other one can help. */
+  witnessOfLoss() {
+    return this.#unanimous(["dependency_unreachable"]);
+  }
+
+  /** Returns an error if all servers were tried, and waiting would only hold up the caller. */
+  finalRefusal() {
+    return (this.#ofAll().find(({ error }) => error.code === "no_majority") ?? this.#unanimous(LOCAL))?.error;
+  }
+
+  /**
+   * Returns the first reachable server, if all of them have answered with one of these codes.
+   * @param {string[]} codes
+   */
+  #unanimous(codes) {
+    const usable = this.#ofAll().filter((one) => !one.server.isGone && one.error.code !== "other_timeline");
+    return usable.every(({ error }) => codes.includes(error.code)) ? usable.at(0) : undefined;
+  }
+
+  /** Returns the last error of each server, or nothing until all have failed. */
+  #ofAll() {
+    if (this.last.size < this.#servers.length) return [];
+    return [...this.last].map(([server, { error }]) => ({ server, error }));
+  }
+}
+
+/**
+ * The tokens of a session, the choice of its server, and the repetition of its requests. A session never
+ * forgets a token. If it is lost, it fails for good, and a successor takes its place.
+ */
+class Session {
+  #servers;
+  #isNamed;
+  /** The reason for which the session has ended. @type {ChinwagError | undefined} */
+  #loss;
+  /** @type {Session | undefined} */
+  #successor;
+  /** Functions that are called when the session ends. */
+  onLoss = /** @type {Set<() => void>} */ (new Set());
+  #merges = /** @type {Map<string, Promise<unknown>>} */ (new Map());
+  #probePause = PROBE_TIME;
+  #probeAt = now() + PROBE_TIME;
+  #returnedAt = -Infinity;
+
+  /** @param {Servers} servers @param {string | undefined} token @param {number} timeoutMs */
+  constructor(servers, token, timeoutMs) {
+    this.#servers = servers;
+    this.#isNamed = token !== undefined;
+    this.timeoutMs = timeoutMs;
+    /** Concurrent requests get different tokens. Each response replaces the tokens of its request. */
+    this.seen = new Set(token?.split(",").filter(Boolean));
+    /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
+    this.server = servers.first();
+  }
+
+  /**
+   * Returns another session with the same servers. With a token, it is a named one.
+   * @param {string} [token]
+   */
+  sibling(token, timeoutMs = this.timeoutMs) {
+    return new Session(this.#servers, token, timeoutMs);
+  }
+
+  /** Returns a named session that continues from here on its own. */
   fork() {
-    const copy = new Session(this.#urls, this.#headers, this.timeoutMs, this.seen);
-    return Object.assign(copy, { url: this.url });
+    return Object.assign(this.sibling([...this.seen].join(",")), { server: this.server });
+  }
+
+  /** Returns this session, or the one that has replaced it. @returns {Session} */
+  latest() {
+    return this.#successor?.latest() ?? this;
+  }
+
+  /** Throws `SessionLostError` if the session has ended. */
+  check() {
+    if (this.#loss) throw classified(this.#loss, false);
   }
 
   /** @param {string} body @param {ReadOptions & Patience} options */
@@ -733,10 +1061,11 @@ class Session {
 
   /**
    * Sends an update that takes effect at most once, unless `isIdempotent` allows more.
-   * @param {string} body @param {Patience & { isIdempotent?: boolean }} options @returns {Promise<Receipt>}
+   * @param {string} body @param {Patience & { isIdempotent?: boolean, onSend?: () => void }} options
+   * @returns {Promise<Receipt>}
    */
-  async update(body, { isIdempotent, ...patience }) {
-    const series = this.#series.pop() ?? { name: randomName(), number: 0 };
+  async update(body, { isIdempotent, onSend, ...patience }) {
+    const series = this.#servers.idleSeries.pop() ?? { name: randomName(), number: 0 };
     let sent = /** @type {string[]} */ ([]);
     let headers = {};
     const receipt = await this.repeat(async (attempt) => {
@@ -752,7 +1081,11 @@ class Session {
           "Chinwag-Time": String(Date.now()),
           "Idempotency-Key": `${series.name};n=${++series.number}`,
         };
+      } else {
+        // The update must not reach a server of another timeline.
+        await textOf(await this.open(attempt, "/v1/session", sent), attempt);
       }
+      onSend?.();
       return this.send(attempt, "/v1/update", sent, { body, headers, isUpdate: true, isIdempotent });
     }, patience).catch((error) => {
       if (error instanceof DeclinedError) this.#reuse(series);
@@ -763,46 +1096,140 @@ class Session {
   }
 
   /**
-   * Tries a request at one server after the other. Each try gets a share of the time, in case a server hangs.
+   * Tries the servers in turn, until one completes the request or waiting is of no use.
    * @template T
    * @param {(attempt: Attempt) => Promise<T>} request @param {Patience} [patience] @returns {Promise<T>}
    */
-  async repeat(request, { timeoutMs = this.timeoutMs, began = now(), signal, url = this.url } = {}) {
-    this.#probe();
+  async repeat(request, { timeoutMs = this.timeoutMs, began = now(), signal, url, mayEnd = true } = {}) {
+    const servers = this.#servers;
+    const first = url ? servers.at(url) : this.server;
     const end = began + timeoutMs;
+    const failures = new Failures(servers);
     let mayTakeEffect = false;
     let reachedAt = now();
-    let problem = new ChinwagError("no_answer", "the time ran out before the request could be sent");
-    for (let tries = 1, refusals = 0, broken = 0; now() < end; tries++) {
-      const time = Math.min(end - now(), Math.max(timeoutMs / this.#urls.length, PAUSE));
-      const limit = new Limit(signal).after(time);
-      const onAlive = () => limit.after(Math.min(end - now(), Math.max(time, VOTE_TIME)));
-      /** @type {Attempt} */
-      const attempt = { url, signal: limit.signal, mayTakeEffect, onAlive };
-      try {
-        const result = await request(attempt);
-        if (tries > 1) this.#use(url);
-        return result;
-      } catch (error) {
-        signal?.throwIfAborted();
-        if (!(error instanceof ChinwagError)) throw error;
-        if (error instanceof DeclinedError && tries > 1) this.#use(url);
-        mayTakeEffect = attempt.mayTakeEffect;
-        const isRenewable = error.code === "token_expired" && !mayTakeEffect;
-        if (!PASSING.includes(error.code) && !isRenewable) throw error;
-        if (error.code !== "no_answer" || problem.code === "no_answer") problem = error;
-        refusals = error.code === "no_answer" && !error.status ? refusals + 1 : 0;
-        if (!refusals) reachedAt = now();
-        if (refusals >= 2 * this.#urls.length && now() > reachedAt + RESTART_TIME && !mayTakeEffect) break;
-        if (isRenewable || (refusals && !attempt.wasRefused && ++broken < STALE_MAX)) continue;
-      } finally {
-        limit.clear();
+
+    this.#probe();
+    for (const preferred of servers.before(first)) if (preferred.isSilent) preferred.ping();
+
+    servers.users++;
+    try {
+      for (let server = first, rounds = 0; now() < end && !this.#loss; ) {
+        /** @type {Attempt} */
+        const attempt = { url: server.url, mayTakeEffect };
+        try {
+          if (now() >= failures.retryAt(server)) {
+            // A server that hangs must leave time for the others.
+            const share = Math.max(timeoutMs / servers.all.length, PAUSE);
+            const patience = failures.patience(server);
+            const result = await this.#try(request, attempt, { share, end, patience, signal });
+            if (server !== first) this.#use(server, failures);
+            return result;
+          }
+        } catch (error) {
+          signal?.throwIfAborted();
+          if (!(error instanceof ChinwagError)) throw error;
+          mayTakeEffect = attempt.mayTakeEffect;
+          if (error.code === "declined" && server !== first) this.#use(server, failures);
+          if (error.code === "session_lost" && mayEnd) this.#end(server, error);
+          if (this.#loss || !isOfOneServer(error)) throw classified(this.#loss ?? error, mayTakeEffect);
+          if (!isBroken(error)) reachedAt = Math.max(reachedAt, attempt.retryAt ?? now());
+          failures.add(server, error, attempt);
+        }
+
+        const witness = !this.#isNamed && failures.witnessOfLoss();
+        if (witness) {
+          this.#use(witness.server, failures);
+          if (mayEnd && mayTakeEffect) await this.#endIfRefused(witness.server, end);
+          else if (mayEnd) this.#end(witness.server, witness.error);
+          throw classified(this.#loss ?? witness.error, mayTakeEffect);
+        }
+        const refusal = failures.finalRefusal();
+        if (refusal) throw classified(refusal, mayTakeEffect);
+
+        server = servers.after(server);
+        if (server !== first) continue;
+        const areAllGone = rounds++ > 0 && now() > reachedAt + RESTART_TIME && !mayTakeEffect;
+        if (areAllGone || servers.all.every((one) => failures.retryAt(one) >= end)) break;
+        await sleep(Math.min(PAUSE * Math.min(rounds, 3), end - now()), signal);
       }
-      url = this.#after(url);
-      broken = 0;
-      await sleep(PAUSE, signal);
+    } finally {
+      servers.users--;
     }
-    throw errorOf({ ...problem, message: problem.message, may_take_effect: mayTakeEffect });
+
+    const unsent = new ChinwagError("no_answer", "the time ran out before the request could be sent");
+    throw classified(this.#loss ?? failures.reported ?? unsent, mayTakeEffect);
+  }
+
+  /**
+   * Tries a request at one server, until its time is over, the server is silent, or the session ends.
+   * @template T
+   * @param {(attempt: Attempt) => Promise<T>} request @param {Attempt} attempt
+   * @param {{ share: number, end: number, patience: number, signal?: AbortSignal }} limits
+   */
+  async #try(request, attempt, { share, end, patience, signal }) {
+    const limit = new Limit(signal).after(Math.min(end - now(), share));
+    const unguard = this.#guard(attempt, limit, patience);
+    attempt.onAlive = () => limit.after(Math.min(end - now(), Math.max(share, VOTE_TIME)));
+    try {
+      for (let tries = 1; ; tries++) {
+        try {
+          return await request(attempt);
+        } catch (error) {
+          if (!(error instanceof ChinwagError) || tries === STALE_MAX) throw error;
+          const isRenewable = error.code === "token_expired" && !attempt.mayTakeEffect;
+          if (!isRenewable && (!isBroken(error) || attempt.wasRefused)) throw error;
+        }
+      }
+    } finally {
+      unguard();
+      limit.clear();
+    }
+  }
+
+  /**
+   * Aborts an attempt if its server is silent or the session ends. Returns a function that ends this.
+   * @param {Attempt} attempt @param {Limit} limit @param {number} patience
+   */
+  #guard(attempt, limit, patience) {
+    attempt.signal = limit.signal;
+    const stop = this.#servers.onSilence(this.#servers.at(attempt.url), patience, limit.abort);
+    const unguard = () => {
+      stop();
+      this.onLoss.delete(limit.abort);
+    };
+
+    // The reader of a closed watch may never resume it.
+    limit.signal.addEventListener("abort", unguard);
+    this.onLoss.add(limit.abort);
+    if (this.#loss) limit.abort();
+    return unguard;
+  }
+
+  /**
+   * Ends a session that is not named, and tells all its users. The next one begins at `witness`.
+   * @param {Server} witness @param {ChinwagError} cause
+   */
+  #end(witness, { message, status }) {
+    if (this.#isNamed || this.#loss) return;
+    const news = "the session has ended, and the next request begins a new one";
+    this.#loss = new SessionLostError("session_lost", `${news}. ${witness.url} says: ${message}`, { status });
+    this.#successor = Object.assign(this.sibling(), { server: witness });
+    for (const tell of [...this.onLoss]) tell();
+  }
+
+  /**
+   * Ends the session if a server also refuses its tokens. The position of a watch and the token of an update
+   * can depend on more than the session does.
+   * @param {Server} witness @param {number} end @param {AbortSignal} [signal]
+   */
+  async #endIfRefused(witness, end, signal) {
+    if (this.#isNamed) return;
+    const ask = async (/** @type {Attempt} */ attempt) =>
+      textOf(await this.open(attempt, "/v1/session", await this.tokens(attempt)), attempt);
+    const limits = { share: CHECK_TIME, end, patience: CHECK_TIME, signal };
+    await this.#try(ask, { url: witness.url, mayTakeEffect: false }, limits).catch((error) => {
+      if (["dependency_unreachable", "session_lost"].includes(error.code)) this.#end(witness, error);
+    });
   }
 
   /**
@@ -840,13 +1267,10 @@ class Session {
   async open(attempt, path, sent, { isUpdate = false, isIdempotent = false, headers, ...request } = {}) {
     const wasInDoubt = attempt.mayTakeEffect;
     attempt.mayTakeEffect ||= isUpdate;
-    const response = await fetch(attempt.url + path, {
+    const response = await this.#servers.at(attempt.url).fetch(path, {
       method: request.body ? "POST" : "GET",
-      headers: { "Chinwag-Session": sent.join(","), ...this.#headers, ...headers },
+      headers: { "Chinwag-Session": sent.join(","), ...headers },
       signal: attempt.signal,
-      // With a cache, a browser lets the second request for an address wait for the end of the first.
-      cache: "no-store",
-      redirect: "manual",
       ...request,
     }).catch((error) => {
       attempt.wasRefused = wasNeverSent(error);
@@ -855,8 +1279,7 @@ class Session {
     });
     const token = response.headers.get("Chinwag-Session");
     try {
-      if (response.status === 410) await this.#keepTimeline(attempt);
-      else if (token && sent.length) await this.#keepTimeline(attempt, token);
+      if (token || response.status === 410) await this.#keepTimeline(attempt, token);
     } catch (error) {
       response.body?.cancel().catch(() => {});
       throw error;
@@ -866,7 +1289,8 @@ class Session {
     if (typeof problem?.may_take_effect !== "boolean") {
       problem = foreignProblem(response, isUpdate && response.status >= 500);
     }
-    if (problem.code === "session_lost") for (const token of sent) this.seen.delete(token);
+    const delay = response.headers.get("Retry-After") ?? "";
+    if (/^\d+$/.test(delay)) attempt.retryAt = now() + 1000 * Number(delay);
     // The next try must not depend on this server, which may be cut off.
     if (!isIdempotent) this.#replace(sent, token);
     // All tries of an ordered update have one outcome, so a refusal also decides the earlier ones.
@@ -883,13 +1307,20 @@ class Session {
     const left = new Set();
     let isConnected = true;
     let token = "";
-    for (let url = this.url, pause = PAUSE, hasMoved = false; !signal.aborted; hasMoved = true) {
-      const leaveAt = this.#urls.length === 1 ? Infinity : now() + (left.has(url) ? ISOLATED_STAY : 0);
+    let failures = new Failures(this.#servers);
+    for (let { server } = this, moves = 0, hasMoved = false; !signal.aborted; hasMoved = true) {
+      const { url } = server;
+      const attempt = { url, mayTakeEffect: false };
+      const stay = left.has(url) ? ISOLATED_STAY : 0;
+      const leaveAt = this.#servers.all.length === 1 ? Infinity : now() + stay;
       try {
         const parameters = since ? { ...selection, since } : selection;
-        for await (const [name, data] of this.#events(url, parameters, signal)) {
+        const patience = failures.patience(server);
+        for await (const [name, data] of this.#events(attempt, parameters, patience, signal)) {
+          this.check();
+          failures.last.delete(server);
           if (data?.position || data?.code === "session_lost") {
-            await this.#keepTimeline({ url, mayTakeEffect: false }, data.position);
+            await this.#keepTimeline(attempt, data.position);
           }
           if (name === "failed") throw errorOf(data);
           if (name === (isConnected ? "isolated" : "connected")) {
@@ -899,9 +1330,10 @@ class Session {
           }
           if (name === "message") {
             // The session will depend on this event, which the previous server may never get.
-            if (hasMoved) this.#use(url);
+            if (hasMoved) this.#use(server, failures);
             hasMoved = false;
-            pause = PAUSE;
+            moves = 0;
+            failures = new Failures(this.#servers);
             since = data.position;
             if (since) this.#replace([token], (token = since.split("-")[0]));
             yield data;
@@ -911,30 +1343,43 @@ class Session {
         left.add(url);
       } catch (error) {
         if (signal.aborted) return;
-        if (!isPassing(error)) throw error;
-        if (isConnected) yield { kind: "disconnected", reason: Object(error).message };
+        if (!(error instanceof ChinwagError)) throw error;
+        failures.add(server, error, attempt);
+        const witness = error.code === "session_lost" ? server : failures.witnessOfLoss()?.server;
+        if (witness) await this.#endIfRefused(witness, Infinity, signal);
+        this.check();
+        const final = isOfOneServer(error) ? failures.finalRefusal() : error;
+        if (final) throw final;
+        if (isConnected) yield { kind: "disconnected", reason: error.message };
         isConnected = false;
       }
-      url = this.#after(url);
-      await sleep(pause * (0.5 + Math.random() / 2), signal).catch(() => {});
-      pause = Math.min(2 * pause, WATCH_PAUSE_MAX);
+
+      do {
+        server = this.#servers.after(server);
+        const pause = Math.min(PAUSE * (1 + moves++ / this.#servers.all.length), WATCH_PAUSE_MAX);
+        await sleep(pause * (0.5 + Math.random() / 2), signal).catch(() => {});
+      } while (now() < failures.retryAt(server) && !signal.aborted && !this.#loss);
     }
   }
 
   /**
    * Yields `connected`, and then the name and data of each event of one connection. A comment has no name.
-   * @param {string} url @param {Record<string, string>} selection @param {AbortSignal} signal
-   * @returns {AsyncGenerator<[string, any?]>}
+   * @param {Attempt} attempt @param {Record<string, string>} selection @param {number} patience
+   * @param {AbortSignal} signal @returns {AsyncGenerator<[string, any?]>}
    */
-  async *#events(url, selection, signal) {
-    const share = Math.min(this.timeoutMs / this.#urls.length, SILENCE);
+  async *#events(attempt, selection, patience, signal) {
+    const share = Math.min(this.timeoutMs / this.#servers.all.length, SILENCE);
     const limit = new Limit(signal).after(share);
+    let unguard = this.#guard(attempt, limit, patience);
+    this.#servers.users++;
+    aborted(limit.signal).then(() => this.#servers.users--);
     try {
-      const attempt = { url, signal: limit.signal, mayTakeEffect: false };
       const path = `/v1/watch?${new URLSearchParams(selection)}`;
       // A position takes the place of the session.
       const response = await this.open(attempt, path, selection.since ? [] : await this.tokens(attempt));
       limit.after(Infinity);
+      unguard();
+      unguard = this.#guard(attempt, limit, WATCH_PATIENCE);
       yield ["connected"];
       // A replica that lacks updates of the session sends only comments, and never the first event.
       let firstEventBy = selection.since ? Infinity : now() + share;
@@ -948,42 +1393,32 @@ class Session {
         yield [name, JSON.parse(line.slice(6))];
         name = "message";
       }
-      throw new UnavailableError("no_answer", `${url} does not serve the watch any more`);
+      throw new UnavailableError("no_answer", `${attempt.url} does not serve the watch any more`);
     } finally {
+      unguard();
       limit.abort();
     }
   }
 
   /**
-   * Refuses a server of another timeline, as long as some server has that of the session.
-   * @param {{ url: string, mayTakeEffect: boolean }} attempt @param {string} [token] A token of that server.
+   * Refuses a server that runs beside the cluster of the session.
+   * @param {Attempt} attempt @param {string | null} [token] A token of that server.
    */
   async #keepTimeline({ url, mayTakeEffect }, token) {
-    /** @type {Set<string | null>} */
-    const own = new Set([...this.seen].map(timelineOf));
-    const others = this.#urls.filter((other) => other !== url);
-    if (!own.size || !others.length) return;
-    if (own.has(token ? timelineOf(token) : await this.#timelineAt(url))) return;
-    const timelines = await Promise.all(others.map((other) => this.#timelineAt(other)));
-    if (!timelines.some((timeline) => own.has(timeline))) return;
-    const message = `${url} serves another timeline than this session: run \`chinwag doctor\``;
-    throw errorOf({ code: "no_cluster", message, status: 503, may_take_effect: mayTakeEffect });
-  }
+    const servers = this.#servers;
+    if (servers.all.length === 1) return;
+    const share = this.timeoutMs / servers.all.length;
+    const found = token ? timelineOf(token) : await servers.at(url).timeline(Math.min(CHECK_TIME, share));
+    if (await servers.mayUse(servers.at(url), found, this.seen, Math.min(CHECK_TIME, share / 3))) return;
 
-  /** @param {string} url */
-  async #timelineAt(url) {
-    const limit = new Limit().after(Math.min(TIMELINE_WAIT, this.timeoutMs / this.#urls.length / 3));
-    /** @type {RequestInit} */
-    const request = { headers: this.#headers, signal: limit.signal, cache: "no-store", redirect: "manual" };
-    const response = await fetch(`${url}/v1/session`, request).catch(() => null);
-    limit.abort();
-    const token = response?.ok && response.headers.get("Chinwag-Session");
-    return token ? timelineOf(token) : null;
+    const remedy = "run `chinwag doctor`, and make a new client if the restore was intended";
+    const message = `${url} serves another timeline than this session: ${remedy}`;
+    throw errorOf({ code: "other_timeline", message, status: 503, may_take_effect: mayTakeEffect });
   }
 
   /** @param {string} url */
   async #merge(url) {
-    const limit = new Limit().after(this.timeoutMs / this.#urls.length);
+    const limit = new Limit().after(this.timeoutMs / this.#servers.all.length);
     const attempt = { url, signal: limit.signal, mayTakeEffect: false };
     const merges = [];
     for (const tokens = [...this.seen]; tokens.length; ) {
@@ -1004,31 +1439,30 @@ class Session {
 
   /** @param {{ name: string, number: number }} series */
   #reuse(series) {
-    if (series.number < KEY_NUMBER_MAX / 2) this.#series.push(series);
+    if (series.number < KEY_NUMBER_MAX / 2) this.#servers.idleSeries.push(series);
   }
 
-  /** @param {string} url */
-  #after(url) {
-    return this.#urls[(this.#urls.indexOf(url) + 1) % this.#urls.length];
-  }
-
-  /** @param {string} url */
-  #use(url) {
-    if (this.url === this.#urls[0] && url !== this.url) {
-      const failedAgain = now() < this.#returnedAt + PROBE_PAUSE_MAX;
-      this.#probePause = failedAgain ? Math.min(2 * this.#probePause, PROBE_PAUSE_MAX) : PROBE_TIME;
+  /** @param {Server} server @param {Failures} failures */
+  #use(server, failures) {
+    const old = this.server;
+    if (old === this.#servers.all[0] && server !== old) {
+      // An early return is costly only if the server answers probes, but lets requests wait.
+      const code = failures.last.get(old)?.error.code;
+      const hasHung = (code === "timeout" || code === "outcome_unknown") && !old.isSilent;
+      const hasRelapsed = hasHung && now() < this.#returnedAt + PROBE_PAUSE_MAX;
+      this.#probePause = hasRelapsed ? Math.min(2 * this.#probePause, PROBE_PAUSE_MAX) : PROBE_TIME;
       this.#probeAt = now() + this.#probePause;
     }
-    this.url = url;
+    this.server = server;
   }
 
   /** Returns to the first server if it serves the session. An idle client starts no probe. */
   async #probe() {
-    const [url] = this.#urls;
-    if (this.url === url || now() < this.#probeAt) return;
-    this.#probeAt = now() + PROBE_TIME + this.#probePause;
+    const [first] = this.#servers.all;
+    if (this.server === first || now() < this.#probeAt) return;
+    this.#probeAt = now() + this.#probePause;
     const limit = new Limit().after(PROBE_TIME);
-    const attempt = { url, signal: limit.signal, mayTakeEffect: false };
+    const attempt = { url: first.url, signal: limit.signal, mayTakeEffect: false };
     const copy = this.fork();
     try {
       await copy.send(attempt, "/v1/query", await copy.tokens(attempt), { body: EMPTY_READ });
@@ -1038,7 +1472,7 @@ class Session {
     } finally {
       limit.abort();
     }
-    this.url = url;
+    this.server = first;
     this.#returnedAt = now();
   }
 }
@@ -1108,6 +1542,9 @@ class Lease {
   #ttlMs;
   /** When the last confirmed update of the lock was sent. The lease lasts at least `ttlMs` from here. */
   #sentAt = -Infinity;
+  /** How often an update to join or renew was sent. */
+  #requests = 0;
+  #isFenceCertain = false;
   #end = new AbortController();
   /** @type {Promise<void> | undefined} */
   #release;
@@ -1154,7 +1591,7 @@ class Lease {
       const guard = { holder: { key: this.#key, holder: this.holder } };
       const operation = { batch: { conditions: [guard, ...conditions], changes: array(changes, "changes") } };
       const body = json(operation);
-      const { url } = this.#renewer;
+      const { url } = this.#renewer.server;
       return await this.#order.run(operation, (began) => this.#session.update(body, { began, url }));
     } catch (error) {
       if (!(error instanceof DeclinedError)) throw error;
@@ -1173,6 +1610,7 @@ class Lease {
     signal?.throwIfAborted();
     try {
       await this.#wait(end, signal);
+      this.#session.check();
     } catch (error) {
       // A place that stays in the queue expires by itself.
       const limit = new Limit().after(5 * PAUSE);
@@ -1182,7 +1620,9 @@ class Lease {
     }
     // In their own session, renewals do not depend on writes that only an isolated replica has.
     this.#renewer = this.#session.fork();
-    this.#renew();
+    const lose = () => this.#lose();
+    this.#session.onLoss.add(lose);
+    this.#renew().then(() => this.#session.onLoss.delete(lose));
   }
 
   /** @param {number} end @param {AbortSignal} [signal] */
@@ -1204,7 +1644,8 @@ class Lease {
             hasRefreshed = true;
             continue;
           }
-          if (place === 0 && this.#remaining() > 0) return;
+          const isHolder = place === 0 && (this.#isFenceCertain || (await this.#confirmFence(patience())));
+          if (isHolder && this.#remaining() > 0) return;
           if (place <= 0) this.#sentAt = -Infinity;
         } catch (error) {
           if (!isPassing(error) && !(error instanceof DeclinedError)) throw error;
@@ -1225,6 +1666,21 @@ class Lease {
     } finally {
       events.close();
     }
+  }
+
+  /**
+   * Checks a fencing number that is the position of an update, and leaves the queue if it is wrong.
+   *
+   * Only the update that has joined has the right position. A server of an older version also omits the
+   * outcome of a renewal, whose position exceeds the numbers of the waiters behind this one.
+   * @param {Patience & { timeoutMs: number }} patience
+   */
+  async #confirmFence(patience) {
+    const sentAt = now();
+    const receipt = await this.#send(String(this.fence), this.#ttlMs, patience).catch(nullIfDeclined);
+    if (receipt) this.#sentAt = sentAt;
+    else await this.#unlock(patience.timeoutMs).catch(nullIfDeclined);
+    return receipt !== null;
   }
 
   async #renew() {
@@ -1249,10 +1705,18 @@ class Lease {
   async #extend(fence, patience) {
     const sentAt = now();
     const ttlMs = fence === null ? this.#ttlMs : this.#holderTtlMs;
-    const body = json({ lock: { key: this.#key, holder: this.holder, ttl_ms: ttlMs, fence } });
-    const { outcome, position } = await this.#renewer.update(body, { ...patience, isIdempotent: true });
-    if (fence === null) this.fence = Number(Object(outcome).lock?.fence ?? position);
+    const { outcome, position } = await this.#send(fence, ttlMs, patience);
+    if (fence === null) {
+      this.fence = Number(Object(outcome).lock?.fence ?? position);
+      this.#isFenceCertain = Boolean(outcome) || this.#requests === 1;
+    }
     if (fence === null || !this.lost) [this.#sentAt, this.#ttlMs] = [sentAt, ttlMs];
+  }
+
+  /** @param {string | null} fence @param {number} ttlMs @param {Patience} patience */
+  #send(fence, ttlMs, patience) {
+    const body = json({ lock: { key: this.#key, holder: this.holder, ttl_ms: ttlMs, fence } });
+    return this.#renewer.update(body, { ...patience, isIdempotent: true, onSend: () => this.#requests++ });
   }
 
   async #free() {
@@ -1273,7 +1737,7 @@ class Lease {
    */
   #unlock(timeoutMs) {
     const body = json({ unlock: { key: this.#key, holder: this.holder } });
-    return this.#session.update(body, { timeoutMs, url: this.#renewer.url });
+    return this.#session.latest().update(body, { timeoutMs, url: this.#renewer.server.url, mayEnd: false });
   }
 
   /**
@@ -1453,6 +1917,7 @@ function noAnswer({ url, signal, mayTakeEffect: may_take_effect }, error) {
  * @param {any} error
  */
 function wasNeverSent({ cause }) {
+  if (cause?.syscall === "connect") return true;
   return /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/.test(cause?.code);
 }
 
@@ -1482,7 +1947,42 @@ function errorOf({ code, message, status, may_take_effect: mayTakeEffect }) {
  * @param {string} token
  */
 function timelineOf(token) {
-  return /^cw[1357].{65}((?:[89a-f].)*..)/.exec(token)?.[1] ?? "";
+  const digits = /^cw[1357].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])/.exec(token)?.[1] ?? "";
+  const bytes = Array.from(digits.match(/../g) ?? [], (pair) => BigInt(`0x${pair}`));
+  return bytes.reduceRight((high, byte) => (high << 7n) | (byte & 0x7fn), 0n);
+}
+
+/**
+ * Returns the error with the class that tells a caller how to continue.
+ * @param {ChinwagError} error @param {boolean} may_take_effect
+ */
+function classified({ code, message, status }, may_take_effect) {
+  return errorOf({ code, message, status, may_take_effect });
+}
+
+/**
+ * The words of a server tell more than those of a proxy, a timeout, and at last a broken connection.
+ * @param {ChinwagError} error
+ */
+function weightOf({ code, status }) {
+  if (code === "dependency_unreachable") return 4;
+  return (status ? 2 : 0) + (code === "no_answer" ? 0 : 1);
+}
+
+/**
+ * Returns whether a connection was refused or has ended.
+ * @param {ChinwagError} error
+ */
+function isBroken({ code, status }) {
+  return code === "no_answer" && !status;
+}
+
+/**
+ * Returns whether another server may not have this error.
+ * @param {ChinwagError} error
+ */
+function isOfOneServer(error) {
+  return isPassing(error) || LOCAL.includes(error.code);
 }
 
 /** @param {unknown} error */

@@ -91,7 +91,7 @@ def asks_before_it_destroys(page, url):
     page.click("#save")
     answer(page, "has a value already (counter)", "#no")
     save(page, "lamps/yard", "off")
-    assert [Client(url).get(key) for key in ("visits", "doors/garage")] == [[42], ["shut"]]
+    assert [Client(url).get(key) for key in ("visits", "doors/garage")] == [42, "shut"]
 
     choose(page, "doors/garage", "shut")
     page.click("#delete")
@@ -105,15 +105,15 @@ def keeps_the_work_of_others(page, other):
     page.wait(says(row("doors/front"), "locked"))
     save(page, "doors/front", "wide open")
     page.wait(says("#done", "Another client has changed it"))
-    until(lambda: sorted(other.get("doors/front")) == ["locked", "wide open"])
+    until(lambda: sorted(other.lookup("doors/front").values) == ["locked", "wide open"])
     save(page, "doors/front", "shut")
-    until(lambda: other.get("doors/front") == ["shut"])
+    until(lambda: other.lookup("doors/front").values == ["shut"])
 
     # Line ends and the time to live survive an edit.
     other.put("letter", "one\r\ntwo\nthree\r\n", ttl=3600)
     choose(page, "letter", "one")
     save(page, "letter", "one\ntwo\nthree\nfour\n")
-    until(lambda: "four" in other.get("letter")[0])
+    until(lambda: "four" in other.get("letter"))
     letter = other.read(["letter"])["letter"]
     assert (letter.values, letter.ttl) == (["one\r\ntwo\nthree\r\nfour\r\n"], 3600), letter
 

@@ -76,7 +76,7 @@ def page_of_another_origin(page, api, direct):
     values = run(page, api, f"""const found = [];
         for (const key of {json.dumps(ODD_KEYS)}) {{
             await client.put(key, `browser ${{key}}`);
-            found.push(...await client.get(key));
+            found.push(...(await client.lookup(key)).values);
         }}
         return [found, client.session];""")
     assert values[0] == [{"text": f"browser {key}"} for key in ODD_KEYS], values
@@ -87,7 +87,7 @@ def page_of_another_origin(page, api, direct):
     assert run(page, api, "return client.get('u//x').catch((error) => error.status)", "unknown") == 401
     assert run(page, api, """return client.withLock('printer', { ttlMs: 600_000 }, async (lock) => {
         await client.put('bytes', Uint8Array.of(0, 255));
-        return [lock.fence > 0, ...(await client.get('bytes', { fresh: true }))[0].bytes]; })""") == [True, 0, 255]
+        return [lock.fence > 0, ...(await client.get('bytes', { fresh: true })).bytes]; })""") == [True, 0, 255]
     changed = run(page, api, """const keys = Array.from({ length: 12 }, (_, n) => `many/${n}`);
         const changes = client.watch({ keys });
         await changes.next();
@@ -132,7 +132,7 @@ def data_page_below_a_path(page, api, direct):
     page.fill("#edit [name=text]", "edited")
     page.click("#save")
     page.wait(says("#done", "Saved"))
-    assert [Client(direct).get(key) for key in ("u/me/../you", "u/you")] == [["edited"], []]
+    assert [Client(direct).get(key) for key in ("u/me/../you", "u/you")] == ["edited", None]
     print("ok the data page below a path")
 
 

@@ -10,6 +10,7 @@ from typing import Any, Self, TypeVar
 
 from ._errors import Declined, Error
 from ._lock import AsyncLock
+from ._servers import Servers
 from ._session import PAUSE, Session
 from ._types import Entry, Item, Receipt, Replica, TooLarge
 from ._types import checked, item_of, list_of, texts, to_json, values_of
@@ -43,7 +44,13 @@ class AsyncClient(AsyncWrites):
         certificates that the client trusts in place of those of the system. Every service but the store
         needs `service_version`: the `Service::VERSION` for which this program was written.
         """
-        self._session = Session(urls, token, session, timeout, ca, service_version)
+        self._last_session = Session(Servers(urls, token, ca, service_version), session, timeout)
+
+    @property
+    def _session(self) -> Session:
+        """The present session. A call of several requests keeps it, and checks it between them."""
+        self._last_session = session = self._last_session.latest()
+        return session
 
     @property
     def session(self) -> str:
@@ -57,7 +64,7 @@ class AsyncClient(AsyncWrites):
         this one, and its knowledge of which server works.
         """
         other = copy.copy(self)
-        other._session = self._session.named(token, timeout)
+        other._last_session = self._session.sibling(checked("token", token, str), timeout)
         return other
 
     async def update(self, operation: Any) -> Receipt:
@@ -119,10 +126,11 @@ class AsyncClient(AsyncWrites):
 
     async def scan(self, prefix: str = "") -> AsyncIterator[Item]:
         """Yields all keys that begin with `prefix`. Each page can come from a later state."""
-        selection = texts(prefix=prefix)
+        session, selection = self._session, texts(prefix=prefix)
         while page := (await self.query({"scan": selection}))["items"]:
             for item in page:
                 yield item_of(item)
+            session.check()
             selection["after"] = page[-1]["key"]
 
     async def entries(self, prefix: str = "") -> AsyncIterator[tuple[str, list[Any]]]:
@@ -132,13 +140,14 @@ class AsyncClient(AsyncWrites):
 
     async def elements(self, key: str) -> AsyncIterator[Any]:
         """Yields the set, map or list of a key in pages. Each page has the form of a value of `get`."""
-        selection = texts(key=key)
+        session, selection = self._session, texts(key=key)
         while True:
             page = (await self.query({"elements": selection}))["elements"]
             for part in values_of(page["values"]):
                 yield part
             if page["next"] is None:
                 return
+            session.check()
             selection["after"] = page["next"]
 
     async def delete_all(self) -> Receipt:
@@ -162,10 +171,12 @@ class AsyncClient(AsyncWrites):
         Values that arrive in the meantime stay, and the time to live begins again. This needs no majority.
         """
         checked("merge", merge, Callable)  # type: ignore[arg-type]
+        session = self._session
         entry = await self._whole(key)
         if len(entry.values) < 2:
             return entry.values[0] if entry.values else None
         value = merge(entry.values)
+        session.check()
         await self.put(key, value, ttl=entry.ttl, context=entry.context)
         return value
 
@@ -174,10 +185,12 @@ class AsyncClient(AsyncWrites):
 
         This needs a majority. If other clients are faster for the whole timeout, it raises `Declined`.
         """
-        end = monotonic() + self._session.timeout
+        session = self._session
+        end = monotonic() + session.timeout
         while True:
             entry = await self._whole(key)
             value = change(entry.values)
+            session.check()
             version = entry.version or UNSET
             try:
                 await self.put(key, value, ttl=ttl, if_version=version, if_absent=not entry.version)

@@ -4,11 +4,17 @@ from typing import Any
 
 #: Errors that another server, or the same one later, may not have.
 PASSING = {"no_answer", "no_cluster", "no_address", "outcome_unknown", "overloaded", "timeout"}
-PASSING |= {"dependency_unavailable"}
+PASSING |= {"dependency_unavailable", "dependency_unreachable", "no_majority", "other_timeline", "read_only"}
+
+#: Errors that another server may not have, but that this one has until an operator acts.
+LOCAL = {"damaged", "dependency_failed", "disk_full", "other_version"}
 
 
 class Error(Exception):
     """A request failed."""
+
+    #: The seconds in the header `Retry-After` of the response.
+    retry_after = 0.0
 
     def __init__(self, code: str, message: str, status: int = 0, may_take_effect: bool = False) -> None:
         super().__init__(message)
@@ -28,7 +34,7 @@ class Declined(Error):
 
 
 class Unavailable(Error):
-    """No server completed the request in time, and the request has no effect."""
+    """No server could complete the request, and the request has no effect."""
 
 
 class OutcomeUnknown(Error):
@@ -36,7 +42,14 @@ class OutcomeUnknown(Error):
 
 
 class SessionLost(Error):
-    """The cluster has lost updates of this session. The next request begins a new one."""
+    """The session depends on updates that are lost, or that no reachable replica can get.
+
+    The next request begins a new session, which can read older data. A named session never begins again.
+    """
+
+
+class _SessionLostInDoubt(OutcomeUnknown, SessionLost):
+    """The session has ended during an update that may still take effect."""
 
 
 class LockHeld(Error):
@@ -51,8 +64,15 @@ class ReleaseUnconfirmed(Error):
     """No majority confirmed the release of a lock, so the next holder can miss the writes of this one."""
 
 
+class NotSent(Error):
+    """The server has accepted no connection."""
+
+
 def classified(error: Error, may_take_effect: bool) -> Error:
     """Returns the error with the class that tells a caller how to continue."""
     kind = {"declined": Declined, "session_lost": SessionLost}.get(error.code, Error)
-    kind = OutcomeUnknown if may_take_effect else Unavailable if error.code in PASSING else kind
+    if may_take_effect:
+        kind = _SessionLostInDoubt if kind is SessionLost else OutcomeUnknown
+    elif error.code in PASSING:
+        kind = Unavailable
     return kind(error.code, str(error), error.status, may_take_effect)

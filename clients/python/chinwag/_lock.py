@@ -53,13 +53,15 @@ class AsyncLock(AsyncWrites):
         #: When the last confirmed request was sent. The cluster starts the lease later than that.
         self._sent_at = -math.inf
         self._is_used = self._is_acquired = self._is_entered = self._is_lost = False
+        #: How often a request to join or renew was sent.
+        self._requests = 0
         self._renewal: Future[None] | None = None
         self._release: Future[None] | None = None
 
     @property
     def lost(self) -> bool:
         """Whether this object does not hold the lock: after a loss or a release, or in a forked child."""
-        if self._is_acquired and (self._remaining() <= 0 or self._loop is not loop()):
+        if self._is_acquired and (self._remaining() <= 0 or self._session.loss or self._loop is not loop()):
             self._is_lost = True
         return self._is_lost or not self._is_acquired or self._release is not None
 
@@ -126,7 +128,7 @@ class AsyncLock(AsyncWrites):
         # The first renewal can begin on the thread of the loop before `start` returns.
         self._is_acquired = True
         self._renewer = self._session.fork()
-        self._renewal = self._renewer.start(self._renew())
+        self._renewal = self._renewer.start(self._hold())
         return self
 
     async def _wait_for_turn(self, end: float) -> None:
@@ -158,6 +160,7 @@ class AsyncLock(AsyncWrites):
         watcher = None
         renew_at = -math.inf
         has_refreshed = False
+        self._session.on_loss.add(has_changed.set)
         try:
             while True:
                 timeout = max(min(end - monotonic(), self._ttl), _ATTEMPT)
@@ -173,7 +176,8 @@ class AsyncLock(AsyncWrites):
                     return False
                 if queue[0] == self.holder:
                     if self._remaining() >= self._ttl / 2 or has_refreshed:
-                        return True
+                        is_certain = bool(joined.outcome) or self._requests == 1
+                        return is_certain or await self._confirm_fence(timeout)
                     # The confirmation was late, so the lease could end before its first renewal.
                     has_refreshed = True
                     continue
@@ -184,11 +188,40 @@ class AsyncLock(AsyncWrites):
                     async with asyncio.timeout(min(renew_at, end) - monotonic()):
                         await has_changed.wait()
         finally:
+            self._session.on_loss.discard(has_changed.set)
             if watcher:
                 watcher.cancel()
 
+    async def _confirm_fence(self, timeout: float) -> bool:
+        """Checks a fencing number that is the position of a request, and leaves the queue if it is wrong.
+
+        Only the request that has joined has the right position. A server of an older version also omits the
+        outcome of a renewal, whose position exceeds the numbers of the waiters behind this one.
+        """
+        sent_at = monotonic()
+        try:
+            await self._lock(str(self.fence), timeout)
+        except Declined:
+            with suppress(Declined):
+                await self._leave(timeout)
+            return False
+        self._sent_at = sent_at
+        return self._remaining() > 0
+
+    async def _hold(self) -> None:
+        """Renews the lease until it or the holder's session is lost, and then reports the loss."""
+        renewals = asyncio.create_task(self._renew())
+        self._session.on_loss.add(renewals.cancel)
+        try:
+            await asyncio.wait([renewals])
+        finally:
+            self._session.on_loss.discard(renewals.cancel)
+            renewals.cancel()
+        if self._on_lost and not self._release:
+            threading.Thread(target=self._on_lost, name=f"loss of {self.key}", daemon=True).start()
+
     async def _renew(self) -> None:
-        while True:
+        while not self.lost:
             if self._ttl == self._holder_ttl:
                 await asyncio.sleep(self._remaining() - self._ttl * 2 / 3)
             if self.lost:
@@ -201,10 +234,9 @@ class AsyncLock(AsyncWrites):
             except Error as error:
                 self._is_lost |= error.code == "declined"
                 await asyncio.sleep(min(PAUSE, self._remaining()))
-        if self._on_lost and not self._release:
-            threading.Thread(target=self._on_lost, name=f"loss of {self.key}", daemon=True).start()
 
     async def _unlock(self, was_lost: bool) -> None:
+        was_lost |= self._session.loss is not None
         try:
             # In the holder's session, so that the next holder sees the writes of this one.
             await self._leave(max(self._remaining(), _ATTEMPT))
@@ -221,10 +253,14 @@ class AsyncLock(AsyncWrites):
         """Joins the queue or renews a waiter's place. With a `fence`, it renews the holder's lease."""
         lasts_ms = ttl_ms(self._ttl) if fence is None else self._holder_ttl_ms
         body = to_json({"lock": {**self._place, "ttl_ms": lasts_ms, "fence": fence}})
-        return await self._renewer.update(body, timeout, is_idempotent=True)
+        return await self._renewer.update(body, timeout, is_idempotent=True, on_send=self._count_request)
+
+    def _count_request(self) -> None:
+        self._requests += 1
 
     async def _leave(self, timeout: float) -> Receipt:
-        return await self._session.update(to_json({"unlock": self._place}), timeout, near=self._renewer)
+        body = to_json({"unlock": self._place})
+        return await self._session.latest().update(body, timeout, near=self._renewer, may_end=False)
 
     async def _queue(self, timeout: float = math.inf) -> list[Any]:
         reply = await self._session.query(to_json({"lookup": self.key}), timeout=timeout)
@@ -234,5 +270,5 @@ class AsyncLock(AsyncWrites):
         return self._sent_at + self._ttl - monotonic()
 
     def _loss(self) -> LockLost:
-        causes = "its lease is lost, it was released, or this process is a fork. Call `lock` again"
+        causes = "its lease or session is lost, it was released, or this process is a fork. Call `lock` again"
         return LockLost("lock_lost", f"this object does not hold the lock {self.key!r}: {causes}")

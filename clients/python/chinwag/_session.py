@@ -1,31 +1,30 @@
 """A session with any service: its tokens, the choice of a server, and the repetition of requests.
 
-Except for `fork`, `start`, `run` and `wait`, the methods run in the thread of `_loop`, so they need no locks.
+The methods from `query` on run in the thread of `_loop`, so they need no locks.
 """
 
 import asyncio
-import copy
 import io
 import json
 import math
-import os
-import re
 import ssl
 import time
 import uuid
 import weakref
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
+from collections import defaultdict
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from time import monotonic
 from typing import Any, Self, TypeVar
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import urlencode
 
 import aiohttp
 
-from ._errors import PASSING, Error, classified
+from ._errors import LOCAL, PASSING, Error, NotSent, SessionLost, classified
 from ._loop import Loop, loop, result
-from ._types import Receipt, checked, list_of, seconds
+from ._servers import RESTART_TIME, Failures, Server, Servers, timeline_of
+from ._types import Receipt, checked, seconds
 
 T = TypeVar("T")
 Tokens = frozenset[str]
@@ -33,23 +32,23 @@ Tokens = frozenset[str]
 #: Seconds between two attempts.
 PAUSE = 0.1
 
-#: Seconds after which a request fails if no server accepts a connection. A restart takes less.
-_REFUSED = 5.0
-
 #: A server gets this many tries in a row after broken connections, because each can be a stale one.
 _STALE_MAX = 16
 
 #: Seconds without any sign of a server that follows changes. It gives one every 15 seconds.
 _SILENCE = 25.0
 
+#: Seconds without any response after which a watch with several servers pings its own.
+_WATCH_PATIENCE = 2.0
+
 #: Seconds for which a watcher stays at an isolated server after it has found no better one.
 _ISOLATED_STAY = 10.0
 
-#: Seconds between two probes of the preferred servers, and the limit if they fail again after each return.
+#: Seconds between two probes of the preferred servers, and the limit if they hang again after each return.
 _PROBE_PAUSE, _PROBE_PAUSE_MAX = 1.0, 60.0
 
-#: Seconds in which a server must show that it still serves the timeline of the session.
-_TIMELINE_WAIT = 2.0
+#: Seconds in which a server must show that it can serve the session, or its timeline.
+_CHECK_TIME = 2.0
 
 #: A query of the store that reads nothing, but needs everything that the session has seen.
 EMPTY_QUERY = b'{"read":[]}'
@@ -61,62 +60,63 @@ _TOKENS_MAX = 32
 _KEY_NUMBER_MAX = 2**30 - 1
 
 
-class _NotSent(Error):
-    """The server has accepted no connection."""
-
-
 class Session:
-    def __init__(
-        self,
-        urls: str | Iterable[str],
-        token: str | None,
-        session: str | None,
-        timeout: float,
-        ca: Any,
-        service_version: int | None,
-    ) -> None:
-        self.urls = [_base(url) for url in list_of("urls", [urls] if isinstance(urls, str) else urls, str)]
-        if not self.urls:
-            raise ValueError('`urls` is empty: name a server, such as "http://localhost:8080"')
-        if token is not None and not (checked("token", token, str) and token.isprintable()):
-            raise ValueError("`token` is empty or has a line break: pass the secret alone, or None")
+    """A session never forgets a token. If it is lost, it fails for good, and a successor takes its place."""
+
+    def __init__(self, servers: Servers, token: str | None, timeout: float) -> None:
+        self._servers = servers
         self.timeout = seconds("timeout", timeout)
+        self._is_named = token is not None
         #: Responses that arrive at the same time bring different tokens.
-        self.seen = frozenset(filter(None, checked("session", session or "", str).split(",")))
+        self.seen = Tokens() if token is None else Tokens(checked("session", token, str).split(",")) - {""}
         self.is_blocking = False
-        self._headers = {"Authorization": f"Bearer {token}"} if token else {}
-        # The version never comes from a server, because an upgraded one would give requests a new meaning.
-        version = "kv" if service_version is None else checked("service_version", service_version, int)
-        self._headers["Chinwag-Service-Version"] = str(version)
-        self._tls = True if ca is None else _trusting(os.fspath(ca))
-        #: The index of the server at which requests begin.
-        self._current = 0
+        #: The reason for which the session has ended.
+        self.loss: Error | None = None
+        self._successor: Session | None = None
+        #: The server at which requests begin.
+        self._current = servers.first()
         self._probe_pause = _PROBE_PAUSE
         self._returned_at = -math.inf
-        self._loop: Loop | None = None
+        self._enter(None)
 
-    def fork(self) -> Self:
-        """Returns a session that continues from here on its own."""
-        other = copy.copy(self)
-        other._loop = None
+    def sibling(self, token: str | None, timeout: float | None = None) -> "Session":
+        """Returns another session with the same servers. With a token, it is a named one."""
+        other = Session(self._servers, token, self.timeout if timeout is None else timeout)
+        other.is_blocking, other._loop = self.is_blocking, self._loop
         return other
 
-    def named(self, token: str, timeout: float | None) -> Self:
-        """Returns a session that continues the one of `token`."""
-        other = self.fork()
-        other.seen = frozenset(filter(None, checked("token", token, str).split(",")))
-        other.timeout = self.timeout if timeout is None else seconds("timeout", timeout)
+    def fork(self) -> "Session":
+        """Returns a named session that continues from here on its own."""
+        other = self.sibling(",".join(self.seen))
+        other._current = self._current
         return other
+
+    def latest(self) -> "Session":
+        """Returns this session, or the one that has replaced it."""
+        session = self
+        while session._successor:
+            session = session._successor
+        return session
+
+    def check(self) -> None:
+        """Raises `SessionLost` if the session has ended."""
+        if self.loss:
+            raise classified(self.loss, False)
 
     def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Begins work in the thread of the loop."""
         if self._loop is not (own := loop()):
-            # The child of a fork continues the session, but must not use the keys of its parent.
-            self._idle_series: list[tuple[str, int]] = []
-            self._merging = asyncio.Lock()
-            self._is_probing = False
-            self._loop = own
+            self._servers.enter(own)
+            self._enter(own)
         return own.start(work)
+
+    def _enter(self, own: Loop | None) -> None:
+        """Makes the state that belongs to one loop. The child of a fork has another loop than its parent."""
+        #: Functions that the thread of the loop calls when the session ends.
+        self.on_loss: set[Callable[[], object]] = set()
+        self._merging: dict[Server, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._is_probing = False
+        self._loop = own
 
     async def wait(self, future: Future[T]) -> T:
         return await result(future, self.is_blocking)
@@ -131,50 +131,64 @@ class Session:
 
     async def query(self, body: bytes, fresh: bool = False, timeout: float = math.inf) -> Any:
         headers = {"Chinwag-Fresh": "true"} if fresh else {}
-        return await self._repeat(lambda url: self._ask(url, "query", body, headers), timeout)
+        return await self._repeat(lambda server: self._ask(server, "query", body, headers), timeout)
 
     async def replicas(self) -> Any:
-        return await self._repeat(lambda url: self._ask(url, "replicas"))
+        return await self._repeat(lambda server: self._ask(server, "replicas"))
 
     async def update(
-        self, body: bytes, timeout: float = math.inf, is_idempotent: bool = False, near: Self | None = None
+        self,
+        body: bytes,
+        timeout: float = math.inf,
+        is_idempotent: bool = False,
+        near: Self | None = None,
+        may_end: bool = True,
+        on_send: Callable[[], object] = lambda: None,
     ) -> Receipt:
-        """Applies an update once, unless it `is_idempotent`. It begins at the server of `near`."""
+        """Applies an update once, unless it `is_idempotent`. It begins at the server of `near`.
+
+        A caller that would not pass on `SessionLost` clears `may_end`, so that the next request reports it.
+        """
         # A key acknowledges the lower numbers of its series, so each update in progress needs its own series.
-        name, number = self._idle_series.pop() if self._idle_series else (uuid.uuid4().hex, 0)
+        idle_series = self._servers.idle_series
+        name, number = idle_series.pop() if idle_series else (uuid.uuid4().hex, 0)
         headers = {}
         sent = covered = Tokens()
         is_in_doubt = False
 
-        async def attempt(url: str) -> Any:
+        async def attempt(server: Server) -> Any:
             nonlocal sent, covered, is_in_doubt, number
             # With another token or time, the request is another update. So no earlier one may be in effect.
             was_in_doubt = is_in_doubt
             # An idempotent one begins again, because only a server that is cut off may satisfy its token.
             if not was_in_doubt or is_idempotent:
-                covered = await self._tokens()
-                sent = Tokens([await self._token(url, covered)])
+                covered = await self._tokens(server)
+                sent = Tokens([await self._token(server, covered)])
                 number += 1
                 headers["Idempotency-Key"] = f"{name};n={number}"
                 headers["Chinwag-Time"] = str(time.time_ns() // 1_000_000)
+            else:
+                await self._token(server, covered)  # The update must not reach a server of another timeline.
             is_in_doubt = True
+            on_send()
             try:
-                response = await self._open(url, "update", sent, body, headers, covered, not is_idempotent)
+                response = await self._open(server, "update", sent, body, headers, covered, not is_idempotent)
                 if is_idempotent:
                     self._replace(covered, response.headers.get("Chinwag-Session"))
-                return await _json(url, response)
+                return await _json(server.url, response)
             except Error as error:
-                is_in_doubt = was_in_doubt or error.may_take_effect
+                # All attempts of an ordered update have one outcome, so a refusal decides the earlier ones.
+                is_in_doubt = error.may_take_effect or (was_in_doubt and error.code != "declined")
                 if error.code == "token_expired" and not is_in_doubt:
                     raise Error("timeout", str(error), error.status) from None
                 raise
 
         try:
-            reply = await self._repeat(attempt, timeout, lambda: is_in_doubt, near)
+            reply = await self._repeat(attempt, timeout, lambda: is_in_doubt, near, may_end)
             is_in_doubt = False
         finally:
             if not is_in_doubt and number < _KEY_NUMBER_MAX // 2:
-                self._idle_series.append((name, number))
+                idle_series.append((name, number))
         position = reply.get("position")
         return Receipt(reply["id"], None if position is None else int(position), reply.get("outcome"))
 
@@ -183,62 +197,72 @@ class Session:
 
         It continues at the next server if the connection ends, or if the server reports that it is isolated.
         """
-        index, failures, is_connected = self._current, 0, True
-        left_at: dict[str, float] = {}
+        server, moves, is_connected = self._current, 0, True
+        failures = Failures(self._servers)
+        left_at: dict[Server, float] = {}
         while True:
-            url = self.urls[index % len(self.urls)]
             is_isolated = False
             try:
-                async for name, data in self._events(url, selection, since):
+                async for name, data in self._events(server, selection, since, failures.patience(server)):
                     if name == "message":
                         if data["position"]:
-                            await self._keep_timeline(url, data["position"])
-                        failures = 0
+                            await self._keep_timeline(server, data["position"])
+                        moves, failures = 0, Failures(self._servers)
                         earlier, since = since or "", data["position"]
                         if since:
                             self._replace(Tokens([earlier.partition("-")[0]]), since.partition("-")[0])
                         yield data
                     elif name in ("isolated", "connected"):
+                        failures.last.pop(server, None)
                         is_isolated = name == "isolated"
                         if is_isolated == is_connected:
                             is_connected = not is_isolated
-                            lost = {"kind": "disconnected", "reason": f"{url} has no contact with a majority"}
+                            reason = f"{server.url} has no contact with a majority"
+                            lost = {"kind": "disconnected", "reason": reason}
                             yield lost if is_isolated else {"kind": "connected"}
-                    if is_isolated and len(self.urls) > 1 and monotonic() > left_at.get(url, -math.inf):
-                        left_at[url] = monotonic() + _ISOLATED_STAY
+                    has_choice = len(self._servers.all) > 1
+                    if is_isolated and has_choice and monotonic() > left_at.get(server, -math.inf):
+                        left_at[server] = monotonic() + _ISOLATED_STAY
                         break
             except Error as error:
-                if error.code not in PASSING:
-                    raise classified(error, False) from None
+                failures.add(server, error)
+                if witness := server if error.code == "session_lost" else failures.witness_of_loss():
+                    await self._end_if_refused(witness, _CHECK_TIME)
+                self.check()
+                if final := failures.final_refusal() if error.code in PASSING | LOCAL else error:
+                    raise classified(final, False) from None
                 if is_connected:
                     is_connected = False
                     yield {"kind": "disconnected", "reason": str(error)}
-            index, failures = index + 1, failures + 1
-            await asyncio.sleep(PAUSE * min(failures, 10))
+
+            moves += 1
+            await asyncio.sleep(PAUSE * min(1 + moves // len(self._servers.all), 10))
+            while failures.retry_at(server := self._servers.after(server)) > monotonic() and not self.loss:
+                await asyncio.sleep(PAUSE)
 
     async def _events(
-        self, url: str, selection: dict[str, str], since: str | None
+        self, server: Server, selection: dict[str, str], since: str | None, patience: float
     ) -> AsyncIterator[tuple[str, Any]]:
         """Yields `connected`, and then the name and data of each event. A comment has the empty name."""
         path = "watch?" + urlencode({**selection, "since": since} if since else selection)
-        share = min(self.timeout / len(self.urls), _SILENCE)
-        with _translated(url):
-            async with asyncio.timeout(share):
-                # A position takes the place of the session.
-                response = await self._open(url, path, Tokens() if since else await self._tokens())
+        share = min(self.timeout / len(self._servers.all), _SILENCE)
+        async with self._limit(server, share, patience):
+            # A position takes the place of the session.
+            response = await self._open(server, path, Tokens() if since else await self._tokens(server))
+        with _translated(server.url):
             async with response:
                 yield "connected", None
                 # A replica that lacks updates of the session sends only comments, and never the first event.
                 first_event_by = math.inf if since else monotonic() + share
                 name = "message"
-                async for lines in _lines(url, response):
+                async for lines in self._lines(server, response):
                     for field, colon, value in (line.partition(b":") for line in lines):
                         if field == b"event":
                             name = value.decode().strip()
                         elif field == b"data" and name == "failed":
-                            error = failure(url, 500, value)
+                            error = failure(server.url, 500, value)
                             if error.code == "session_lost":
-                                await self._keep_timeline(url)
+                                await self._keep_timeline(server)
                             raise error
                         elif field == b"data":
                             if name == "message":
@@ -249,65 +273,143 @@ class Session:
                             if colon and monotonic() > first_event_by:
                                 raise TimeoutError
                             yield "", None
-        raise Error("no_answer", f"{url} has ended the watch")
+        raise Error("no_answer", f"{server.url} has ended the watch")
+
+    async def _lines(self, server: Server, response: aiohttp.ClientResponse) -> AsyncIterator[list[bytes]]:
+        rest = bytearray()
+        while True:
+            async with self._limit(server, _SILENCE, _WATCH_PATIENCE):
+                part = await response.content.readany()
+            if not part:
+                return
+            rest += part
+            if b"\n" in part:
+                *lines, last = bytes(rest).split(b"\n")
+                rest = bytearray(last)
+                yield lines
 
     async def _repeat(
         self,
-        attempt: Callable[[str], Awaitable[T]],
+        attempt: Callable[[Server], Awaitable[T]],
         timeout: float = math.inf,
         is_in_doubt: Callable[[], bool] = lambda: False,
         near: Self | None = None,
+        may_end: bool = True,
     ) -> T:
-        """Tries the servers in turn, until one completes the request or refuses it for good."""
+        """Tries the servers in turn, until one completes the request or waiting is of no use."""
         timeout = min(timeout, self.timeout)
         reached_at = monotonic()
         end = reached_at + timeout
-        first = index = (near or self)._current
+        first = server = (near or self)._current
+        failures = Failures(self._servers)
+        rounds = 0
+
         self._probe_later()
-        reported: Error | None = None
-        broken = 0
+        for preferred in self._servers.before(first):
+            if preferred.is_silent:
+                preferred.ping()
+
         while True:
-            url = self.urls[index % len(self.urls)]
             try:
-                with _translated(url):
+                if monotonic() >= failures.retry_at(server) or self.loss:
                     # A server that hangs must leave time for the others.
-                    async with asyncio.timeout(min(end - monotonic(), timeout / len(self.urls))):
-                        reply = await attempt(url)
-                self._move(first, index % len(self.urls))
-                return reply
+                    share = min(end - monotonic(), timeout / len(self._servers.all))
+                    async with self._limit(server, share, failures.patience(server)):
+                        reply = await _reconnecting(attempt, server)
+                    self._move(first, server, failures)
+                    return reply
             except Error as error:
-                if error.code not in PASSING:
-                    self._move(first, index % len(self.urls))
-                    raise classified(error, is_in_doubt()) from None
-                is_refused = isinstance(error, _NotSent)
-                if not is_refused:
+                if error.code == "session_lost" and may_end:
+                    self._end(server, error)
+                if self.loss or error.code not in PASSING | LOCAL:
+                    self._move(first, server, failures)
+                    raise classified(self.loss or error, is_in_doubt()) from None
+                if not isinstance(error, NotSent):
                     reached_at = monotonic()
-                # The words of a server tell more than a timeout, and both more than a refused connection.
-                if not reported or error.status or not (is_refused or reported.status):
-                    reported = error
-                broken += 1
-                if broken < _STALE_MAX and error.code == "no_answer" and not error.status and not is_refused:
-                    continue
-            index, broken = index + 1, 0
-            rounds, rest = divmod(index - first, len(self.urls))
-            pause = 0 if rest else PAUSE * min(rounds, 5)
-            are_all_gone = not rest and monotonic() > reached_at + _REFUSED
-            if (are_all_gone and not is_in_doubt()) or monotonic() + pause >= end:
-                raise classified(reported, is_in_doubt())
+                failures.add(server, error)
+
+            if not self._is_named and (witness := failures.witness_of_loss()):
+                self._move(first, witness, failures)
+                if may_end and is_in_doubt():
+                    await self._end_if_refused(witness, min(end - monotonic(), _CHECK_TIME))
+                elif may_end:
+                    self._end(witness, failures.last[witness])
+                raise classified(self.loss or failures.last[witness], is_in_doubt())
+            if refusal := failures.final_refusal():
+                raise classified(refusal, is_in_doubt())
+
+            server = self._servers.after(server)
+            rounds += server is first
+            pause = PAUSE * min(rounds, 3) if server is first else 0
+            retry_times = [failures.retry_at(one) for one in self._servers.all]
+            is_too_late = max(monotonic() + pause, min(retry_times)) >= end
+            do_all_refuse = server is first and all(isinstance(e, NotSent) for e in failures.last.values())
+            are_all_gone = do_all_refuse and monotonic() > reached_at + RESTART_TIME
+            if failures.reported and (is_too_late or (are_all_gone and not is_in_doubt())):
+                raise classified(failures.reported, is_in_doubt())
             await asyncio.sleep(pause)
 
-    def _move(self, old: int, new: int) -> None:
+    @asynccontextmanager
+    async def _limit(self, server: Server, timeout: float, patience: float) -> AsyncIterator[None]:
+        """Ends the wait for a server after a time, if the server is silent, or if the session ends."""
+
+        def interrupt() -> None:
+            if not limit.expired():
+                limit.reschedule(0)
+
+        async def interrupt_at_silence() -> None:
+            await self._servers.silence(server, patience)
+            interrupt()
+
+        self.check()
+        with _translated(server.url):
+            async with asyncio.timeout(timeout) as limit:
+                watchdog = asyncio.create_task(interrupt_at_silence()) if len(self._servers.all) > 1 else None
+                self.on_loss.add(interrupt)
+                try:
+                    yield
+                finally:
+                    self.on_loss.discard(interrupt)
+                    if watchdog:
+                        watchdog.cancel()
+
+    def _end(self, witness: Server, cause: Error) -> None:
+        """Ends a session that is not named, and tells all its users. The next one begins at `witness`."""
+        if self._is_named or self.loss:
+            return
+        successor = self.sibling(None)
+        successor._current = witness
+        message = f"the session has ended, and the next request begins a new one. {witness.url} says: {cause}"
+        self.loss, self._successor = SessionLost("session_lost", message, cause.status), successor
+        for tell in list(self.on_loss):
+            tell()
+
+    async def _end_if_refused(self, witness: Server, timeout: float) -> None:
+        """Ends the session if a server also refuses its tokens. The position of a watch and the token of an
+        update can depend on more than the session does."""
+        if self._is_named:
+            return
+        try:
+            async with self._limit(witness, timeout, timeout):
+                await self._token(witness, await self._tokens(witness))
+        except Error as error:
+            if error.code in ("dependency_unreachable", "session_lost"):
+                self._end(witness, error)
+
+    def _move(self, old: Server, new: Server, failures: Failures) -> None:
         """Lets later requests begin at a server that has done better. A failure alone is no reason to move,
         because a server without a majority can be the only one that has the updates of the session."""
-        if old != new and old == self._current:
-            has_relapsed = monotonic() < self._returned_at + _PROBE_PAUSE_MAX
+        if old is not new and old is self._current:
+            # An early return is costly only if the server answers probes, but lets requests wait.
+            has_hung = failures.last[old].code in ("timeout", "outcome_unknown") and not old.is_silent
+            has_relapsed = has_hung and monotonic() < self._returned_at + _PROBE_PAUSE_MAX
             self._probe_pause = min(2 * self._probe_pause, _PROBE_PAUSE_MAX) if has_relapsed else _PROBE_PAUSE
             self._current = new
             self._probe_later()
 
     def _probe_later(self) -> None:
-        """Probes the preferred servers beside the requests, for as long as the client exists."""
-        if self._current and not self._is_probing:
+        """Probes the preferred servers beside the requests, for as long as the session is in use."""
+        if self._servers.before(self._current) and not self._is_probing and not self.loss:
             self._is_probing = True
             alive = weakref.ref(self)
 
@@ -318,56 +420,62 @@ class Session:
             asyncio.get_running_loop().call_later(self._probe_pause, probe)
 
     async def _probe(self) -> None:
-        for index, url in enumerate(self.urls[: self._current]):
+        for server in self._servers.before(self._current):
             with suppress(TimeoutError):
                 try:
-                    async with asyncio.timeout(2 * _PROBE_PAUSE):
-                        tokens = await self._tokens()
-                        await _json(url, await self._open(url, "query", tokens, EMPTY_QUERY, adopts=False))
+                    async with asyncio.timeout(_CHECK_TIME):
+                        await self.fork()._ask(server, "query", EMPTY_QUERY)
                 except Error as error:
                     # Another service than the store refuses the query, which shows that its server answers.
                     if error.code != "invalid_request":
                         continue
-                self._current, self._returned_at = index, monotonic()
+                self._current, self._returned_at = server, monotonic()
                 break
         self._is_probing = False
-        self._probe_later()
+        if not self._is_named:  # There can be many named sessions, so only their requests cause probes.
+            self._probe_later()
 
-    async def _tokens(self) -> Tokens:
-        """Returns few tokens that cover the session. A server merges them if there are too many."""
+    async def _tokens(self, server: Server) -> Tokens:
+        """Returns few tokens that cover the session. The server merges them if there are too many."""
         if len(self.seen) <= _TOKENS_MAX:
             return self.seen
 
         async def merge(part: Tokens) -> str:
-            token = await self._repeat(lambda url: self._token(url, part), self.timeout / len(self.urls))
+            token = await self._token(server, part)
             self._replace(part, token)
             return token
 
-        async with self._merging:
+        async with self._merging[server]:
             tokens = list(self.seen)
             while len(tokens) > _TOKENS_MAX:
                 parts = (Tokens(tokens[at : at + _TOKENS_MAX]) for at in range(0, len(tokens), _TOKENS_MAX))
-                tokens = await asyncio.gather(*map(merge, parts))
+                merges = [asyncio.create_task(merge(part)) for part in parts]
+                try:
+                    tokens = await asyncio.gather(*merges)
+                finally:
+                    for task in merges:
+                        task.cancel()
             return Tokens(tokens)
 
-    async def _token(self, url: str, sent: Tokens) -> str:
+    async def _token(self, server: Server, sent: Tokens) -> str:
         """Returns a token for `sent` and for all values that this server has.
 
         The session does not adopt it, because it would then depend on this server even if the update fails.
         """
-        response = await self._open(url, "session", sent, adopts=False)
-        with _translated(url):
+        response = await self._open(server, "session", sent, adopts=False)
+        with _translated(server.url):
             await response.read()
         if "Chinwag-Session" not in response.headers:
-            raise failure(url, response.status, b"")
+            raise failure(server.url, response.status, b"")
         return response.headers["Chinwag-Session"]
 
-    async def _ask(self, url: str, path: str, body: Any = None, headers: dict[str, str] = {}) -> Any:
-        return await _json(url, await self._open(url, path, await self._tokens(), body, headers))
+    async def _ask(self, server: Server, path: str, body: Any = None, headers: dict[str, str] = {}) -> Any:
+        response = await self._open(server, path, await self._tokens(server), body, headers)
+        return await _json(server.url, response)
 
     async def _open(
         self,
-        url: str,
+        server: Server,
         path: str,
         sent: Tokens,
         body: Any = None,
@@ -376,19 +484,15 @@ class Session:
         adopts: bool = True,
     ) -> aiohttp.ClientResponse:
         """Returns a successful response with its body unread. `sent` stands for the tokens `covered`."""
-        headers = {**self._headers, **headers, "Chinwag-Session": ",".join(sent)}
+        headers = {**headers, "Chinwag-Session": ",".join(sent)}
         method = "GET" if body is None else "POST"
         body = io.BytesIO(body) if isinstance(body, bytes) else body  # aiohttp warns of long `bytes`.
-        with _translated(url):
-            response = await loop().http.request(
-                method, f"{url}/v1/{path}", data=body, headers=headers, ssl=self._tls, allow_redirects=False
-            )
+        with _translated(server.url):
+            response = await server.request(method, path, body, headers)
             token = response.headers.get("Chinwag-Session")
             try:
-                if response.status == 410:
-                    await self._keep_timeline(url)
-                elif token and sent:
-                    await self._keep_timeline(url, token, may_take_effect=method == "POST")
+                if token or response.status == 410:
+                    await self._keep_timeline(server, token, may_take_effect=method == "POST")
             except BaseException:
                 response.close()
                 raise
@@ -396,42 +500,38 @@ class Session:
                 self._replace(sent | covered, token)
             if response.status == 200:
                 return response
-            error = failure(url, response.status, await response.read())
-        if error.code == "session_lost":
-            self.seen -= sent | covered
+            error = failure(server.url, response.status, await response.read())
+        if (delay := response.headers.get("Retry-After", "")).isdecimal():
+            error.retry_after = float(delay)
         raise error
 
-    async def _keep_timeline(self, url: str, token: str = "", may_take_effect: bool = False) -> None:
-        """Refuses a server of another timeline, as long as some server has that of the session."""
-        own = set(map(_timeline, self.seen))
-        others = [other for other in self.urls if other != url]
-        if not own or not others or (_timeline(token) if token else await self._timeline_at(url)) in own:
+    async def _keep_timeline(
+        self, server: Server, token: str | None = None, may_take_effect: bool = False
+    ) -> None:
+        """Refuses a server that runs beside the cluster of the session. `token` comes from that server."""
+        if len(self._servers.all) == 1:
             return
-        if own.intersection(await asyncio.gather(*map(self._timeline_at, others))):
-            message = f"{url} serves another timeline than this session: run `chinwag doctor`"
-            raise Error("no_cluster", message, 503, may_take_effect)
-
-    async def _timeline_at(self, url: str) -> str | None:
-        with suppress(Error), _translated(url):
-            async with (
-                asyncio.timeout(min(_TIMELINE_WAIT, self.timeout / len(self.urls) / 3)),
-                loop().http.get(
-                    f"{url}/v1/session", headers=self._headers, ssl=self._tls, allow_redirects=False
-                ) as response,
-            ):
-                if response.status == 200 and "Chinwag-Session" in response.headers:
-                    return _timeline(response.headers["Chinwag-Session"])
-        return None
+        found = timeline_of(token) if token else await server.timeline(_CHECK_TIME)
+        timeout = min(_CHECK_TIME, self.timeout / len(self._servers.all) / 3)
+        if not await self._servers.may_use(server, found, self.seen, timeout):
+            remedy = "run `chinwag doctor`, and make a new client if the restore was intended"
+            message = f"{server.url} serves another timeline than this session: {remedy}"
+            raise Error("other_timeline", message, 503, may_take_effect)
 
     def _replace(self, earlier: Tokens, token: str | None) -> None:
         if token:
             self.seen = (self.seen - earlier) | {token}
 
 
-def _timeline(token: str) -> str:
-    """Returns the varint that follows the signature of a token. The first timeline has none."""
-    found = re.match("cw[1357].{65}((?:[89a-f].)*..)", token)
-    return found[1] if found else ""
+async def _reconnecting(attempt: Callable[[Server], Awaitable[T]], server: Server) -> T:
+    """Makes an attempt, and repeats it at the same server if its connection breaks."""
+    for _ in range(_STALE_MAX - 1):
+        try:
+            return await attempt(server)
+        except Error as error:
+            if error.code != "no_answer" or error.status or isinstance(error, NotSent):
+                raise
+    return await attempt(server)
 
 
 def failure(url: str, status: int, content: bytes) -> Error:
@@ -453,7 +553,7 @@ def _translated(url: str) -> Iterator[None]:
         yield
     except aiohttp.ClientConnectorError as problem:
         remedy = "check `ca`" if isinstance(problem, ssl.CertificateError) else "check the URL and the server"
-        raise _NotSent("no_answer", f"cannot connect to {url}: {problem.os_error}: {remedy}") from None
+        raise NotSent("no_answer", f"cannot connect to {url}: {problem.os_error}: {remedy}") from None
     except TimeoutError:
         causes = "it may hang, or lack a majority or the updates of this session"
         raise Error("timeout", f"{url} has not completed the request in time: {causes}", 0, True) from None
@@ -464,36 +564,3 @@ def _translated(url: str) -> Iterator[None]:
 async def _json(url: str, response: aiohttp.ClientResponse) -> Any:
     with _translated(url):
         return json.loads(await response.read())
-
-
-async def _lines(url: str, response: aiohttp.ClientResponse) -> AsyncIterator[list[bytes]]:
-    rest = bytearray()
-    while True:
-        with _translated(url):
-            async with asyncio.timeout(_SILENCE):
-                part = await response.content.readany()
-        if not part:
-            return
-        rest += part
-        if b"\n" in part:
-            *lines, last = bytes(rest).split(b"\n")
-            rest = bytearray(last)
-            yield lines
-
-
-def _base(url: str) -> str:
-    """Returns the URL before `/v1`. A proxy can offer the API below a path of its own."""
-    parts = urlsplit(url)
-    is_http = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
-    if not is_http or parts.query or parts.fragment or parts.username or "," in parts.netloc:
-        raise ValueError(f'{url!r} is not the URL of a server: write it like "http://localhost:8080"')
-    return url.rstrip("/").removesuffix("/v1")
-
-
-def _trusting(path: str) -> ssl.SSLContext:
-    try:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(path)
-        return context
-    except OSError as problem:
-        raise ValueError(f"`ca` must name a file with certificates in PEM: {path!r}: {problem}") from None

@@ -71,6 +71,9 @@ class _Stream(Generic[E]):
         self.close()
 
     async def _take(self, is_blocking: bool) -> E | None:
+        if self._session.loss and not self._is_closed:
+            self._source = None
+            self._session.check()
         while not self._ready and not self._is_closed:
             if self._loop is not loop():  # At first, and after a fork.
                 self._loop, self._next = loop(), None

@@ -3,11 +3,12 @@
 
 import { webcrypto } from "node:crypto";
 import { createInterface } from "node:readline";
-import { Client } from "../../../../../clients/typescript/index.js";
+import { Client, SessionLostError } from "../../../../../clients/typescript/index.js";
 
 // Node.js 18 lacks this global.
 globalThis.crypto ??= webcrypto;
 
+/** Returns a client with a named session, because the checks allow no new beginning. */
 function connect({ urls, token, seconds }, session = "") {
   return new Client(urls, { token, session, timeoutMs: 1000 * seconds });
 }
@@ -45,10 +46,12 @@ async function answer(order) {
   try {
     const result = await resultOf(order);
     objects.set(id, result);
-    const isObject = ["connect", "lock", "watch", "subscribe"].includes(call);
+    const isObject = ["connect", "with_session", "lock", "watch", "subscribe"].includes(call);
     console.log(JSON.stringify({ id, result: isObject ? null : (result ?? null) }, plain));
-  } catch ({ name, message }) {
-    const error = { TypeError: "Invalid", ChinwagError: "Error" }[name] ?? name.replace(/Error$/, "");
+  } catch (problem) {
+    const { name, message, mayTakeEffect } = problem;
+    let error = { TypeError: "Invalid", ChinwagError: "Error" }[name] ?? name.replace(/Error$/, "");
+    if (problem instanceof SessionLostError && mayTakeEffect) error = `SessionLost and ${error}`;
     console.log(JSON.stringify({ id, error, message }));
   }
 }

@@ -14,10 +14,11 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).parents[5] / "clients" / "python"))
 
-from chinwag import AsyncClient, Client, Error
+from chinwag import AsyncClient, Client, Error, OutcomeUnknown, SessionLost
 
 
 def connect(order, session=""):
+    """Returns a client with a named session, because the checks allow no new beginning."""
     return Client(order["urls"], token=order["token"], session=session, timeout=order["seconds"])
 
 
@@ -76,9 +77,12 @@ def serve_calls(is_async):
     async def answer(id, on, call, args, options):
         try:
             objects[id] = await result_of(on, call, args, options)
-            reply = {"result": None if call in ("connect", "lock", "watch", "subscribe") else objects[id]}
+            is_object = call in ("connect", "with_session", "lock", "watch", "subscribe")
+            reply = {"result": None if is_object else objects[id]}
         except Exception as error:
             kind = "Invalid" if isinstance(error, ValueError) else type(error).__name__
+            if isinstance(error, SessionLost) and isinstance(error, OutcomeUnknown):
+                kind = "SessionLost and OutcomeUnknown"
             reply = {"error": kind, "message": str(error)}
         with printing:
             print(json.dumps({"id": id, **reply}, default=plain), flush=True)
