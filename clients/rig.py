@@ -75,7 +75,7 @@ class Door:
         self.state, self.requests = "dead", 0
         #: If set, the door awaits this function before it passes on a reply.
         self.before_reply = None
-        #: For each path, the statuses, bodies and further headers with which the door answers the next requests.
+        #: For each path, the statuses, bodies and headers with which the door answers the next requests.
         self.responses = {}
         self._stack, self._replica = stack, replica
         self._server, self._writers, self._stale, self._routes = None, [], [], {}
