@@ -1,6 +1,7 @@
 """The methods of a client. `_blocking` offers them to threads, and `_session` sends their requests."""
 
 import asyncio
+import copy
 import os
 import random
 from collections.abc import AsyncIterator, Callable, Iterable
@@ -9,6 +10,7 @@ from typing import Any, Self, TypeVar
 
 from ._errors import Declined, Error
 from ._lock import AsyncLock
+from ._servers import Servers
 from ._session import PAUSE, Session
 from ._types import Entry, Item, Receipt, Replica, TooLarge
 from ._types import checked, item_of, list_of, texts, to_json, values_of
@@ -30,7 +32,7 @@ class AsyncClient(AsyncWrites):
         urls: str | Iterable[str],
         *,
         token: str | None = None,
-        session: str = "",
+        session: str | None = None,
         timeout: float = 30.0,
         ca: str | os.PathLike[str] | None = None,
         service_version: int | None = None,
@@ -38,16 +40,32 @@ class AsyncClient(AsyncWrites):
         """Uses the first of these servers that can serve the session.
 
         `token` is the secret of the client, if the server wants one. `session` continues another session:
-        it is that one's attribute `session`. After `timeout`, a request fails. `ca` names a file with the
+        see `with_session`. After `timeout`, a request fails. `ca` names a file with the
         certificates that the client trusts in place of those of the system. Every service but the store
         needs `service_version`: the `Service::VERSION` for which this program was written.
         """
-        self._session = Session(urls, token, session, timeout, ca, service_version)
+        self._last_session = Session(Servers(urls, token, ca, service_version), session, timeout)
+
+    @property
+    def _session(self) -> Session:
+        """The present session. A call of several requests keeps it, and checks it between them."""
+        self._last_session = session = self._last_session.latest()
+        return session
 
     @property
     def session(self) -> str:
         """Stands for everything that this session has seen. Another client can continue with it."""
         return ",".join(self._session.seen)
+
+    def with_session(self, token: str, *, timeout: float | None = None) -> Self:
+        """Returns a client that continues another session: `token` is that one's attribute `session`, or "".
+
+        The client never gives up such a named session. It is cheap, because it shares the connections of
+        this one, and its knowledge of which server works.
+        """
+        other = copy.copy(self)
+        other._last_session = self._session.sibling(checked("token", token, str), timeout)
+        return other
 
     async def update(self, operation: Any) -> Receipt:
         """Sends an update of any service in its JSON form, and returns when it is on disk."""
@@ -73,12 +91,13 @@ class AsyncClient(AsyncWrites):
         replicas = (await self._session.run(self._session.replicas()))["replicas"]
         return [Replica(one["replica"], one["answers"], one["has_session"]) for one in replicas]
 
-    async def get(self, key: str, *, fresh: bool = False) -> list[Any]:
-        """Returns the values of a key: none, one, or several after concurrent writes."""
-        return values_of((await self.query({"get": checked("key", key, str)}, fresh=fresh))["values"])
+    async def get(self, key: str, *, fresh: bool = False) -> Any:
+        """Returns the value of a key, or `None`. Of concurrent values, all replicas choose the same one."""
+        value = (await self.query({"get": checked("key", key, str)}, fresh=fresh))["value"]
+        return None if value is None else values_of([value])[0]
 
     async def lookup(self, key: str, *, fresh: bool = False) -> Entry:
-        """Returns the values of a key with their version and a context for a write, also if it is absent."""
+        """Returns all values of a key with their version and a context for a write, also if it is absent."""
         reply = await self._query({"read": [checked("key", key, str)]}, fresh)
         for item in map(item_of, reply["answer"]["items"]):
             return Entry(item.values, item.version, item.ttl, reply["context"])
@@ -107,10 +126,11 @@ class AsyncClient(AsyncWrites):
 
     async def scan(self, prefix: str = "") -> AsyncIterator[Item]:
         """Yields all keys that begin with `prefix`. Each page can come from a later state."""
-        selection = texts(prefix=prefix)
+        session, selection = self._session, texts(prefix=prefix)
         while page := (await self.query({"scan": selection}))["items"]:
             for item in page:
                 yield item_of(item)
+            session.check()
             selection["after"] = page[-1]["key"]
 
     async def entries(self, prefix: str = "") -> AsyncIterator[tuple[str, list[Any]]]:
@@ -120,13 +140,14 @@ class AsyncClient(AsyncWrites):
 
     async def elements(self, key: str) -> AsyncIterator[Any]:
         """Yields the set, map or list of a key in pages. Each page has the form of a value of `get`."""
-        selection = texts(key=key)
+        session, selection = self._session, texts(key=key)
         while True:
             page = (await self.query({"elements": selection}))["elements"]
             for part in values_of(page["values"]):
                 yield part
             if page["next"] is None:
                 return
+            session.check()
             selection["after"] = page["next"]
 
     async def delete_all(self) -> Receipt:
@@ -150,10 +171,12 @@ class AsyncClient(AsyncWrites):
         Values that arrive in the meantime stay, and the time to live begins again. This needs no majority.
         """
         checked("merge", merge, Callable)  # type: ignore[arg-type]
-        entry = await self.lookup(key)
+        session = self._session
+        entry = await self._whole(key)
         if len(entry.values) < 2:
             return entry.values[0] if entry.values else None
         value = merge(entry.values)
+        session.check()
         await self.put(key, value, ttl=entry.ttl, context=entry.context)
         return value
 
@@ -162,10 +185,12 @@ class AsyncClient(AsyncWrites):
 
         This needs a majority. If other clients are faster for the whole timeout, it raises `Declined`.
         """
-        end = monotonic() + self._session.timeout
+        session = self._session
+        end = monotonic() + session.timeout
         while True:
-            entry = await self.lookup(key)
+            entry = await self._whole(key)
             value = change(entry.values)
+            session.check()
             version = entry.version or UNSET
             try:
                 await self.put(key, value, ttl=ttl, if_version=version, if_absent=not entry.version)
@@ -226,9 +251,17 @@ class AsyncClient(AsyncWrites):
     async def _query(self, query: Any, fresh: bool) -> Any:
         return await self._session.run(self._session.query(to_json(query), checked("fresh", fresh, bool)))
 
+    async def _whole(self, key: str) -> Entry:
+        """Looks up a key for a write that replaces its values, which must not discard unread ones."""
+        entry = await self.lookup(key)
+        if any(isinstance(value, TooLarge) for value in entry.values):
+            remedy = "read the key with `get` or `elements`, and replace its values with `put`"
+            raise Error("answer_too_large", f"the values of key {key!r} exceed one answer: {remedy}")
+        return entry
+
     async def _parts(self, key: str, kind: type, fresh: bool) -> list[Any]:
         """Returns the values of one type. A collection that exceeds one answer comes in several."""
-        values = await self.get(key, fresh=fresh)
+        values = values_of((await self.query({"lookup": checked("key", key, str)}, fresh=fresh))["values"])
         if kind is not int and any(isinstance(value, TooLarge) for value in values):
             values = [part async for part in self.elements(key)]
         parts = [value for value in values if isinstance(value, kind)]
