@@ -1,0 +1,207 @@
+"""The session backend, and the middleware that keeps the user's token in the session cookie.
+
+A logout writes a marker under a key of its own. A concurrent save would survive a mere deletion.
+"""
+
+import json
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple, TypeVar
+
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.contrib.sessions import middleware
+from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, SessionBase, UpdateError
+from django.core.cache import caches
+from django.core.exceptions import ImproperlyConfigured
+from django.core.signing import BadSignature, Signer
+from django.http import HttpRequest, HttpResponse
+from django.utils.crypto import get_random_string
+
+from .._blocking import Client
+from .._errors import Error, OutcomeUnknown, Unavailable
+from .._types import Change, ttl_ms
+from ._cache import Cache
+
+T = TypeVar("T")
+
+_DATA, _ENDED = "django/sessions/data/", "django/sessions/ended/"
+_SALT = "chinwag.django.token"
+
+#: Seconds for which a session lives at most after a save, and for which a marker lives. The marker outlives
+#: each save of a site that has not heard of the logout, unless this site is cut off for more than 35 days.
+_SESSION_TTL_MAX, _MARKER_TTL = 365 * 86400, 400 * 86400
+
+#: Seconds for each attempt. The first ones are short, because a lost token is reported only at their end.
+_ATTEMPTS = (2.0, 2.0, 6.0)
+
+#: The errors with which servers refuse a token.
+_REFUSALS = {"dependency_unreachable", "session_lost", "invalid_request"}
+
+#: The lengths of the keys that are made in a request, and elsewhere. Only the latter are valid as a cookie
+#: without a token, because their maker sets the cookie itself, as `force_login` of Django's test client does.
+_KEY_LENGTH, _BARE_KEY_LENGTH = 32, 40
+
+_log = logging.getLogger("chinwag.django")
+
+
+class _Record(NamedTuple):
+    """A stored session. Of concurrent records, the greatest counts."""
+
+    revision: int
+    deadline: float
+    data: str
+
+
+class SessionStore(SessionBase):
+    """A user's session, in the cluster of the cache `SESSION_CACHE_ALIAS`."""
+
+    _session_key: str | None
+    _get_session: Callable[..., dict[str, Any]]
+
+    def __init__(self, session_key: str | None = None) -> None:
+        """Takes the key of a session, or the value of its cookie."""
+        self._client = _configured_client()
+        self._key_length = _BARE_KEY_LENGTH
+        #: Covers the last save. Reads do not advance it, so that a crash ends as few logins as possible.
+        self._token = ""
+
+        if session_key and ":" in session_key:
+            try:
+                session_key, self._token = Signer(salt=_SALT).unsign(session_key).split(":")
+            except BadSignature:
+                session_key = None
+        super().__init__(session_key)
+
+    def load(self) -> dict[str, Any]:
+        record = self._read(self.session_key)
+        if record is None:
+            self._session_key = None
+            return {}
+        return self.decode(record.data)
+
+    def exists(self, session_key: str | None) -> bool:
+        return self._read(session_key) is not None
+
+    def create(self) -> None:
+        # A random key is unique without a condition, which would need a majority.
+        self._session_key, self._token = get_random_string(self._key_length, VALID_KEY_CHARS), ""
+        self._write(self._get_session(no_load=True), revision=0)
+        self.modified = True
+
+    def save(self, must_create: bool = False) -> None:
+        data = self._get_session(no_load=must_create)
+        if self.session_key is None:
+            return self.create()
+
+        record = self._read(self.session_key)
+        if must_create and record:
+            raise CreateError
+        if not must_create and not record:
+            raise UpdateError
+        self._write(data, revision=record.revision + 1 if record else 0)
+
+    def delete(self, session_key: str | None = None) -> None:
+        key = session_key or self.session_key
+        if key is None:
+            return
+
+        # The marker wins without having seen the data, so a logout does not need the user's token.
+        client = self._client.with_session("")
+        lifetime = ttl_ms(_MARKER_TTL)
+        marker: Change = {"write": {"key": _ENDED + key, "value": {"text": ""}, "ttl_ms": lifetime}}
+        client.batch([marker, {"delete": _DATA + key}])
+        self._token = ",".join(filter(None, [self._token, client.session]))
+
+    def cycle_key(self) -> None:
+        # A slow request must not carry a login that has ended meanwhile over to a new key.
+        if self.keys() and self.session_key and not self.exists(self.session_key):
+            self.clear()
+        super().cycle_key()
+
+    async def acycle_key(self) -> None:
+        await sync_to_async(self.cycle_key)()
+
+    @classmethod
+    def clear_expired(cls) -> None:
+        """Does nothing, because the store deletes expired sessions."""
+
+    def _read(self, key: str | None) -> _Record | None:
+        if not key:
+            return None
+
+        with suppress(UpdateError):
+            items = self._with_token(lambda client: client.read([_DATA + key, _ENDED + key]))
+            if _DATA + key in items and _ENDED + key not in items:
+                values = items[_DATA + key].values
+                record = max(_Record(*json.loads(value)) for value in values if isinstance(value, str))
+                if record.deadline > time.time():
+                    return record
+        return None
+
+    def _write(self, data: dict[str, Any], revision: int) -> None:
+        age = min(self.get_expiry_age(), _SESSION_TTL_MAX)
+        record = _Record(revision, time.time() + age, self.encode(data))
+
+        def put(client: Client) -> str:
+            client.put(f"{_DATA}{self.session_key}", json.dumps(record), ttl=max(age, 1))
+            return client.session
+
+        self._token = self._with_token(put)
+
+    def _with_token(self, call: Callable[[Client], T]) -> T:
+        """Makes a repeatable call. If no server serves the token, ends the login and raises `UpdateError`."""
+        for timeout in _ATTEMPTS:
+            try:
+                return call(self._client.with_session(self._token, timeout=timeout))
+            except Error as error:
+                failure = error
+                if self._token and error.code in _REFUSALS:
+                    break
+                if not isinstance(error, Unavailable | OutcomeUnknown):
+                    raise
+
+        # If no server works at all, the request fails, here or in `delete`, and the login stays.
+        if not self._token or failure.code == "no_answer":
+            raise failure
+        self.delete()
+        self._token = ""
+        _log.warning("A login has ended, because no server could serve its token: %s", failure)
+        raise UpdateError from failure
+
+
+class SessionMiddleware(middleware.SessionMiddleware):
+    """Replaces Django's middleware. Its cookie has the session's key and token, under one signature."""
+
+    def process_request(self, request: HttpRequest) -> None:
+        super().process_request(request)
+        session = request.session
+        if isinstance(session, SessionStore):
+            session._key_length = _KEY_LENGTH
+            key = session.session_key or ""
+            if not session._token and not (len(key) == _BARE_KEY_LENGTH and session.exists(key)):
+                session._session_key = None
+
+    def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
+        response = super().process_response(request, response)
+        session, name = getattr(request, "session", None), settings.SESSION_COOKIE_NAME
+        if isinstance(session, SessionStore) and name in response.cookies and response.cookies[name].value:
+            response.cookies[name] = Signer(salt=_SALT).sign(f"{session.session_key}:{session._token}")
+        return response
+
+
+def _configured_client() -> Client:
+    stock = "django.contrib.sessions.middleware.SessionMiddleware"
+    if stock in settings.MIDDLEWARE:
+        remedy = 'replace it with "chinwag.django.SessionMiddleware"'
+        raise ImproperlyConfigured(f'"{stock}" in MIDDLEWARE puts no token into the cookie: {remedy}')
+
+    cache = caches[settings.SESSION_CACHE_ALIAS]
+    if not isinstance(cache, Cache):
+        raise ImproperlyConfigured(
+            f"sessions use the cluster of CACHES[{settings.SESSION_CACHE_ALIAS!r}], which has none: "
+            'let SESSION_CACHE_ALIAS name a cache with the BACKEND "chinwag.django.Cache"'
+        )
+    return cache.client
