@@ -1,0 +1,352 @@
+// A store for express-session that works with any one replica.
+//
+// A logout writes a marker under a key of its own. A concurrent save would survive a mere deletion.
+// A second cookie has the token of the last save, so that no site reads an older state of the session.
+
+import { createHmac, timingSafeEqual } from "node:crypto";
+import { ChinwagError, OutcomeUnknownError, UnavailableError } from "./index.js";
+
+/** @import { Client, Value } from "./index.js" */
+
+const DATA = "express/sessions/data/";
+const ENDED = "express/sessions/ended/";
+const DAY_MS = 86_400_000;
+
+// A marker outlives each save of a site that has not heard of the logout, unless this site is cut off for
+// more than 35 days.
+const SESSION_TTL_MS_MAX = 365 * DAY_MS;
+const MARKER_TTL_MS = 400 * DAY_MS;
+
+/** The first attempts are short, because a lost token is reported only at their end. */
+const ATTEMPTS_MS = [2000, 2000, 6000];
+
+/** The errors with which servers refuse a token. */
+const REFUSALS = ["dependency_unreachable", "session_lost", "invalid_request"];
+
+/** A renewal must gain this share of the session's lifetime, so that most requests write nothing. */
+const RENEWAL_GAIN_MIN = 0.01;
+
+/**
+ * Returns the middleware of express-session with a store in the cluster of `client`:
+ * `app.use(sessions(session, client, { secret, resave: false, saveUninitialized: false }))`.
+ * A session whose cookie has no `maxAge` lives for a day after its last request.
+ * @template {((options: any) => any) & { Store: any }} S
+ * @param {S} session The default export of express-session.
+ * @param {Client} client
+ * @param {Omit<NonNullable<Parameters<S>[0]>, "store">} options The options of express-session.
+ * @returns {ReturnType<S>}
+ */
+export function sessions(session, client, options) {
+  if (typeof session?.Store !== "function" || typeof client?.withSession !== "function") {
+    throw new TypeError("`sessions` takes the module express-session, a Client, and the options");
+  }
+  if (!options || !("secret" in options && options.secret) || "store" in options) {
+    throw new TypeError("the options of `sessions` need a `secret`, and must have no `store`");
+  }
+
+  /** @type {(request: any, response: any, next: (error?: unknown) => void) => void} */
+  const middleware = (request, response, next) => {
+    if (request.session) return next();
+
+    // Each request has its own store, because express-session tells a store nothing about the request.
+    const visit = new Visit(client, options, request, response);
+    const store = new session.Store();
+    for (const name of /** @type {const} */ (["get", "set", "touch", "destroy"])) {
+      store[name] = (/** @type {string} */ id, /** @type {any[]} */ ...rest) => {
+        const done = rest.find((argument) => typeof argument === "function");
+        const result = visit.inTurn(() => visit[name](id, rest[0]));
+        result.then((value) => done?.(null, value), done).catch(next);
+      };
+    }
+
+    session({ ...options, store })(request, response, (/** @type {unknown} */ error) => {
+      if (!error) {
+        visit.begin();
+        beforeHeaders(response, () => visit.inTurn(() => visit.commit()), next);
+      }
+      next(error);
+    });
+  };
+  return /** @type {any} */ (middleware);
+}
+
+/** The sessions as one request sees them. */
+class Visit {
+  #client;
+  #options;
+  #request;
+  #response;
+  #cookieName;
+  /** Covers the last save. Reads do not advance it, so that a crash ends as few logins as possible. */
+  #token = "";
+  #receivedToken = "";
+  /**
+   * The session with which the application has begun, and its content before any change.
+   * @type {{ session: any, content: string } | undefined}
+   */
+  #first;
+  /**
+   * The sessions that this request has read or saved.
+   * @type {Map<string, { deadline: number, content: string }>}
+   */
+  #known = new Map();
+  /** @type {Promise<unknown>} */
+  #last = Promise.resolve();
+
+  /**
+   * @param {Client} client
+   * @param {any} options
+   * @param {any} request
+   * @param {any} response
+   */
+  constructor(client, options, request, response) {
+    this.#client = client;
+    this.#options = options;
+    this.#request = request;
+    this.#response = response;
+    this.#cookieName = `${options.name ?? options.key ?? "connect.sid"}.token`;
+  }
+
+  /**
+   * Runs `work` after the earlier calls, because an application need not wait for `save` or `destroy`.
+   * @param {() => Promise<unknown>} work
+   */
+  inTurn(work) {
+    const result = this.#last.then(work).catch((cause) => {
+      // Express would send the `status` of the cluster's response to the browser.
+      throw new Error(`the session store has failed: ${cause.message}`, { cause });
+    });
+    this.#last = result.catch(() => {});
+    return result;
+  }
+
+  /** Notes the session with which the application begins. */
+  begin() {
+    const { session } = this.#request;
+    this.#first = { session, content: contentOf(session) };
+  }
+
+  /** Saves a changed session. express-session does so only after the headers, too late for the token. */
+  async commit() {
+    const { session, sessionID } = this.#request;
+    if (session) {
+      const isBlank = this.#wasNeverSaved(session.id) && contentOf(session) === this.#first?.content;
+      if (!isBlank || (this.#options.saveUninitialized ?? true)) await this.set(session.id, session.touch());
+    } else if (sessionID && this.#options.unset === "destroy") {
+      await this.destroy(sessionID);
+    }
+
+    if (this.#token !== this.#receivedToken) this.#setCookie();
+  }
+
+  /** @param {string} id */
+  async get(id) {
+    if (!this.#first) {
+      this.#token = this.#receivedToken = this.#tokenInCookie(id);
+      if (!this.#token) return null;
+    }
+
+    const record = await this.#read(id);
+    if (!record) return null;
+    this.#known.set(id, { deadline: record.deadline, content: contentOf(record.data) });
+    return record.data;
+  }
+
+  /**
+   * Saves a session, unless it has ended.
+   * @param {string} id
+   * @param {any} data
+   */
+  async set(id, data) {
+    const known = this.#known.get(id);
+    const content = contentOf(data);
+    if (known?.content === content) return this.touch(id, data);
+
+    const ttlMs = lifetimeOf(data);
+    const record = { revision: 0, deadline: Date.now() + ttlMs, data };
+    this.#known.set(id, { deadline: record.deadline, content });
+    if (known) {
+      const stored = await this.#read(id);
+      if (!stored) return;
+      record.revision = stored.revision + 1;
+    }
+
+    // A random identifier is unique without a condition, which would need a majority.
+    await this.#withToken(id, async (client) => {
+      await client.put(DATA + id, JSON.stringify(record), { ttlMs });
+      this.#token = client.session;
+    });
+  }
+
+  /**
+   * Renews a session. This keeps the stored data and revision, so that every concurrent save wins.
+   * @param {string} id
+   * @param {any} data
+   */
+  async touch(id, data) {
+    const known = this.#known.get(id);
+    const ttlMs = lifetimeOf(data);
+    const deadline = Date.now() + ttlMs;
+    if (known && Math.abs(deadline - known.deadline) < RENEWAL_GAIN_MIN * ttlMs) return;
+    if (known) known.deadline = deadline;
+
+    await this.#withToken(id, async (client) => {
+      const { values, context } = await client.lookup(DATA + id);
+      const stored = latest(values);
+      if (!stored) return;
+      const record = { ...stored, deadline, data: { ...stored.data, cookie: data.cookie } };
+      await client.put(DATA + id, JSON.stringify(record), { ttlMs, context });
+    });
+  }
+
+  /** @param {string} id */
+  async destroy(id) {
+    if (this.#wasNeverSaved(id)) return;
+
+    // The marker wins without having seen the data, so a logout does not need the user's token.
+    const client = this.#client.withSession("");
+    const marker = { key: ENDED + id, value: { text: "" }, ttl_ms: MARKER_TTL_MS };
+    await client.batch([{ write: marker }, { delete: DATA + id }]);
+    // The browser keeps the identifier. Without a token it is of no use, even at a site that is cut off.
+    if (id === this.#request.sessionID) this.#token = "";
+  }
+
+  /** @param {string} id */
+  #wasNeverSaved(id) {
+    return id === this.#first?.session?.id && !this.#known.has(id);
+  }
+
+  /** @param {string} id */
+  async #read(id) {
+    const items = await this.#withToken(id, (client) => client.read([DATA + id, ENDED + id]));
+    return items?.has(ENDED + id) ? undefined : latest(items?.get(DATA + id)?.values ?? []);
+  }
+
+  /**
+   * Makes a repeatable call. If no server serves the token, this ends the login and returns nothing.
+   * @template T
+   * @param {string} id
+   * @param {(client: Client) => Promise<T>} call
+   */
+  async #withToken(id, call) {
+    let failure;
+    for (const timeoutMs of ATTEMPTS_MS) {
+      try {
+        return await call(this.#client.withSession(this.#token, { timeoutMs }));
+      } catch (error) {
+        if (!(error instanceof ChinwagError)) throw error;
+        failure = error;
+        if (this.#token && REFUSALS.includes(error.code)) break;
+        if (!(error instanceof UnavailableError || error instanceof OutcomeUnknownError)) throw error;
+      }
+    }
+
+    // If no server works at all, the request fails, here or in `destroy`, and the login stays.
+    if (!this.#token || failure?.code === "no_answer" || id !== this.#request.sessionID) throw failure;
+    await this.destroy(id);
+  }
+
+  /**
+   * Returns the token that the request has for this session, or "".
+   * @param {string} id
+   */
+  #tokenInCookie(id) {
+    for (const pair of (this.#request.headers.cookie ?? "").split(";")) {
+      const [name, value = ""] = pair.trim().split("=");
+      if (name !== this.#cookieName) continue;
+
+      const token = value.split(".")[0].replaceAll("~", ",");
+      for (const secret of [this.#options.secret].flat()) {
+        const [found, expected] = [Buffer.from(value), Buffer.from(signed(id, token, secret))];
+        if (found.length === expected.length && timingSafeEqual(found, expected)) return token;
+      }
+    }
+    return "";
+  }
+
+  /** Sends the token with the attributes of the session's cookie, or removes it if there is none. */
+  #setCookie() {
+    const { session, sessionID } = this.#request;
+    const own = (session ?? this.#first?.session)?.cookie;
+    if (!own) return;
+
+    const cookie = Object.assign(Object.create(Object.getPrototypeOf(own)), own);
+    // express-session can prolong its cookie without a save.
+    if (!this.#token || own.expires) cookie.maxAge = this.#token ? MARKER_TTL_MS : -DAY_MS;
+    const value = this.#token && signed(sessionID, this.#token, [this.#options.secret].flat()[0]);
+    const others = this.#response.getHeader("Set-Cookie") ?? [];
+    this.#response.setHeader("Set-Cookie", [others, cookie.serialize(this.#cookieName, value)].flat());
+  }
+}
+
+/**
+ * Holds back the output of a response until `work` is done, so that `work` can add headers.
+ * @param {any} response
+ * @param {() => Promise<unknown>} work
+ * @param {(error: unknown) => void} fail Sends another response in the place of the held one.
+ */
+function beforeHeaders(response, work, fail) {
+  /** @type {(() => void)[]} */
+  const held = [];
+  let isReleased = false;
+  let owesDrain = false;
+
+  async function release() {
+    // Express must not take the request for unanswered in the meantime.
+    Object.defineProperty(response, "headersSent", { value: true, configurable: true });
+    try {
+      await work();
+    } finally {
+      isReleased = true;
+      delete response.headersSent;
+    }
+
+    for (const call of held.splice(0)) call();
+    if (owesDrain && !response.writableNeedDrain) response.emit("drain");
+  }
+
+  for (const name of ["writeHead", "flushHeaders", "write", "end"]) {
+    const original = response[name];
+    response[name] = (/** @type {unknown[]} */ ...args) => {
+      if (isReleased) return original.apply(response, args);
+
+      held.push(() => original.apply(response, args));
+      if (held.length === 1) release().catch(fail);
+      owesDrain ||= name === "write";
+      return name === "write" ? false : response;
+    };
+  }
+}
+
+/**
+ * Returns the record that counts among concurrent ones, unless it has expired.
+ * @param {Value[]} values
+ * @returns {{ revision: number, deadline: number, data: any } | undefined}
+ */
+function latest(values) {
+  const records = values.flatMap(({ text }) => (text ? [JSON.parse(text)] : []));
+  const [record] = records.sort((a, b) => b.revision - a.revision || b.deadline - a.deadline);
+  return record?.deadline > Date.now() ? record : undefined;
+}
+
+/**
+ * Returns the value of the cookie, which binds a token to its session. A cookie can have no comma.
+ * @param {string} id
+ * @param {string} token
+ * @param {string} secret
+ */
+function signed(id, token, secret) {
+  const signature = createHmac("sha256", secret).update(`chinwag:${id}:${token}`).digest("base64url");
+  return `${token.replaceAll(",", "~")}.${signature}`;
+}
+
+/** @param {any} data */
+function contentOf(data) {
+  return JSON.stringify({ ...data, cookie: undefined });
+}
+
+/** @param {any} data */
+function lifetimeOf({ cookie }) {
+  const left = cookie?.expires ? new Date(cookie.expires).getTime() - Date.now() : DAY_MS;
+  return Math.max(1, Math.min(left, SESSION_TTL_MS_MAX));
+}
