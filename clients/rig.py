@@ -73,6 +73,8 @@ class Door:
         self.before_reply = None
         #: For each path, the statuses and bodies with which the door itself answers the next requests.
         self.responses = {}
+        #: Seconds by which the door delays each datagram, in both directions.
+        self.delay = 0
         self._stack, self._replica = stack, replica
         self._server, self._writers, self._stale, self._routes = None, [], [], {}
         # This socket keeps the port while the door refuses connections.
@@ -120,11 +122,21 @@ class Door:
     async def on_datagram(self, data, client):
         async def reply(data, _):
             if await self._passes(is_reply=True):
-                self._replica["front"].sendto(data, client)
+                self._send(self._replica["front"], data, client)
 
         if await self._passes(is_reply=False):
             self._routes[client] = self._routes.get(client) or udp_socket(self._stack, reply)
-            self._routes[client].sendto(data, (HOST, self._replica["udp_port"]))
+            self._send(self._routes[client], data, (HOST, self._replica["udp_port"]))
+
+    def _send(self, udp, data, address):
+        def send():
+            with suppress(OSError):
+                udp.sendto(data, address)
+
+        if self.delay:
+            asyncio.get_running_loop().call_later(self.delay, send)
+        else:
+            send()
 
     async def _passes(self, is_reply):
         self.requests += not is_reply

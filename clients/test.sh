@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Installs the clients for Python and TypeScript as users do, and runs scenarios.py with all clients.
+# Then tests the backends for Django and Express, and the example under faults.
 # Installs Python and Node.js if they are absent, on Debian.
 #
-#   clients/test.sh [--write]      --write generates clients/typescript/index.d.ts
+#   clients/test.sh [--write]      --write generates clients/typescript/*.d.ts
 #
 # CHINWAG and DRIVER name the program and its example `driver`, if this script is not to build them.
 set -euo pipefail
@@ -12,24 +13,31 @@ export PYTHONDONTWRITEBYTECODE=1
 python3 -c 'import ensurepip' 2>/dev/null || ../scripts/install.sh ensurepip=python3-venv
 
 work=$(mktemp -d)
-cluster=
+cluster= shop=
 end() {
-  [[ -z $cluster ]] || { kill "$cluster" && wait "$cluster"; } 2>/dev/null || true
+  for process in $cluster $shop; do
+    { kill "$process" && wait "$process"; } 2>/dev/null || true
+  done
   rm -rf "$work"
 }
 trap end EXIT
 
 # The types of the client for TypeScript are generated from its comments.
-mkdir "$work/types" "$work/js"
+mkdir "$work/sources" "$work/types" "$work/js"
 cat >"$work/js/package.json" <<<'{"private": true, "type": "module"}'
-npm install --prefix "$work/js" --silent --no-audit --no-fund typescript@5.9 @types/node@22
+npm install --prefix "$work/js" --silent --no-audit --no-fund typescript@5.9 @types/node@22 \
+  express@5 express-session@1 @types/express@5 @types/express-session@1
 tsc=$work/js/node_modules/.bin/tsc
-"$tsc" typescript/index.js --allowJs --checkJs --strict --declaration --emitDeclarationOnly --target es2022 \
-  --lib es2022,dom,dom.iterable --outDir "$work/types"
+cp typescript/*.js "$work/sources/" # Beside the originals, an import would find the old types.
+"$tsc" "$work"/sources/*.js --allowJs --checkJs --strict --declaration --emitDeclarationOnly --target es2022 \
+  --lib es2022,dom,dom.iterable --module preserve --typeRoots "$work/js/node_modules/@types" --types node \
+  --skipLibCheck --outDir "$work/types"
 if [[ ${1:-} == --write ]]; then
-  cp "$work/types/index.d.ts" typescript/
+  cp "$work"/types/* typescript/
 fi
-diff -u typescript/index.d.ts "$work/types/index.d.ts" || { echo "run clients/test.sh --write" >&2; exit 1; }
+for types in index.d.ts express.d.ts; do
+  diff -u "typescript/$types" "$work/types/$types" || { echo "run clients/test.sh --write" >&2; exit 1; }
+done
 
 if [[ -z ${CHINWAG:-} || -z ${DRIVER:-} ]]; then
   cargo build --locked --quiet --workspace --profile test --bin chinwag --example driver
@@ -37,16 +45,20 @@ if [[ -z ${CHINWAG:-} || -z ${DRIVER:-} ]]; then
     python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')/debug
   : "${CHINWAG:=$programs/chinwag}" "${DRIVER:=$programs/examples/driver}"
 fi
+django=django==5.2.20
 python3 -m venv "$work/venv"
-"$work/venv/bin/pip" install --quiet --disable-pip-version-check ./python mypy
+"$work/venv/bin/pip" install --quiet --disable-pip-version-check ./python mypy "$django" \
+  django-stubs==6.1.4 gunicorn
 npm install --prefix "$work/js" --silent --no-audit --no-fund ./typescript
 "$work/venv/bin/python" scenarios.py "$CHINWAG" "$DRIVER"
+"$work/venv/bin/python" sites.py "$CHINWAG"
 
 mkfifo "$work/started"
-"$CHINWAG" cluster --service kv --dir "$work/cluster" --json >"$work/started" 2>"$work/log" &
+"$CHINWAG" cluster --service kv --dir "$work/cluster" --watch --json >"$work/started" 2>"$work/log" &
 cluster=$!
 read -r started <"$work/started"
-url=$(python3 -c 'import json, sys; print(json.load(sys.stdin)["replicas"][0]["api"][:-3])' <<<"$started")
+read -r url second_url _ < <(python3 -c 'import json, sys
+print(*(replica["api"][:-3] for replica in json.load(sys.stdin)["replicas"]))' <<<"$started")
 
 # Runs the commands in the book's chapter with the address of this cluster, and compares their output.
 mkdir "$work/book"
@@ -62,17 +74,38 @@ example() {
 }
 
 # The copies find the installed packages, and not the sources beside the originals.
-cp python/test.py "$work/"
+cp python/test.py python/test_django.py "$work/"
 example python >"$work/example.py"
 (cd python && "$work/venv/bin/mypy" --strict --cache-dir "$work/mypy" chinwag test.py "$work/example.py")
 "$work/venv/bin/python" "$work/test.py" "$url"
 "$work/venv/bin/python" "$work/example.py" | grep complete
 
-cp typescript/test.ts "$work/js/"
+cp typescript/test.ts typescript/test-express.ts "$work/js/"
 example typescript >"$work/js/example.js"
-(cd "$work/js" && "$tsc" --strict --target es2022 --module nodenext --types node test.ts)
+(cd "$work/js" && "$tsc" --strict --target es2022 --module nodenext --types node test.ts test-express.ts)
 node "$work/js/test.js" "$url"
 node "$work/js/example.js" | grep doors/front
+
+# Only the source package of Django has its tests.
+"$work/venv/bin/pip" download --quiet --disable-pip-version-check --no-deps --no-binary django \
+  --dest "$work" "$django"
+tar -xf "$work"/django-*.tar.gz -C "$work" --strip-components 1 \
+  --wildcards '*/tests/cache' '*/tests/sessions_tests'
+"$work/venv/bin/python" "$work/test_django.py" "$work/tests" "$CHINWAG" "$work/cluster" "$url" "$second_url"
+node "$work/js/test-express.js" "$CHINWAG" "$work/cluster" "$url" "$second_url"
+
+# Starts the example as the book does, and compares the output apart from the ports.
+console=$(sed -n '/^```console/,/^```$/p' ../docs/web.md)
+mkfifo "$work/shop"
+(cd .. && CHINWAG=$CHINWAG exec $(sed -n 's/^\$ //p' <<<"$console")) >"$work/shop" &
+shop=$!
+printed=$(sed '/Ctrl-C/q' "$work/shop")
+diff -u <(sed -E '/^(\$|```)/d; s/:[0-9]+//' <<<"$console") <(sed -E 's/:[0-9]+//' <<<"$printed")
+python3 -c 'import sys, urllib.request
+print(urllib.request.urlopen(sys.argv[1] + "prices").read().decode())' \
+  "$(sed -n 's/^Site 2: //p' <<<"$printed")" | grep 'at site 2'
+kill "$shop" && wait "$shop"
+shop=
 
 # Last, because it changes and deletes any key.
 ./schemathesis.sh "$url"
