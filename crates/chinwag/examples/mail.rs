@@ -113,7 +113,7 @@ impl Service for Mail {
 
     fn order(op: &Op) -> Order {
         match op {
-            Op::Send { .. } | Op::Discard { .. } | Op::Away { .. } => Order::Causal,
+            Op::Send { .. } | Op::Discard { .. } | Op::Away { .. } | Op::Expire(_) => Order::Causal,
             Op::AddUser(_) | Op::NameTaken | Op::Fence => Order::Forced,
             Op::DeleteUser(_) => Order::Immediate,
         }

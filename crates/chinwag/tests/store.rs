@@ -1,7 +1,7 @@
 //! Expiry, versions, conditions and batches of the store, on a cluster in virtual time.
 
 use chinwag::{
-    AppliedUpdate, ClientError, Keys, Order, ReplicaId, RequestId, Route, Service, Timestamp,
+    AppliedUpdate, ClientError, Keys, ReplicaId, RequestId, Route, Service, Timestamp,
     blocking::Client,
     data::{Expiring, Expiry},
     services::{

@@ -3,7 +3,7 @@
 use crate::support::blocking::{Shared, Socket, first_update};
 use chinwag_node::{
     protocol::{ErasedOp, Message},
-    session::{ClientError, Operation, Output, Session},
+    session::{ClientError, Operation, Output, Scope, Session},
     transport::{Clock, Transport},
     wire::Packet,
 };
@@ -112,7 +112,7 @@ fn bound_session_sees_only_the_peers_of_its_member() {
     for peer in [0, 2] {
         cluster.client_of(peer, TIMEOUT).update(BankOp::Deposit(1)).unwrap();
     }
-    run(&cluster, &mut session, &mut socket, Operation::CatchUp(None)).unwrap();
+    run(&cluster, &mut session, &mut socket, Operation::CatchUp(None, Scope::Site)).unwrap();
 
     assert_eq!(*session.seen(), Timestamp::from_iter([1, 0, 0]));
 }

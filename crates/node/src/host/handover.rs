@@ -84,7 +84,8 @@ impl Handover {
                 peers.hand_over_to(to);
                 timers.start_due(now, [Timer::Gossip { to }]);
                 // The reply confirms the records, without a wait for the peer's own gossip.
-                cx.outbox.queue_packet(to, Packet::Heartbeat { replica_ts: replica_ts.clone() });
+                let heartbeat = Packet::Heartbeat { replica_ts: replica_ts.clone(), sent_at: now };
+                cx.outbox.queue_packet(to, heartbeat);
             }
         }
     }

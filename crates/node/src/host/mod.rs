@@ -1582,6 +1582,7 @@ impl Host {
     /// Returns whether the member may make an update of its own now.
     fn may_remove_overdue(&self) -> bool {
         self.lifecycle.accepts_updates(self.cx.now)
+            && self.handover.is_none()
             && !self.installer.is_installing()
             && !self.installer.suspends_timers()
             && !self.cx.journal.is_behind()

@@ -146,7 +146,7 @@ fn update_with_the_same_key_is_applied_once() {
 #[test]
 fn update_with_a_key_needs_a_token_with_a_time() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
-    let mut watch = begin(&cluster.urls[0], "GET watch?key=hits", &[], "");
+    let mut watch = begin(&cluster.urls[0], "GET watch?key=hits", "", "");
     let event = read_until(&mut watch, "position");
     let (_, position) = event.split_once(r#""position":""#).unwrap();
     let op = json!({ "add": { "key": "hits", "amount": 1, "ttl_ms": 600_000 } }).to_string();
