@@ -3,7 +3,7 @@
     python sites.py PROGRAM [SITES...]      needs gunicorn, and the client with Django
 
 Each site has a replica, a shop that knows all servers, and users who stay there. The test checks behaviour,
-and only prints the times, as a table.
+and only prints the times, as a table. While its replica is up, a shop gets no answer from other servers.
 """
 
 import asyncio
@@ -12,8 +12,9 @@ import re
 import signal
 import sys
 from collections import defaultdict
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from statistics import median_low
 from time import monotonic
 
 import aiohttp
@@ -81,12 +82,16 @@ class Sites(Site):
     async def heal(self, replicas=None):
         await super().heal(replicas or len(self.numbers))
 
-    def signal(self, site, number):
-        self._servers[site][0].send_signal(number)
+    def freeze(self, site):
+        self._servers[site][0].send_signal(signal.SIGSTOP)
+
+    async def stop(self, site, number):
+        process = self._servers[site][0]
+        process.send_signal(number)
+        await process.wait()
 
     async def start_again(self, site):
-        process, command, options = self._servers[site]
-        await process.wait()
+        _, command, options = self._servers[site]
         await self.spawn(self._links[site], *command, **options)
         await self.heal()
 
@@ -95,12 +100,17 @@ class Sites(Site):
 class Tally:
     """The experience of one user during one fault."""
 
-    seconds: dict = field(default_factory=lambda: defaultdict(list))
+    requests: int = 0
+    slowest: float = 0
+    #: For each page, the times of the requests while the user's own replica was up.
+    local_seconds: dict = field(default_factory=lambda: defaultdict(list))
     failures: list = field(default_factory=list)
     ended_logins: int = 0
     #: The longest time from a request to the next successful response.
     outage: float = 0
     prices: set = field(default_factory=set)
+    #: The old cookies that a replica has accepted, because the logout was made at another one.
+    early_cookies: list = field(default_factory=list)
 
 
 class Interrupted(Exception):
@@ -111,33 +121,34 @@ class User:
     """A browser that sends its requests to these shops in turn, and checks the content of each page."""
 
     def __init__(self, http, shops):
-        self.tours, self.tally = 0, Tally()
+        self.pages, self.tally = 0, Tally()
+        self.has_own_replica = True
         #: These wake their waiters after each login, and after each purchase.
         self.logins, self.purchases = asyncio.Event(), asyncio.Event()
         self._http, self._shops = http, itertools.cycle(shops)
-        self._cookie = self._old_cookie = ""
+        self._cookies = self._old_cookies = {}
         self._apples, self._waits_since = 0, None
 
     async def run(self):
         while True:
-            try:
+            with suppress(Interrupted):
                 await self.tour(TOUR)
-            except Interrupted:
-                pass
 
     async def tour(self, pages):
         for page in pages:
             await asyncio.sleep(PAUSE)
             await self._visit(page)
-        self.tours += 1
+            self.pages += 1
 
     async def _visit(self, page):
         if page == "old cookie":
-            assert "Hello" not in await self.request("", self._old_cookie), "a logout was undone"
+            if "Hello" in await self.request("", self._old_cookies):
+                assert not self.has_own_replica, "a logout was undone"
+                self.tally.early_cookies.append(self._old_cookies)
             return
 
-        self._old_cookie = self._cookie
-        text = await self.request(page, self._cookie)
+        self._old_cookies = self._cookies
+        text = await self.request(page, self._cookies)
         if page == "login":
             self._apples = 0
             self.logins.set(), self.logins.clear()
@@ -152,18 +163,23 @@ class User:
             self.tally.ended_logins += 1
             raise Interrupted
 
-    async def request(self, page, cookie=""):
+    async def request(self, page, cookies={}):
         csrf = 32 * "a"
-        headers = {"Cookie": f"csrftoken={csrf}; sessionid={cookie}", "X-CSRFToken": csrf}
+        pairs = (cookies | {"csrftoken": csrf}).items()
+        headers = {"Cookie": "; ".join(map("=".join, pairs)), "X-CSRFToken": csrf}
         method, form = ("POST", {"name": "Ann"}) if page in ("login", "buy", "logout") else ("GET", None)
         url, began = next(self._shops) + page, monotonic()
         self._waits_since = self._waits_since or began
         reply = await self._http.request(method, url, data=form, headers=headers, allow_redirects=False)
         text = await reply.text()
 
-        self.tally.seconds[page].append(monotonic() - began)
-        if "sessionid" in reply.cookies:
-            self._cookie = reply.cookies["sessionid"].coded_value
+        seconds = monotonic() - began
+        self.tally.requests += 1
+        self.tally.slowest = max(self.tally.slowest, seconds)
+        if self.has_own_replica:
+            self.tally.local_seconds[page].append(seconds)
+
+        self._cookies = self._cookies | {name: cookie.coded_value for name, cookie in reply.cookies.items()}
         if reply.status not in (200, 302, 429):
             self.tally.failures.append(f"{url}: status {reply.status}")
             raise Interrupted
@@ -175,13 +191,15 @@ class User:
 class Trial:
     def __init__(self, sites, http):
         self.sites, self.http = sites, http
-        self.users = [User(http, [shop]) for shop in sites.shops for _ in range(USERS_PER_SITE)]
+        self.users_at = [[User(http, [shop]) for _ in range(USERS_PER_SITE)] for shop in sites.shops]
+        self.users = list(itertools.chain(*self.users_at))
 
     async def run(self):
-        await asyncio.gather(*(user.request("prices") for user in self.users))
+        # The start of the workers is not measured.
+        await asyncio.gather(*(user.tour(TOUR) for user in self.users))
         async with asyncio.TaskGroup() as group:
             traffic = [group.create_task(user.run()) for user in self.users]
-            for step in (self.no_fault, self.cut, self.slow_links, self.restart, self.crash, self.freeze):
+            for step in (self.no_fault, self.cut, self.restart, self.crash, self.freeze, self.slow_links):
                 async with asyncio.timeout(2 * PATIENCE):
                     await step()
             for task in traffic:
@@ -191,6 +209,7 @@ class Trial:
         async with self.measured("none"):
             traveller = User(self.http, self.sites.shops)
             await traveller.tour(["login", "", "buy", "buy", "", "buy", ""])
+            await self.pages()
 
     async def cut(self):
         visitor = User(self.http, self.sites.shops[:1])
@@ -205,82 +224,97 @@ class Trial:
             while "twice" not in await visitor.request("coupon"):
                 pass
             await self.sites.heal()
-
-    async def slow_links(self):
-        async with self.measured("round trips of 2 s"):
-            self.sites.set_distance(SLOW_ROUND_TRIP)
-            await asyncio.sleep(FAULT_SECONDS)
-
-        # A page that waits for another site can never be this fast.
-        for user in self.users:
-            for page, seconds in user.tally.seconds.items():
-                assert min(seconds) < SLOW_ROUND_TRIP, f"/{page} waits for another site"
-        self.sites.set_distance(ROUND_TRIP)
-        await self.sites.heal()
+            await self.pages()
 
     async def restart(self):
+        """Each replica stops just after a save, and stays down until the users have needed this save."""
         async with self.measured("rolling restart"):
             for site in self.sites.numbers:
                 async with self.replica_down(site):
-                    self.sites.signal(site, signal.SIGTERM)
+                    await self.users_at[site][0].purchases.wait()
+                    await self.sites.stop(site, signal.SIGTERM)
+                    await self.pages(4)
 
     async def crash(self):
         """The worst moment: no other replica has the last save of a user."""
-        async with self.measured("a replica is killed", victim=0), self.replica_down(0):
-            await self.users[0].logins.wait()
+        victims = self.users_at[0]
+        async with self.measured("a replica is killed", victims), self.replica_down(0):
+            await victims[0].logins.wait()
             self.sites.cut()
-            await self.users[0].purchases.wait()
-            self.sites.signal(0, signal.SIGKILL)
-            await self.tours()
+            await victims[0].purchases.wait()
+            await self.sites.stop(0, signal.SIGKILL)
+            await self.pages()
 
     async def freeze(self):
         """A machine without power refuses no connection: it is silent."""
-        async with self.measured("a replica falls silent", victim=1), self.replica_down(1):
-            self.sites.signal(1, signal.SIGSTOP)
-            await self.tours()
-            self.sites.signal(1, signal.SIGKILL)
+        async with self.measured("a replica falls silent", self.users_at[1]), self.replica_down(1):
+            self.sites.freeze(1)
+            await self.pages()
+            await self.sites.stop(1, signal.SIGKILL)
+
+    async def slow_links(self):
+        """Comes last, and so also shows that each shop is local again after the other faults."""
+        async with self.measured("round trips of 2 s"):
+            self.sites.set_distance(SLOW_ROUND_TRIP)
+            await asyncio.sleep(FAULT_SECONDS)
+            await self.pages()
+
+        # A page that waits for another site can never be this fast.
+        for user in self.users:
+            for page, seconds in user.tally.local_seconds.items():
+                assert median_low(seconds) < SLOW_ROUND_TRIP, f"/{page} waits for another site"
 
     @asynccontextmanager
     async def replica_down(self, site):
         """Lets a shop use the other sites. Afterwards, it must return to its own replica."""
         await self.sites.set_roads(site, "open")
+        for user in self.users_at[site]:
+            user.has_own_replica = False
         yield
         await self.sites.start_again(site)
 
         before = None
         while before != self.sites.distant_requests(site):
             before = self.sites.distant_requests(site)
-            await self.tours()
+            await self.pages()
         await self.sites.set_roads(site, "hung")
+        for user in self.users_at[site]:
+            user.has_own_replica = True
 
-    async def tours(self):
-        """Waits until each user has begun and completed a tour."""
-        goals = {user: user.tours + 2 for user in self.users}
+    async def pages(self, count=len(TOUR)):
+        """Waits until each user has got so many further pages."""
+        goals = {user: user.pages + count for user in self.users}
 
         async def are_done():
-            return all(user.tours >= goal for user, goal in goals.items())
+            return all(user.pages >= goal for user, goal in goals.items())
 
         await until(are_done)
 
     @asynccontextmanager
-    async def measured(self, fault, victim=None):
-        """Prints a row of the table. Only the users at the site `victim` may notice the fault."""
+    async def measured(self, fault, victims=()):
+        """Prints a row of the table. Only the victims may notice the fault, and each only once."""
         for user in self.users:
             user.tally = Tally()
         yield
-        await self.tours()
 
         tallies = [user.tally for user in self.users]
-        seconds = [one for tally in tallies for page in tally.seconds.values() for one in page]
+        requests = sum(tally.requests for tally in tallies)
         failed = sum(len(tally.failures) for tally in tallies)
         ended = sum(tally.ended_logins for tally in tallies)
-        times = [f"{time:.2f} s" for time in (max(seconds), max(tally.outage for tally in tallies))]
-        print_row(len(self.sites.numbers), fault, len(seconds), failed, ended, *times)
+        slowest = max(tally.slowest for tally in tallies)
+        local = max(max(seconds) for tally in tallies for seconds in tally.local_seconds.values())
+        outage = max(tally.outage for tally in tallies)
+        times = [f"{time:.2f} s" for time in (slowest, local, outage)]
+        print_row(len(self.sites.numbers), fault, requests, failed, ended, *times)
 
-        for number, tally in enumerate(tallies):
-            allowed = 1 if number // USERS_PER_SITE == victim else 0
-            assert len(tally.failures) <= allowed, f"{fault}: {tally.failures}"
-            assert tally.ended_logins <= allowed, f"{fault}: a login of user {number} has ended"
+        visitor = User(self.http, self.sites.shops)
+        for user in self.users:
+            allowed = 1 if user in victims else 0
+            assert len(user.tally.failures) <= allowed, f"{fault}: {user.tally.failures}"
+            assert user.tally.ended_logins <= allowed, f"{fault}: a login has ended"
+            for cookies in user.tally.early_cookies:
+                while "Hello" in await visitor.request("", cookies):
+                    await asyncio.sleep(PAUSE)
 
 
 def print_row(*cells):
@@ -288,8 +322,8 @@ def print_row(*cells):
 
 
 async def main(program, *counts):
-    print_row("Sites", "Fault", "Requests", "Failed", "Ended logins", "Slowest request", "Longest outage")
-    print("|--:|---|--:|--:|--:|--:|--:|")
+    print_row("Sites", "Fault", "Requests", "Failed", "Ended logins", "Slowest", "Slowest local", "Outage")
+    print("|--:|---|--:|--:|--:|--:|--:|--:|")
     for count in counts or (2, 3):
         async with AsyncExitStack() as stack:
             sites = Sites(program, int(count))

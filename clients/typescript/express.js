@@ -4,7 +4,7 @@
 // A second cookie has the token of the last save, so that no site reads an older state of the session.
 
 import { createHmac, timingSafeEqual } from "node:crypto";
-import { ChinwagError, OutcomeUnknownError, UnavailableError } from "./index.js";
+import { ChinwagError, OutcomeUnknownError } from "./index.js";
 
 /** @import { Client, Value } from "./index.js" */
 
@@ -17,11 +17,17 @@ const DAY_MS = 86_400_000;
 const SESSION_TTL_MS_MAX = 365 * DAY_MS;
 const MARKER_TTL_MS = 400 * DAY_MS;
 
-/** The first attempts are short, because a lost token is reported only at their end. */
-const ATTEMPTS_MS = [2000, 2000, 6000];
+/** The time for each call of the store. */
+const TIMEOUT_MS = 10_000;
 
-/** The errors with which servers refuse a token. */
-const REFUSALS = ["dependency_unreachable", "session_lost", "invalid_request"];
+/** The errors for a token that the servers refuse, or cannot serve in time. */
+const TOKEN_ERRORS = [
+  "dependency_unavailable",
+  "dependency_unreachable",
+  "invalid_request",
+  "session_lost",
+  "timeout",
+];
 
 /** A renewal must gain this share of the session's lifetime, so that most requests write nothing. */
 const RENEWAL_GAIN_MIN = 0.01;
@@ -204,9 +210,8 @@ class Visit {
     if (this.#wasNeverSaved(id)) return;
 
     // The marker wins without having seen the data, so a logout does not need the user's token.
-    const client = this.#client.withSession("");
     const marker = { key: ENDED + id, value: { text: "" }, ttl_ms: MARKER_TTL_MS };
-    await client.batch([{ write: marker }, { delete: DATA + id }]);
+    await this.#call("", (client) => client.batch([{ write: marker }, { delete: DATA + id }]));
     // The browser keeps the identifier. Without a token it is of no use, even at a site that is cut off.
     if (id === this.#request.sessionID) this.#token = "";
   }
@@ -223,27 +228,37 @@ class Visit {
   }
 
   /**
-   * Makes a repeatable call. If no server serves the token, this ends the login and returns nothing.
+   * Makes a call for the user. If no server serves the token, this ends the login and returns nothing.
    * @template T
    * @param {string} id
    * @param {(client: Client) => Promise<T>} call
    */
   async #withToken(id, call) {
-    let failure;
-    for (const timeoutMs of ATTEMPTS_MS) {
-      try {
-        return await call(this.#client.withSession(this.#token, { timeoutMs }));
-      } catch (error) {
-        if (!(error instanceof ChinwagError)) throw error;
-        failure = error;
-        if (this.#token && REFUSALS.includes(error.code)) break;
-        if (!(error instanceof UnavailableError || error instanceof OutcomeUnknownError)) throw error;
-      }
-    }
+    try {
+      return await this.#call(this.#token, call);
+    } catch (error) {
+      const isOfToken = this.#token && error instanceof ChinwagError && TOKEN_ERRORS.includes(error.code);
+      if (!isOfToken || id !== this.#request.sessionID) throw error;
 
-    // If no server works at all, the request fails, here or in `destroy`, and the login stays.
-    if (!this.#token || failure?.code === "no_answer" || id !== this.#request.sessionID) throw failure;
-    await this.destroy(id);
+      // If no server works at all, this fails too, and the login stays.
+      await this.destroy(id);
+    }
+  }
+
+  /**
+   * Repeats a write that a crash has interrupted. It does no harm if both attempts take effect.
+   * @template T
+   * @param {string} token
+   * @param {(client: Client) => Promise<T>} call
+   */
+  async #call(token, call) {
+    const attempt = () => call(this.#client.withSession(token, { timeoutMs: TIMEOUT_MS, wait: false }));
+    try {
+      return await attempt();
+    } catch (error) {
+      if (!(error instanceof OutcomeUnknownError)) throw error;
+      return attempt();
+    }
   }
 
   /**

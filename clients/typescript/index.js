@@ -276,12 +276,14 @@ export class Client {
    * Returns a client that continues another session, and never gives it up. It is cheap, because it shares
    * the connections of this client, and its knowledge of which server works.
    * @param {string} token The property `session` of a client, or "" for a session that has seen nothing.
-   * @param {{ timeoutMs?: number }} [options]
+   * @param {{ timeoutMs?: number, wait?: boolean }} [options] With `wait: false`, a read or write fails as
+   *   soon as no reachable server can get the updates of the session, with the code `dependency_unreachable`.
    */
   withSession(token, options = {}) {
-    const { timeoutMs = this.#session.timeoutMs } = only(options, "timeoutMs");
+    const { timeoutMs = this.#session.timeoutMs, wait = true } = only(options, "timeoutMs", "wait");
     const other = new Client(this.#session.server.url, { session: token });
     other.#lastSession = this.#session.sibling(token, timeoutMs);
+    other.#lastSession.waits = wait;
     return other;
   }
 
@@ -1029,6 +1031,8 @@ class Session {
   constructor(servers, token, timeoutMs) {
     this.#servers = servers;
     this.#isNamed = token !== undefined;
+    /** Whether a request waits until its timeout for updates that no reachable server can get. */
+    this.waits = this.#isNamed;
     this.timeoutMs = timeoutMs;
     /** Concurrent requests get different tokens. Each response replaces the tokens of its request. */
     this.seen = new Set(token?.split(",").filter(Boolean));
@@ -1143,7 +1147,7 @@ class Session {
           failures.add(server, error, attempt);
         }
 
-        const witness = !this.#isNamed && failures.witnessOfLoss();
+        const witness = !this.waits && failures.witnessOfLoss();
         if (witness) {
           this.#use(witness.server, failures);
           if (mayEnd && mayTakeEffect) await this.#endIfRefused(witness.server, end);
@@ -2071,6 +2075,7 @@ const OPTIONS = {
   conditions: ["an array", Array.isArray],
   context: WORD,
   fresh: FLAG,
+  wait: FLAG,
   ifAbsent: FLAG,
   ifVersion: ["a version. For a new key, use ifAbsent", WORD[1]],
   serviceVersion: COUNT,

@@ -121,10 +121,10 @@ class Client(_Writes):
         """Stands for everything that this session has seen. Another client can continue with it."""
         return self._inner.session
 
-    def with_session(self, token: str, *, timeout: float | None = None) -> Self:
+    def with_session(self, token: str, *, timeout: float | None = None, wait: bool = True) -> Self:
         """Returns a cheap client that continues the session `token`. See `AsyncClient.with_session`."""
         other = copy.copy(self)
-        other._inner = self._inner.with_session(token, timeout=timeout)
+        other._inner = self._inner.with_session(token, timeout=timeout, wait=wait)
         return other
 
     def lock(

@@ -66,6 +66,8 @@ class Session:
         self._servers = servers
         self.timeout = seconds("timeout", timeout)
         self._is_named = token is not None
+        #: Whether a request waits until its timeout for updates that no reachable server can get.
+        self.waits = self._is_named
         #: Responses that arrive at the same time bring different tokens.
         self.seen = Tokens() if token is None else Tokens(checked("session", token, str).split(",")) - {""}
         self.is_blocking = False
@@ -326,7 +328,7 @@ class Session:
                     reached_at = monotonic()
                 failures.add(server, error)
 
-            if not self._is_named and (witness := failures.witness_of_loss()):
+            if not self.waits and (witness := failures.witness_of_loss()):
                 self._move(first, witness, failures)
                 if may_end and is_in_doubt():
                     await self._end_if_refused(witness, min(end - monotonic(), _CHECK_TIME))

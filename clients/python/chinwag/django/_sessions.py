@@ -21,7 +21,7 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.crypto import get_random_string
 
 from .._blocking import Client
-from .._errors import Error, OutcomeUnknown, Unavailable
+from .._errors import Error, OutcomeUnknown
 from .._types import Change, ttl_ms
 from ._cache import Cache
 
@@ -34,11 +34,9 @@ _SALT = "chinwag.django.token"
 #: each save of a site that has not heard of the logout, unless this site is cut off for more than 35 days.
 _SESSION_TTL_MAX, _MARKER_TTL = 365 * 86400, 400 * 86400
 
-#: Seconds for each attempt. The first ones are short, because a lost token is reported only at their end.
-_ATTEMPTS = (2.0, 2.0, 6.0)
-
-#: The errors with which servers refuse a token.
-_REFUSALS = {"dependency_unreachable", "session_lost", "invalid_request"}
+#: The errors for a token that the servers refuse, or cannot serve in time.
+_TOKEN_ERRORS = {"dependency_unavailable", "dependency_unreachable", "invalid_request", "session_lost"}
+_TOKEN_ERRORS |= {"timeout"}
 
 #: The lengths of the keys that are made in a request, and elsewhere. Only the latter are valid as a cookie
 #: without a token, because their maker sets the cookie itself, as `force_login` of Django's test client does.
@@ -108,12 +106,15 @@ class SessionStore(SessionBase):
         if key is None:
             return
 
-        # The marker wins without having seen the data, so a logout does not need the user's token.
-        client = self._client.with_session("")
         lifetime = ttl_ms(_MARKER_TTL)
         marker: Change = {"write": {"key": _ENDED + key, "value": {"text": ""}, "ttl_ms": lifetime}}
-        client.batch([marker, {"delete": _DATA + key}])
-        self._token = ",".join(filter(None, [self._token, client.session]))
+
+        def mark(client: Client) -> str:
+            client.batch([marker, {"delete": _DATA + key}])
+            return client.session
+
+        # The marker wins without having seen the data, so a logout does not need the user's token.
+        self._token = ",".join(filter(None, [self._token, self._call("", mark)]))
 
     def cycle_key(self) -> None:
         # A slow request must not carry a login that has ended meanwhile over to a new key.
@@ -152,24 +153,24 @@ class SessionStore(SessionBase):
         self._token = self._with_token(put)
 
     def _with_token(self, call: Callable[[Client], T]) -> T:
-        """Makes a repeatable call. If no server serves the token, ends the login and raises `UpdateError`."""
-        for timeout in _ATTEMPTS:
-            try:
-                return call(self._client.with_session(self._token, timeout=timeout))
-            except Error as error:
-                failure = error
-                if self._token and error.code in _REFUSALS:
-                    break
-                if not isinstance(error, Unavailable | OutcomeUnknown):
-                    raise
+        """Makes a call for the user. If no server serves the token, ends the login with `UpdateError`."""
+        try:
+            return self._call(self._token, call)
+        except Error as error:
+            if not self._token or error.code not in _TOKEN_ERRORS:
+                raise
 
-        # If no server works at all, the request fails, here or in `delete`, and the login stays.
-        if not self._token or failure.code == "no_answer":
-            raise failure
-        self.delete()
-        self._token = ""
-        _log.warning("A login has ended, because no server could serve its token: %s", failure)
-        raise UpdateError from failure
+            # If no server works at all, this fails too, and the login stays.
+            self.delete()
+            self._token = ""
+            _log.warning("A login has ended, because no server could serve its token: %s", error)
+            raise UpdateError from error
+
+    def _call(self, token: str, call: Callable[[Client], T]) -> T:
+        """Repeats a write that a crash has interrupted. It does no harm if both attempts take effect."""
+        with suppress(OutcomeUnknown):
+            return call(self._client.with_session(token, wait=False))
+        return call(self._client.with_session(token, wait=False))
 
 
 class SessionMiddleware(middleware.SessionMiddleware):
