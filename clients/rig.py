@@ -281,8 +281,10 @@ class Rust(Native):
     async def _write(self, name, *args, ttl=None, context=None, if_version=None):
         fields = WRITES[name][0].split()
         op = {name: dict(zip(fields, args)) if fields else args[0]} if args else name
-        if ttl:
+        if ttl and name == "put":
             op = {"write": {"key": args[0], "value": {"text": args[1]}, "ttl_ms": int(1000 * ttl)}}
+        elif ttl:
+            op[name]["ttl_ms"] = int(1000 * ttl)
         if context:
             op = {"with_context": {"context": context, "changes": [op]}}
         if if_version:

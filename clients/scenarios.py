@@ -162,6 +162,21 @@ async def counters_sets_maps_and_lists(site, key):
 
 
 @scenario()
+async def every_kind_of_value_expires(site, key):
+    client = await site.client(0)
+
+    await client.add(key + "counter", 1, ttl=1)
+    await client.insert(key + "set", "a", ttl=1)
+    await client.set_field(key + "map", "a", "b", ttl=1)
+    await client.push(key + "list", "a", ttl=1)
+
+    async def are_gone():
+        return not (await site.send(0, "query", {"scan": {"prefix": key}}))["answer"]["items"]
+
+    await until(are_gone)
+
+
+@scenario()
 async def false_condition_declines_a_write(site, key):
     client, reader = await site.client(0), await site.client(2)
     await client.put(key, "first")
@@ -195,7 +210,8 @@ async def add_without_reply(site, key, client, then):
     first = client.doors[0]
 
     async def die_after_the_update():
-        if await site.values(0, key):
+        # Several replies can wait here at once, and only the first may close the door.
+        if await site.values(0, key) and first.before_reply:
             first.before_reply = None
             await first.become("dead")
             lost.set()
@@ -275,6 +291,7 @@ async def client_returns_to_its_first_server(site, key):
 async def ordered_updates_without_a_majority_block_no_others(site, key):
     client = await site.client(0, timeout=LONG)
     await client.put(key + "cas", "old")
+    await site.send(1, "update", {"put": {"key": key + "other side", "value": "old"}})
     watch = await (await site.client(0, timeout=LONG)).watch(prefix=key + "cas")
     await reach(watch, {key + "cas": ["old"]})
     site.cut()
@@ -291,6 +308,8 @@ async def ordered_updates_without_a_majority_block_no_others(site, key):
     with fails("Unavailable"):
         await client.compare_and_set(key + "cas", "old", "new")
     assert not lock.done()
+    await (await site.client(0, 1)).compare_and_set(key + "other side", "old", "new")
+    await has(site, 1, key + "other side", "new")
 
     await site.heal()
     await (await lock).release()
@@ -338,7 +357,7 @@ async def refusal_of_one_replica_is_final_only_if_all_refuse(site, key):
         with fails("Unavailable" if code == "no_majority" else "Error"):
             await client.add(key + code, 1)
 
-        client.doors[1].responses.clear()
+        client.doors[1].responses["update"] = [problem(503, "overloaded")]
         await client.add(key + code, 1)
 
         assert await client.get(key + code) == 1
@@ -367,7 +386,7 @@ async def crash_ends_a_session_once_unless_it_is_named(site, key):
         await reach(watch, {key + state: ["only at replica 0"]})
 
         await client.doors[0].become(state)
-        calls = asyncio.gather(client.get(key), client.put(key, ""), reach(watch, {}), return_exceptions=True)
+        calls = asyncio.gather(client.get(key), client.lookup(key), reach(watch, {}), return_exceptions=True)
         await client.doors[1].become("open")
 
         assert [error.args[0] for error in await calls] == ["SessionLost"] * 3 and await lock.lost()
@@ -378,9 +397,22 @@ async def crash_ends_a_session_once_unless_it_is_named(site, key):
         with fails("Unavailable"):
             await named.get(key)
 
+    async def crash_while_writing():
+        """Replica 1 takes further writes of the session, until it has noticed the crash."""
+        client = await site.client(0, 1, timeout=LONG)
+        await client.doors[1].become("dead")
+        await client.add(key + "counter", 1)
+
+        await client.doors[0].become("dead")
+        await client.doors[1].become("open")
+
+        with fails("SessionLost"):
+            while await client.add(key + "counter", 1):
+                await asyncio.sleep(0.5)
+
     users = await asyncio.gather(join("dead"), join("hung"))
     site.cut()
-    await asyncio.gather(*(crash(*user) for user in users))
+    await asyncio.gather(crash_while_writing(), *(crash(*user) for user in users))
 
 
 @http_scenario

@@ -52,7 +52,8 @@
  * @typedef {{ context?: string }} WriteOptions
  */
 /**
- * A `fresh` read reflects every ordered update that was acknowledged before, and needs a majority.
+ * A `fresh` read reflects all updates of the reachable replicas, and every ordered update that was
+ * acknowledged before. It needs a majority.
  * @typedef {{ fresh?: boolean }} ReadOptions
  */
 /**

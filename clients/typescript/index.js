@@ -1,10 +1,13 @@
 // Client of a chinwag cluster, over its HTTP API. It runs in Node.js and in browsers.
 // `index.d.ts` is generated from these comments: clients/test.sh shows how. All times are milliseconds.
 
+/** Errors of a server that may only need more time. */
+const BUSY = ["outcome_unknown", "overloaded", "timeout"];
+
 /** Errors that another server, or the same one later, may not have. */
 const PASSING = [
   ...["dependency_unavailable", "dependency_unreachable", "no_address", "no_answer", "no_cluster"],
-  ...["no_majority", "other_timeline", "outcome_unknown", "overloaded", "read_only", "timeout"],
+  ...["no_majority", "other_timeline", "read_only", ...BUSY],
 ];
 
 /** Errors that another server may not have, but that this one has until an operator acts. */
@@ -128,7 +131,8 @@ const EMPTY_READ = '{"read":[]}';
  */
 
 /**
- * A `fresh` read reflects every ordered update that was acknowledged before, and needs a majority.
+ * A `fresh` read reflects all updates of the reachable replicas, and every ordered update that was
+ * acknowledged before. It needs a majority.
  * @typedef {{ fresh?: boolean }} ReadOptions
  */
 
@@ -987,7 +991,10 @@ class Failures {
   }
 
   /** Returns an error if all servers were tried, and waiting would only hold up the caller. */
-  finalRefusal() {
+  finalRefusal(isInDoubt = false) {
+    // A busy server may have a majority. An unknown outcome is worth a longer wait than a refusal.
+    const present = this.#ofAll().filter(({ server }) => !(isInDoubt ? server.isGone : server.isSilent));
+    if (present.some(({ error }) => BUSY.includes(error.code))) return undefined;
     return (this.#ofAll().find(({ error }) => error.code === "no_majority") ?? this.#unanimous(LOCAL))?.error;
   }
 
@@ -1150,7 +1157,7 @@ class Session {
           else if (mayEnd) this.#end(witness.server, witness.error);
           throw classified(this.#loss ?? witness.error, mayTakeEffect);
         }
-        const refusal = failures.finalRefusal();
+        const refusal = failures.finalRefusal(mayTakeEffect);
         if (refusal) throw classified(refusal, mayTakeEffect);
 
         server = servers.after(server);

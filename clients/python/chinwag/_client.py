@@ -74,7 +74,8 @@ class AsyncClient(AsyncWrites):
     async def query(self, query: Any, *, fresh: bool = False) -> Any:
         """Returns the answer to a query of any service. Integers of 64 bits and more are text.
 
-        A `fresh` answer reflects every ordered update that was acknowledged before, and needs a majority.
+        A `fresh` answer reflects all updates of the reachable replicas, and every ordered update that was
+        acknowledged before. It needs a majority.
         """
         return (await self._query(query, fresh))["answer"]
 

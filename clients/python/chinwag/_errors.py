@@ -2,8 +2,11 @@
 
 from typing import Any
 
+#: Errors of a server that may only need more time.
+BUSY = {"outcome_unknown", "overloaded", "timeout"}
+
 #: Errors that another server, or the same one later, may not have.
-PASSING = {"no_answer", "no_cluster", "no_address", "outcome_unknown", "overloaded", "timeout"}
+PASSING = BUSY | {"no_answer", "no_cluster", "no_address"}
 PASSING |= {"dependency_unavailable", "dependency_unreachable", "no_majority", "other_timeline", "read_only"}
 
 #: Errors that another server may not have, but that this one has until an operator acts.

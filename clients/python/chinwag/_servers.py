@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from ._errors import LOCAL, Error, NotSent
+from ._errors import BUSY, LOCAL, Error, NotSent
 from ._loop import Loop, loop
 from ._types import checked, list_of
 
@@ -236,9 +236,11 @@ class Failures:
         """Returns a server that cannot get the dependencies of the request, if no other one can help."""
         return self._unanimous({"dependency_unreachable"})
 
-    def final_refusal(self) -> Error | None:
+    def final_refusal(self, is_in_doubt: bool = False) -> Error | None:
         """Returns an error if all servers were tried, and waiting would only hold up the caller."""
-        if len(self.last) == len(self._servers):
+        # A busy server may have a majority. An unknown outcome is worth a longer wait than a refusal.
+        present = [one for one in self.last if not (one.is_gone if is_in_doubt else one.is_silent)]
+        if len(self.last) == len(self._servers) and not any(self.last[one].code in BUSY for one in present):
             for error in self.last.values():
                 if error.code == "no_majority":
                     return error

@@ -333,7 +333,7 @@ class Session:
                 elif may_end:
                     self._end(witness, failures.last[witness])
                 raise classified(self.loss or failures.last[witness], is_in_doubt())
-            if refusal := failures.final_refusal():
+            if refusal := failures.final_refusal(is_in_doubt()):
                 raise classified(refusal, is_in_doubt())
 
             server = self._servers.after(server)
