@@ -47,7 +47,8 @@ def fails(*kinds):
     try:
         yield
     except Failure as failure:
-        if failure.args[0] not in kinds:
+        kind, message = failure.args
+        if kind not in kinds or ("OutcomeUnknown" in kind and "without effect" in message):
             raise
     else:
         raise AssertionError(f"success in the place of {kinds}")

@@ -322,7 +322,8 @@ http_scenario = scenario(rust="it does not use HTTP", command_line="it does not 
 
 
 def problem(status, code):
-    return status, json.dumps({"status": status, "code": code, "message": "", "may_take_effect": False})
+    message = "refused, without effect"
+    return status, json.dumps({"status": status, "code": code, "message": message, "may_take_effect": False})
 
 
 @http_scenario

@@ -1007,10 +1007,11 @@ class Failures {
     return usable.every(({ error }) => codes.includes(error.code)) ? usable.at(0) : undefined;
   }
 
-  /** Returns the last error of each server, or nothing until all have failed. */
+  /** Returns the last error of each server in the order of preference, or nothing until all have failed. */
   #ofAll() {
     if (this.last.size < this.#servers.length) return [];
-    return [...this.last].map(([server, { error }]) => ({ server, error }));
+    const all = [...this.last].map(([server, { error }]) => ({ server, error }));
+    return all.sort((a, b) => this.#servers.indexOf(a.server) - this.#servers.indexOf(b.server));
   }
 }
 
@@ -1971,6 +1972,10 @@ function timelineOf(token) {
  * @param {ChinwagError} error @param {boolean} may_take_effect
  */
 function classified({ code, message, status }, may_take_effect) {
+  if (may_take_effect) {
+    // A server that refuses one attempt knows nothing of the others.
+    message = `the outcome of the update is unknown: ${message.replace(", without effect", "")}`;
+  }
   return errorOf({ code, message, status, may_take_effect });
 }
 

@@ -74,8 +74,11 @@ class NotSent(Error):
 def classified(error: Error, may_take_effect: bool) -> Error:
     """Returns the error with the class that tells a caller how to continue."""
     kind = {"declined": Declined, "session_lost": SessionLost}.get(error.code, Error)
+    message = str(error)
     if may_take_effect:
+        # A server that refuses one attempt knows nothing of the others.
+        message = "the outcome of the update is unknown: " + message.replace(", without effect", "")
         kind = _SessionLostInDoubt if kind is SessionLost else OutcomeUnknown
     elif error.code in PASSING:
         kind = Unavailable
-    return kind(error.code, str(error), error.status, may_take_effect)
+    return kind(error.code, message, error.status, may_take_effect)
