@@ -2,8 +2,11 @@
 
 from typing import Any
 
+#: Errors of a server that may only need more time.
+BUSY = {"outcome_unknown", "overloaded", "timeout"}
+
 #: Errors that another server, or the same one later, may not have.
-PASSING = {"no_answer", "no_cluster", "no_address", "outcome_unknown", "overloaded", "timeout"}
+PASSING = BUSY | {"no_answer", "no_cluster", "no_address"}
 PASSING |= {"dependency_unavailable", "dependency_unreachable", "no_majority", "other_timeline", "read_only"}
 
 #: Errors that another server may not have, but that this one has until an operator acts.
@@ -71,8 +74,11 @@ class NotSent(Error):
 def classified(error: Error, may_take_effect: bool) -> Error:
     """Returns the error with the class that tells a caller how to continue."""
     kind = {"declined": Declined, "session_lost": SessionLost}.get(error.code, Error)
+    message = str(error)
     if may_take_effect:
+        # A server that refuses one attempt knows nothing of the others.
+        message = "the outcome of the update is unknown: " + message.replace(", without effect", "")
         kind = _SessionLostInDoubt if kind is SessionLost else OutcomeUnknown
     elif error.code in PASSING:
         kind = Unavailable
-    return kind(error.code, str(error), error.status, may_take_effect)
+    return kind(error.code, message, error.status, may_take_effect)
