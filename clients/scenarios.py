@@ -383,6 +383,7 @@ async def crash_ends_a_session_once_unless_it_is_named(site, key):
     async def crash(client, lock, state):
         await client.put(key + state, "only at replica 0")
         named = await client.with_session(await client.session(), timeout=1)
+        impatient = await client.with_session(await client.session(), fail_fast=True)
         watch = await client.watch(key=key + state)
         await reach(watch, {key + state: ["only at replica 0"]})
 
@@ -395,8 +396,9 @@ async def crash_ends_a_session_once_unless_it_is_named(site, key):
         assert await client.values(key + state) == ["new"]
         with fails("LockLost"):
             await lock.release()
-        with fails("Unavailable"):
-            await named.get(key)
+        for user in (named, impatient, impatient):
+            with fails("Unavailable"):
+                await user.get(key)
 
     async def crash_while_writing():
         """Replica 1 takes further writes of the session, until it has noticed the crash."""

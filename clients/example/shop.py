@@ -64,8 +64,8 @@ def prices(request):
 
 
 def coupon(request):
-    if cache.count(f"coupons/{request.META['REMOTE_ADDR']}", window=3) > 2:
-        return HttpResponse("You can ask only twice in three seconds.", status=429)
+    if cache.count(f"coupons/{request.META['REMOTE_ADDR']}", window=10) > 2:
+        return HttpResponse("You can ask only twice in ten seconds.", status=429)
     return HttpResponse("Your next apple is free.")
 
 

@@ -31,7 +31,7 @@ def start_shop(stack, python, site, urls):
     """Starts the shop of one site under gunicorn, and returns its URL."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         command = [python, "-B", "-m", "gunicorn", "--chdir", HERE, "--bind", f"fd://{listener.fileno()}"]
-        command += ["--preload", "--workers=2", "--threads=4", "--graceful-timeout=1", "--log-level=warning"]
+        command += ["--preload", "--workers=2", "--threads=4", "--graceful-timeout=5", "--log-level=warning"]
         command += ["--no-control-socket", "shop"]
         env = os.environ | {"SITE": str(site), "CHINWAG_URLS": ",".join(urls), "SECRET_KEY": SECRET_KEY}
         spawn(stack, command, env=env, pass_fds=[listener.fileno()])
@@ -64,5 +64,6 @@ def main(stack):
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with suppress(KeyboardInterrupt), ExitStack() as stack:
+    # In this order, because `Popen` does not wait for its process during a `KeyboardInterrupt`.
+    with ExitStack() as stack, suppress(KeyboardInterrupt):
         main(stack)

@@ -12,6 +12,7 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from unittest import mock
 
 import chinwag
 import django
@@ -32,6 +33,7 @@ settings.configure(
     CACHES={
         "default": {"BACKEND": BACKEND, "LOCATION": HERE},
         "there": {"BACKEND": BACKEND, "LOCATION": THERE},
+        "nowhere": {"BACKEND": BACKEND, "LOCATION": "http://127.0.0.1:1", "OPTIONS": {"timeout": 0.5}},
     },
     SESSION_ENGINE="chinwag.django",
     MIDDLEWARE=["chinwag.django.SessionMiddleware"],
@@ -124,6 +126,21 @@ class SessionTests(SimpleTestCase):
                 self.assertEqual([self.visit(ann), self.visit(bob)], [("nobody", ""), ("Bob", bob)])
 
         self.assertEqual(self.visit(ann)[0], "nobody")
+
+    def test_outage_of_all_servers_is_no_logout(self):
+        _, cookie = self.visit(name="Ann")
+
+        with override_settings(SESSION_CACHE_ALIAS="nowhere"):
+            self.assertRaises(chinwag.Unavailable, SessionStore(cookie).load)
+
+    def test_logout_with_unknown_outcome_is_repeated(self):
+        _, cookie = self.visit(name="Ann")
+        outcomes = [chinwag.OutcomeUnknown("no_answer", "the server has crashed"), mock.DEFAULT]
+
+        with mock.patch("chinwag.Client.batch", wraps=cache.client.batch, side_effect=outcomes):
+            SessionStore(cookie).flush()
+
+        self.assertEqual(self.visit(cookie)[0], "nobody")
 
     def test_logout_wins_over_save_in_partition(self):
         flushed, cycled = (self.visit(name="Ann")[1] for _ in range(2))

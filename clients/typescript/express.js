@@ -252,7 +252,7 @@ class Visit {
    * @param {(client: Client) => Promise<T>} call
    */
   async #call(token, call) {
-    const attempt = () => call(this.#client.withSession(token, { timeoutMs: TIMEOUT_MS, wait: false }));
+    const attempt = () => call(this.#client.withSession(token, { timeoutMs: TIMEOUT_MS, failFast: true }));
     try {
       return await attempt();
     } catch (error) {

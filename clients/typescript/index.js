@@ -280,14 +280,14 @@ export class Client {
    * Returns a client that continues another session, and never gives it up. It is cheap, because it shares
    * the connections of this client, and its knowledge of which server works.
    * @param {string} token The property `session` of a client, or "" for a session that has seen nothing.
-   * @param {{ timeoutMs?: number, wait?: boolean }} [options] With `wait: false`, a read or write fails as
+   * @param {{ timeoutMs?: number, failFast?: boolean }} [options] With `failFast`, a read or write fails as
    *   soon as no reachable server can get the updates of the session, with the code `dependency_unreachable`.
    */
   withSession(token, options = {}) {
-    const { timeoutMs = this.#session.timeoutMs, wait = true } = only(options, "timeoutMs", "wait");
+    const { timeoutMs = this.#session.timeoutMs, failFast } = only(options, "timeoutMs", "failFast");
     const other = new Client(this.#session.server.url, { session: token });
     other.#lastSession = this.#session.sibling(token, timeoutMs);
-    other.#lastSession.waits = wait;
+    other.#lastSession.waits = !failFast;
     return other;
   }
 
@@ -2087,7 +2087,7 @@ const OPTIONS = {
   conditions: ["an array", Array.isArray],
   context: WORD,
   fresh: FLAG,
-  wait: FLAG,
+  failFast: FLAG,
   ifAbsent: FLAG,
   ifVersion: ["a version. For a new key, use ifAbsent", WORD[1]],
   serviceVersion: COUNT,

@@ -121,10 +121,10 @@ class Client(_Writes):
         """Stands for everything that this session has seen. Another client can continue with it."""
         return self._inner.session
 
-    def with_session(self, token: str, *, timeout: float | None = None, wait: bool = True) -> Self:
+    def with_session(self, token: str, *, timeout: float | None = None, fail_fast: bool = False) -> Self:
         """Returns a cheap client that continues the session `token`. See `AsyncClient.with_session`."""
         other = copy.copy(self)
-        other._inner = self._inner.with_session(token, timeout=timeout, wait=wait)
+        other._inner = self._inner.with_session(token, timeout=timeout, fail_fast=fail_fast)
         return other
 
     def lock(

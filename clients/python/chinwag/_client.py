@@ -57,16 +57,16 @@ class AsyncClient(AsyncWrites):
         """Stands for everything that this session has seen. Another client can continue with it."""
         return ",".join(self._session.seen)
 
-    def with_session(self, token: str, *, timeout: float | None = None, wait: bool = True) -> Self:
+    def with_session(self, token: str, *, timeout: float | None = None, fail_fast: bool = False) -> Self:
         """Returns a client that continues another session: `token` is that one's attribute `session`, or "".
 
         The client never gives up such a named session. It is cheap, because it shares the connections of
-        this one, and its knowledge of which server works. Without `wait`, a read or write fails as soon as no
-        reachable server can get the updates of the session, with the code `dependency_unreachable`.
+        this one, and its knowledge of which server works. With `fail_fast`, a read or write fails as soon as
+        no reachable server can get the updates of the session, with the code `dependency_unreachable`.
         """
         other = copy.copy(self)
         other._last_session = self._session.sibling(checked("token", token, str), timeout)
-        other._last_session.waits = checked("wait", wait, bool)
+        other._last_session.waits = not checked("fail_fast", fail_fast, bool)
         return other
 
     async def update(self, operation: Any) -> Receipt:

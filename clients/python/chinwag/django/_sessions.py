@@ -169,8 +169,8 @@ class SessionStore(SessionBase):
     def _call(self, token: str, call: Callable[[Client], T]) -> T:
         """Repeats a write that a crash has interrupted. It does no harm if both attempts take effect."""
         with suppress(OutcomeUnknown):
-            return call(self._client.with_session(token, wait=False))
-        return call(self._client.with_session(token, wait=False))
+            return call(self._client.with_session(token, fail_fast=True))
+        return call(self._client.with_session(token, fail_fast=True))
 
 
 class SessionMiddleware(middleware.SessionMiddleware):
