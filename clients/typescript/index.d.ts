@@ -583,7 +583,8 @@ export type WriteOptions = {
     context?: string;
 };
 /**
- * A `fresh` read reflects every ordered update that was acknowledged before, and needs a majority.
+ * A `fresh` read reflects all updates of the reachable replicas, and every ordered update that was
+ * acknowledged before. It needs a majority.
  */
 export type ReadOptions = {
     fresh?: boolean;

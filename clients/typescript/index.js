@@ -1974,7 +1974,7 @@ function timelineOf(token) {
 function classified({ code, message, status }, may_take_effect) {
   if (may_take_effect) {
     // A server that refuses one attempt knows nothing of the others.
-    message = `the outcome of the update is unknown: ${message.replace(", without effect", "")}`;
+    message = message.replace(/, (without effect|and the request has no effect)/, "");
   }
   return errorOf({ code, message, status, may_take_effect });
 }

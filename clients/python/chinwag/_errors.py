@@ -1,5 +1,6 @@
 """The errors of requests. A wrong argument raises `TypeError` or `ValueError` instead."""
 
+import re
 from typing import Any
 
 #: Errors of a server that may only need more time.
@@ -77,7 +78,7 @@ def classified(error: Error, may_take_effect: bool) -> Error:
     message = str(error)
     if may_take_effect:
         # A server that refuses one attempt knows nothing of the others.
-        message = "the outcome of the update is unknown: " + message.replace(", without effect", "")
+        message = re.sub(", (without effect|and the request has no effect)", "", message)
         kind = _SessionLostInDoubt if kind is SessionLost else OutcomeUnknown
     elif error.code in PASSING:
         kind = Unavailable
