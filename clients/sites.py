@@ -322,6 +322,8 @@ def print_row(*cells):
 
 
 async def main(program, *counts):
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
+
     print_row("Sites", "Fault", "Requests", "Failed", "Ended logins", "Slowest", "Slowest local", "Outage")
     print("|--:|---|--:|--:|--:|--:|--:|--:|")
     for count in counts or (2, 3):

@@ -13,9 +13,9 @@ export PYTHONDONTWRITEBYTECODE=1
 python3 -c 'import ensurepip' 2>/dev/null || ../scripts/install.sh ensurepip=python3-venv
 
 work=$(mktemp -d)
-cluster= shop=
+cluster= shop= sites=
 end() {
-  for process in $cluster $shop; do
+  for process in $cluster $shop $sites; do
     { kill "$process" && wait "$process"; } 2>/dev/null || true
   done
   rm -rf "$work"
@@ -51,7 +51,10 @@ python3 -m venv "$work/venv"
   django-stubs==6.1.4 gunicorn
 npm install --prefix "$work/js" --silent --no-audit --no-fund ./typescript
 "$work/venv/bin/python" scenarios.py "$CHINWAG" "$DRIVER"
-"$work/venv/bin/python" sites.py "$CHINWAG"
+
+# This test spends much of its time waiting, so it runs beside the remaining ones.
+"$work/venv/bin/python" sites.py "$CHINWAG" &
+sites=$!
 
 mkfifo "$work/started"
 "$CHINWAG" cluster --service kv --dir "$work/cluster" --watch --json >"$work/started" 2>"$work/log" &
@@ -109,3 +112,6 @@ shop=
 
 # Last, because it changes and deletes any key.
 ./schemathesis.sh "$url"
+
+wait "$sites"
+sites=
