@@ -173,10 +173,12 @@ export class Client {
      * Returns a client that continues another session, and never gives it up. It is cheap, because it shares
      * the connections of this client, and its knowledge of which server works.
      * @param {string} token The property `session` of a client, or "" for a session that has seen nothing.
-     * @param {{ timeoutMs?: number }} [options]
+     * @param {{ timeoutMs?: number, failFast?: boolean }} [options] With `failFast`, a read or write fails as
+     *   soon as no reachable server can get the updates of the session, with the code `dependency_unreachable`.
      */
     withSession(token: string, options?: {
         timeoutMs?: number;
+        failFast?: boolean;
     }): Client;
     /**
      * Sends an update in its JSON form, and returns when it is on disk.
