@@ -84,7 +84,9 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
 
     let keys = result.map_err(|error| {
         let (code, remedy) = match &error {
-            ImportError::Request(cause @ (ClientError::OutcomeUnknown { .. } | ClientError::SessionLost { .. })) => (
+            ImportError::Request(
+                cause @ (ClientError::OutcomeUnknown { .. } | ClientError::SessionLost { .. }),
+            ) => (
                 to_cli_error(cause).code,
                 "A key could get its content twice, so wait until all replicas answer. Then repeat it",
             ),

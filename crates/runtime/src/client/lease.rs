@@ -215,7 +215,9 @@ impl Lease {
         let flushed = client.flush().await;
         continue_after(&own, client)?;
         drop(stop);
-        holding.on_release(was_held, task.await.map_err(io::Error::from)?.and(flushed))?;
+        // A release in a new session would not pass on the updates of the lost one.
+        let released = task.await.map_err(io::Error::from)?.and(own.check_session());
+        holding.on_release(was_held, released.and(flushed))?;
         Ok(continue_after(client, &own)?)
     }
 

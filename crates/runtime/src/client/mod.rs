@@ -259,7 +259,7 @@ impl<S: Service> Client<S> {
         Ok(())
     }
 
-    /// Returns the result. If it reports a failed post or a lost session, this clone does not report it again.
+    /// Returns the result. This clone reports a failed post or a lost session only once.
     fn noting_failure<T>(&self, result: Result<T, ClientError>) -> Result<T, ClientError> {
         if matches!(result, Err(ClientError::PostFailed { .. })) {
             self.known_failures.store(self.connection.failure_count(), Ordering::Relaxed);

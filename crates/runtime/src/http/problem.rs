@@ -51,8 +51,8 @@ impl Problem {
     /// Returns the error for a token whose updates this server cannot get. Another server may have them, so
     /// only the client can give its session up.
     fn unreachable(may_take_effect: bool) -> Self {
-        let reason = "the session has seen updates that this server cannot get, because their replica is down \
-                      or cut off. Try another server, wait, or begin a new session without the token";
+        let reason = "the session has seen updates that this server cannot get, because their replica is \
+                      down or cut off. Try another server, wait, or begin a new session without the token";
         if may_take_effect {
             return Self {
                 may_take_effect,

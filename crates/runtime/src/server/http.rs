@@ -35,7 +35,7 @@ impl HttpServers {
         pages: Pages,
         in_process: InProcess,
     ) -> io::Result<Self> {
-        let mut listening = None;
+        let mut monitoring_port = None;
         if let Some(at) = replica.http_address() {
             let server = pages::serve_monitoring(pages.clone(), at)
                 .map_err(|error| of_setting(&format!("replica.http_listen: {at}"), &error))?;
@@ -43,14 +43,14 @@ impl HttpServers {
                 "the health pages are at http://{}/metrics, /healthz and /readyz",
                 server.address()
             );
-            listening = Some(server);
+            monitoring_port = Some(server);
         }
         Ok(Self {
             service,
             pages,
             replica: in_process,
             api: None,
-            _monitoring_port: listening,
+            _monitoring_port: monitoring_port,
             api_port: None,
         })
     }

@@ -236,6 +236,7 @@ impl ErasedServer {
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
 
         let must_stop = || stop.load(Ordering::Relaxed);
+        // The replica takes updates until the HTTP requests in progress have their responses.
         #[cfg(feature = "http")]
         let must_stop = || must_stop() && http.drain();
         let served =
