@@ -36,6 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 struct Site {
     config: Config,
     open: Rc<[Cell<bool>; 2]>,
+    is_stopping: Rc<Cell<bool>>,
 }
 
 fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
@@ -62,7 +63,8 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
         replica: None,
         client: ClientConfig { retry_after_ms: 20, ..ClientConfig::default() },
     };
-    let site = Site { config, open: Rc::new([Cell::new(true), Cell::new(true)]) };
+    let open = Rc::new([Cell::new(true), Cell::new(true)]);
+    let site = Site { config, open, is_stopping: Rc::default() };
     LocalSet::new().block_on(&runtime, async {
         for (id, socket) in (0..).zip(sockets) {
             spawn_local(serve(site.clone(), id, socket));
@@ -83,6 +85,9 @@ async fn serve(site: Site, id: u16, mut socket: ReplicaTransport) {
     let mut host = Host::open(config, storage, counters, Duration::ZERO).unwrap();
     let start = Instant::now();
     loop {
+        if site.is_stopping.get() {
+            host.begin_stop(start.elapsed());
+        }
         while site.open[usize::from(id)].get() {
             let Some((from, bytes)) = socket.receive(Duration::ZERO).unwrap() else { break };
             let input = Input::Message { from, bytes: &bytes };
@@ -111,13 +116,10 @@ impl Site {
         client
     }
 
-    /// Returns a client whose session has seen updates that do not exist.
+    /// Returns a client whose only replica refuses all updates.
     async fn refused_client(&self) -> Client<Counter> {
-        let unknown = self.config.membership().zero().with(ReplicaId(0), 9);
-        let builder = Client::<Counter>::builder(&self.config).seen(unknown).timeout(TIMEOUT);
-        let client = builder.connect().await.unwrap();
-        client.set_route(Route::Only(ReplicaId(0)));
-        client
+        self.is_stopping.set(true);
+        self.client_of(0, 1).await
     }
 }
 

@@ -150,6 +150,19 @@ fn write_everywhere(cluster: &Cluster) -> Client<Store> {
 }
 
 #[test]
+fn terminated_replica_hands_its_updates_over() {
+    let mut cluster = quiet_cluster();
+    let client = cluster.client::<Store>(TIMEOUT);
+    client.set_route(Route::Only(ReplicaId(0)));
+    client.update(StoreOp::Put { key: "door".into(), value: "open".into() }).unwrap();
+
+    assert!(cluster.terminate(0).success());
+
+    client.set_route(Route::Fastest);
+    assert_eq!(client.query(StoreQuery::Lookup("door".into())).unwrap().texts(), ["open"]);
+}
+
+#[test]
 fn release_passes_on_the_session() {
     let cluster = quiet_cluster();
     let [ann, bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));

@@ -84,7 +84,7 @@ impl Expiry {
         for _ in answering(cx, peers).filter(|peer| *peer < cx.machine.manager().id) {
             delay += STAGGER + peers.longest_round_trip();
         }
-        self.time(cx, peers)?.earliest_ms.checked_sub(delay.as_millis().try_into().ok()?)
+        Some(self.time(cx, peers)?.earliest_ms.saturating_sub(delay.as_millis().try_into().ok()?))
     }
 
     /// Notes that a removal has left overdue values.

@@ -89,11 +89,8 @@ impl AsyncConnection {
     /// Returns a token with the present time, which an update with an idempotency key can take over.
     #[cfg(feature = "http")]
     pub(crate) fn dated_token(&self) -> SessionToken {
-        let connection = &mut self.driver.lock().connection;
-        let now = connection.clock.now();
-        // A session that has only adopted a catch-up has not read the clock yet.
-        connection.session.set_time(now, connection.clock.time_ms(), None);
-        connection.session.dated_token(now)
+        let connection = &self.driver.lock().connection;
+        connection.session.dated_token(connection.clock.now())
     }
 
     pub(crate) fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
