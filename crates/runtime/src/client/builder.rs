@@ -12,7 +12,7 @@ use chinwag_node::{
     transport::Clock,
     wire::{SessionError, SessionToken},
 };
-use chinwag_proto::{ClientId, Timestamp};
+use chinwag_proto::ClientId;
 use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::Duration};
 
 /// Why a client could not be created. Nothing was sent.
@@ -60,7 +60,6 @@ pub struct ClientBuilder<C> {
     token: Option<SessionToken>,
     /// `None` stands for a random identifier.
     client_id: Option<ClientId>,
-    seen: Timestamp,
     /// `None` stands for the key ring of the configuration.
     keys: Option<KeyFile>,
     in_process: Option<InProcess>,
@@ -77,7 +76,6 @@ pub(super) struct Addresses {
 
 impl<C> ClientBuilder<C> {
     pub(crate) fn new(service: &'static ServiceTable, config: &Config) -> Self {
-        let seen = config.membership().zero();
         let mut config = config.clone();
         let members_file = MembersFile::open(&mut config);
         Self {
@@ -87,7 +85,6 @@ impl<C> ClientBuilder<C> {
             timeout: None,
             token: None,
             client_id: None,
-            seen,
             keys: None,
             in_process: None,
             client: PhantomData,
@@ -112,12 +109,6 @@ impl<C> ClientBuilder<C> {
         Self { client_id: Some(client_id), ..self }
     }
 
-    /// Claims that the session has seen these updates, without a token.
-    #[doc(hidden)]
-    pub fn seen(self, seen: Timestamp) -> Self {
-        Self { seen, ..self }
-    }
-
     /// Uses keys that [`KeyFile::reload`] can change while the client runs.
     #[cfg(feature = "http")]
     pub(crate) fn keys(self, keys: Option<KeyFile>) -> Self {
@@ -132,14 +123,13 @@ impl<C> ClientBuilder<C> {
 
     /// Returns the same options for the layer that a client wraps.
     pub(super) fn erased<E>(self) -> ClientBuilder<E> {
-        let Self { service, config, timeout, token, client_id, seen, keys, in_process, .. } = self;
+        let Self { service, config, timeout, token, client_id, keys, in_process, .. } = self;
         ClientBuilder {
             service,
             config,
             timeout,
             token,
             client_id,
-            seen,
             keys,
             in_process,
             members_file: self.members_file,
@@ -158,7 +148,7 @@ impl<C> ClientBuilder<C> {
         addresses: Addresses,
         waker: Option<Waker>,
     ) -> Result<(QuicConnection, ClientId), ConnectError> {
-        let Self { service, config, timeout, token, client_id, seen, keys, in_process, .. } = self;
+        let Self { service, config, timeout, token, client_id, keys, in_process, .. } = self;
         let remote = addresses.known().find(|address| !address.ip().is_loopback());
         if let (Some(address), None) = (remote, &config.key_file) {
             return Err(ConnectError::Unencrypted(*address));
@@ -187,9 +177,8 @@ impl<C> ClientBuilder<C> {
             give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),
             update_copies: config.client.update_copies,
         };
-        let kind = if seen.weight() == 0 { SessionKind::Own } else { SessionKind::Named };
-        let mut session = Session::new(setup, seen);
-        session.set_kind(kind);
+        let mut session = Session::new(setup, config.membership().zero());
+        session.set_kind(SessionKind::Own);
         if timeout.is_none() {
             session.allow_for_distance();
         }
