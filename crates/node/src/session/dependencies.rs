@@ -8,7 +8,8 @@ use crate::wire::Status;
 use chinwag_proto::Timestamp;
 use std::{collections::BTreeMap, time::Duration};
 
-/// How long a round of status requests lasts, beside one round trip.
+/// How long a round of status requests lasts, beside half a round trip. All rounds together so leave time
+/// for a handshake and a reply.
 const ROUND: Duration = Duration::from_millis(200);
 
 /// A replica that answers in none of this many rounds counts as unreachable.
@@ -97,7 +98,7 @@ impl DependencyCheck {
             Some(_) | None => {}
         }
 
-        self.round_ends_at = Some(now + ROUND + replicas.longest_round_trip());
+        self.round_ends_at = Some(now + ROUND + replicas.longest_round_trip() / 2);
         replicas.request_all_statuses();
         Finding::Undecided
     }

@@ -425,6 +425,12 @@ impl Session {
         }
     }
 
+    /// Adopts the result of a catch-up that has just ended, and with it the time of the members.
+    pub fn adopt_catch_up(&mut self, now: Duration, context: &CausalContext) {
+        self.adopt(context);
+        self.clock.on_status(now, context.time_ms);
+    }
+
     /// Cancels all operations, and begins a session that has seen nothing. It keeps the knowledge of the
     /// replicas, so that one client can serve many sessions, one after the other.
     ///

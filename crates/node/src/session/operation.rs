@@ -137,6 +137,8 @@ pub struct CausalContext {
     pub(super) group: Option<KnownGroup>,
     pub(super) issuer: Option<Issuer>,
     pub(super) period: Period,
+    /// The time that an update would have got when the context was made, in milliseconds since 1970.
+    pub(super) time_ms: u64,
 }
 
 /// The name under which any client of the cluster can repeat an update.

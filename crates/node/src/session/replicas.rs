@@ -396,6 +396,9 @@ impl Replicas {
     }
 
     /// Returns whether the member with this status has contact with a majority.
+    ///
+    /// A session doubts this a little sooner than the member refuses ordered updates, so that it turns to
+    /// another member before it depends on many updates that no leader can get.
     pub fn has_majority(&self, status: &Status) -> bool {
         2 * status.lost.len() < self.directory.members().count()
             && !status.unreachable.contains(&ReplicaId::SEQUENCER)

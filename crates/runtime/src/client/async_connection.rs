@@ -93,6 +93,12 @@ impl AsyncConnection {
         connection.session.dated_token(connection.clock.now())
     }
 
+    /// See [`Session::adopt_catch_up`].
+    pub fn adopt_catch_up(&self, context: &CausalContext) {
+        let connection = &mut self.driver.lock().connection;
+        connection.session.adopt_catch_up(connection.clock.now(), context);
+    }
+
     pub(crate) fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
         // A loss that the background sender has noticed concerns the session before this token.
         self.loss_count();

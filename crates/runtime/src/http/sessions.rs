@@ -240,8 +240,7 @@ impl Sessions {
                 result
             }
         };
-        let context = result?;
-        session.with_session(|session| session.adopt(&context));
+        session.adopt_catch_up(&result?);
         Ok(())
     }
 

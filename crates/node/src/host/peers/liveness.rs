@@ -5,6 +5,14 @@
 //! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that messages arrive in both directions. So does
 //! the report that the peer has seen further gossip, which therefore saves a heartbeat. The lost contact of a
 //! peer affects only the requests that need this peer.
+//!
+//! A silent peer passes through three stages:
+//!
+//! 1. It is *overdue* once a heartbeat had to be repeated. The replica asks its other peers about it.
+//! 2. After [`AWAITED_FOR`], its updates are no longer *awaited*, so sessions that need them can begin again.
+//! 3. After [`LOST_AFTER`], its contact is *lost*, and ordered updates no longer wait for its vote.
+//!
+//! Requests wait again as soon as any message of the peer arrives, because its next reply comes later.
 
 use crate::{
     transport::canonical,
@@ -89,7 +97,8 @@ impl Liveness {
         }
     }
 
-    fn on_contact(&mut self, now: Duration) {
+    /// Begins the time of silence again.
+    pub fn on_contact(&mut self, now: Duration) {
         self.replied_at = now;
         self.probe_at = now + HEARTBEAT_INTERVAL;
         self.unanswered = 0;
@@ -143,7 +152,7 @@ impl Liveness {
 
     /// Returns whether requests should still wait for updates from the peer.
     pub fn is_awaited(&self, now: Duration) -> bool {
-        !self.is_overdue() || now < self.replied_at + AWAITED_FOR
+        !self.is_overdue() || now < self.replied_at + AWAITED_FOR || self.heard_from(now).is_some()
     }
 
     pub fn is_lost(&self, now: Duration) -> bool {
@@ -151,21 +160,20 @@ impl Liveness {
         now.saturating_sub(self.replied_at) >= patience && self.unanswered >= UNANSWERED_MIN
     }
 
-    /// Returns whether the contact is lost, and no message has arrived lately that announces its return.
-    pub fn is_gone(&self, now: Duration) -> bool {
-        self.is_lost(now)
-            && self.heard.is_none_or(|(at, _)| now >= at + HEARD_FOR + self.round_trip)
+    /// Returns whether ordered updates should still wait for a vote of the peer.
+    pub fn may_vote(&self, now: Duration) -> bool {
+        !self.is_lost(now) || self.heard_from(now).is_some()
+    }
+
+    /// Returns the address from which a message of the peer has arrived lately.
+    fn heard_from(&self, now: Duration) -> Option<SocketAddr> {
+        self.heard.filter(|(at, _)| now < *at + HEARD_FOR + self.round_trip).map(|(_, from)| from)
     }
 
     fn diagnose(&self, now: Duration, address: Option<SocketAddr>) -> LinkError {
-        let within = |time, at: Duration| now.saturating_sub(at) < time;
         let error =
-            self.last_error.filter(|(at, _)| within(LOST_AFTER, *at)).map(|(_, error)| error);
-        let heard = self
-            .heard
-            .filter(|(at, _)| within(HEARD_FOR + self.round_trip, *at))
-            .map(|(_, from)| from);
-        match (address.map(canonical), error, heard) {
+            self.last_error.filter(|(at, _)| now < *at + LOST_AFTER).map(|(_, error)| error);
+        match (address.map(canonical), error, self.heard_from(now)) {
             (_, Some(error), None) => error,
             (None, ..) => LinkError::NoAddress,
             (Some(address), _, Some(from)) if from != address => LinkError::OtherAddress(from),
@@ -192,6 +200,20 @@ mod tests {
         }
         event(&mut liveness);
         liveness.lost(60 * SECOND, "rm1".parse().unwrap(), configured).map(|lost| lost.link_error)
+    }
+
+    #[test]
+    fn requests_wait_for_a_returned_peer_before_its_first_reply() {
+        let mut liveness = Liveness::new(Duration::ZERO);
+        for second in 0..10 {
+            liveness.probe(second * SECOND);
+        }
+        let now = 10 * SECOND;
+        assert!(!liveness.is_awaited(now) && !liveness.may_vote(now));
+
+        liveness.on_message(now, address(1));
+
+        assert!(liveness.is_awaited(now) && liveness.may_vote(now));
     }
 
     #[test]

@@ -63,9 +63,6 @@ const HURRY_INTERVAL: Duration = Duration::from_millis(10);
 /// voter keeps room on its link for gossip. The leader repeats the proposal if it needs this vote.
 const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
 
-/// How long ordered updates wait for a peer that has stopped cleanly, because it is probably restarting.
-const RESTART_GRACE: Duration = Duration::from_secs(5);
-
 /// The peers of a replica.
 #[derive(Debug)]
 pub(super) struct Peers {
@@ -111,8 +108,8 @@ struct Peer {
     liveness: Liveness,
     /// Whether the last report has named the peer as lost.
     was_lost: bool,
-    /// When the peer has stopped cleanly, unless it has started since.
-    stopped_at: Option<Duration>,
+    /// Whether the peer has stopped cleanly, and has not started since.
+    has_stopped: bool,
     /// Whether the peer had contact with a majority, according to its last reply to a heartbeat.
     has_majority: bool,
     replication: Replication,
@@ -568,7 +565,7 @@ impl Peers {
         };
         cx.outbox.queue_packet(peer, Packet::HeartbeatReply(report));
 
-        self.all[peer.index()].stopped_at = None;
+        self.all[peer.index()].has_stopped = false;
         self.all[peer.index()].liveness.on_heartbeat(cx.now);
     }
 
@@ -628,17 +625,21 @@ impl Peers {
 
     // ---- stops and isolation ----
 
+    /// Notes a clean stop. The peer is probably restarting, so it gets all of [`LOST_AFTER`] for that.
     pub fn on_stopped(&mut self, now: Duration, peer: ReplicaId) {
-        self.all[peer.index()].stopped_at = Some(now);
+        let peer = &mut self.all[peer.index()];
+        peer.has_stopped = true;
+        peer.liveness.on_contact(now);
     }
 
     /// Returns whether an ordered update can get a vote: this replica or a peer in reach has a majority.
     pub fn can_order(&self, now: Duration) -> bool {
-        self.has_majority(now) || self.active().any(|peer| peer.may_vote(now) && peer.has_majority)
+        self.has_majority(now)
+            || self.active().any(|peer| peer.liveness.may_vote(now) && peer.has_majority)
     }
 
     fn has_majority(&self, now: Duration) -> bool {
-        self.is_majority_with(|peer| peer.may_vote(now))
+        self.is_majority_with(|peer| peer.liveness.may_vote(now))
     }
 
     /// Returns the peers for which it is worth waiting in a clean stop that began at this time.
@@ -651,7 +652,7 @@ impl Peers {
         let is_reachable = |peer: &&Peer| {
             let Some((heard_at, _)) = peer.heard else { return !lifecycle.accepts_updates(now) };
             let silent_at = heard_at.max(began_at) + SILENT_AFTER + peer.link.round_trip * 2;
-            now < silent_at && peer.stopped_at.is_none() && !peer.liveness.is_gone(now)
+            now < silent_at && !peer.has_stopped && peer.liveness.may_vote(now)
         };
         self.active().filter(is_reachable).map(|peer| peer.id).collect()
     }
@@ -946,7 +947,7 @@ impl Peer {
             history: History::default(),
             liveness: Liveness::new(now),
             was_lost: false,
-            stopped_at: None,
+            has_stopped: false,
             has_majority: true,
             replication,
             pulls: Pulls::default(),
@@ -971,11 +972,6 @@ impl Peer {
     /// Returns how many records of an origin the peer has, if it has reported that the origin is overdue.
     fn last_record_of(&self, origin: ReplicaId) -> Option<u64> {
         self.overdue.iter().find(|key| key.origin == origin).map(|key| key.seq)
-    }
-
-    /// Returns whether a vote of the peer can be expected soon.
-    fn may_vote(&self, now: Duration) -> bool {
-        !self.liveness.is_gone(now) || self.stopped_at.is_some_and(|at| now < at + RESTART_GRACE)
     }
 
     fn name(&self) -> MemberName {

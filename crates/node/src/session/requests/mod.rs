@@ -199,6 +199,7 @@ impl Requests {
             group: replicas.directory().known_group().cloned(),
             issuer: trust.issuer(),
             period: self.dispatcher.state().label.period,
+            time_ms: self.dispatcher.state().label.time_ms,
         }
     }
 
