@@ -134,7 +134,8 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     let said = |word: &str| {
         lines.iter().any(|line| line["message"].as_str().is_some_and(|text| text.contains(word)))
     };
-    assert!(said("serving kv 6 at") && said("stopped, with") && said("arrived"), "{}", lines[0]);
+    assert!(said("serving kv 7 at") && said("stopped, with") && said("arrived"), "{}", lines[0]);
+    assert!(said("hands its updates over"));
 }
 
 #[test]

@@ -241,6 +241,12 @@ async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Res
         api.catch_up(&session, Some(Order::Causal)).await?;
     } else if api.service().replaces_latest {
         session.catch_up(Some(Order::Causal), Scope::Nearest).await?;
+        // After the loss of a member, only a further reply shows whether the token's updates were kept.
+        if let Err(SessionError::Unverified) =
+            session.with_session(|session| session.check_tokens())
+        {
+            session.catch_up(Some(Order::Causal), Scope::Nearest).await?;
+        }
         session.with_session(|session| session.check_tokens())?;
     } else {
         session.learn_period().await?;

@@ -154,6 +154,7 @@ impl ErasedServer {
         let storage = TimedStorage::new(storage, clock, &metrics);
         let mut telemetry = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
         telemetry.set_on_status(start.on_status);
+        telemetry.set_stop_flag(Arc::clone(&start.stop));
         let pages = Pages { metrics, health, clock };
         // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]

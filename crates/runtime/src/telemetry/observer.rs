@@ -17,7 +17,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -93,12 +93,18 @@ pub struct Telemetry<C> {
     gossip: BTreeMap<ReplicaId, GossipCounts>,
     /// Gets the readiness of the replica in words.
     on_status: Option<fn(&str)>,
+    stop: Arc<AtomicBool>,
 }
 
 impl<C: Clock> Telemetry<C> {
     /// Sets a function that gets the readiness of the replica in words whenever it changes.
     pub fn set_on_status(&mut self, on_status: Option<fn(&str)>) {
         self.on_status = on_status;
+    }
+
+    /// Sets the flag that asks the replica to stop, because a planned stop deserves no warning.
+    pub(crate) fn set_stop_flag(&mut self, stop: Arc<AtomicBool>) {
+        self.stop = stop;
     }
 
     /// Watches this replica.
@@ -118,12 +124,16 @@ impl<C: Clock> Telemetry<C> {
             held: BTreeMap::new(),
             sample_at: Duration::ZERO,
             gossip: BTreeMap::new(),
+            stop: Arc::default(),
         }
     }
 
     fn changed(&mut self, readiness: Readiness) {
         let me = self.names.get(self.me);
         match readiness {
+            Readiness::ReadOnly if self.stop.load(Relaxed) => {
+                info!("{me:?}: hands its updates over before it stops")
+            }
             Readiness::Diverged | Readiness::Full | Readiness::Behind | Readiness::ReadOnly => {
                 warn!("{me:?}: {readiness}")
             }
