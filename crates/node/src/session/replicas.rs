@@ -491,7 +491,11 @@ impl Replicas {
         self.status_requests.push((replica, self.status_round));
     }
 
+    /// Asks all replicas, except in a session that is bound to a member, because no other one can serve it.
     pub fn request_all_statuses(&mut self) {
+        if let Some(member) = self.directory.relay() {
+            return self.request_status(member);
+        }
         for replica in self.directory.in_use().collect::<Vec<_>>() {
             self.request_status(replica);
         }

@@ -75,9 +75,11 @@ impl CatchUp {
             local: None,
             seen,
         };
-        if scope == Scope::Nearest {
-            catch_up.first = catch_up.nearest(cx.replicas);
-        }
+        catch_up.first = match scope {
+            Scope::Cluster => None,
+            Scope::Site => cx.replicas.directory().relay(),
+            Scope::Nearest => catch_up.nearest(cx.replicas),
+        };
         catch_up
     }
 
@@ -157,6 +159,10 @@ impl CatchUp {
             let awaits_gossip = has_target && !lacks_dependencies;
             self.ask_at =
                 cx.now + if awaits_gossip { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
+            // A member in this process loses no request, so repetitions would only add to its backlog.
+            if replicas.directory().relay().is_some() {
+                self.ask_at = self.ask_at.max(cx.now + (cx.now - self.target_at) / 2);
+            }
             for replica in replicas.directory().in_use().collect::<Vec<_>>() {
                 // Each reply repeats a request for the group that got lost.
                 let is_new = replicas.status(replica).is_none()
@@ -221,6 +227,7 @@ impl CatchUp {
         let id = directory.id_of(replica);
 
         is_needed
+            && !self.is_spared(replicas, replica)
             && (directory.address(replica).is_some() || directory.awaits_address(replica))
             && replicas.status(replica).is_none()
             && !replicas
@@ -268,9 +275,26 @@ impl CatchUp {
         fastest.filter(is_known).or(replicas.preferred())
     }
 
+    /// Returns whether a session that is bound to a member needs no status of this peer, or none yet. A
+    /// relayed request costs both members work, and must not add to the load of one that is slow.
+    fn is_spared(&self, replicas: &Replicas, peer: Contact) -> bool {
+        let Some(member) = replicas.directory().relay().filter(|member| *member != peer) else {
+            return false;
+        };
+        match self.scope {
+            Scope::Cluster => false,
+            Scope::Site => replicas.status(member).is_none() || self.is_distant(replicas, peer),
+            Scope::Nearest => true,
+        }
+    }
+
     /// Returns whether to ask a replica. A reader has no updates of its own, so it matters only if it
     /// may serve the request.
     fn is_asked(&self, replicas: &Replicas, replica: Contact) -> bool {
+        if self.is_spared(replicas, replica) {
+            return false;
+        }
+
         let is_near = || {
             let all = replicas.directory().in_use();
             !replicas.is_measured(replica) || replicas.fastest(all) == Some(replica)
