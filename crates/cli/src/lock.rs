@@ -112,7 +112,7 @@ pub fn lock(args: &LockArgs) -> Result<ExitCode, CliError> {
         .map_err(|error| CliError::usage(format!("cannot run {:?}: {error}", args.command[0])))?;
     let Some(status) = status else { return Err(lease_error(LeaseError::Lost(args.key.clone()))) };
     // The next holder then also sees the updates that the command has sent through other clients.
-    let caught_up = client.catch_up_with_majority();
+    let caught_up = client.catch_up();
     lease.release(&client).map_err(lease_error)?;
     caught_up
         .map_err(|cause| lease_error(LeaseError::Unconfirmed(args.key.clone(), cause.into())))?;

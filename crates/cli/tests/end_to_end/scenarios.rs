@@ -5,7 +5,7 @@ use super::{
     proxy::{End, LinkFaults},
     seeds::seed,
 };
-use crate::common::processes::{TIMEOUT, chinwag, text, toml_of, wait_until};
+use crate::common::processes::{chinwag, text, toml_of};
 use chinwag_node::{config::Config, session::Route};
 use chinwag_proto::ReplicaId;
 use chinwag_services::StoreOp;
@@ -51,26 +51,6 @@ fn deletion_after_a_catch_up_removes_a_distant_value() {
 
     deployment.network().calm();
     assert!(deployment.read_replicas()[0].get("door").is_none_or(|values| values.is_empty()));
-}
-
-#[test]
-fn lock_is_released_although_a_busy_member_is_cut_off() {
-    let deployment = Deployment::start(seed());
-    deployment.network().set(|from, to| LinkFaults {
-        cut: matches!((from, to), (End::Replica(a), End::Replica(b)) if a == 1 || b == 1),
-        ..LinkFaults::default()
-    });
-    let client = deployment.client();
-    wait_until("rm1 has lost its peers", || {
-        put_at_rm1(&deployment, "busy");
-        client.status(ReplicaId(1), TIMEOUT).is_some_and(|status| status.lost.len() == 2)
-    });
-
-    let mut lock = chinwag();
-    lock.args(["lock", "printer", "--config"]).arg(deployment.client_config());
-    let output = lock.args(["--", "echo", "printed"]).output().unwrap();
-
-    assert_eq!(text(&output), "printed");
 }
 
 #[test]

@@ -20,10 +20,10 @@ use super::{
 use chinwag_node::{
     config::Config,
     protocol::ServiceTable,
-    session::{Acknowledged, ClientError, Route, Scope},
+    session::{Acknowledged, ClientError, Route},
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
 };
-use chinwag_proto::{Order, ReplicaId, RequestId, Service};
+use chinwag_proto::{ReplicaId, RequestId, Service};
 use chinwag_services::{Condition, Context, Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{fmt, sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -132,12 +132,6 @@ impl<S: Service> Client<S> {
     #[doc(hidden)]
     pub fn connection(&self) -> &AsyncConnection {
         self.inner.connection()
-    }
-
-    /// Catches up for an ordered update, and so leaves out members whose updates no leader can get.
-    #[doc(hidden)]
-    pub fn catch_up_with_majority(&self) -> Result<(), ClientError> {
-        self.block_on(self.connection().catch_up(Some(Order::Forced), Scope::Cluster)).map(drop)
     }
 
     /// Returns the status of one replica, or `None` if it does not answer in time.
