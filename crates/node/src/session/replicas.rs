@@ -396,6 +396,9 @@ impl Replicas {
     }
 
     /// Returns whether the member with this status has contact with a majority.
+    ///
+    /// A session doubts this a little sooner than the member refuses ordered updates, so that it turns to
+    /// another member before it depends on many updates that no leader can get.
     pub fn has_majority(&self, status: &Status) -> bool {
         2 * status.lost.len() < self.directory.members().count()
             && !status.unreachable.contains(&ReplicaId::SEQUENCER)
@@ -488,7 +491,11 @@ impl Replicas {
         self.status_requests.push((replica, self.status_round));
     }
 
+    /// Asks all replicas, except in a session that is bound to a member, because no other one can serve it.
     pub fn request_all_statuses(&mut self) {
+        if let Some(member) = self.directory.relay() {
+            return self.request_status(member);
+        }
         for replica in self.directory.in_use().collect::<Vec<_>>() {
             self.request_status(replica);
         }
