@@ -159,8 +159,9 @@ impl CatchUp {
             let awaits_gossip = has_target && !lacks_dependencies;
             self.ask_at =
                 cx.now + if awaits_gossip { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
-            // A member in this process loses no request, so repetitions would only add to its backlog.
-            if replicas.directory().relay().is_some() {
+            // Frequent requests would further delay the gossip of busy replicas, and a member in this process
+            // loses none.
+            if awaits_gossip || replicas.directory().relay().is_some() {
                 self.ask_at = self.ask_at.max(cx.now + (cx.now - self.target_at) / 2);
             }
             for replica in replicas.directory().in_use().collect::<Vec<_>>() {
