@@ -47,8 +47,18 @@ pub struct View {
 }
 
 impl ClientId {
-    /// The sender of the empty updates that a leader makes itself.
+    /// The sender of the ticks and fences that a leader makes itself.
     pub const LEADER: Self = Self(u64::MAX);
+
+    /// Returns the sender of the updates with which this member removes overdue values.
+    pub fn of_member(member: ReplicaId) -> Self {
+        Self(Self::LEADER.0 - 1 - u64::from(member.0))
+    }
+
+    /// Returns whether only replicas may make updates with this sender.
+    pub fn is_reserved(self) -> bool {
+        self >= Self::of_member(ReplicaId(u16::MAX))
+    }
 }
 
 impl View {

@@ -373,6 +373,8 @@ pub const BUGS: &[Bug] = bugs! {
         { measured_ms: |earlier_ms, ms| earlier_ms.unwrap_or(0) + ms } => killed("lease-leader-change", "nothing expires early");
     "measures no time", "ticks happen by themselves",
         { measured_ms: |_, _| 0 } => killed("lease-crash", "gossip terminates");
+    "counts half of each interval", "a late end is safe",
+        { measured_ms: |earlier_ms, ms| earlier_ms.map_or(0, |sum| sum + ms / 2) } => killed("lease-competing", "a leader ends each lease that is due");
     "keeps its measured time after a renewal", "the lease is the same",
         {} on Replica(ReplicaBug::KeepsMeasuredTime) => killed("lease", "nothing expires early");
 

@@ -71,8 +71,8 @@ impl ReplicaManager {
             return;
         }
 
+        let client = ClientId::of_member(self.id);
         // A restore or a new member in this entry can count its records anew.
-        let client = ClientId(ClientId::LEADER.0 - 1 - u64::from(self.id.0));
         let incarnation = u128::from(replica.timeline().start) << 64 | u128::from(replica.epoch());
         let serial = Serial { incarnation, number: replica.count_of(self.id) + 1 };
         let update = Update {

@@ -308,15 +308,18 @@ fn collection_beyond_one_answer_is_exported_in_several_lines() {
 }
 
 #[test]
-fn export_names_a_key_with_too_many_values() {
+fn concurrent_values_beyond_one_answer_stay_readable() {
     let cluster = cluster_with_small_values();
     let values: Vec<_> =
         (0..9).map(|digit| json!({ "text": digit.to_string().repeat(16_000) })).collect();
     text(&import(&cluster, &json!({ "key": "b", "values": values }).to_string()));
 
-    let (code, reason) = error(&run(&cluster, "export"));
+    let [lookup, export] = ["query lookup b", "export"].map(|words| text(&run(&cluster, words)));
 
-    assert!(code == Some(1) && reason.contains("values of key \"b\""), "{reason}");
+    let value_of =
+        |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["values"][0].take();
+    assert!(lookup.starts_with("(too large") && lookup.ends_with("888"));
+    assert!(export.lines().map(value_of).eq(values));
 }
 
 /// Each line fills an update. The second one is sent when the input ends, but no second replica confirms it.

@@ -27,7 +27,7 @@ pub const EXPIRY_CONCURRENT: Model = Model {
     clock_steps: &[1],
     eager: true,
     trials: true,
-    expected_size: (245, 18),
+    expected_size: (744, 24),
     ..EXPIRY
 };
 
@@ -42,7 +42,7 @@ pub const LEASE: Model = Model {
     elapsed_ms: &[1_000],
     late_gossip: true,
     eager: true,
-    expected_size: (9_045, 24),
+    expected_size: (1_277, 21),
     ..EXPIRY
 };
 
@@ -80,12 +80,12 @@ pub const LEASE_RELEASE: Model = Model {
     ..LEASE_COMPETING
 };
 
-/// The second leader has measured the time of the lease as a follower.
+/// The second leader has measured the time of the lease as a follower, and can have missed the renewal.
 pub const LEASE_LEADER_CHANGE: Model = Model {
     name: "lease-leader-change",
     purpose: "a lease that ends while another replica takes over from a silent leader",
-    scripts: &["u"],
-    service: ServiceKind::Store("A"),
+    scripts: &["uu"],
+    service: ServiceKind::Store("Aa"),
     clock_steps: &[2, 2],
     elapsed_ms: &[2_000],
     views: 2,
@@ -100,6 +100,8 @@ pub const LEASE_LEADER_CHANGE: Model = Model {
 pub const LEASE_CRASH: Model = Model {
     name: "lease-crash",
     purpose: "a lease while its leader crashes",
+    scripts: &["u"],
+    service: ServiceKind::Store("A"),
     clock_steps: &[4],
     elapsed_ms: &[1_000],
     takeovers: false,
@@ -166,7 +168,7 @@ pub const EXPIRY_TWICE: Model = Model {
     name: "expiry-twice",
     purpose: "a key that two replicas write at once, each with a duration",
     service: ServiceKind::Store("ee"),
-    expected_size: (245, 18),
+    expected_size: (796, 24),
     ..EXPIRY_CONCURRENT
 };
 
@@ -179,7 +181,7 @@ pub const EXPIRY_MANY: Model = Model {
     clock_steps: &[1],
     eager: true,
     trials: true,
-    expected_size: (2, 1),
+    expected_size: (3, 2),
     ..EXPIRY
 };
 
@@ -190,7 +192,7 @@ pub const EXPIRY_PERIODS: Model = Model {
     replicas: 1,
     clock_steps: &[1],
     changes: Changes::of(&[EndPeriod.at(0); 3]),
-    expected_size: (24, 5),
+    expected_size: (56, 6),
     ..EXPIRY
 };
 

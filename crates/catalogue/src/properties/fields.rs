@@ -96,10 +96,12 @@ const FIELDS: &[Field] = &[
         // `convergence.rs` has the bound for clients. Nobody repeats a tick or an expiry, so the next one
         // must end it.
         bound: |d| {
-            let count =
-                |client| d.replica.executed().filter(|(id, _)| id.client.0 == client).count();
-            (ClientId::LEADER.0 - 2..=ClientId::LEADER.0)
-                .all(|client| count(client) <= d.replica.kept_periods().count())
+            let clients = || d.replica.executed().map(|(id, _)| id.client);
+            let is_bounded = |client: ClientId| {
+                clients().filter(|other| *other == client).count()
+                    <= d.replica.kept_periods().count()
+            };
+            clients().filter(|client| client.is_reserved()).all(is_bounded)
                 || d.ghost.changes.as_ref().is_some_and(|state| state.has_trimmed)
         },
     },

@@ -16,17 +16,6 @@ pub enum ExportError {
     /// A query has failed.
     #[error(transparent)]
     Request(#[from] ClientError),
-    /// The concurrent texts or bytes of this key together exceed the size of an answer.
-    #[error(
-        "the concurrent values of key {key:?} have {bytes} bytes, which do not fit into one answer. Replace \
-         them with a write, or raise `value_bytes_max` above a quarter of this size"
-    )]
-    KeyTooLarge {
-        /// The key.
-        key: String,
-        /// The size of the answer with all its values, in bytes.
-        bytes: u64,
-    },
     /// The output cannot be written.
     #[error("cannot write the export: {0}")]
     Output(#[from] io::Error),
@@ -52,7 +41,7 @@ pub fn export(
             let mut lines =
                 KeyLines { key, ttl_ms, earlier_ttls_ms, has_begun: false, output: &mut output };
             if has_expiring_parts || values.iter().any(is_too_large) {
-                export_in_pages(&mut lines, has_expiring_parts, &mut ask)?;
+                export_in_pages(&mut lines, values, &mut ask)?;
             } else {
                 lines.write(values)?;
             }
@@ -67,37 +56,47 @@ pub fn export(
 /// Writes a key whose values do not fit into a page of keys, or whose parts have their own times to live.
 fn export_in_pages(
     lines: &mut KeyLines<'_>,
-    has_expiring_parts: bool,
+    mut values: Vec<StoreValue>,
     mut ask: impl FnMut(StoreQuery) -> Result<StoreAnswer, ClientError>,
 ) -> Result<(), ExportError> {
-    let key = lines.key.clone();
-    let mut values = match ask(StoreQuery::Lookup(key.clone())) {
-        Ok(StoreAnswer::Values(values)) => values,
-        Ok(_) => unreachable!("a lookup returns values"),
-        Err(ClientError::AnswerTooLarge { bytes }) => {
-            return Err(ExportError::KeyTooLarge { key, bytes });
-        }
-        Err(error) => return Err(error.into()),
-    };
-
-    if has_expiring_parts || values.iter().any(is_too_large) {
-        for after in [None, Some(Cursor::of_counter())] {
-            let mut next =
-                Some(StoreQuery::Elements(ElementPage { key: key.clone(), after, limit: None }));
-            while let Some(query) = next {
-                let answer = ask(query.clone())?;
-                next = query.next_page(&answer);
-                let StoreAnswer::Elements(page) = answer else {
-                    unreachable!("it asked for elements")
-                };
-                lines.write_page(page)?;
-            }
-        }
-
-        // The pages had all collections of the key, also the small ones.
-        values.retain(|value| matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_)));
+    export_elements(lines, None, &mut ask)?;
+    export_elements(lines, Some(Cursor::of_counter()), &mut ask)?;
+    if values.iter().any(is_too_large) {
+        return export_elements(lines, Some(Cursor::of_values()), &mut ask);
     }
+
+    values.retain(is_whole);
     Ok(lines.write(values)?)
+}
+
+/// Writes the pages behind a cursor.
+fn export_elements(
+    lines: &mut KeyLines<'_>,
+    mut after: Option<Cursor>,
+    mut ask: impl FnMut(StoreQuery) -> Result<StoreAnswer, ClientError>,
+) -> Result<(), ExportError> {
+    let mut first_total = None;
+    for pages in 1.. {
+        let query =
+            StoreQuery::Elements(ElementPage { key: lines.key.clone(), after, limit: None });
+        let StoreAnswer::Elements(mut page) = ask(query)? else {
+            unreachable!("it asked for elements")
+        };
+        let total = *first_total.get_or_insert(page.total);
+        after = page.next.take();
+        let has_whole_values = page.values.iter().all(is_whole);
+        lines.write_page(page)?;
+
+        // Overlapping writers can replace the texts faster than they are read.
+        if after.is_none() || has_whole_values && pages >= total {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn is_whole(value: &StoreValue) -> bool {
+    matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_))
 }
 
 fn is_too_large(value: &StoreValue) -> bool {

@@ -18,6 +18,14 @@ pub(super) struct SessionClock {
 
 impl SessionClock {
     pub fn set_own(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
+        // The monotonic clock stops while the machine sleeps, so deadlines would be early until a status.
+        let slept_ms = self.own.map_or(0, |own| time_ms.saturating_sub(own.at(now)));
+        if let Some(members) = &mut self.members
+            && slept_ms > JITTER_MS
+        {
+            *members = TimeOfDay::new(now, members.at(now).saturating_add(slept_ms));
+        }
+
         self.own = Some(TimeOfDay::new(now, time_ms));
         self.posted_ms = posted_ms;
     }
@@ -39,5 +47,22 @@ impl SessionClock {
         let own_ms = self.own.map_or(0, |own| own.at(now));
         let age_ms = self.posted_ms.map_or(0, |posted_ms| own_ms.saturating_sub(posted_ms));
         self.members.map_or(own_ms, |members| members.at(now)).saturating_sub(age_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_of_the_members_passes_during_a_sleep() {
+        let mut clock = SessionClock::default();
+        clock.set_own(Duration::ZERO, 0, None);
+        clock.on_status(Duration::ZERO, 500_000);
+
+        let now = Duration::from_secs(1);
+        clock.set_own(now, 60_000, None);
+
+        assert_eq!(clock.time_ms(now), 560_000);
     }
 }

@@ -196,7 +196,7 @@ fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::GROUP, "accepted a group record that cannot follow its own"),
         (violation::COMMAND, "would act on a command that it must ignore"),
         (violation::STORE, "differs from a plain sequential store"),
-        (violation::STOPWATCH, "dropped or repeated measured time"),
+        (violation::STOPWATCH, "omitted or hurried a tick"),
         (violation::EPOCH, "followed a removed member, another epoch or a lost update"),
         (violation::PERIOD, "mishandled the identifiers of a period or of a blocked record"),
         (violation::RESTORE, "cannot be restored correctly"),

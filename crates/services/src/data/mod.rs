@@ -137,7 +137,14 @@ struct Change<T> {
     value: T,
 }
 
+/// The order of concurrent changes: by their time, their weight and their update.
+pub(super) type Rank = (u64, u128, RequestId);
+
 impl<T> Change<T> {
+    fn rank(&self) -> Rank {
+        (self.time_ms, self.weight, self.id)
+    }
+
     /// Returns whether the client of the update had seen this change, or the update has made it.
     fn is_seen_by<Op>(&self, update: AppliedUpdate<'_, Op>) -> bool {
         self.id == update.id || self.stamps.seen_by(update.prev)
@@ -179,8 +186,7 @@ impl<T> Changes<T> {
         let weight = update.prev.weight();
         let stamps = Stamps::of(update.ts);
         let change = Change { time_ms: update.time_ms, weight, id: update.id, stamps, value };
-        let rank = |change: &Change<T>| (change.time_ms, change.weight, change.id);
-        let place = self.0.partition_point(|other| rank(other) <= rank(&change));
+        let place = self.0.partition_point(|other| other.rank() <= change.rank());
         // Most values have one change, and `insert` alone would reserve room for four.
         self.0.reserve_exact(1);
         self.0.insert(place, change);
@@ -263,6 +269,11 @@ impl<T: Datum> Register<T> {
     /// Returns the times of the updates that have written the values.
     pub(super) fn times(&self) -> impl Iterator<Item = u64> {
         self.0.0.iter().map(|change| change.time_ms)
+    }
+
+    /// Returns the ranks of the values, which ascend.
+    pub(super) fn ranks(&self) -> impl Iterator<Item = Rank> {
+        self.0.0.iter().map(Change::rank)
     }
 
     /// Returns the last ordered update that the timestamp of each value covers.

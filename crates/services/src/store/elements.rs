@@ -4,13 +4,11 @@ use super::{
     Kind, PAGE_BYTES, Store, StoreValue, Tallies,
     collection::Name,
     counters::{AdditionName, LAST_ID},
+    requests::PLACE_BYTES,
 };
-use crate::data::{Place, Timed};
+use crate::data::{Place, Rank, Timed};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, str::FromStr};
-
-/// Maximum number of parts of a counter in a page.
-const COUNTER_PARTS_MAX: u32 = 1_000;
 
 /// Selects elements of the set, map or list under one key, in their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -51,6 +49,8 @@ pub(super) enum Position {
     Map(String),
     List(Place),
     Counter(AdditionName),
+    /// `None` is before the first of the concurrent texts and bytes.
+    Value(Option<Rank>),
 }
 
 impl Cursor {
@@ -59,9 +59,30 @@ impl Cursor {
     pub fn of_counter() -> Self {
         Self(Position::Counter(AdditionName::least()))
     }
+
+    /// Returns the cursor that selects the concurrent texts and bytes in the place of elements. As text, it
+    /// is `value:`.
+    pub fn of_values() -> Self {
+        Self(Position::Value(None))
+    }
 }
 
 impl Store {
+    /// Returns a page of the concurrent texts and bytes of a key.
+    pub(super) fn concurrent_values(
+        &self,
+        key: &str,
+        after: Option<Rank>,
+        limit: Option<u32>,
+    ) -> Elements {
+        let Some(content) = self.content(key) else { return Elements::default() };
+        let all = content.text.ranks().map(Some).zip(content.text.values());
+        let values = all
+            .filter(|(rank, _)| *rank > after)
+            .map(|(rank, timed)| (Position::Value(rank), timed.value.clone().into(), timed.ttl_ms));
+        Elements::take(values, limit, content.text.ranks().count() as u64)
+    }
+
     /// Returns a page of the parts of a counter: see [`Cursor::of_counter`].
     pub(super) fn counter_parts(
         &self,
@@ -84,17 +105,10 @@ impl Store {
         });
 
         let start = after.max(sum_name);
-        let mut parts = sum.into_iter().chain(rows(Some(&start))).peekable();
-        let mut page =
-            Elements { total: counter.expiring_rows + u64::from(has_sum), ..Elements::default() };
-        while page.values.len() < limit.unwrap_or(u32::MAX).min(COUNTER_PARTS_MAX) as usize
-            && let Some((name, Timed { value, ttl_ms })) = parts.next()
-        {
-            page.values.push(StoreValue::Counter(value));
-            page.ttls_ms.push(ttl_ms);
-            page.next = parts.peek().map(|_| Cursor(Position::Counter(name)));
-        }
-        page
+        let parts = sum.into_iter().chain(rows(Some(&start))).map(|(name, timed)| {
+            (Position::Counter(name), StoreValue::Counter(timed.value), timed.ttl_ms)
+        });
+        Elements::take(parts, limit, counter.expiring_rows + u64::from(has_sum))
     }
 }
 
@@ -104,20 +118,20 @@ impl Store {
 pub struct NoCursor;
 
 impl Elements {
-    /// Fills a page from elements in ascending order, each with its text. It reads one more than it takes.
+    /// Fills a page from elements in ascending order, each as a value with its time to live. It reads one
+    /// more than it takes.
     pub(super) fn take(
-        mut elements: impl Iterator<Item = (Position, Timed<String>)>,
+        mut elements: impl Iterator<Item = (Position, StoreValue, Option<u64>)>,
         limit: Option<u32>,
         total: u64,
     ) -> Self {
         let mut page = Self { total, ..Self::default() };
         let mut bytes = 0;
-        for (position, Timed { value: text, ttl_ms }) in
-            elements.by_ref().take(limit.unwrap_or(u32::MAX) as usize)
+        for (position, value, ttl_ms) in elements.by_ref().take(limit.unwrap_or(u32::MAX) as usize)
         {
-            bytes += position.bytes() + text.len() + ttl_ms.map_or(0, |ms| size_of_val(&ms));
-            page.next = Some(Cursor(position.clone()));
-            page.push(position, text);
+            bytes += position.bytes() + value.bytes() + ttl_ms.map_or(0, |ms| size_of_val(&ms));
+            page.next = Some(Cursor(position));
+            page.push(value);
             page.ttls_ms.push(ttl_ms);
             if bytes >= PAGE_BYTES {
                 break;
@@ -137,25 +151,23 @@ impl Elements {
         self.values.iter().map(|value| value.elements().unwrap_or(1)).sum()
     }
 
-    fn push(&mut self, position: Position, text: String) {
-        match (self.values.last_mut(), position) {
-            (Some(StoreValue::Set(set)), Position::Set(element)) => set.push(element),
-            (Some(StoreValue::Map(map)), Position::Map(field)) => drop(map.insert(field, text)),
-            (Some(StoreValue::List(list)), Position::List(place)) => list.push((place, text)),
-            (_, Position::Set(element)) => self.values.push(StoreValue::Set(vec![element])),
-            (_, Position::Map(field)) => self.values.push(StoreValue::Map([(field, text)].into())),
-            (_, Position::List(place)) => self.values.push(StoreValue::List(vec![(place, text)])),
-            (_, Position::Counter(_)) => unreachable!("a counter has its own pages"),
+    fn push(&mut self, value: StoreValue) {
+        match (self.values.last_mut(), value) {
+            (Some(StoreValue::Set(set)), StoreValue::Set(more)) => set.extend(more),
+            (Some(StoreValue::Map(map)), StoreValue::Map(more)) => map.extend(more),
+            (Some(StoreValue::List(list)), StoreValue::List(more)) => list.extend(more),
+            (_, value) => self.values.push(value),
         }
     }
 }
 
 impl Position {
+    /// Returns the room in a page that [`StoreValue::bytes`] leaves out.
     fn bytes(&self) -> usize {
         match self {
-            Self::Set(name) | Self::Map(name) => name.len(),
-            Self::List(place) => Place::key_bytes(place.depth()),
-            Self::Counter(name) => size_of_val(name),
+            Self::Set(_) | Self::Map(_) => 0,
+            Self::List(place) => Place::key_bytes(place.depth()).saturating_sub(PLACE_BYTES),
+            Self::Counter(_) | Self::Value(_) => size_of::<StoreValue>(),
         }
     }
 }
@@ -167,6 +179,10 @@ impl fmt::Display for Cursor {
             Position::Map(field) => write!(f, "map:{field}"),
             Position::List(place) => write!(f, "list:{place}"),
             Position::Counter((ttl_ms, id)) => write!(f, "counter:{ttl_ms}:{id}"),
+            Position::Value(None) => write!(f, "value:"),
+            Position::Value(Some((time_ms, weight, id))) => {
+                write!(f, "value:{time_ms}:{weight}:{id}")
+            }
         }
     }
 }
@@ -183,9 +199,17 @@ impl FromStr for Cursor {
                 let (ttl_ms, id) = name.split_once(':').ok_or(NoCursor)?;
                 Position::Counter(ttl_ms.parse().ok().zip(id.parse().ok()).ok_or(NoCursor)?)
             }
+            Some(("value", "")) => Position::Value(None),
+            Some(("value", rank)) => Position::Value(Some(parse_rank(rank).ok_or(NoCursor)?)),
             _ => return Err(NoCursor),
         }))
     }
+}
+
+fn parse_rank(text: &str) -> Option<Rank> {
+    let (time_ms, rest) = text.split_once(':')?;
+    let (weight, id) = rest.split_once(':')?;
+    Some((time_ms.parse().ok()?, weight.parse().ok()?, id.parse().ok()?))
 }
 
 impl Serialize for Cursor {

@@ -473,8 +473,14 @@ impl Service for Store {
         match answer {
             StoreAnswer::Value(value) => Some(StoreAnswer::Value(value.as_ref().map(shortened))),
             StoreAnswer::Values(values) => {
-                let has_elements = values.iter().any(|value| value.elements().is_some());
-                has_elements.then(|| StoreAnswer::Values(values.iter().map(shortened).collect()))
+                // An answer certainly has room for a page and one value.
+                let earlier = values.iter().rev().skip(1);
+                let texts = earlier
+                    .filter(|value| matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_)));
+                if texts.map(StoreValue::bytes).sum::<usize>() >= PAGE_BYTES {
+                    return Some(StoreAnswer::Values(abridged(values)));
+                }
+                Some(StoreAnswer::Values(values.iter().map(shortened).collect()))
             }
             StoreAnswer::Entries(entries) => {
                 // A large entry always ends its page.
@@ -845,6 +851,7 @@ impl Store {
             Some(Position::Counter(name)) => {
                 return self.counter_parts(key, &tallies, *name, *limit);
             }
+            Some(Position::Value(rank)) => return self.concurrent_values(key, *rank, *limit),
         };
         let hidden = |kind| self.marks.of(key, kind);
         let elements =
@@ -852,13 +859,17 @@ impl Store {
         let fields =
             in_map.into_iter().flat_map(|after| maps.after(key, map, after, hidden(Kind::Map)));
         let items = lists.after(key, list, in_list, hidden(Kind::List));
-        let all = elements
-            .map(|(element, Timed { ttl_ms, .. })| {
-                (Position::Set(element), Timed { value: String::new(), ttl_ms })
-            })
-            .chain(fields.map(|(field, text)| (Position::Map(field), text)))
-            .chain(items.map(|(place, text)| (Position::List(place), text)));
-        Elements::take(all, *limit, set.rows + map.rows + list.rows)
+
+        let elements = elements.map(|(element, Timed { ttl_ms, .. })| {
+            (Position::Set(element.clone()), StoreValue::Set(vec![element]), ttl_ms)
+        });
+        let fields = fields.map(|(field, Timed { value, ttl_ms })| {
+            (Position::Map(field.clone()), StoreValue::Map([(field, value)].into()), ttl_ms)
+        });
+        let items = items.map(|(place, Timed { value, ttl_ms })| {
+            (Position::List(place.clone()), StoreValue::List(vec![(place, value)]), ttl_ms)
+        });
+        Elements::take(elements.chain(fields).chain(items), *limit, set.rows + map.rows + list.rows)
     }
 }
 

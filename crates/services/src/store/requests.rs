@@ -374,7 +374,8 @@ pub enum StoreQuery {
     /// [`StoreAnswer::Changes`]: all keys in pages, and then the changed ones. Outside a subscription, this
     /// is a [`StoreQuery::Scan`] of the prefix.
     Changes(String),
-    /// All concurrent values of this key, or the queue of a lock.
+    /// All concurrent values of this key, or the queue of a lock. If they exceed one answer,
+    /// [`StoreValue::TooLarge`] stands for all but the latest, and [`super::Cursor::of_values`] reads them.
     Lookup(String),
 }
 
@@ -542,7 +543,7 @@ pub enum StoreValue {
     /// The elements in their order, each with its place.
     List(Vec<(Place, String)>),
     /// Stands for values that are too large for one answer: their size in bytes. [`StoreQuery::Elements`]
-    /// reads a set, map or list in pages.
+    /// reads them in pages.
     TooLarge(u64),
     /// Any bytes. In JSON, they are Base64 with padding.
     Bytes(#[serde(with = "binary")] Vec<u8>),

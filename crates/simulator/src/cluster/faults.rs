@@ -161,7 +161,7 @@ impl<C: Checker> Cluster<C> {
     fn claim_false_dependencies(&mut self, id: ReplicaId, more: u64) {
         let membership = self.config.membership;
         let Some(host) = self.nodes[id.index()].host.as_ref() else { return };
-        let client = ClientId(u64::MAX - self.counts.events);
+        let client = ClientId((u64::MAX << 32) - self.counts.events);
         let serial = Serial::default();
         let Some(op) = self.checker.any_op() else { return };
         // Otherwise, blocked updates could create that many records first, and the false claim would become

@@ -172,6 +172,10 @@ impl Admission {
     ) -> Option<Denial> {
         let replica = machine.replica();
         let is_duplicate = class == UpdateClass::Duplicate;
+        // Its acknowledgements could make the replicas ignore their own updates, so that nothing expires.
+        if update.id.client.is_reserved() {
+            return Some(Refusal::Invalid.into());
+        }
         // The host needs the order before the handler validates the operation.
         let Ok(order) =
             ServicePanic::catch("order", &update.op, || ErasedService::order(&update.op))
@@ -316,6 +320,14 @@ mod tests {
 
         assert_eq!(host.denial(update(2, 0)), Some(Refusal::DiskFull.into()));
         assert_eq!(host.denial(update(1, 0)), None);
+    }
+
+    #[test]
+    fn client_cannot_use_the_identifiers_of_expiries() {
+        let mut forged = update(1, 0);
+        forged.id.client = ClientId::of_member(ReplicaId(0));
+
+        assert_eq!(Fixture::new(&config()).denial(forged), Some(Refusal::Invalid.into()));
     }
 
     #[test]
