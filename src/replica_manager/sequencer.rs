@@ -43,6 +43,7 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let id = update.id;
+        let awaits_tick = state.sequencer.phase == Phase::Follower && self.is_tick_due(state);
         let replica = &state.replica;
         let requests = &mut state.sequencer.requests;
         let has_room = self.rules.has_room(requests.len(), self.limits.pending_updates);
@@ -51,10 +52,13 @@ impl ReplicaManager {
                 fx.refuse(id, Refusal::Overloaded)
             };
         }
-        // The timeout for the leader begins with the first request that it can order. Further requests do not
-        // restart it.
+        // The timeout for the leader begins with the first request or tick that it can order. Further
+        // requests do not restart it.
         let is_ready = |update| self.can_have_position(replica, update);
-        if is_ready(&update) && !requests.values().any(|request| is_ready(&request.update)) {
+        if is_ready(&update)
+            && !awaits_tick
+            && !requests.values().any(|request| is_ready(&request.update))
+        {
             fx.start_timers.push(Timer::Order);
         }
         let replies = replies || requests.get(&id).is_some_and(|known| known.replies);
