@@ -191,7 +191,7 @@ fn many_keys_expire_in_small_updates_without_a_pause() {
 
     cluster.advance(SECOND * 7 / 2);
 
-    assert_eq!(keys(&cluster.value(0)), [""; 0]);
+    assert_eq!(keys(&cluster.value(0)).len(), 0);
 }
 
 #[test]

@@ -11,13 +11,16 @@ use chinwag_node::{
     transport::Address,
     wire::Schema,
 };
-use chinwag_proto::{ClusterSecret, Group, Membership, ReplicaId};
+use chinwag_proto::{ClusterSecret, Group, Membership, ReplicaId, Service, ServicePanic};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,
     task::Waker,
     time::Duration,
 };
+
+/// How often a replica can look for overdue values, in milliseconds.
+const POLL_INTERVAL_MS: u64 = 100;
 
 /// The port of the first replica, and that of all clients.
 const FIRST_PORT: u16 = 7400;
@@ -213,8 +216,14 @@ impl World {
                 panic!("rm{replica} has stopped: {reason}")
             }
         };
+
+        // A server wakes its host regularly. Here that happens only if needed, so that idle time is cheap.
+        let poll_at =
+            Duration::from_millis((now.as_millis() as u64 + 1).next_multiple_of(POLL_INTERVAL_MS));
+        let must_poll = poll_at < output.wake_at && depends_on_time(host);
+        let wake_at = if must_poll { poll_at } else { output.wake_at };
         // Time must pass, even if a replica always has work.
-        node.wake_at = output.wake_at.max(now + Duration::from_micros(1));
+        node.wake_at = wake_at.max(now + Duration::from_micros(1));
         for (to, bytes) in output.messages {
             self.send(address_of(replica).into(), to, bytes);
         }
@@ -224,6 +233,13 @@ impl World {
         let side = |address| Some(self.nodes.get(usize::from(replica_at(address)?))?.side);
         side(from).zip(side(to)).is_none_or(|(one, other)| one == other)
     }
+}
+
+/// Returns whether the value has deadlines or timeouts. The host itself reports a panic of the service.
+fn depends_on_time(host: &Host) -> bool {
+    let value = host.state().replica.value();
+    let has_any = || value.expiry(u64::MAX).is_some() || !value.timeouts().is_empty();
+    ServicePanic::catch("expiry", &(), has_any).unwrap_or(true)
 }
 
 fn address_of(replica: u16) -> SocketAddr {
