@@ -92,7 +92,7 @@ pub const LEASE_LEADER_CHANGE: Model = Model {
     takeovers: true,
     late_gossip: true,
     eager: true,
-    expected_size: (1_871, 21),
+    expected_size: (63_331, 28),
     ..EXPIRY
 };
 
