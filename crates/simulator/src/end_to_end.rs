@@ -168,6 +168,9 @@ impl EndToEnd {
             self.begin_operation(operation);
         }
         let Self { cluster, oracle, gateways, users, .. } = self;
+        for gateway in gateways.iter_mut() {
+            gateway.follow_member(cluster);
+        }
         loop {
             for user in users.iter_mut() {
                 user.poll(cluster, gateways, oracle);

@@ -42,6 +42,7 @@ features! {
     ResumedSubscription: "subscriptions resumed in another process",
     PositionTooOld: "positions that were too old",
     PooledSession: "HTTP requests on a reused session",
+    MemberApi: "HTTP requests that the API of a member has served",
     SharedCatchUp: "HTTP requests that shared a round trip",
     CancelledRequest: "HTTP requests that their user cancelled",
     FreshRead: "fresh reads",

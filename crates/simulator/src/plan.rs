@@ -113,6 +113,8 @@ settings! {
     lease_ms: 0..=600_000;
     /// The number of programs that compete for a lock in the store.
     holders: 0..=3;
+    /// The number of gateways that run inside a member, and reach the cluster only through it.
+    member_apis: 0..=3;
     /// 1: some updates of an end-to-end run are forced or immediate, whatever its service is.
     ordered: 0..=1;
 }

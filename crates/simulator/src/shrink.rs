@@ -100,6 +100,7 @@ impl Shrinker {
             ("ack_replicas", 1),
             ("subscribers", 0),
             ("holders", 0),
+            ("member_apis", 0),
             ("ordered", 0),
             ("backlog", 0),
             ("audit_s", 0),

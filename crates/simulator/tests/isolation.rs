@@ -2,13 +2,13 @@
 
 use crate::support::blocking::{Shared, Socket, first_update};
 use chinwag_node::{
-    protocol::{ErasedOp, Message},
-    session::{ClientError, Operation, Output, Scope, Session},
+    protocol::{ErasedOp, ErasedQuery, Message},
+    session::{ClientError, Operation, Output, Route, Scope, Session, SessionKind},
     transport::{Clock, Transport},
-    wire::Packet,
+    wire::{Packet, Since},
 };
-use chinwag_proto::{Refusal, ReplicaId, Timestamp};
-use chinwag_services::{BankAccount, BankOp};
+use chinwag_proto::{Refusal, ReplicaId, Service, Timestamp};
+use chinwag_services::{BankAccount, BankOp, Store, StoreOp, StoreQuery};
 use chinwag_simulator::cluster::node_address;
 use std::time::Duration;
 
@@ -117,14 +117,77 @@ fn bound_session_sees_only_the_peers_of_its_member() {
     assert_eq!(*session.seen(), Timestamp::from_iter([1, 0, 0]));
 }
 
+/// The other two sites are 200 ms away. The crash comes at various times between two heartbeats.
+#[test]
+fn readers_writers_and_watchers_learn_of_a_loss_in_time() {
+    let get = || ErasedQuery::new::<Store>(StoreQuery::Get("door".into()));
+    let delete = || Operation::Update(ErasedOp::new::<Store>(StoreOp::Delete("door".into())));
+    let calls: [&dyn Fn() -> Operation; 3] =
+        [&|| Operation::Query(get()), &delete, &|| Operation::AwaitNotification];
+
+    for (call, tenths) in calls.iter().flat_map(|call| (0..20).map(move |tenths| (call, tenths))) {
+        let cluster = Shared::<Store>::connected(12_500, 200);
+        cluster.set_round_trip((1, 3), 200);
+        cluster.set_round_trip((2, 3), 200);
+        cluster.pass(SECOND * tenths / 10);
+        let (mut session, mut socket) = own_session(&cluster);
+        session.set_route(Route::Only(ReplicaId(0)));
+        cluster.isolate(&[0]);
+        run(&cluster, &mut session, &mut socket, delete()).unwrap();
+        session.set_route(Route::Fastest);
+        session.subscribe(&get(), Since::Now).unwrap();
+
+        cluster.cut_off(0);
+        let deadline = cluster.now() + 5 * SECOND;
+        let mut result = Ok(Output::Done);
+        while result.is_ok() && cluster.now() < deadline {
+            result = run(&cluster, &mut session, &mut socket, call());
+        }
+
+        assert!(matches!(result, Err(ClientError::SessionLost { .. })), "{result:?}");
+        let lost_at = cluster.now(); //TMP
+        run(&cluster, &mut session, &mut socket, call()).unwrap();
+        println!(
+            "MEASURE {tenths} {:?} {:?}",
+            lost_at + 5 * SECOND - deadline,
+            cluster.now() - lost_at
+        ); //TMP
+    }
+}
+
+#[test]
+fn silent_first_replica_costs_less_than_a_second() {
+    let cluster = Bank::new(3);
+    cluster.cut_off(0);
+    let (mut session, mut socket) = own_session(&cluster);
+    let began = cluster.now();
+
+    let deposit = Operation::Update(ErasedOp::new::<BankAccount>(BankOp::Deposit(1)));
+    run(&cluster, &mut session, &mut socket, deposit).unwrap();
+
+    assert!(cluster.now() < began + SECOND);
+}
+
+/// Returns a session with the settings of a program's client.
+fn own_session<S: Service>(cluster: &Shared<S>) -> (Session, Socket<S>) {
+    let (setup, socket) = cluster.socket(0);
+    let zero = setup.codec.membership.zero();
+    let mut session = Session::new(setup, zero);
+    session.set_kind(SessionKind::Own);
+    session.set_timeout(TIMEOUT);
+    session.build_on_latest(true);
+    session.begin_at_nearest();
+    (session, socket)
+}
+
 fn lacks_majority<T>(result: &Result<T, ClientError>) -> bool {
     matches!(result, Err(ClientError::Refused(Refusal::NoMajority)))
 }
 
-fn run(
-    cluster: &Bank,
+fn run<S: Service>(
+    cluster: &Shared<S>,
     session: &mut Session,
-    socket: &mut Socket<BankAccount>,
+    socket: &mut Socket<S>,
     operation: Operation,
 ) -> Result<Output, ClientError> {
     session.submit(cluster.now(), operation)?;
@@ -136,6 +199,7 @@ fn run(
             return completion.result;
         }
 
+        session.measure_links(|to| socket.link(to));
         match socket.receive(SECOND / 100).unwrap() {
             Some((from, bytes)) => session.handle_message_from(cluster.now(), from.socket, &bytes),
             None => session.handle_timeout(cluster.now()),

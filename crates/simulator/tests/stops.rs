@@ -76,8 +76,8 @@ fn rolling_restart_fails_no_request() {
 
         for replica in 0..members {
             client.update(BankOp::Deposit(1)).unwrap();
-            begin_stop(&cluster, replica, 3_000);
-            let end = cluster.now() + 6 * SECOND;
+            begin_stop(&cluster, replica, 4_500);
+            let end = cluster.now() + 7 * SECOND;
             while cluster.now() < end {
                 client.update(BankOp::Withdraw(1)).unwrap();
                 client.update(BankOp::Deposit(1)).unwrap();

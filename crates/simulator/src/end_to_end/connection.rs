@@ -11,7 +11,7 @@ use chinwag_node::{
     pool::{ANSWER_TIMEOUT, Reusable},
     session::{ClientError, ClientSetup, Operation, OperationId, Output, Session},
 };
-use chinwag_proto::{ClientId, Membership};
+use chinwag_proto::{ClientId, Membership, ReplicaId};
 use std::{net::SocketAddr, time::Duration};
 
 /// The result of an operation of a session.
@@ -33,7 +33,6 @@ pub(super) struct Connection {
 impl Connection {
     /// Opens a new session on this machine.
     pub fn open(cluster: &mut Replicas, machine: u16) -> Self {
-        let (id, address) = cluster.open_socket(machine);
         // The operator edits the file of the clients only when it names no running member any more.
         let mut listed: Vec<_> = cluster.config.membership.members().collect();
         if !listed.iter().any(|id| is_running_member(cluster, &cluster.nodes[id.index()])) {
@@ -50,6 +49,25 @@ impl Connection {
                 listed.push(node.id);
             }
         }
+        Self::with_list(cluster, machine, membership, listed)
+    }
+
+    /// Opens a new session that reaches the cluster only through the member on this machine.
+    pub fn open_in_member(cluster: &mut Replicas, machine: u16, member: ReplicaId) -> Self {
+        let count = cluster.config.membership.replicas.max(member.0 + 1);
+        let listed = vec![ReplicaId(machine); count.into()];
+        let mut connection = Self::with_list(cluster, machine, Membership::of(count), listed);
+        connection.session.bind_to_member(member);
+        connection
+    }
+
+    fn with_list(
+        cluster: &mut Replicas,
+        machine: u16,
+        membership: Membership,
+        listed: Vec<ReplicaId>,
+    ) -> Self {
+        let (id, address) = cluster.open_socket(machine);
         let config = ClusterConfig { membership, ..cluster.config };
         let setup = ClientSetup {
             client: id,

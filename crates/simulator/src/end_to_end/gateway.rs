@@ -19,7 +19,8 @@ use chinwag_node::{
     session::{Operation, Output, Scope, SessionKind},
     wire::{SessionError, SessionToken},
 };
-use chinwag_proto::{Order, ReplicaId};
+use chinwag_proto::{MemberName, Order, ReplicaId, Timeline};
+use chinwag_services::StoreOp;
 use std::time::Duration;
 
 /// An HTTP request.
@@ -57,6 +58,8 @@ pub(super) enum Response {
 
 pub(super) struct Gateway {
     number: u16,
+    /// The member in whose process the server runs.
+    member: Option<(MemberName, Timeline)>,
     pool: Pool<Connection>,
     catch_ups: [SharedCatchUp; SharedCatchUp::KINDS],
     /// In the order of their arrival.
@@ -96,6 +99,7 @@ impl Gateway {
     pub fn new(number: u16, cluster: &Replicas) -> Self {
         Self {
             number,
+            member: hosting_member(number, cluster),
             pool: Pool::new(cluster.config.membership.zero()),
             catch_ups: Default::default(),
             exchanges: Vec::new(),
@@ -119,6 +123,11 @@ impl Gateway {
             Body::Update { entry, key } => {
                 let parse = |text: String| parse_idempotency_key(&text, "", &entry, None);
                 let key = key.map(parse).transpose().expect("users send valid keys");
+                // A time to live counts from the time in the token, so clients get a new token first.
+                let expires =
+                    matches!(entry.store_op(), Some(StoreOp::Write { ttl_ms: Some(_), .. }));
+                let lacks_time = key.is_some() && expires && !connection.session.has_dated_token();
+                let tokens = if lacks_time { TokenSource::None } else { tokens };
                 ApiRequest::Update { op: entry.erased(), key, tokens }
             }
             Body::Query { query, is_fresh } => {
@@ -151,13 +160,13 @@ impl Gateway {
                 connection.close(cluster);
                 break;
             }
-            if connection.is_stranded(cluster) {
+            if self.member.is_none() && connection.is_stranded(cluster) {
                 cluster.counts.add(Feature::Stranded);
                 connection.close(cluster);
                 continue;
             }
             // Otherwise readers, new members and removed ones would hardly get a request.
-            if cluster.plan.settings.spares > 0 && random.chance(300) {
+            if self.member.is_none() && cluster.plan.settings.spares > 0 && random.chance(300) {
                 let known: Vec<_> =
                     connection.session.known_replicas().iter().map(|one| one.name.id).collect();
                 connection.session.prefer(random.pick(&known));
@@ -165,10 +174,14 @@ impl Gateway {
             cluster.counts.add(Feature::PooledSession);
             return connection;
         }
-        let mut connection = Connection::open(cluster, self.number);
+
+        let mut connection = match self.member {
+            Some((name, _)) => Connection::open_in_member(cluster, self.number, name.id),
+            None => Connection::open(cluster, self.number),
+        };
         connection.session.set_kind(SessionKind::Lent);
-        // Every second server runs inside a replica.
-        if self.number.is_multiple_of(2) {
+        // Every second gateway is next to a replica.
+        if self.member.is_none() && self.number.is_multiple_of(2) {
             connection.session.prefer(ReplicaId(self.number % cluster.config.membership.replicas));
         }
         connection
@@ -193,12 +206,20 @@ impl Gateway {
     /// Kills the process, and starts another one.
     pub fn restart(&mut self, cluster: &mut Replicas) {
         let mut old = std::mem::replace(self, Self::new(self.number, cluster));
+        self.responses = old.responses;
         for exchange in old.exchanges {
             self.responses.extend(exchange.user.map(|user| (user, Response::Reset)));
             exchange.connection.close(cluster);
         }
         while let Some(connection) = old.pool.lend() {
             connection.close(cluster);
+        }
+    }
+
+    /// Restarts the server if its member has stopped or started.
+    pub fn follow_member(&mut self, cluster: &mut Replicas) {
+        if self.member != hosting_member(self.number, cluster) {
+            self.restart(cluster);
         }
     }
 
@@ -243,7 +264,7 @@ impl Gateway {
                         continue;
                     };
                     cluster.counts.add(Feature::SharedCatchUp);
-                    result.map(|context| connection.session.adopt(&context))
+                    result.map(|context| connection.session.adopt_catch_up(now, &context))
                 }
                 Stage::CatchesUp { order, begun } => {
                     let result = connection.poll(cluster)?.map(|output| match output {
@@ -251,14 +272,16 @@ impl Gateway {
                         other => panic!("catching up ends with {other:?}"),
                     });
                     self.catch_ups[SharedCatchUp::index(order)].record(begun, result.clone());
-                    result.map(|context| connection.session.adopt(&context))
+                    result.map(|context| connection.session.adopt_catch_up(now, &context))
                 }
                 Stage::Synchronizes => connection.poll(cluster)?.map(drop),
                 Stage::Prepared => {
                     let request = request.take().expect("a request is executed once");
                     let is_update = matches!(request, ApiRequest::Update { .. });
                     let Some(operation) = request.into_operation() else {
-                        return Some(Response::SessionRequired(connection.session.token()));
+                        return Some(Response::SessionRequired(
+                            connection.session.dated_token(now),
+                        ));
                     };
                     connection.submit(cluster, operation);
                     *stage = Stage::Executes { is_update };
@@ -266,6 +289,9 @@ impl Gateway {
                 }
                 Stage::Executes { .. } => {
                     let result = connection.poll(cluster)?;
+                    if result.is_ok() && self.member.is_some() {
+                        cluster.counts.add(Feature::MemberApi);
+                    }
                     let token = reveals_data(&result).then(|| connection.session.token());
                     return Some(Response::Completed(result, token));
                 }
@@ -289,4 +315,13 @@ impl Gateway {
     pub fn next_deadline(&self) -> Option<u64> {
         self.exchanges.iter().filter_map(|exchange| exchange.connection.next_deadline()).min()
     }
+}
+
+/// Returns the member that runs the server with this number. While there is none, a gateway takes its place.
+fn hosting_member(number: u16, cluster: &Replicas) -> Option<(MemberName, Timeline)> {
+    if u64::from(number) >= cluster.plan.settings.member_apis {
+        return None;
+    }
+    let node = cluster.nodes.get(usize::from(number))?;
+    Some((node.name?, node.replica()?.timeline()))
 }

@@ -222,6 +222,13 @@ impl User {
             Response::Completed(Err(ClientError::Refused(reason)), _) => reason.ends_session(),
             other => matches!(other, Response::InvalidToken(SessionError::NotIssued)),
         };
+        if let Response::Completed(Err(error), None) = &response
+            && let Body::Update { entry, key: None } = &call.request.body
+            && error.had_no_effect()
+        {
+            oracle.on_refused(entry.tag);
+        }
+
         match response {
             Response::Completed(result, Some(token)) => {
                 return self.on_result(cluster, oracle, &call, result.ok(), &token);
@@ -239,14 +246,6 @@ impl User {
             Response::SessionRequired(token) => {
                 cluster.counts.add(Feature::SessionRequired);
                 call.request.tokens = vec![token.to_string()];
-            }
-            Response::Completed(
-                Err(ClientError::Refused(_) | ClientError::SessionLost { may_take_effect: false }),
-                None,
-            ) => {
-                if let Body::Update { entry, key: None } = &call.request.body {
-                    oracle.on_refused(entry.tag);
-                }
             }
             Response::Completed(..) | Response::InvalidToken(_) | Response::Reset => {}
         }

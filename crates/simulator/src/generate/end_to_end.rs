@@ -29,6 +29,7 @@ pub(super) fn plan(seed: u64) -> Plan {
         outlier: random.pick(&[0, 0, 20, 200]),
         delay_ms: random.pick(&[1, 5, 20, 20, 100, 100, 400, 1_000]),
         gateways: random.between(1, GATEWAYS_MAX.into()),
+        member_apis: Random::of(&[seed, 0xa91]).pick(&[0, 0, 1, 3]),
         subscribers: random.below(3),
         fragment: random.pick(&[0, 0, 0, 0, 1, 3]),
         backlog: random.pick(&[0, 0, 0, 5, 15]),
