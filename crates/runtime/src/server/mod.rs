@@ -154,6 +154,7 @@ impl ErasedServer {
         let storage = TimedStorage::new(storage, clock, &metrics);
         let mut telemetry = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
         telemetry.set_on_status(start.on_status);
+        telemetry.set_stop_flag(Arc::clone(&start.stop));
         let pages = Pages { metrics, health, clock };
         // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]
@@ -236,6 +237,7 @@ impl ErasedServer {
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
 
         let must_stop = || stop.load(Ordering::Relaxed);
+        // The replica takes updates until the HTTP requests in progress have their responses.
         #[cfg(feature = "http")]
         let must_stop = || must_stop() && http.drain();
         let served =
