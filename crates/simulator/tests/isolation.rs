@@ -117,19 +117,19 @@ fn bound_session_sees_only_the_peers_of_its_member() {
     assert_eq!(*session.seen(), Timestamp::from_iter([1, 0, 0]));
 }
 
-/// The other two sites are 200 ms away. The crash comes at various times between two heartbeats.
+/// The other two sites are 200 ms away. The crash comes at the worst time, directly after a heartbeat.
 #[test]
-fn readers_writers_and_watchers_learn_of_a_loss_in_time() {
+fn readers_writers_and_watchers_begin_again_within_five_seconds() {
     let get = || ErasedQuery::new::<Store>(StoreQuery::Get("door".into()));
     let delete = || Operation::Update(ErasedOp::new::<Store>(StoreOp::Delete("door".into())));
     let calls: [&dyn Fn() -> Operation; 3] =
         [&|| Operation::Query(get()), &delete, &|| Operation::AwaitNotification];
 
-    for (call, tenths) in calls.iter().flat_map(|call| (0..20).map(move |tenths| (call, tenths))) {
+    for call in calls {
         let cluster = Shared::<Store>::connected(12_500, 200);
         cluster.set_round_trip((1, 3), 200);
         cluster.set_round_trip((2, 3), 200);
-        cluster.pass(SECOND * tenths / 10);
+        cluster.pass(SECOND * 11 / 10);
         let (mut session, mut socket) = own_session(&cluster);
         session.set_route(Route::Only(ReplicaId(0)));
         cluster.isolate(&[0]);
@@ -145,13 +145,8 @@ fn readers_writers_and_watchers_learn_of_a_loss_in_time() {
         }
 
         assert!(matches!(result, Err(ClientError::SessionLost { .. })), "{result:?}");
-        let lost_at = cluster.now(); //TMP
         run(&cluster, &mut session, &mut socket, call()).unwrap();
-        println!(
-            "MEASURE {tenths} {:?} {:?}",
-            lost_at + 5 * SECOND - deadline,
-            cluster.now() - lost_at
-        ); //TMP
+        assert!(cluster.now() < deadline);
     }
 }
 

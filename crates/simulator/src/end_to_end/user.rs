@@ -243,6 +243,14 @@ impl User {
                 self.has_probe |= call.purpose == Purpose::Probe;
                 return;
             }
+            // The sender of a token decides whether it waits or begins again.
+            Response::Completed(Err(ClientError::SessionLost { .. }), _)
+                if self.random.chance(500) =>
+            {
+                self.session = UserSession::default();
+                self.has_probe |= call.purpose == Purpose::Probe;
+                return;
+            }
             Response::SessionRequired(token) => {
                 cluster.counts.add(Feature::SessionRequired);
                 call.request.tokens = vec![token.to_string()];
