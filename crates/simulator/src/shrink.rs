@@ -86,7 +86,7 @@ impl Shrinker {
     }
 
     fn settings(&mut self) {
-        const SIMPLER: [(&str, u64); 17] = [
+        const SIMPLER: [(&str, u64); 18] = [
             ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
@@ -100,6 +100,7 @@ impl Shrinker {
             ("ack_replicas", 1),
             ("subscribers", 0),
             ("holders", 0),
+            ("member_apis", 0),
             ("ordered", 0),
             ("backlog", 0),
             ("audit_s", 0),

@@ -222,6 +222,13 @@ impl User {
             Response::Completed(Err(ClientError::Refused(reason)), _) => reason.ends_session(),
             other => matches!(other, Response::InvalidToken(SessionError::NotIssued)),
         };
+        if let Response::Completed(Err(error), None) = &response
+            && let Body::Update { entry, key: None } = &call.request.body
+            && error.had_no_effect()
+        {
+            oracle.on_refused(entry.tag);
+        }
+
         match response {
             Response::Completed(result, Some(token)) => {
                 return self.on_result(cluster, oracle, &call, result.ok(), &token);
@@ -236,17 +243,17 @@ impl User {
                 self.has_probe |= call.purpose == Purpose::Probe;
                 return;
             }
+            // The sender of a token decides whether it waits or begins again.
+            Response::Completed(Err(ClientError::SessionLost { .. }), _)
+                if self.random.chance(500) =>
+            {
+                self.session = UserSession::default();
+                self.has_probe |= call.purpose == Purpose::Probe;
+                return;
+            }
             Response::SessionRequired(token) => {
                 cluster.counts.add(Feature::SessionRequired);
                 call.request.tokens = vec![token.to_string()];
-            }
-            Response::Completed(
-                Err(ClientError::Refused(_) | ClientError::SessionLost { may_take_effect: false }),
-                None,
-            ) => {
-                if let Body::Update { entry, key: None } = &call.request.body {
-                    oracle.on_refused(entry.tag);
-                }
             }
             Response::Completed(..) | Response::InvalidToken(_) | Response::Reset => {}
         }
