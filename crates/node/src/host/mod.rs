@@ -879,7 +879,7 @@ impl Host {
                 self.clients.on_status_request(from, round);
                 if hurries_gossip {
                     let replica_ts = self.cx.machine.replica().replica_ts();
-                    let peers = self.peers.distant_and_behind(now, replica_ts);
+                    let peers = self.peers.to_hurry(now, replica_ts);
                     self.timers.start_due(now, peers.into_iter().map(|to| Timer::Gossip { to }));
                 }
             }

@@ -112,7 +112,7 @@ impl Replicas {
             needs_dependency_check: false,
             // An earlier client can have used the same port.
             status_round: (setup.client.0 >> 32) as u32,
-            hurries_gossip: true,
+            hurries_gossip: false,
             status_requests: Vec::new(),
             probe_at: Duration::ZERO,
             next_to_probe: 0,
@@ -477,12 +477,12 @@ impl Replicas {
             replica.status = None;
         }
         self.status_round = self.status_round.wrapping_add(1);
-        self.hurries_gossip = true;
+        self.hurries_gossip = false;
     }
 
-    /// Lets the status requests of this round cause no gossip, because the session stays with one replica.
-    pub fn spare_gossip(&mut self) {
-        self.hurries_gossip = false;
+    /// Lets the status requests of this round cause gossip, so that one replica gets the updates of all.
+    pub fn hurry_gossip(&mut self) {
+        self.hurries_gossip = true;
     }
 
     pub fn request_status(&mut self, replica: Contact) {

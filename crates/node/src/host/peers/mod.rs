@@ -723,11 +723,10 @@ impl Peers {
         self.all[peer.index()].replication.report_at(replica_ts)
     }
 
-    /// Returns the distant peers that should get their gossip now, because a client may turn to them next.
-    pub fn distant_and_behind(&self, now: Duration, replica_ts: &Timestamp) -> Vec<ReplicaId> {
+    /// Returns the peers that should get their gossip now, because a client may turn to them next.
+    pub fn to_hurry(&self, now: Duration, replica_ts: &Timestamp) -> Vec<ReplicaId> {
         let is_due = |peer: &&Peer| {
-            peer.link.round_trip >= HURRY_INTERVAL
-                && peer.replication.has_unsent(replica_ts)
+            peer.replication.has_unsent(replica_ts)
                 && peer.replication.may_hurry(now, HURRY_INTERVAL)
         };
         self.active().filter(is_due).map(|peer| peer.id).collect()

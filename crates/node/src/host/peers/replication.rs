@@ -170,11 +170,9 @@ impl Replication {
         own.entries().any(is_unsent)
     }
 
-    /// Returns whether gossip may leave before its time, at most once in `interval`. A long interval of
-    /// gossip shows that the operator prefers few messages.
+    /// Returns whether gossip may leave before its time, at most once in `interval`.
     pub fn may_hurry(&self, now: Duration, interval: Duration) -> bool {
-        self.gossip_interval <= QUIET_GOSSIP_INTERVAL
-            && self.told.as_ref().is_none_or(|(at, _)| now >= *at + interval)
+        self.told.as_ref().is_none_or(|(at, _)| now >= *at + interval)
     }
 
     /// Returns the earliest time for a report on the records that have arrived, if no own records will carry

@@ -57,8 +57,8 @@ impl CatchUp {
         seen: Timestamp,
     ) -> Self {
         cx.replicas.forget_statuses();
-        if scope != Scope::Cluster {
-            cx.replicas.spare_gossip();
+        if scope == Scope::Cluster {
+            cx.replicas.hurry_gossip();
         }
         let late_at = cx.now + cx.setup.retry_after;
         let version = cx.replicas.directory().version();
