@@ -103,7 +103,7 @@ impl Expiry {
         self.own_clock.is_some() && !self.has_swept && now < self.started_at + FIRST_SWEEP_TIMEOUT
     }
 
-    /// Returns when to continue with a backlog. Other sweeps share the wake-ups of the other timers.
+    /// Returns when to continue with a backlog. For other sweeps, the driver must tick regularly.
     pub fn deadline(&self) -> Option<Duration> {
         self.has_backlog.then_some(self.sweep_at)
     }
