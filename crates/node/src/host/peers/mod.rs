@@ -55,8 +55,7 @@ const CONFLICT_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the duration of a lost contact is reported to the observer.
 const LOST_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Gossip is sent early for a client's sake only to a peer with at least this round trip, and at most once in
-/// this time. A nearer peer can pull as quickly.
+/// Gossip is sent early for a client's sake at most once in this time.
 const HURRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A peer gets no further proposal while this many bytes of earlier ones are on their way, so that a slow
