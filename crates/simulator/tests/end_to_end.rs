@@ -66,11 +66,11 @@ fn seeds_that_once_failed_pass() {
 /// The bug, the seed at which the search begins, and the consequence.
 #[cfg(feature = "mutants")]
 const BUGS: &[(&str, u64, &str)] = &[
-    ("pool: numbers requests by loans", 12, "a client gets the result of its own request"),
-    ("pool: key omits the dependencies", 1, "the cluster accepts updates again"),
+    ("pool: numbers requests by loans", 30, "a client gets the result of its own request"),
+    ("pool: key omits the dependencies", 3, "the cluster accepts updates again"),
     ("session: trusts every token", 13, "only updates with false dependencies stay blocked"),
-    ("stops collection at a blocked record", 2, "only blocked records stay in the logs"),
-    ("records updates while it leaves", 95, "no healthy replica stops"),
+    ("stops collection at a blocked record", 4, "only blocked records stay in the logs"),
+    ("records updates while it leaves", 169, "no healthy replica stops"),
     ("never resumes after a failed leave", 191, "every leave ends"),
     ("reuses an entry without a gap", 206, "only updates with false dependencies stay blocked"),
     ("keeps its votes in a new epoch", 2, "no healthy replica stops"),

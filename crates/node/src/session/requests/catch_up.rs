@@ -15,6 +15,9 @@ use std::time::Duration;
 /// How often a session asks again while no replica has applied all updates that the cluster has logged.
 const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The interval between status requests grows with the time that a catch-up has taken, up to this limit.
+const BACK_OFF_MAX: Duration = Duration::from_secs(1);
+
 /// The replicas whose updates a session wants to see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
@@ -157,13 +160,12 @@ impl CatchUp {
             }
 
             let awaits_gossip = has_target && !lacks_dependencies;
-            self.ask_at =
-                cx.now + if awaits_gossip { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
-            // Frequent requests would further delay the gossip of busy replicas, and a member in this process
-            // loses none.
-            if awaits_gossip || replicas.directory().relay().is_some() {
-                self.ask_at = self.ask_at.max(cx.now + (cx.now - self.target_at) / 2);
-            }
+            let interval =
+                if awaits_gossip { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
+            // Frequent requests would further delay replicas that are slow because they are busy.
+            let back_off = ((cx.now - self.target_at) / 2).min(BACK_OFF_MAX);
+            self.ask_at = cx.now + interval.max(back_off);
+
             for replica in replicas.directory().in_use().collect::<Vec<_>>() {
                 // Each reply repeats a request for the group that got lost.
                 let is_new = replicas.status(replica).is_none()
