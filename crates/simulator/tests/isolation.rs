@@ -7,7 +7,7 @@ use chinwag_node::{
     transport::{Clock, Transport},
     wire::{Packet, Since},
 };
-use chinwag_proto::{Refusal, ReplicaId, Service, Timestamp};
+use chinwag_proto::{Order, Refusal, ReplicaId, Service, Timestamp};
 use chinwag_services::{BankAccount, BankOp, Store, StoreOp, StoreQuery};
 use chinwag_simulator::cluster::node_address;
 use std::time::Duration;
@@ -77,6 +77,43 @@ fn copy_of_a_waiting_update_is_not_refused() {
     assert_eq!(cluster.take_replies(), [Packet::Message(refused)]);
 }
 
+/// The first copy takes effect when rm1 returns.
+#[test]
+fn copy_of_a_blocked_update_is_not_refused() {
+    let cluster = Bank::new(2);
+    let update = |client| first_update(client, Timestamp::from_iter([0, 1]), BankOp::Deposit(1));
+    cluster.isolate(&[0]);
+    cluster.client_of(1, TIMEOUT).update(BankOp::Deposit(1)).unwrap();
+    cluster.send_update(0, update(101));
+    cluster.pass(TIMEOUT);
+
+    cluster.send_update(0, update(101));
+    cluster.send_update(0, update(102));
+    cluster.pass(SECOND);
+
+    let mut refusals = cluster.take_replies();
+    refusals.retain(|reply| matches!(reply, Packet::Message(Message::Refused { .. })));
+    let refused = Message::Refused { id: update(102).id, reason: Refusal::MissingDependency };
+    assert_eq!(refusals, [Packet::Message(refused)]);
+}
+
+#[test]
+fn lost_session_leaves_a_sent_update_open() {
+    let cluster = Bank::new(2);
+    let (mut session, mut socket) = own_session(&cluster);
+    let deposit = || Operation::Update(ErasedOp::new::<BankAccount>(BankOp::Deposit(1)));
+    run(&cluster, &mut session, &mut socket, deposit()).unwrap();
+
+    session.submit(cluster.now(), deposit()).unwrap();
+    session.begin_again(cluster.now());
+
+    let result = session.poll_completion().unwrap().result;
+    assert!(
+        matches!(result, Err(ClientError::SessionLost { may_take_effect: true })),
+        "{result:?}"
+    );
+}
+
 #[test]
 fn undecided_update_keeps_no_later_one_waiting() {
     let cluster = Bank::new(2);
@@ -102,11 +139,7 @@ fn undecided_update_keeps_no_later_one_waiting() {
 fn bound_session_sees_only_the_peers_of_its_member() {
     let cluster = Bank::new(3);
     cluster.restart_with(|config| config.gossip_interval = 1_000 * SECOND);
-    let (mut setup, mut socket) = cluster.socket(0);
-    setup.replicas.fill(Some(node_address(ReplicaId(1))));
-    let mut session = Session::new(setup, Timestamp::zero(3));
-    session.bind_to_member(ReplicaId(1));
-    session.set_timeout(TIMEOUT);
+    let (mut session, mut socket) = bound_session(&cluster);
     cluster.isolate(&[2]);
 
     for peer in [0, 2] {
@@ -115,6 +148,20 @@ fn bound_session_sees_only_the_peers_of_its_member() {
     run(&cluster, &mut session, &mut socket, Operation::CatchUp(None, Scope::Site)).unwrap();
 
     assert_eq!(*session.seen(), Timestamp::from_iter([1, 0, 0]));
+}
+
+#[test]
+fn bound_session_awaits_no_member_with_a_majority() {
+    let cluster = Bank::connected(12_500, 200);
+    cluster.isolate(&[1]);
+    cluster.pass(TIMEOUT);
+    let (mut session, mut socket) = bound_session(&cluster);
+    let began = cluster.now();
+
+    let catch_up = Operation::CatchUp(Some(Order::Forced), Scope::Site);
+    run(&cluster, &mut session, &mut socket, catch_up).unwrap();
+
+    assert!(cluster.now() < began + SECOND / 10);
 }
 
 /// The other two sites are 200 ms away. The crash comes at the worst time, directly after a heartbeat.
@@ -172,6 +219,16 @@ fn own_session<S: Service>(cluster: &Shared<S>) -> (Session, Socket<S>) {
     session.set_timeout(TIMEOUT);
     session.build_on_latest(true);
     session.begin_at_nearest();
+    (session, socket)
+}
+
+/// Returns a session of the HTTP API of rm1, in a cluster of three.
+fn bound_session(cluster: &Bank) -> (Session, Socket<BankAccount>) {
+    let (mut setup, socket) = cluster.socket(0);
+    setup.replicas.fill(Some(node_address(ReplicaId(1))));
+    let mut session = Session::new(setup, Timestamp::zero(3));
+    session.bind_to_member(ReplicaId(1));
+    session.set_timeout(TIMEOUT);
     (session, socket)
 }
 

@@ -346,7 +346,8 @@ impl CatchUp {
             // Any other replica would forward an ordered update to the leader.
             let is_direct = self.is_ordered() && status.leads;
             let weight = if is_late { status.value_ts.weight() } else { 0 };
-            let is_cut_off = self.is_cut_off(replicas, status);
+            // A session that may use only this replica would wait in vain for a better one.
+            let is_cut_off = replicas.only().is_none() && self.is_cut_off(replicas, status);
             let has_session = status.replica_ts.covers(&self.seen);
             let has_target = status.value_ts.covers(target);
             let rank = (!status.full, !is_cut_off, has_target, has_session, weight, is_direct);
