@@ -153,6 +153,17 @@ class SessionTests(SimpleTestCase):
 
         self.assertEqual([(name, self.visit(cookie)[0]) for name, cookie in visits], [("Ann", "nobody")] * 2)
 
+    def test_save_of_the_cookie_wins_over_an_older_revision(self):
+        _, first = self.visit(name="first")
+
+        with partition():
+            _, second = self.visit(first, name="second")
+            _, third = self.visit(second, name="third")
+            with there():
+                self.visit(first, page="2")
+
+        self.assertEqual(self.visit(third)[0], "third")
+
     def test_slow_request_keeps_no_ended_login(self):
         _, cookie = self.visit(name="Ann")
         slow = SessionStore(cookie)
@@ -208,6 +219,12 @@ class CacheTests(SimpleTestCase):
             caches["there"].client._inner._session.seen = cache.client._inner._session.seen
 
             self.assertEqual(caches["there"].get_or_set("price", "new"), "new")
+
+    def test_event_with_unknown_outcome_is_not_repeated(self):
+        lost = chinwag.SessionLost("session_lost", "the server has crashed", may_take_effect=True)
+
+        with mock.patch("chinwag.Client.add", side_effect=[lost, None]):
+            self.assertRaises(chinwag.SessionLost, cache.count, "hits", 1)
 
     def test_touch_hides_no_concurrent_write(self):
         cache.set_many({"price": "old", "hits": 0})

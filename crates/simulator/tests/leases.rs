@@ -81,6 +81,34 @@ fn nothing_expires_early_between_two_clocks_that_differ() {
     }
 }
 
+#[test]
+fn starting_member_compares_its_clock_before_it_deletes() {
+    let mut world = cluster();
+    assert_eq!(world.update(0, write(PRESENCE, "here", Some(50_000))), Some(true));
+    world.pass(1_000);
+
+    world.fault(Kind::Crash, 0, 0, 1_000);
+    world.fault(Kind::Isolate, 0, 0, 1_500);
+    world.0.cluster.nodes[0].clock_error_ms = 3_600_000;
+    world.pass(10_000);
+
+    assert_eq!(world.texts(PRESENCE), [["here"]; 3]);
+}
+
+/// Sessions would depend on an update that the member may not hand over. The crashed peer prolongs the stop.
+#[test]
+fn stopping_member_leaves_expiry_to_its_peers() {
+    let mut world = cluster();
+    world.pass(3_000);
+    world.fault(Kind::Crash, 2, 0, 60_000);
+    assert_eq!(world.update(0, write(PRESENCE, "here", Some(1_000))), Some(true));
+
+    world.fault(Kind::Stop, 0, 0, 60_000);
+    world.pass(4_000);
+
+    assert_eq!([0, 1].map(|origin| world.replica(1).count_of(ReplicaId(origin))), [1, 1]);
+}
+
 /// In etcd-io/etcd#9888, each new leader began every lease again, so that none ever ended.
 #[test]
 fn lease_ends_although_leaders_keep_changing() {

@@ -1,6 +1,6 @@
 //! Clean stops, at which a replica hands its records over.
 
-use crate::support::blocking::Shared;
+use crate::support::blocking::{Shared, first_update};
 use chinwag_node::{
     host::{HANDOVER_TIMEOUT, SILENT_AFTER},
     protocol::Message,
@@ -8,7 +8,7 @@ use chinwag_node::{
     transport::Clock,
     wire::Packet,
 };
-use chinwag_proto::Refusal;
+use chinwag_proto::{Refusal, Timestamp};
 use chinwag_services::{BankAccount, BankOp};
 use chinwag_simulator::fault::{Fault, Kind};
 use std::time::Duration;
@@ -32,6 +32,19 @@ fn stop_hands_over_the_records_of_all_origins() {
 
     assert_eq!(cluster.host(2).status().value_ts.weight(), 2);
     assert!(with_silent_peer < SILENT_AFTER + SECOND && with_stopped_peer < SECOND / 10);
+}
+
+#[test]
+fn stop_hands_over_to_a_restarted_peer() {
+    let cluster = Bank::new(2);
+    cluster.restart_with(|config| config.gossip_interval = 1_000 * SECOND);
+    begin_stop(&cluster, 1, 1_000);
+    cluster.pass(TIMEOUT);
+    deposit(&cluster, 0).unwrap();
+
+    time_of_stop(&cluster, &[0]);
+
+    assert_eq!(cluster.host(1).status().value_ts.weight(), 1);
 }
 
 #[test]
@@ -65,6 +78,24 @@ fn stopping_leader_finishes_its_vote() {
     time_of_stop(&cluster, &[0]);
 
     assert_eq!([1, 2].map(|peer| cluster.host(peer).status().value_ts.ordered()), [1, 1]);
+}
+
+/// A refusal would promise that the update has no effect.
+#[test]
+fn stop_refuses_no_copy_of_an_open_vote() {
+    let cluster = Bank::new(2);
+    let update = |client| first_update(client, Timestamp::zero(2), BankOp::Withdraw(0));
+    cluster.isolate(&[0]);
+    cluster.send_update(0, update(1));
+    cluster.pass(SECOND / 10);
+
+    begin_stop(&cluster, 0, 60_000);
+    cluster.send_update(0, update(1));
+    cluster.send_update(0, update(2));
+    cluster.pass(SECOND);
+
+    let refused = Message::Refused { id: update(2).id, reason: Refusal::ReadOnly };
+    assert_eq!(cluster.take_replies(), [Packet::Message(refused)]);
 }
 
 #[test]
