@@ -36,7 +36,7 @@ const ORDERED_CLIENTS: u64 = 100;
 /// The first client of the updates that replicas make themselves.
 const REPLICA_CLIENTS: u64 = 1 << 20;
 
-/// The pauses after the last update at which a replica looks for overdue values and timeouts, in milliseconds.
+/// Pauses after the last update at which a replica looks for overdue values and timeouts, in milliseconds.
 const OWN_PAUSES_MS: [u64; 2] = [1_000, 86_400_000];
 
 /// Maximum number of repetitions in a script.

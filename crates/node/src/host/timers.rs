@@ -18,7 +18,7 @@ pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
 /// How often a leader asks again for missing votes, beside a time that follows from the round trip.
 pub const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often a member whose value has timeouts reads its clock. The folds of counters follow at this interval.
+/// How often a member whose value has timeouts reads its clock. Folds of counters follow at this interval.
 const CLOCK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The interval grows by this time with each timeout, because each reading visits all of them.

@@ -101,7 +101,7 @@ impl Subscription {
         self.is_session_lost = self.is_active() && !is_told;
     }
 
-    /// Returns the results that no caller has got yet, unless they concern a position that a caller has named.
+    /// Returns the results that no caller has got yet, except for a position that a caller has named.
     pub fn own_completions(&mut self) -> impl Iterator<Item = &mut Completion> {
         let is_own = self.state.as_ref().is_some_and(|state| state.resumed.is_none());
         self.completions.iter_mut().filter(move |_| is_own)
