@@ -130,6 +130,31 @@ fn reader_outlives_its_members() {
 }
 
 #[test]
+fn update_that_only_a_reader_has_costs_one_session() {
+    let mut site = Site::new(Cluster::start::<Store>(2, 0));
+    let _reader = site.follow(&[]);
+    site.cluster.kill(0);
+    site.assert_reader_shows_update_of(1, "stranded");
+    site.cluster.kill(1);
+    site.cluster.run(0);
+    site.cluster.wait_until_ready::<Store>(0);
+    let client = site.client();
+    client.connection().with_session(|session| session.prefer(ReplicaId(2)));
+    wait_until("the client has read at the reader", || {
+        get(&client, "stranded").unwrap() == ["new"]
+    });
+
+    wait_until("the session is lost", || {
+        matches!(put(&client, "door", "open"), Err(ClientError::SessionLost { .. }))
+    });
+
+    for value in ["closed", "locked"] {
+        assert!(get(&client, "stranded").unwrap().is_empty());
+        put(&client, "window", value).unwrap();
+    }
+}
+
+#[test]
 fn reader_keeps_an_update_that_a_restore_has_lost() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
     let reader = site.follow(&["--data-dir", "copy"]);

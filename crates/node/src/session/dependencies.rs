@@ -91,6 +91,9 @@ impl DependencyCheck {
                 self.answers.retain(|_, answer| answer.round + SILENT_ROUNDS >= self.round);
                 if self.is_unreachable(replicas) {
                     replicas.avoid_silent(|replica| self.answers.contains_key(&replica));
+                    if self.answers.values().any(|answer| answer.has_updates) {
+                        replicas.set_stranded(Some(self.needed.clone()));
+                    }
                     return Finding::Unreachable;
                 }
             }

@@ -468,6 +468,16 @@ impl Session {
         self.loss_count
     }
 
+    /// Returns the updates of a lost session that only a reader has. The session avoids readers meanwhile.
+    pub fn stranded_updates(&self) -> Option<Timestamp> {
+        self.replicas.stranded().cloned()
+    }
+
+    /// Takes over [`Session::stranded_updates`] from another session of the same server.
+    pub fn set_stranded_updates(&mut self, updates: Option<Timestamp>) {
+        self.replicas.set_stranded(updates);
+    }
+
     /// Lets a lease end when the session is lost.
     pub fn add_lease(&mut self, holding: &Arc<Holding>) {
         self.leases.retain(|lease| lease.strong_count() > 0);

@@ -24,6 +24,9 @@ const GROUP_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 const PENALTY_MIN: Duration = Duration::from_secs(1);
 const PENALTY_MAX: Duration = Duration::from_secs(1_000);
 
+/// The assumed response time of an avoided reader. It is tried after each member has been silent twice.
+const AVOIDED_READER_COST: Duration = PENALTY_MIN.saturating_mul(2);
+
 /// The assumed response time of an unknown replica. It is tried before silent ones.
 const UNKNOWN_RESPONSE_TIME: Duration = Duration::from_millis(500);
 
@@ -63,6 +66,9 @@ pub(super) struct Replicas {
     group_search_at: Duration,
     /// Whether an operation may be waiting for missing dependencies.
     needs_dependency_check: bool,
+    /// Updates of a crashed member that only a reader has. A session that reads them can write nowhere, so it
+    /// avoids readers until a member can get these updates.
+    stranded: Option<Timestamp>,
     /// The number in the status requests since [`Replicas::forget_statuses`].
     status_round: u32,
     /// Whether the replicas should send their gossip together with the statuses of this round.
@@ -110,6 +116,7 @@ impl Replicas {
             needs_group_search: false,
             group_search_at: Duration::ZERO,
             needs_dependency_check: false,
+            stranded: None,
             // An earlier client can have used the same port.
             status_round: (setup.client.0 >> 32) as u32,
             hurries_gossip: false,
@@ -330,11 +337,27 @@ impl Replicas {
     /// Returns the time that a request at this replica is expected to take.
     pub fn cost(&self, replica: Contact) -> Duration {
         let Replica { response_time, penalty, .. } = self.replicas[replica.index()];
+        if self.is_avoided(replica) {
+            return penalty + AVOIDED_READER_COST;
+        }
         if self.preferred == Some(replica) {
             return penalty;
         }
         let time = response_time.unwrap_or(UNKNOWN_RESPONSE_TIME);
         penalty + if self.current == Some(replica) { time / STICKINESS } else { time }
+    }
+
+    pub fn stranded(&self) -> Option<&Timestamp> {
+        self.stranded.as_ref()
+    }
+
+    pub fn set_stranded(&mut self, updates: Option<Timestamp>) {
+        self.stranded = updates;
+    }
+
+    /// Returns whether a replica is a reader that may have updates which no member can get.
+    pub fn is_avoided(&self, replica: Contact) -> bool {
+        self.stranded.is_some() && !self.directory.is_member(replica)
     }
 
     // ---- links ----
@@ -562,6 +585,10 @@ impl Replicas {
                 self.replicas[peer.index()].reported_round_trip = link.round_trip();
             }
         }
+        if self.directory.is_member(replica) {
+            self.stranded.take_if(|updates| !status.cannot_get(updates));
+        }
+
         let is_joining =
             self.directory.is_member(replica) && !self.directory.takes_updates(replica);
         let replica = &mut self.replicas[replica.index()];

@@ -22,7 +22,7 @@ use chinwag_node::{
     session::{ClientError, KnownGroup, Operation, Output, Scope, SessionKind},
     wire::VALUE_BYTES_DEFAULT,
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, Timeline};
+use chinwag_proto::{Order, Refusal, ReplicaId, Timeline, Timestamp};
 use std::{
     ops::Deref,
     panic::resume_unwind,
@@ -62,6 +62,8 @@ pub struct Sessions {
     member: Option<ReplicaId>,
     /// Whether the replica in this process has ended. A mounted router can outlive it.
     is_closed: AtomicBool,
+    /// The updates that only a reader has, according to the last session that has learnt news of them.
+    stranded: Mutex<Option<Timestamp>>,
     /// The timeline that a session has used last, in which new sessions begin.
     last_timeline: Mutex<Option<Timeline>>,
     /// The latest timeline that the members have refused, as far as any session has learnt.
@@ -86,6 +88,8 @@ impl Reusable for Own {
 pub struct Session {
     own: Option<Own>,
     home: Arc<Sessions>,
+    /// The stranded updates that the server knew when it lent the session.
+    stranded: Option<Timestamp>,
     _turn: Permit,
     _slow_turn: Option<Permit>,
 }
@@ -117,6 +121,7 @@ impl Sessions {
             group: Mutex::default(),
             member,
             is_closed: AtomicBool::new(false),
+            stranded: Mutex::default(),
             last_timeline: Mutex::default(),
             refused_timeline: Mutex::default(),
             slow_turns: Quota::new(SESSIONS_MAX / 2),
@@ -207,7 +212,16 @@ impl Sessions {
             })?,
         };
         self.exchange_group(&own);
-        Ok(Session { own: Some(own), home: Arc::clone(self), _turn: turn, _slow_turn: None })
+        let stranded = self.stranded.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        own.with_session(|session| session.set_stranded_updates(stranded.clone()));
+
+        Ok(Session {
+            own: Some(own),
+            home: Arc::clone(self),
+            stranded,
+            _turn: turn,
+            _slow_turn: None,
+        })
     }
 
     /// Does the work that a request needs before it is sent.
@@ -342,6 +356,11 @@ impl Deref for Session {
 impl Drop for Session {
     fn drop(&mut self) {
         if let Some(own) = self.own.take() {
+            let stranded = own.with_session(|session| session.stranded_updates());
+            if stranded != self.stranded {
+                *self.home.stranded.lock().unwrap_or_else(PoisonError::into_inner) = stranded;
+            }
+
             self.home.exchange_group(&own);
             self.home.pool().give_back(own);
         }

@@ -244,7 +244,8 @@ impl CatchUp {
         let mut updates = replicas.directory().membership().zero();
         for (replica, status) in replicas.statuses() {
             match self.scope {
-                _ if self.is_cut_off(replicas, status) || self.is_distant(replicas, replica) => {}
+                _ if self.is_cut_off(replicas, replica, status)
+                    || self.is_distant(replicas, replica) => {}
                 Scope::Cluster => updates.merge(&status.replica_ts),
                 // A blocked update waits for another site, or for a member that has crashed.
                 Scope::Site => updates.merge(&status.value_ts),
@@ -255,11 +256,16 @@ impl CatchUp {
     }
 
     /// Returns whether to avoid the updates of a member without a majority. No leader could get them, so they
-    /// would block all ordered updates of the session.
-    fn is_cut_off(&self, replicas: &Replicas, status: &Status) -> bool {
+    /// would block all ordered updates of the session. Those of an avoided reader would block every update.
+    fn is_cut_off(&self, replicas: &Replicas, replica: Contact, status: &Status) -> bool {
+        if replicas.is_avoided(replica) {
+            return true;
+        }
+
         let is_alternative = |(replica, other): (Contact, &Status)| {
             self.scope != Scope::Cluster
                 && self.may_serve(replicas, replica)
+                && !replicas.is_avoided(replica)
                 && replicas.has_majority(other)
                 && other.replica_ts.covers(&self.seen)
         };
@@ -300,7 +306,10 @@ impl CatchUp {
 
         let is_near = || {
             let all = replicas.directory().in_use();
-            !replicas.is_measured(replica) || replicas.fastest(all) == Some(replica)
+            // An avoided reader is better than no replica.
+            !replicas.is_measured(replica)
+                || replicas.is_avoided(replica)
+                || replicas.fastest(all) == Some(replica)
         };
         // The reader in this process knows the group, also after all listed members have left.
         let is_own =
@@ -349,7 +358,8 @@ impl CatchUp {
             let is_direct = self.is_ordered() && status.leads;
             let weight = if is_late { status.value_ts.weight() } else { 0 };
             // A session that may use only this replica would wait in vain for a better one.
-            let is_cut_off = replicas.only().is_none() && self.is_cut_off(replicas, status);
+            let is_cut_off =
+                replicas.only().is_none() && self.is_cut_off(replicas, replica, status);
             let has_session = status.replica_ts.covers(&self.seen);
             let has_target = status.value_ts.covers(target);
             let rank = (!status.full, !is_cut_off, has_target, has_session, weight, is_direct);
