@@ -113,7 +113,8 @@ impl CatchUp {
             self.ask_at = cx.now;
         }
         if self.local.is_none() {
-            self.local = replicas.statuses().next().map(|(replica, _)| replica);
+            let mut answered = replicas.statuses().map(|(replica, _)| replica);
+            self.local = answered.find(|replica| !replicas.is_avoided(*replica));
         }
         let is_late = cx.now >= self.late_at + self.round_trip(replicas) * 2;
 
