@@ -46,6 +46,7 @@ pub(super) enum Body {
 
 /// An HTTP response.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every response has the large variant")]
 pub(super) enum Response {
     /// The result of the cluster, and the header `Chinwag-Session` if it has one.
     Completed(Completed, Option<SessionToken>),
