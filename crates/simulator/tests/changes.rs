@@ -3,6 +3,7 @@
 
 use crate::support::world::{LIMIT_MS, World};
 use chinwag_node::host::HostError;
+use chinwag_proto::ReplicaId;
 use chinwag_simulator::{Feature, cluster::machine_of, fault::Kind};
 
 fn cluster(replicas: u64) -> World {
@@ -175,8 +176,9 @@ fn member_returns_after_all_others_were_replaced() {
 
 #[test]
 fn session_with_a_lost_number_is_refused() {
-    let mut world = cluster(3);
-    let recorded = |world: &World| world.replica(2).replica_ts().weight();
+    // An ordered update would make the users turn away from the isolated member.
+    let mut world = World::busy("replicas 3\nordered 0");
+    let recorded = |world: &World| world.replica(2).count_of(ReplicaId(2));
     world.fault(Kind::Isolate, 2, 0, LIMIT_MS);
     world.pass(100);
     let before = recorded(&world);
