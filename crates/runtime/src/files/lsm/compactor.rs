@@ -154,6 +154,9 @@ impl Compactor {
                 self.rewrite()
             } else if is_alone {
                 tree.compact(Arc::new(PullDown(0, 0)), KEEPS_FROM)
+            } else if self.has_many_small_files() {
+                // An ingestion has added a file meanwhile, and wakes this thread again.
+                Ok(())
             } else {
                 let levels = Leveled::default().with_l0_threshold(FILES_TO_COMPACT);
                 tree.compact(Arc::new(levels.with_table_target_size(FILE_BYTES)), KEEPS_FROM)
