@@ -2,7 +2,10 @@
 """Measures chinwag beside Valkey, etcd and TCP, and prints one table.
 
 Exits with 1 if a part fails or a figure misses its target. Use an idle machine, and compare only figures of the same
-run. Needs Linux, Python 3.11 and micromamba, with which it installs absent peers into target/tools.
+run. Needs Linux, Python 3.11 and micromamba, and installs absent peers into target/tools.
+
+To measure another version, set CHINWAG to its program, CHINWAG_LOAD to its program `load`, and
+CHINWAG_CLIENTS to its directory `clients`. If both programs are given, nothing is compiled.
 """
 
 import argparse
@@ -19,32 +22,33 @@ import traceback
 import types
 
 sys.dont_write_bytecode = True
-from benchmarks import kills, loopback, operation, sites, size, size_rows, table
+from benchmarks import kills, loopback, operation, sites, size, size_rows, table, tools
 from benchmarks.servers import Bench, Chinwag, Etcd, Valkey
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 # Set when the script has started itself again in a network namespace of its own.
 IS_ISOLATED = "CHINWAG_BENCH_ISOLATED"
 
 # Each size in a full run, and with --short.
 SIZES = {
-    "clients": ([1, 16, 64], [1]), "rounds": (3, 1), "sample_ms": (1000, 200), "ycsb_keys": (10**6, 2000),
-    "counted_requests": (3000, 20), "keys": ([10**4, 10**5, 10**6, 10**7], [2000]), "etcd_keys_max": (10**6, 2000),
+    "clients": ([1, 16, 64], [2]), "rounds": (3, 1), "sample_ms": (1000, 200), "ycsb_keys": (10**6, 2000),
+    "counted_requests": (500, 10), "keys": ([10**4, 10**5, 10**6, 10**7], [2000]),
     "large_mib": (1024, 4), "limit_data_mib": (10240, 4), "limit_mib": (512, 512), "churn_keys": (10**6, 2000),
     "idle_s": (40, 0), "backlog": (10**7, 2000), "watches": (10**4, 200), "additions": (10**6, 1000),
     "elements": (10**6, 1000), "kills": (200, 2), "power": (0, 0), "sessions": (10**7, 3000),
     "expiring_keys": (10**6, 200), "ttl_s": (300, 2), "fill_clients": (512, 8),
+    "processes": (16, 2), "few_keys": (1000, 20), "etcd_keys_max": (10**6, 2000),
 }
 
-WITH_SERVERS = [loopback.one_replica, loopback.three_replicas, loopback.clones, loopback.instructions, operation.soak,
-                operation.expiry, operation.subscribers, operation.members]
+WITH_SERVERS = [loopback.python, loopback.javascript, loopback.one_replica, loopback.ycsb,
+                loopback.three_replicas, loopback.replicated_ycsb, loopback.clones, loopback.instructions,
+                operation.soak, operation.expiry, operation.subscribers, operation.members]
 # The parts of `size.py`, each with the systems that it measures.
 BY_SIZE = {size.keys: [Chinwag, Valkey, Etcd], size.large: [Chinwag, Etcd]} | {
     part: [Chinwag] for part in [size.limit, size.churn, size.backlog, size.watches, size.counter, size.collections,
                                  kills.kills]}
 PARTS = {part.__name__: part for part in [*WITH_SERVERS, *sites.ALL, *BY_SIZE]}
-COMPARISON = ["one_replica", "three_replicas", "ordered", "request_times", "instructions"]
+COMPARISON = ["python", "javascript", "one_replica", "three_replicas", "ycsb", "ordered", "request_times",
+              "instructions"]
 
 
 def read_arguments():
@@ -76,23 +80,17 @@ def read_arguments():
     return arguments, types.SimpleNamespace(samples={}, **options)
 
 
-def prepare(is_short):
-    """Installs the absent tools, and builds the programs."""
-    subprocess.run([ROOT / "scripts/install.sh", "ip=iproute2", "valgrind=valgrind"], check=True)
-    os.environ["PATH"] += ":/usr/sbin"
-    # The Debian packages of the servers would start a system service.
-    for program, package in ("etcd", "etcd"), ("valkey-server", "valkey-server"), ("protoc", "libprotobuf"):
-        tools = TARGET / "tools" / package
-        os.environ["PATH"] += f":{tools}/bin"
-        if not shutil.which(program):
-            if not shutil.which("micromamba"):
-                sys.exit(f"the program {program} is missing; install it, or install micromamba")
-            subprocess.run(["micromamba", "create", "-qy", "-p", tools, "-c", "conda-forge", package], check=True)
-    subprocess.run(["cargo", "build", "--quiet", *["--release"] * (not is_short), "--package", "chinwag-cli",
-                    "--package", "chinwag-bench", "--features", "chinwag-bench/etcd", "--bins"], cwd=ROOT, check=True)
-    programs = TARGET / ("debug" if is_short else "release")
-    os.environ.setdefault("CHINWAG", str(programs / "chinwag"))
-    os.environ["CHINWAG_LOAD"] = str(programs / "load")
+def prepare(arguments):
+    """Builds the programs, installs what the parts need, and prints the versions of the peers."""
+    tools.build(is_optimised=not arguments.short)
+
+    versions = tools.install_servers()
+    if "python" in arguments.parts or "instructions" in arguments.parts:
+        versions |= tools.install_python()
+    if "javascript" in arguments.parts:
+        versions |= tools.install_javascript()
+
+    print(", ".join(f"{name} {version}" for name, version in versions.items()), end="\n\n", flush=True)
 
 
 def restart_isolated():
@@ -106,7 +104,9 @@ def restart_isolated():
 @contextlib.contextmanager
 def new_bench():
     # /tmp may be in memory.
-    bench = Bench(tempfile.mkdtemp(prefix="bench.", dir=TARGET), os.environ["CHINWAG"], os.environ["CHINWAG_LOAD"])
+    tools.TARGET.mkdir(exist_ok=True)
+    directory = tempfile.mkdtemp(prefix="bench.", dir=tools.TARGET)
+    bench = Bench(directory, os.environ["CHINWAG"], os.environ["CHINWAG_LOAD"])
     try:
         yield bench
     except Exception:
@@ -144,7 +144,7 @@ def main():
         except ImportError:
             sys.exit(f"--plots needs matplotlib for {sys.executable}; install it with pip")
     if IS_ISOLATED not in os.environ:
-        prepare(arguments.short)
+        prepare(arguments)
         if any(PARTS[name] in sites.ALL for name in arguments.parts):
             restart_isolated()
     Chinwag.FILL = {"clients": options.fill_clients}

@@ -1,29 +1,210 @@
 """Rates on one machine, beside Valkey and etcd. Every server syncs each write, and values have 100 bytes."""
 
 import itertools
+import json
+import random
 import re
-import signal
+import secrets
 import statistics
+import subprocess
 
-from .servers import Chinwag, Etcd, Valkey, create, start_all
+from . import tools
+from .servers import PATIENCE_S, Chinwag, Etcd, Failure, Valkey, create, start_all
 from .table import Row
 
-FEW_KEYS = 1000
 # Each sample has its own request numbers, so that it writes other keys and values.
 SAMPLES = itertools.count(1 << 40, 1 << 32)
+# The percentage of reads in each workload.
+YCSB = {"YCSB A": 50, "YCSB B": 95}
+
+# The least ratios of chinwag's rate to that of its peer, by the work or by the number of clients.
+PYTHON_TARGETS = {"get": 0.22, "put": 0.3}
+JAVASCRIPT_TARGETS = {"get": 0.22, "put": 0.2}
+PUT_TARGETS = {1: 0.55, 64: 0.85}
+CAUSAL_TARGETS = {1: 3.2, 16: 4.5, 64: 4}
 
 
-def compare(measure, ours, theirs, options, work, targets=(), **load):
-    """Yields the median rates for each number of clients. The servers alternate, because a machine's speed varies."""
-    for clients, target in itertools.zip_longest(options.clients, targets[:len(options.clients)]):
-        rates = {ours: [], theirs: []}
-        for server in options.rounds * [ours, theirs]:
-            figures = server.load(work, first=next(SAMPLES), clients=clients, ms=options.sample_ms, **load)
-            rates[server].append(figures["per_second"])
-            server.wait_until_idle()
-        one, other = map(statistics.median, rates.values())
-        name = f"{measure}, {clients} client" + "s" * (clients > 1)
-        yield Row(name, one, "per s", theirs.system, other, at_least=target)
+def python(bench, options):
+    """the blocking client, beside redis-py: plain, and tuned with hiredis and without its pool"""
+    peers = ["redis-py, tuned", "redis-py, plain"]
+    yield from compare_libraries(bench, options, "Python", tools.PYTHON_LOAD, peers, PYTHON_TARGETS)
+
+
+def javascript(bench, options):
+    """the client in Node.js, beside ioredis"""
+    command = tools.JAVASCRIPT_LOAD
+    yield from compare_libraries(bench, options, "JavaScript", command, ["ioredis"], JAVASCRIPT_TARGETS)
+
+
+def one_replica(bench, options):
+    """the Rust client as one task, many processes and many tasks, beside Valkey with and without TLS"""
+    chinwag, valkey = Chinwag.started(bench), Valkey.started_with_tls(bench)
+    fill([chinwag, valkey], options.few_keys)
+    tasks = max(options.clients)
+
+    for work in "get", "put":
+        load = {"work": work, "keys": options.few_keys}
+        targets = PUT_TARGETS if work == "put" else {}
+
+        for processes, name in (1, "1 client"), (options.processes, f"{options.processes} processes"):
+            peers = {
+                "valkey": Native(valkey, processes),
+                "Valkey, TLS": Native(valkey, processes, target=valkey.tls_target),
+            }
+            target = {"valkey": targets.get(1)} if processes == 1 else {}
+            ours = Native(chinwag, processes)
+            yield from compare(f"Rust, {work}, {name}", ours, peers, options, target, **load)
+
+        # The tasks of chinwag share one connection, and so its packets and system calls. Only a pipeline
+        # gives Valkey the same advantage.
+        separate = "Valkey, a connection each"
+        peers = {"Valkey, one pipeline": Native(valkey, batch=tasks)}
+        if work == "put":
+            peers[separate] = Native(valkey, clients=tasks)
+        measure = f"Rust, {work}, {tasks} tasks on one connection"
+        ours = Native(chinwag, clients=tasks)
+        yield from compare(measure, ours, peers, options, {separate: targets.get(tasks)}, **load)
+
+
+def ycsb(bench, options):
+    """YCSB from many processes at one replica, beside Valkey"""
+    yield from compare_ycsb("one replica", Chinwag.started(bench), Valkey.started(bench), options)
+
+
+def three_replicas(bench, options):
+    """causal and forced updates, beside etcd over gRPC; the clients of each share one connection"""
+    chinwag, etcd = Chinwag.started(bench, 3), Etcd.started(bench, 3)
+    kinds = [
+        ("causal", CAUSAL_TARGETS, {"work": "put", "keys": options.few_keys}),
+        ("forced", {}, {"work": "forced"}),
+    ]
+
+    for kind, targets, load in kinds:
+        for clients in options.clients:
+            measure = f"{kind} updates, three replicas, {clients} client" + "s" * (clients > 1)
+            ours, peers = Native(chinwag, clients=clients), {"etcd": Native(etcd, clients=clients)}
+            yield from compare(measure, ours, peers, options, {"etcd": targets.get(clients)}, **load)
+
+
+def replicated_ycsb(bench, options):
+    """YCSB from many processes at one of three replicas, beside etcd, whose reads may be stale"""
+    yield from compare_ycsb("three replicas", Chinwag.started(bench, 3), Etcd.started(bench, 3), options)
+
+
+def clones(bench, options):
+    """the clones of one Rust client, beside separate clients"""
+    server = Chinwag.started(bench)
+    fill([server], options.few_keys)
+    clients = max(options.clients)
+    ours = Native(server, clients=clients, clones=1)
+    peers = {"separate clients": Native(server, clients=clients)}
+
+    for name, work in ("durable updates", "put"), ("queries", "get"), ("YCSB A", "ycsb"):
+        yield from compare(f"{name}, {clients} clones", ours, peers, options, dict.fromkeys(peers, 0.9),
+                           work=work, keys=options.few_keys)
+
+
+def instructions(bench, options):
+    """the instructions of one replica for a call of one client, without those of the kernel"""
+    [server] = create(Chinwag.configure(bench, 1))
+    server.words[:0] = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={bench.directory}/callgrind"]
+    start_all([server])
+    clients = {"Rust": Native(server), "Python": Script(server, tools.PYTHON_LOAD, "chinwag", server.api)}
+    calls = options.counted_requests
+    keys = max(1, calls // 5)
+
+    for language, client in clients.items():
+        client.rate("fill", keys=keys, count=keys)
+        # A load without calls has the cost of connecting.
+        base = count_instructions(server, client, "get", keys=keys, count=0)
+
+        for work in "get", "put":
+            requests_before = server.metric("api_requests_total")
+            total = count_instructions(server, client, work, keys=keys, count=calls)
+            yield Row(f"instructions for a {work} from {language}", (total - base) / calls, "")
+
+            # Only a busy session writes in one round trip. This shows whether it was busy despite valgrind.
+            if (language, work) == ("Python", "put"):
+                requests = server.metric("api_requests_total") - requests_before
+                yield Row("HTTP requests for such a put", requests / calls, "", at_most=1.02)
+
+
+class Native:
+    """The Rust load generator, which starts anew for each sample."""
+
+    def __init__(self, server, processes=1, **settings):
+        self.server = server
+        self.processes = processes
+        self.settings = settings
+
+    def rate(self, work, **numbers):
+        firsts = itertools.islice(SAMPLES, self.processes)
+        all_figures = self.server.load_together(work, firsts, **self.settings, **numbers)
+        # The load generator counts a pipeline as one request.
+        return sum(figures["per_second"] for figures in all_figures) * self.settings.get("batch", 1)
+
+
+class Script:
+    """A load generator in Python or JavaScript. One process runs all samples, so that it stays warm.
+
+    For each line of JSON in its input, it gets or puts the `entries` in turn, until it has made `count` calls
+    or `ms` have passed. Then it prints its rate as a line of JSON.
+    """
+
+    def __init__(self, server, command, library, port):
+        self.server = server
+        self.library = library
+        words = [*command, library, port]
+        self.process = server.bench.spawn(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+    def rate(self, work, keys, count=1 << 50, ms=1000 * PATIENCE_S):
+        # As in the Rust load generator, keys have 16 bytes, and values 100 with six random bits each.
+        entries = [(f"{index:016}", secrets.token_urlsafe(75)) for index in random.sample(range(keys), keys)]
+        sample = {"work": work, "entries": entries, "count": count, "ms": ms}
+        print(json.dumps(sample), file=self.process.stdin, flush=True)
+
+        line = self.process.stdout.readline()
+        if not line:
+            raise Failure(f"the load for {self.library} exited with {self.process.wait()}")
+        return json.loads(line)["per_second"]
+
+
+def compare(measure, ours, peers, options, targets, **load):
+    """Yields the median rates beside each peer. The clients take turns, because a machine's speed varies."""
+    rates = {client: [] for client in [ours, *peers.values()]}
+    for _ in range(options.rounds):
+        for client, samples in rates.items():
+            samples.append(client.rate(ms=options.sample_ms, **load))
+            client.server.wait_until_idle()
+
+    medians = {client: statistics.median(samples) for client, samples in rates.items()}
+    for name, peer in peers.items():
+        yield Row(measure, medians[ours], "per s", name, medians[peer], at_least=targets.get(name))
+
+
+def compare_libraries(bench, options, language, command, libraries, targets):
+    chinwag, valkey = Chinwag.started(bench), Valkey.started(bench)
+    ours = Script(chinwag, command, "chinwag", chinwag.api)
+    peers = {library: Script(valkey, command, library, valkey.port) for library in libraries}
+    keys = options.few_keys
+
+    # This also lets Node.js compile the code before the first sample.
+    for client in ours, *peers.values():
+        client.rate("fill", keys, count=keys)
+        client.rate("get", keys, count=5 * keys)
+
+    for work, target in targets.items():
+        yield from compare(f"{language}, {work}", ours, peers, options, dict.fromkeys(peers, target),
+                           work=work, keys=keys)
+
+
+def compare_ycsb(replicas, chinwag, peer, options):
+    fill([chinwag, peer], options.ycsb_keys)
+    ours, peers = Native(chinwag, options.processes), {peer.system: Native(peer, options.processes)}
+
+    for name, reads in YCSB.items():
+        yield from compare(f"{name}, {replicas}, {options.processes} processes", ours, peers, options, {},
+                           work="ycsb", reads=reads, keys=options.ycsb_keys)
 
 
 def fill(servers, keys):
@@ -32,65 +213,14 @@ def fill(servers, keys):
         server.wait_until_idle()
 
 
-def ycsb(replicas, ours, theirs, options):
-    fill([ours, theirs], options.ycsb_keys)
-    for name, reads in ("A", 50), ("B", 95):
-        yield from compare(f"YCSB {name}, {replicas}", ours, theirs, options, "ycsb", [1, 1, 1], reads=reads,
-                           keys=options.ycsb_keys)
+def count_instructions(server, client, work, **load):
+    """Returns the instructions that a server under callgrind runs during a load."""
+    control = ["vgdb", f"--pid={server.process.pid}", "--max-invoke-ms=0"]
+    server.bench.run(*control, "zero")
+    client.rate(work, **load)
+    server.bench.run(*control, "dump")
 
-
-def one_replica(bench, options):
-    """durable updates, queries and YCSB, beside Valkey with `appendfsync always`"""
-    servers = Chinwag.started(bench), Valkey.started(bench)
-    fill(servers, FEW_KEYS)
-    yield from compare("durable updates, one replica", *servers, options, "put", [1, 1.2, 1.2], keys=FEW_KEYS)
-    yield from compare("queries", *servers, options, "get", [0.8, 1.4, 1.6], keys=FEW_KEYS)
-    if options.ycsb_keys:
-        yield from ycsb("one replica", *servers, options)
-
-
-def three_replicas(bench, options):
-    """causal updates, forced updates and YCSB, beside etcd over gRPC; its reads in YCSB may be stale"""
-    servers = Chinwag.started(bench, 3), Etcd.started(bench, 3)
-    yield from compare("causal updates, three replicas", *servers, options, "put", [5, 5, 5], keys=FEW_KEYS)
-    yield from compare("forced updates, three replicas", *servers, options, "forced", [1.06, 1.5, 2])
-    if options.ycsb_keys:
-        yield from ycsb("three replicas", *servers, options)
-
-
-def clones(bench, options):
-    """the clones of one Rust client, beside separate clients"""
-    server = Chinwag.started(bench)
-    fill([server], FEW_KEYS)
-    clients = max(options.clients)
-
-    for name, work in ("durable updates", "put"), ("queries", "get"), ("YCSB A", "ycsb"):
-        rates = {1: [], 0: []}
-        for are_clones in options.rounds * [1, 0]:
-            figures = server.load(work, first=next(SAMPLES), clients=clients, clones=are_clones, keys=FEW_KEYS,
-                                  ms=options.sample_ms)
-            rates[are_clones].append(figures["per_second"])
-            server.wait_until_idle()
-        shared, separate = map(statistics.median, rates.values())
-        yield Row(f"{name}, {clients} clones", shared, "per s", "separate clients", separate, at_least=0.9)
-
-
-def instructions(bench, options):
-    """the instructions of one replica for a request of one client, without those of the kernel"""
-    counts = bench.directory / "instructions"
-
-    def count(work, requests):
-        # Each run has a new directory, because a start would replay the journal of the run before.
-        [server] = create(Chinwag.configure(bench, 1, f"{work}{requests}-"))
-        server.words[:0] = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={counts}"]
-        start_all([server])
-        server.load("fill", count=FEW_KEYS, clients=64)
-        server.load(work, first=next(SAMPLES), count=requests, keys=FEW_KEYS)
-        server.process.send_signal(signal.SIGTERM)
-        server.process.wait()
-        return int(re.search(r"^summary: (\d+)", counts.read_text(), re.M)[1])
-
-    # The difference to a run without requests leaves out the start and the end.
-    for name, work in ("query", "get"), ("durable update", "put"):
-        more = count(work, options.counted_requests) - count(work, 0)
-        yield Row(f"instructions for a {name}", more / options.counted_requests, "")
+    [dump] = server.bench.directory.glob("callgrind.*")
+    total = int(re.search(r"^totals: (\d+)", dump.read_text(), re.M)[1])
+    dump.unlink()
+    return total

@@ -10,7 +10,7 @@ from .table import PEERS
 
 # Colour-blind people can tell these apart (Okabe and Ito).
 COLOURS = {"chinwag": "#0072b2", "valkey": "#009e73", "etcd": "#e69f00"}
-KINDS = {"write": "Write", "read": "Read", "ordered write": "Write in a total order"}
+KINDS = {"write": "Write", "read": "Read that may be stale", "ordered write": "Write in a total order"}
 SITES = ["0 ms", "40 ms", "150 ms"]
 
 
@@ -18,7 +18,7 @@ def draw(rows, samples, directory):
     """Writes an SVG file for each plot that has its results."""
     matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 9,
                                 "axes.spines.top": False, "axes.spines.right": False})
-    rates = [row for row in rows if row.unit == "per s" and row.peer in PEERS]
+    rates = [row for row in rows if row.unit == "per s" and row.judged()]
     times = {row.measure: row for row in rows if " at site " in row.measure}
     sizes = samples if sizes_of(samples, "chinwag", "keys") else None
     directory.mkdir(parents=True, exist_ok=True)
@@ -33,19 +33,17 @@ def draw(rows, samples, directory):
 def ratios(figure, rows):
     figure.set_figheight(1 + 0.22 * len(rows))
     panel = figure.subplots()
-    for peer, name in PEERS.items():
-        own = {place: row.judged() for place, row in enumerate(rows) if row.peer == peer}
-        bars = panel.barh(list(own), [ratio - 1 for ratio in own.values()], left=1, color=COLOURS[peer], label=f"to {name}")
-        panel.bar_label(bars, [f"{ratio:.2f}" for ratio in own.values()], padding=2)
-    panel.set_yticks(range(len(rows)), [row.measure for row in rows])
+    colours = [COLOURS["etcd" if row.peer == "etcd" else "valkey"] for row in rows]
+    bars = panel.barh(range(len(rows)), [row.judged() - 1 for row in rows], left=1, color=colours)
+    panel.bar_label(bars, [f"{row.judged():.2f}" for row in rows], padding=2)
+    panel.set_yticks(range(len(rows)), [f"{row.measure} ({PEERS.get(row.peer, row.peer)})" for row in rows])
     panel.set_xscale("log")
-    panel.set_xticks([0.25, 0.5, 1, 2, 4, 8], ["0.25", "0.5", "1", "2", "4", "8"])
+    panel.set_xticks([0.1, 0.25, 0.5, 1, 2, 4, 8], ["0.1", "0.25", "0.5", "1", "2", "4", "8"])
     panel.minorticks_off()
     panel.margins(x=0.12)
     panel.axvline(1, color="black", linewidth=0.8)
     panel.set_ylim(len(rows), -1)
     panel.set_xlabel("the rate of chinwag, as a multiple of that of its peer")
-    panel.legend(frameon=False)
 
 
 def three_sites(figure, rows):

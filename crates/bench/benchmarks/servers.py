@@ -66,6 +66,9 @@ class Bench:
 class Server:
     """A subclass sets `words`, `data` and `address`, and defines `is_ready`."""
 
+    # The other members of the cluster, if `started` has returned only this one.
+    others = ()
+
     def start(self, *more):
         self.process = self.bench.spawn_limited([*self.words, *more])
 
@@ -91,12 +94,16 @@ class Server:
 
     def wait_until_idle(self):
         """Waits up to 10 s for the end of background work, so that it counts for the step that caused it."""
+        def costs():
+            members = [self, *self.others]
+            return sum(map(Server.cpu_s, members)), sum(map(Server.written_mib, members))
+
         for _ in range(50):
-            cpu_s = self.cpu_s()
-            written_mib = self.written_mib()
+            cpu_s, written_mib = costs()
             time.sleep(0.2)
+            later_cpu_s, later_written_mib = costs()
             # The limits leave room for the reads of a probe.
-            if self.cpu_s() - cpu_s < 0.06 and self.written_mib() - written_mib < 0.1:
+            if later_cpu_s - cpu_s < 0.06 and later_written_mib - written_mib < 0.1:
                 return
 
     def cpu_s(self):
@@ -140,6 +147,18 @@ class Server:
         # On a busy machine, a short sample can end before its first request.
         requests = numbers.get("count", figures["requests"])
         return figures | {"cpu_us": (self.cpu_s() - before) * 1e6 / requests if requests else None}
+
+    def load_together(self, work, firsts, target=None, **numbers):
+        """Runs a load generator for each first request number, all at once, and returns their figures."""
+        # All have the same input, so that its end starts them at the same moment.
+        reading_end, writing_end = os.pipe()
+        with open(reading_end) as start, open(writing_end, "w"):
+            processes = [self.spawn_load(work, numbers | {"first": first, "waits": 1}, target, stdin=start)
+                         for first in firsts]
+            if any(process.stdout.readline() != "ready\n" for process in processes):
+                raise Failure(f"the load for {self.system} did not become ready")
+
+        return [json.loads(self.finish_load(process)[-1]) for process in processes]
 
     @contextlib.contextmanager
     def observed(self, **numbers):
@@ -196,7 +215,9 @@ class Chinwag(Server):
     @classmethod
     def started(cls, bench, count=1, name="rm"):
         """Starts a new cluster, and returns its first replica."""
-        return start_all(create(cls.configure(bench, count, name)))[0]
+        first, *others = start_all(create(cls.configure(bench, count, name)))
+        first.others = others
+        return first
 
     def command(self, name, *words):
         """Runs a command of the program for this cluster, and returns its output."""
@@ -237,6 +258,20 @@ class Valkey(Server):
     def started(cls, bench):
         return start_all([cls(bench)])[0]
 
+    @classmethod
+    def started_with_tls(cls, bench):
+        """Starts a server that has a second port with TLS. Its `tls_target` directs a load there."""
+        key, certificate = bench.directory / "valkey.key", bench.directory / "valkey.pem"
+        bench.run("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-keyout", key,
+                  "-out", certificate, "-config", os.devnull, "-subj", "/CN=localhost",
+                  "-addext", "subjectAltName=DNS:localhost")
+
+        server, port = cls(bench), free_port()
+        server.words += ["--tls-port", port, "--tls-key-file", key, "--tls-cert-file", certificate,
+                         "--tls-auth-clients", "no"]
+        server.tls_target = ["valkey", f"127.0.0.1:{port},{certificate}"]
+        return start_all([server])[0]
+
     def is_ready(self):
         with socket.create_connection(("127.0.0.1", self.port)) as connection:
             connection.sendall(b"GET probe\r\n")
@@ -266,7 +301,9 @@ class Etcd(Server):
         peers = [f"http://127.0.0.1:{free_port()}" for _ in range(count)]
         nodes = start_all([cls(bench, peers, number) for number in range(count)])
         nodes[0].wait_until(lambda: any(map(cls.is_leader, nodes)))
-        return next(filter(cls.is_leader, nodes))
+        leader = next(filter(cls.is_leader, nodes))
+        leader.others = [node for node in nodes if node is not leader]
+        return leader
 
     def is_leader(self):
         status = json.loads(fetch(self.port, "/v3/maintenance/status", b"{}"))

@@ -3,7 +3,7 @@
 //!
 //! Usage: `load SYSTEM ADDRESS WORK [NAME=NUMBER]...`. The system is `chinwag`, with a configuration file as
 //! its address, or `http` for chinwag's HTTP API, `valkey` or `etcd`. The numbers are fields of `Load`. All
-//! clients are tasks of one thread.
+//! clients are tasks of one thread. For TLS, the address of Valkey is `HOST:PORT,CERTIFICATE_FILE`.
 //!
 //! | Work | Requests |
 //! |---|---|
@@ -67,7 +67,9 @@ struct Load {
     clients: u64,
     /// Whether the clients of chinwag are clones, and so share one session.
     clones: bool,
-    /// The number of puts in a pipeline of Valkey or a transaction of etcd.
+    /// Whether the load prints `ready` after connecting, and begins when its input ends.
+    waits: bool,
+    /// The number of commands in a pipeline of Valkey, or of puts in a transaction of etcd.
     batch: u64,
     /// The percentage of reads in `ycsb`.
     reads: u64,
@@ -132,6 +134,7 @@ impl Load {
             bytes: number("bytes", 100),
             clients: number("clients", 1),
             clones: number("clones", 0) > 0,
+            waits: number("waits", 0) > 0,
             batch: number("batch", 1),
             reads: number("reads", 50),
             replica: number("replica", 0).try_into()?,
@@ -145,6 +148,12 @@ impl Load {
         for _ in 0..self.clients {
             clients.push(self.connect(clients.first()).await?);
         }
+
+        if self.waits {
+            println!("ready");
+            tokio::task::spawn_blocking(|| io::stdin().lines().count()).await?;
+        }
+
         let begun = Instant::now();
         let run = |(id, client)| self.run_client(id, client, begun);
         let mut tasks: JoinSet<_> = (0..).zip(clients).map(run).collect();
@@ -191,14 +200,11 @@ impl Load {
         while let Some(n) = numbers.next() {
             let sent = Instant::now();
             let key = |n| key_of(self.key_index(n));
+            let batch = [n].into_iter().chain(numbers.by_ref().take(self.batch as usize - 1));
             match (&mut client, self.work_of(n)) {
                 (Client::Chinwag(client), _) => self.send(client, n).await?,
-                (Client::Peer(peer), "get" | "probe") => {
-                    peer.get(&key(n), self.work == "ycsb").await?
-                }
+                (Client::Peer(peer), "get" | "probe") => peer.get(batch.map(key).collect()).await?,
                 (Client::Peer(peer), "fill" | "put" | "forced") => {
-                    let batch =
-                        [n].into_iter().chain(numbers.by_ref().take(self.batch as usize - 1));
                     peer.put(batch.map(|n| (key(n), value_of(n, self.bytes))).collect()).await?;
                 }
                 (Client::Peer(_), work) => {

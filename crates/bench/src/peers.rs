@@ -1,12 +1,26 @@
 //! Clients for Valkey, for etcd over gRPC, and for the HTTP API of chinwag. `main.rs` chooses their requests.
 
 use crate::Result;
+use std::sync::Arc;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     net::TcpStream,
 };
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{
+        ClientConfig, RootCertStore,
+        crypto::ring,
+        pki_types::{CertificateDer, pem::PemObject},
+    },
+};
 
-type Stream = BufReader<TcpStream>;
+type Stream = BufReader<Box<dyn Socket>>;
+
+/// A TCP connection, with or without TLS.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Socket for T {}
 
 /// One client, which has one request in progress.
 pub enum Peer {
@@ -19,14 +33,9 @@ pub enum Peer {
 impl Peer {
     /// Connects a client. Those of etcd share the connection of the `first` one, as those of chinwag do.
     pub async fn connect(system: &str, address: &str, first: Option<&Self>) -> Result<Self> {
-        let stream = async || {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
-            Result::Ok(BufReader::new(stream))
-        };
         match (system, first) {
-            ("valkey", _) => Ok(Self::Valkey(stream().await?)),
-            ("http", _) => Ok(Self::Http(stream().await?)),
+            ("valkey", _) => Ok(Self::Valkey(open(address).await?)),
+            ("http", _) => Ok(Self::Http(open(address).await?)),
             #[cfg(feature = "etcd")]
             ("etcd", Some(Self::Etcd(first))) => Ok(Self::Etcd(first.clone())),
             #[cfg(feature = "etcd")]
@@ -40,17 +49,18 @@ impl Peer {
         }
     }
 
-    /// Reads a key. If the value `may_be_stale`, etcd does not ask a majority.
-    #[cfg_attr(not(feature = "etcd"), expect(unused_variables))]
-    pub async fn get(&mut self, key: &str, may_be_stale: bool) -> Result<()> {
+    /// Reads a key, or several in a pipeline of Valkey. Like chinwag, etcd does not ask a majority.
+    pub async fn get(&mut self, keys: Vec<String>) -> Result<()> {
         match self {
-            Self::Valkey(stream) => call_valkey(stream, &[&["GET", key]]).await,
-            Self::Http(stream) => call_http(stream, "GET", key, "").await,
+            Self::Valkey(stream) => {
+                let commands: Vec<_> = keys.iter().map(|key| ["GET", key]).collect();
+                call_valkey(stream, &commands).await
+            }
+            Self::Http(stream) => call_http(stream, "GET", &keys[0], "").await,
             #[cfg(feature = "etcd")]
             Self::Etcd(client) => {
-                let options =
-                    may_be_stale.then(|| etcd_client::GetOptions::new().with_serializable());
-                Ok(client.get(key, options).await.map(drop)?)
+                let options = etcd_client::GetOptions::new().with_serializable();
+                Ok(client.get(keys[0].as_str(), Some(options)).await.map(drop)?)
             }
         }
     }
@@ -61,8 +71,7 @@ impl Peer {
             Self::Valkey(stream) => {
                 let commands: Vec<_> =
                     entries.iter().map(|(key, value)| ["SET", key, value]).collect();
-                call_valkey(stream, &commands.iter().map(|words| &words[..]).collect::<Vec<_>>())
-                    .await
+                call_valkey(stream, &commands).await
             }
             Self::Http(stream) => call_http(stream, "PUT", &entries[0].0, &entries[0].1).await,
             #[cfg(feature = "etcd")]
@@ -78,13 +87,38 @@ impl Peer {
     }
 }
 
-async fn call_valkey(stream: &mut Stream, commands: &[&[&str]]) -> Result<()> {
+/// Connects to `HOST:PORT`, or with TLS to `HOST:PORT,CERTIFICATE_FILE`.
+async fn open(address: &str) -> Result<Stream> {
+    let (address, certificate) = address.split_once(',').unwrap_or((address, ""));
+    let socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true)?;
+    if certificate.is_empty() {
+        return Ok(BufReader::new(Box::new(socket)));
+    }
+
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(certificate)?)?;
+    #[expect(deprecated, reason = "the other provider needs more tools than a compiler for C")]
+    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let connector = TlsConnector::from(Arc::new(config));
+    let socket = connector.connect("localhost".try_into()?, socket).await?;
+    Ok(BufReader::new(Box::new(socket)))
+}
+
+async fn call_valkey<const WORDS: usize>(
+    stream: &mut Stream,
+    commands: &[[&str; WORDS]],
+) -> Result<()> {
     let mut request = String::new();
     for words in commands {
         request += &format!("*{}\r\n", words.len());
         request.extend(words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())));
     }
     stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     for _ in commands {
         let line = read_line(stream).await?;
         if line.starts_with('-') {
