@@ -131,6 +131,9 @@ pub enum Refusal {
     NotPermitted,
     /// The update needs a vote, and the replica has lost contact with a majority of the members.
     NoMajority,
+    /// The update has asked for a [check](crate::Check), and would miss a value that it should replace. A
+    /// session then sends it again by itself.
+    Outdated,
 }
 
 impl Refusal {

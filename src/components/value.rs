@@ -72,6 +72,14 @@ impl<S: Service> Value<S> {
         read.map_err(Unanswered::Panicked)
     }
 
+    /// Calls [`Service::has_seen_enough`]. A panic or a failed read counts as `false`, which only costs the
+    /// client a round trip.
+    pub(crate) fn has_seen_enough(&self, op: &S::Op, prev: &Timestamp) -> bool {
+        let check =
+            || ServicePanic::catch("has_seen_enough", op, || self.data.has_seen_enough(op, prev));
+        matches!(catch_unwind(AssertUnwindSafe(check)), Ok(Ok(true)))
+    }
+
     /// Tells the service of the updates that have left the log and are applied here. Panics as
     /// [`Value::apply`] does.
     pub fn settle(&mut self, settled: &Timestamp) {

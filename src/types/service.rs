@@ -181,7 +181,8 @@ pub trait Service: Datum + Default {
     /// Whether an update depends on all that its replica has when the call begins, and not only on what its
     /// session has seen. A write then replaces the values of other clients too, as in the store.
     ///
-    /// This costs each update a further round trip to the nearest replica.
+    /// This costs a further round trip to the nearest replica. A busy session saves it for a causal update
+    /// that [sets no deadline](Service::may_set_deadline) and [has seen enough](Service::has_seen_enough).
     const REPLACES_LATEST: bool = false;
 
     /// Only a type that stands for a service chosen at run time has these functions.
@@ -341,6 +342,27 @@ pub trait Service: Datum + Default {
     fn expiry(&self, now_ms: u64) -> Option<Self::Op> {
         let _ = now_ms;
         None
+    }
+
+    /// Returns whether a deadline may count from the [time](AppliedUpdate::time_ms) of this operation.
+    ///
+    /// Such an update never takes its time from an earlier response, because its value would expire early.
+    /// With [`Service::REPLACES_LATEST`], or with an idempotency key over HTTP, `false` can save a round
+    /// trip.
+    fn may_set_deadline(op: &Self::Op) -> bool {
+        let _ = op;
+        true
+    }
+
+    /// Returns whether an update with the dependencies `prev` has the same effect on this value as if its
+    /// client had seen all applied updates. In the store, a put has seen enough if `prev` covers the values
+    /// of its key.
+    ///
+    /// Only a service with [`Service::REPLACES_LATEST`] is asked, and only if `prev` lacks an applied update.
+    /// `false` is always safe, and costs the client a second round trip.
+    fn has_seen_enough(&self, op: &Self::Op, prev: &Timestamp) -> bool {
+        let _ = (op, prev);
+        false
     }
 
     /// Returns the running timeouts that must end at one place in the total order, such as leases.

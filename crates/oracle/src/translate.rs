@@ -293,6 +293,7 @@ impl<S: Hashable> Names<S> {
                     Refusal::Overloaded => Out::Refusal { id, reason: Reason::Overloaded },
                     Refusal::DiskFull
                     | Refusal::NoMajority
+                    | Refusal::Outdated
                     | Refusal::Restored
                     | Refusal::Encoding
                     | Refusal::NotPermitted

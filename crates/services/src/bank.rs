@@ -97,6 +97,10 @@ impl Service for BankAccount {
         Some(BankOp::Refused(0))
     }
 
+    fn may_set_deadline(_: &Self::Op) -> bool {
+        false
+    }
+
     fn answer(&self, (): &()) -> i64 {
         self.balance
     }

@@ -97,6 +97,10 @@ impl Service for BulletinBoard {
         Some(true)
     }
 
+    fn may_set_deadline(_: &Self::Op) -> bool {
+        false
+    }
+
     fn answer(&self, (): &()) -> Vec<Shown> {
         let mut replies: BTreeMap<Option<RequestId>, Vec<&Posted>> = BTreeMap::new();
         for posted in self.posts.iter().rev() {

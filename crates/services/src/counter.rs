@@ -41,6 +41,10 @@ impl Service for Counter {
         Some(true)
     }
 
+    fn may_set_deadline(_: &Self::Op) -> bool {
+        false
+    }
+
     fn answer(&self, (): &()) -> i128 {
         self.0
     }

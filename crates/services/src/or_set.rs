@@ -78,6 +78,10 @@ impl Service for OrSet {
         Some(true)
     }
 
+    fn may_set_deadline(_: &Self::Op) -> bool {
+        false
+    }
+
     fn answer(&self, (): &()) -> BTreeSet<String> {
         self.additions.keys().cloned().collect()
     }

@@ -313,6 +313,7 @@ impl From<Refusal> for DropReason {
             Refusal::OtherVersion { .. } => Self::Undecodable(DecodeError::ServiceVersion),
             Refusal::ReadOnly
             | Refusal::NoMajority
+            | Refusal::Outdated
             | Refusal::Restored
             | Refusal::KeyReused
             | Refusal::OutsideWindow { .. }

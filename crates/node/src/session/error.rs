@@ -289,6 +289,10 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         Refusal::ReadOnly => {
             "the replica takes no updates, because it is a reader, stops, or leaves the cluster"
         }
+        Refusal::Outdated => {
+            "the replica has a value that the update should replace, but its session token does not cover \
+             that value. Send a new update with the token of this response"
+        }
         Refusal::NoMajority => {
             "the replica reaches no majority of the members, which conditions, locks, fresh reads and other \
              ordered updates need. `chinwag doctor` shows the broken links"

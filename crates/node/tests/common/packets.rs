@@ -186,6 +186,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         Refusal::Overloaded,
         Refusal::DiskFull,
         Refusal::NoMajority,
+        Refusal::Outdated,
         Refusal::Damaged,
         Refusal::Restored,
         Refusal::UnknownSession,

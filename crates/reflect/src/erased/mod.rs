@@ -235,6 +235,14 @@ impl Service for ErasedService {
         (op.service().frees_space)(op)
     }
 
+    fn may_set_deadline(op: &ErasedOp) -> bool {
+        (op.service().may_set_deadline)(op)
+    }
+
+    fn has_seen_enough(&self, op: &ErasedOp, prev: &Timestamp) -> bool {
+        (self.service().has_seen_enough)(self, op, prev)
+    }
+
     fn order(op: &ErasedOp) -> Order {
         (op.service().order)(op)
     }

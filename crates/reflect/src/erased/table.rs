@@ -58,6 +58,8 @@ pub struct ServiceTable {
     pub(super) digest: fn(&ErasedService, &Timestamp) -> Result<Option<ValueDigest>, DataError>,
     pub(super) tables: fn(&mut ErasedService, &mut Tables<'_>),
     pub(super) frees_space: fn(&ErasedOp) -> bool,
+    pub(super) may_set_deadline: fn(&ErasedOp) -> bool,
+    pub(super) has_seen_enough: fn(&ErasedService, &ErasedOp, &Timestamp) -> bool,
     pub(super) order: fn(&ErasedOp) -> Order,
     pub(super) decider: fn(&ErasedService) -> Decider<'_>,
     pub(super) refusal: fn(&ErasedOp) -> Option<String>,
@@ -178,6 +180,10 @@ impl ServiceTable {
             digest: |value, value_ts| ValueDigest::of(value.get::<S>(), value_ts),
             tables: |value, tables| value.get_mut::<S>().tables(tables),
             frees_space: |op| S::frees_space(op.get::<S>()),
+            may_set_deadline: |op| S::may_set_deadline(op.get::<S>()),
+            has_seen_enough: |value, op, prev| {
+                value.get::<S>().has_seen_enough(op.get::<S>(), prev)
+            },
             order: |op| S::order(op.get::<S>()),
             decider: |value| {
                 let mut typed = Vec::new();

@@ -118,6 +118,7 @@ impl From<ClientError> for Problem {
                 Refusal::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
                 Refusal::Restored | Refusal::UnknownSession => (StatusCode::GONE, "session_lost"),
                 Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key_reused"),
+                Refusal::Outdated => (StatusCode::PRECONDITION_REQUIRED, "token_outdated"),
                 Refusal::OutsideWindow { .. } => {
                     (StatusCode::PRECONDITION_REQUIRED, "token_expired")
                 }

@@ -295,6 +295,11 @@ impl<T: Datum> Register<T> {
         self.0.0.iter().any(|change| change.stamps.seen_by(seen))
     }
 
+    /// Returns whether [`Data::forget`] would delete all values.
+    pub(super) fn is_seen_by(&self, seen: &Timestamp) -> bool {
+        self.0.0.iter().all(|change| change.stamps.seen_by(seen))
+    }
+
     /// Returns a timestamp that has seen all values.
     pub(super) fn written(&self) -> Timestamp {
         let mut all = Timestamp::zero(1);

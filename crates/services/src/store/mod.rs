@@ -549,6 +549,31 @@ impl Service for Store {
         self.next_expiry(now_ms)
     }
 
+    fn may_set_deadline(op: &StoreOp) -> bool {
+        // The leader measures a lease by its own clock.
+        let has_ttl =
+            |change: &StoreOp| change.ttl_ms().is_some() && !matches!(change, StoreOp::Lock { .. });
+        op.changes().iter().any(has_ttl)
+    }
+
+    /// Only texts are compared, because a prefix or a collection can have any number of rows, and because the
+    /// place of a new element in a list depends on all of `prev`.
+    fn has_seen_enough(&self, op: &StoreOp, prev: &Timestamp) -> bool {
+        if matches!(op, StoreOp::WithContext { .. }) {
+            return false;
+        }
+
+        op.changes().iter().all(|change| {
+            let (StoreOp::Put { key, .. } | StoreOp::Write { key, .. } | StoreOp::Delete(key)) =
+                change
+            else {
+                return false;
+            };
+            let row = self.keys.rows.get(key);
+            row.is_none_or(|row| row.tallies.is_none() && row.text.is_seen_by(prev))
+        })
+    }
+
     fn timeouts(&self) -> Vec<Timeout> {
         [self.lease_timeouts(), self.fold_timeouts()].concat()
     }
