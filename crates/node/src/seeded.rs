@@ -23,6 +23,8 @@ pub enum SeededBug {
     ComparesOnlyCounts,
     /// A write replaces only the values that its session has seen, and not all that its replica has.
     SkipsCatchUp,
+    /// A replica accepts a checked update without its check.
+    SkipsCheck,
     /// A session keeps waiting for updates that no reachable replica can get.
     AwaitsUnreachableUpdates,
 }

@@ -14,6 +14,7 @@ mod oracle;
 mod subscriber;
 mod user;
 mod worker;
+mod writer;
 
 use crate::{
     checker::Unchecked,
@@ -23,7 +24,7 @@ use crate::{
     mutations::Mutation,
     node::Node,
     outcome::Feature,
-    plan::{Action, Operation, Plan, Settings},
+    plan::{Action, Operation, Plan, STORE, Settings},
     run::{self, Simulation},
 };
 use chinwag_node::session::{self, ClientError, Route};
@@ -37,6 +38,7 @@ use oracle::Oracle;
 use std::collections::VecDeque;
 use subscriber::Subscriber;
 use user::User;
+use writer::Writer;
 
 /// The replicas, their disks and the network.
 pub type Replicas = Cluster<Unchecked<First>>;
@@ -53,6 +55,7 @@ pub struct EndToEnd {
     users: Vec<User>,
     subscribers: Vec<Subscriber>,
     holders: Vec<Holder>,
+    writers: Vec<Writer>,
     operator: Operator,
     /// Whether the users have begun their last requests, which must succeed.
     has_probed: bool,
@@ -68,6 +71,7 @@ impl EndToEnd {
     /// Starts all processes of a plan.
     pub fn new(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> Self {
         let Settings { clients, gateways, subscribers, holders, .. } = plan.settings;
+        let writers = if plan.serves == STORE { plan.settings.writers } else { 0 };
         let (mut faults, of_cluster): (Vec<_>, _) =
             plan.faults.iter().partition(|fault| fault.kind.is_end_to_end());
         faults.sort_by_key(|fault: &Fault| fault.at_ms);
@@ -88,6 +92,7 @@ impl EndToEnd {
                 .map(|n| Subscriber::new(n, &mut cluster))
                 .collect(),
             holders: (0..holders as u16).map(|number| Holder::new(number, plan)).collect(),
+            writers: (0..writers as u16).map(|number| Writer::new(number, &mut cluster)).collect(),
             operator: Operator::new(plan),
             has_probed: false,
             operations: operations.into(),
@@ -192,6 +197,9 @@ impl EndToEnd {
         for holder in &mut self.holders {
             holder.poll(cluster, oracle);
         }
+        for writer in &mut self.writers {
+            writer.poll(cluster, oracle);
+        }
         if let Some(violation) = oracle.take_violation() {
             cluster.fail(violation);
         }
@@ -218,6 +226,7 @@ impl EndToEnd {
             .chain(gateways)
             .chain(subscribers)
             .chain(holders)
+            .chain(self.writers.iter().map(Writer::next_deadline))
             .flatten()
             .min()
     }
@@ -298,6 +307,9 @@ impl Simulation for EndToEnd {
     fn end_faults(&mut self) {
         // Long commands can have delayed the last ones.
         while !self.faults.is_empty() && run::advance(self, u64::MAX) {}
+        for writer in self.writers.drain(..) {
+            writer.close(&mut self.cluster);
+        }
         self.cluster.end_faults();
         operator::end_faults(self);
         self.poll();

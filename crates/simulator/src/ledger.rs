@@ -283,6 +283,17 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
         Some(Entry { op: self.0.value.expiry(now_ms)?, ..Self::fence()? })
     }
 
+    fn may_set_deadline(entry: &Entry) -> bool {
+        entry.store_op().is_some_and(Store::may_set_deadline)
+    }
+
+    fn has_seen_enough(&self, entry: &Entry, prev: &Timestamp) -> bool {
+        self.0
+            .store()
+            .zip(entry.store_op())
+            .is_some_and(|(store, op)| store.has_seen_enough(op, prev))
+    }
+
     fn timeouts(&self) -> Vec<Timeout> {
         self.0.value.timeouts()
     }

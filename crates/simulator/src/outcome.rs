@@ -81,6 +81,8 @@ features! {
     Tick: "ticks and expiries that members have stored",
     Batch: "batches that have taken effect",
     ReplacingWrite: "writes that replaced a value unknown to their user",
+    CheckedWrite: "writes of a busy session in one round trip",
+    OutdatedToken: "checked writes over HTTP that needed a new token",
     ContextWrite: "writes whose context spared a value known to their user",
     GuardedWrite: "guarded writes that have taken effect",
     LateGuardedWrite: "guarded writes declined after their lease",

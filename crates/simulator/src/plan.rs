@@ -115,6 +115,8 @@ settings! {
     holders: 0..=3;
     /// The number of gateways that run inside a member, and reach the cluster only through it.
     member_apis: 0..=3;
+    /// The number of programs that write to the store in bursts, each with a session of its own.
+    writers: 0..=3;
     /// 1: some updates of an end-to-end run are forced or immediate, whatever its service is.
     ordered: 0..=1;
 }

@@ -101,6 +101,7 @@ impl Shrinker {
             ("subscribers", 0),
             ("holders", 0),
             ("member_apis", 0),
+            ("writers", 0),
             ("ordered", 0),
             ("backlog", 0),
             ("audit_s", 0),

@@ -124,6 +124,22 @@ fn forged_token_is_refused() {
 }
 
 #[test]
+fn checked_writes_replace_the_values_of_other_sessions() {
+    let plan = plan("service store\nlease_ms 300\nreplicas 1\nwriters 3\nloss 20");
+
+    assert_passes_with(&plan, &[Feature::CheckedWrite]);
+    #[cfg(feature = "mutants")]
+    {
+        let _bug = chinwag_node::seeded::SeededBug::SkipsCheck.activate();
+        let end = run(&plan, None, false).end;
+        assert!(
+            matches!(&end, End::Violated(what) if what.starts_with("a write replaces all")),
+            "{end:?}"
+        );
+    }
+}
+
+#[test]
 fn writes_replace_the_latest_values_or_those_of_their_context() {
     let turns = (0..18).map(|turn| format!("do {} {} update\n", 1_000 + 300 * turn, turn % 3));
     let updates: String = turns.collect();

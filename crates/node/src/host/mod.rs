@@ -1351,7 +1351,11 @@ impl Host {
             self.cx.machine.manager().pull_for(self.cx.machine.state(), &update.prev, &mut fx);
         }
         self.cx.outbox.messages_mut().append(&mut fx.sends);
-        self.cx.observer.dropped(counted_as);
+
+        // Failed checks are a part of normal operation, and no caller notices them.
+        if reason != Refusal::Outdated {
+            self.cx.observer.dropped(counted_as);
+        }
     }
 
     // ---- step ----
@@ -1752,7 +1756,14 @@ impl Host {
                 if let Some((address, version)) = self.clients.route(client) =>
             {
                 self.cx.observer.sent(to, &reply, 1);
-                self.cx.outbox.release_reply(address, version, &reply, &mut self.cx.observer);
+                let Context { machine, outbox, observer, .. } = &mut self.cx;
+                outbox.release_reply(
+                    address,
+                    version,
+                    &reply,
+                    machine.value_ts_for(&reply),
+                    observer,
+                );
             }
             _ => self.cx.observer.dropped(DropReason::NoAddress),
         }

@@ -9,7 +9,9 @@ use crate::{
     transport::Address,
     wire::{Codec, EncodeError, Flow, InstanceId, Packet, payload},
 };
-use chinwag_proto::{ClusterSecret, Destination, Digests, Membership, ReplicaId, Sender, Timeline};
+use chinwag_proto::{
+    ClusterSecret, Destination, Digests, Membership, ReplicaId, Sender, Timeline, Timestamp,
+};
 use std::{mem, net::SocketAddr};
 
 /// The output of a host, from the step that causes it until the end of the next commit.
@@ -142,15 +144,16 @@ impl Outbox {
         to: Address,
         version: u32,
         reply: &Message,
+        value_ts: Option<&Timestamp>,
         observer: &mut dyn Observer,
     ) {
         let codec = self.codec.for_service_version(version);
-        self.release(
-            to,
-            reply.kind(),
-            codec.encode_message(Sender::Replica(self.me), reply),
-            observer,
-        );
+        let sender = Sender::Replica(self.me);
+        let encoded = match value_ts {
+            Some(value_ts) => codec.encode_with_value_ts(sender, reply, value_ts),
+            None => codec.encode_message(sender, reply),
+        };
+        self.release(to, reply.kind(), encoded, observer);
     }
 
     /// Releases any other packet for a client.

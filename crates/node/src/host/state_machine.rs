@@ -14,8 +14,8 @@ use crate::{
     wire::Names,
 };
 use chinwag_proto::{
-    ClusterSecret, Digests, GossipWindow, Interruption, Limits, MemberName, ReplicaId,
-    ReplicaManager, RequestId, Sender, Settings, Timer,
+    ClusterSecret, Digests, GossipWindow, Interruption, Limits, MemberName, Refusal, ReplicaId,
+    ReplicaManager, RequestId, Sender, Settings, Timer, Timestamp,
 };
 use std::mem;
 
@@ -90,6 +90,18 @@ impl StateMachine {
 
     pub fn replica(&self) -> &Replica {
         &self.state.replica
+    }
+
+    /// Returns the value timestamp, if the client of this reply needs it for a checked update.
+    pub fn value_ts_for(&self, reply: &Message) -> Option<&Timestamp> {
+        let is_needed = match reply {
+            Message::UpdateReply { decided: None, .. } => {
+                self.service().replaces_latest
+                    && self.manager().replies_with_value_ts(self.replica())
+            }
+            _ => matches!(reply, Message::Refused { reason: Refusal::Outdated, .. }),
+        };
+        is_needed.then(|| self.replica().value_ts())
     }
 
     /// Returns the replica for checkpoints, which move the rows of its tables but change none.

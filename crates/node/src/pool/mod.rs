@@ -8,8 +8,10 @@ mod idempotency;
 use crate::protocol::{ErasedOp, ErasedQuery, ErasedService};
 pub use idempotency::{KEY_LENGTH_MAX, parse_idempotency_key};
 
-use crate::session::{CausalContext, ClientError, IdempotencyKey, Operation, REQUEST_TIMEOUT};
-use chinwag_proto::{Order, Service, Timestamp};
+use crate::session::{
+    CausalContext, ClientError, IdempotencyKey, Operation, REQUEST_TIMEOUT, TokenReuse,
+};
+use chinwag_proto::{Order, Refusal, Service, Timestamp};
 use std::time::Duration;
 
 /// A connection whose session can begin again.
@@ -100,6 +102,8 @@ pub enum ApiRequest {
         op: ErasedOp,
         /// The key under which the client can repeat the update.
         key: Option<IdempotencyKey>,
+        /// `Some` if the client of a keyed update has not asked for a new token first.
+        reuse: Option<TokenReuse>,
         /// The place of the tokens.
         tokens: TokenSource,
     },
@@ -147,21 +151,25 @@ impl ApiRequest {
         match self {
             Self::Query { query, .. } => Some(Operation::Query(query)),
             Self::Update { op, key: None, .. } => Some(Operation::Update(op)),
-            Self::Update { op, key: Some(key), tokens } => {
+            Self::Update { op, key: Some(key), reuse, tokens } => {
                 let is_repeatable = tokens == TokenSource::Header;
                 #[cfg(feature = "mutants")]
                 let is_repeatable =
                     is_repeatable || crate::seeded::SeededBug::KeyOmitsDependencies.is_active();
-                is_repeatable.then(|| Operation::Keyed { client: key.client_id(), key, op })
+                let reuse = reuse.unwrap_or_default();
+                is_repeatable.then(|| Operation::Keyed { client: key.client_id(), key, op, reuse })
             }
         }
     }
 }
 
 /// Returns whether a result tells the client about the data, so that the response needs the session's token.
-/// The decision on a declined update does so as an answer does.
+/// The decision on a declined update and a failed check do so as an answer does.
 pub fn reveals_data<T>(result: &Result<T, ClientError>) -> bool {
-    matches!(result, Ok(_) | Err(ClientError::Declined(_)))
+    matches!(
+        result,
+        Ok(_) | Err(ClientError::Declined(_) | ClientError::Refused(Refusal::Outdated))
+    )
 }
 
 /// How long a request waits for its turn, and then for the cluster, beside its round trips.

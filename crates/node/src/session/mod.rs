@@ -33,9 +33,10 @@ pub use directory::{KnownGroup, KnownReplica};
 pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
 pub use operation::{
     Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
+    TokenReuse,
 };
 pub use replicas::{PROBE_INTERVAL, Route};
-pub use requests::Scope;
+pub use requests::{Scope, may_be_checked};
 
 use self::{
     clock::SessionClock,
@@ -53,7 +54,7 @@ use crate::{
     transport::Link,
     wire::{
         Codec, Header, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Relay, SessionError,
-        SessionToken, Since, Status, SubscribeError, Unreadable, description,
+        SessionToken, Since, Status, SubscribeError, TokenTime, Unreadable, description,
     },
 };
 use chinwag_proto::{
@@ -240,8 +241,8 @@ impl Session {
                 requests.submit_request(&mut cx, id, Request::Query(query))?
             }
             Operation::Persistent(op) => requests.submit_persistent(&cx, id, op)?,
-            Operation::Keyed { key, client, op } => {
-                requests.submit_keyed(&mut cx, id, key, client, op)?;
+            Operation::Keyed { key, client, op, reuse } => {
+                requests.submit_keyed(&mut cx, id, key, client, op, reuse)?;
             }
             Operation::CatchUp(order, scope) => requests.submit_catch_up(&cx, id, order, scope)?,
             Operation::Synchronize => requests.submit_synchronize(&cx, id)?,
@@ -360,21 +361,34 @@ impl Session {
 
     /// Returns a token of all that the session has seen. Another session continues from it.
     pub fn token(&self) -> SessionToken {
-        self.token_at(0)
+        self.token_at(TokenTime::default())
     }
 
-    /// Returns a token that also has the present time, for an update with an idempotency key.
+    /// Returns the token for an HTTP response. It also has the present time.
     pub fn dated_token(&self, now: Duration) -> SessionToken {
-        self.token_at(self.clock.time_ms(now))
+        self.token_at(TokenTime { ms: self.clock.time_ms(now), is_for_update: false })
     }
 
-    /// Returns whether the session has merged a token of [`Session::dated_token`].
-    pub fn has_dated_token(&self) -> bool {
-        self.requests.has_dated_token()
+    /// Returns the token for a client that is about to send an update with an idempotency key. The session
+    /// must just have caught up, because deadlines count from this token.
+    pub fn token_for_update(&self, now: Duration) -> SessionToken {
+        self.token_at(TokenTime { ms: self.clock.time_ms(now), is_for_update: true })
     }
 
-    fn token_at(&self, time_ms: u64) -> SessionToken {
-        self.trust.token(self.setup.codec.cluster, self.seen(), self.state().label.period, time_ms)
+    /// Returns whether the merged tokens can give this update with an idempotency key its time and its
+    /// dependencies. Otherwise, its client needs a [`Session::token_for_update`].
+    pub fn has_token_for(&self, op: &ErasedOp, reuse: Option<TokenReuse>) -> bool {
+        let time = self.requests.token_time();
+        let is_suitable = match reuse {
+            None => time.is_for_update || !ErasedService::may_set_deadline(op),
+            Some(reuse) if reuse.is_checked && !self.replicas.sends_one_copy(&self.setup) => false,
+            Some(_) => may_be_checked(op),
+        };
+        time.ms > 0 && is_suitable
+    }
+
+    fn token_at(&self, time: TokenTime) -> SessionToken {
+        self.trust.token(self.setup.codec.cluster, self.seen(), self.state().label.period, time)
     }
 
     /// Continues after another session: from now on, this session sees all that the other one has seen.
@@ -675,6 +689,7 @@ impl Session {
     /// Lets [`Route::Fastest`] choose this replica while it answers, whatever its response time.
     pub fn prefer(&mut self, replica: ReplicaId) {
         self.replicas.prefer(replica);
+        self.requests.forget_replica();
     }
 
     /// Sets the total time after which the session gives up each further operation.
@@ -862,7 +877,10 @@ impl Session {
         let (requests, subscription, mut cx) = self.split(now);
         let dispatcher = requests.dispatcher_mut();
         match packet {
-            Packet::Message(message) => dispatcher.on_message(&mut cx, sender, message),
+            Packet::Message(message) => {
+                let value_ts = header.value_ts.as_ref().filter(|_| verdict == Verdict::Accepted);
+                requests.on_message(&mut cx, sender, message, value_ts);
+            }
             Packet::Declined { id, ts, reason } => {
                 dispatcher.on_declined(&mut cx, sender, id, ts, reason);
             }

@@ -36,6 +36,8 @@ pub enum Operation {
         client: ClientId,
         /// The operation of the service.
         op: ErasedOp,
+        /// The default, unless the client has not asked for a new token first.
+        reuse: TokenReuse,
     },
     /// Sends a query after all earlier requests have ended. Ends with [`Output::Answer`].
     Query(ErasedQuery),
@@ -139,6 +141,17 @@ pub struct CausalContext {
     pub(super) period: Period,
     /// The time that an update would have got when the context was made, in milliseconds since 1970.
     pub(super) time_ms: u64,
+}
+
+/// How an update with an idempotency key continues from the token of its client's last response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TokenReuse {
+    /// The milliseconds from that response to the call. They are added to the time in the token, and must be
+    /// equal in all repetitions.
+    pub age_ms: u16,
+    /// Whether the update asks for a [`Check`](chinwag_proto::Check), which only its first attempt may do. It
+    /// can then end with [`Refusal::Outdated`](chinwag_proto::Refusal::Outdated).
+    pub is_checked: bool,
 }
 
 /// The name under which any client of the cluster can repeat an update.

@@ -252,6 +252,12 @@ impl Replicas {
         self.prefer(member);
     }
 
+    /// Returns whether an update first goes to one replica only. Otherwise it cannot be checked, because the
+    /// check of one copy says nothing about the others.
+    pub fn sends_one_copy(&self, setup: &ClientSetup) -> bool {
+        setup.update_copies <= 1 || self.route != Route::Fastest
+    }
+
     pub fn is_on_route(&self, replica: Contact) -> bool {
         let id = self.directory.id_of(replica);
         id.is_some_and(|id| self.route == Route::Fastest || self.route == Route::Only(id))

@@ -8,7 +8,7 @@
 //! hide that some of its updates are lost. So a session checks each of its timestamps against the losses of
 //! the cluster, before it continues in a later timeline or beyond a gap.
 
-use crate::wire::{Claim, ClusterId, Codec, Losses, SessionError, SessionToken};
+use crate::wire::{Claim, ClusterId, Codec, Losses, SessionError, SessionToken, TokenTime};
 use chinwag_proto::{ClusterSecret, GAP_NUMBERS, Period, Refusal, Timeline, Timestamp};
 use std::time::Duration;
 
@@ -326,12 +326,12 @@ impl Trust {
         cluster: ClusterId,
         seen: &Timestamp,
         period: Period,
-        time_ms: u64,
+        time: TokenTime,
     ) -> SessionToken {
         if self.is_verified() {
             let claim =
                 self.issuer.map_or_else(|| Claim::new(None, seen), |issuer| issuer.claim(seen));
-            return SessionToken::of(cluster, &[claim.in_period(period).at(time_ms)]);
+            return SessionToken::of(cluster, &[claim.in_period(period).at(time)]);
         }
         let mut claims = self.unverified.clone();
         if !Claim::merged(&claims, seen.len()).covers(seen) {

@@ -42,7 +42,7 @@ pub struct Codec {
 }
 
 /// The version of the wire format. The two ends of a connection agree on it in their handshake (ALPN).
-pub const WIRE_VERSION: u8 = 17;
+pub const WIRE_VERSION: u8 = 18;
 
 impl Codec {
     /// Reads and writes the messages of a cluster.

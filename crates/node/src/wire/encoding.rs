@@ -75,6 +75,18 @@ impl Codec {
         encode_with(&self.header(sender, payload::kind(packet)), packet)
     }
 
+    /// Encodes a reply that has no data of the service, together with the value timestamp of its replica.
+    pub(crate) fn encode_with_value_ts(
+        &self,
+        sender: Sender,
+        reply: &Message,
+        value_ts: &Timestamp,
+    ) -> Result<Vec<u8>, EncodeError> {
+        let header =
+            Header { value_ts: Some(value_ts.clone()), ..self.header(sender, Kind::ToClient) };
+        encode_with(&header, &Packet::Message(reply.clone()))
+    }
+
     /// Encodes a packet for a peer, with the state of the flow if its kind has one, and with the digests that
     /// accompany gossip.
     pub fn encode_for_peer(
@@ -109,6 +121,7 @@ impl Codec {
 
         Header {
             kind,
+            is_checked: false,
             cluster: self.cluster,
             sender,
             types: ServiceTypes { version: self.service.version, fingerprint },
@@ -122,6 +135,7 @@ impl Codec {
             period: self.period,
             digests: Vec::new(),
             flow: None,
+            value_ts: None,
         }
     }
 

@@ -3,7 +3,7 @@
 
 use super::{ClusterId, Flow, payload::Kind};
 use chinwag_proto::{
-    ClusterSecret, MemberEpoch, Period, ReplicaId, Sender, ServiceTypes, Timeline,
+    ClusterSecret, MemberEpoch, Period, ReplicaId, Sender, ServiceTypes, Timeline, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 pub struct Header {
     /// The kind comes first, so that the transport can read it alone.
     pub kind: Kind,
+    /// Whether this copy of an update asks for a [`Check`](chinwag_proto::Check). It comes second, for
+    /// [`Header::set_checked`].
+    pub is_checked: bool,
     /// The hash of the names of the cluster and of its service.
     pub cluster: ClusterId,
     /// The replica or the client that has sent the message.
@@ -39,9 +42,18 @@ pub struct Header {
     pub digests: Vec<u64>,
     /// Between replicas: the state of the flow of records.
     pub flow: Option<Flow>,
+    /// In the reply to a causal update, and after a failed check: the value timestamp of the replica.
+    pub value_ts: Option<Timestamp>,
 }
 
 impl Header {
+    /// Sets [`Header::is_checked`] in an encoded message, so that all copies of an update share one encoding.
+    pub fn set_checked(message: &mut [u8]) {
+        if let [_kind, is_checked, ..] = message {
+            *is_checked = 1;
+        }
+    }
+
     /// Returns the sender's claim to be a member.
     pub fn member_epoch(&self) -> MemberEpoch {
         MemberEpoch { timeline: self.timeline, epoch: self.epoch, generation: self.generation }

@@ -63,7 +63,7 @@ pub use readers::{Pace, ReaderAnswer, ReaderPoll};
 pub use relay::{Relay, Requester};
 pub use schema::Schema;
 pub use status::{DATA_PROBLEM_BYTES_MAX, Divergence, PanicReport, PeerLink, Readiness, Status};
-pub use token::{SessionError, SessionToken};
+pub use token::{SessionError, SessionToken, TokenTime};
 
 pub(crate) use encoding::Unreadable;
 pub(crate) use fields::{Reader, Writer};

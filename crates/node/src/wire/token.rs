@@ -27,7 +27,21 @@ const HAS_PERIOD: u8 = 0x20;
 
 /// A flag in the first byte of a claim: a time follows the period.
 const HAS_TIME: u8 = 0x40;
+
+/// A flag in the first byte of a claim: [`TokenTime::is_for_update`].
+const IS_FOR_UPDATE: u8 = 0x80;
+
 const TOKEN_PREFIX: &str = "cw";
+
+/// The time in a token, from which an update with an idempotency key takes its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TokenTime {
+    /// When the token was issued, in milliseconds since 1970. Zero if the token has no time.
+    pub ms: u64,
+    /// Whether the client has asked for the token to send an update. Only then may a deadline count from it,
+    /// because the token of any other response can have been issued long before.
+    pub is_for_update: bool,
+}
 
 /// A signed timestamp in a token. A token has several only if its session could not verify them yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +54,8 @@ pub struct Claim {
     /// The period of an update that has an idempotency key and this token. It needs no signature, because the
     /// identifier of that update covers it.
     period: Period,
-    /// The time of that update, unless its client names one. It needs no signature for the same reason.
-    time_ms: u64,
+    /// The time of that update. It needs no signature for the same reason.
+    time: TokenTime,
     ts: Timestamp,
 }
 
@@ -54,7 +68,7 @@ impl Claim {
             signature: sign(secret, ts, None),
             timeline: Timeline::FIRST,
             period: 0,
-            time_ms: 0,
+            time: TokenTime::default(),
             ts: ts.clone(),
         }
     }
@@ -70,14 +84,14 @@ impl Claim {
     }
 
     /// Returns this claim with a time of day.
-    pub fn at(self, time_ms: u64) -> Self {
-        Self { time_ms, ..self }
+    pub fn at(self, time: TokenTime) -> Self {
+        Self { time, ..self }
     }
 
     /// Checks that the cluster with this secret has issued the claim.
     pub fn verify(&self, secret: ClusterSecret) -> Result<(), SessionError> {
         let issued = Self::new(Some(secret), &self.ts).in_timeline(self.timeline);
-        if *self == issued.in_period(self.period).at(self.time_ms) {
+        if *self == issued.in_period(self.period).at(self.time) {
             Ok(())
         } else {
             Err(SessionError::NotIssued)
@@ -118,9 +132,9 @@ impl Claim {
         self.period
     }
 
-    /// Returns the time of an update that has an idempotency key and this token, in milliseconds.
-    pub fn time_ms(&self) -> u64 {
-        self.time_ms
+    /// Returns the time of an update that has an idempotency key and this token.
+    pub fn time(&self) -> TokenTime {
+        self.time
     }
 
     /// Returns the updates that the session has seen.
@@ -134,11 +148,12 @@ impl SessionToken {
     #[doc(hidden)]
     pub fn of(cluster: ClusterId, claims: &[Claim]) -> Self {
         let mut out = Writer::default();
-        for Claim { identity, signature, timeline, period, time_ms, ts } in claims {
+        for Claim { identity, signature, timeline, period, time, ts } in claims {
             out.with_order(|out, ordered| {
                 let flag = if *timeline == Timeline::FIRST { 0 } else { HAS_TIMELINE };
                 let flag = if *period == 0 { flag } else { flag | HAS_PERIOD };
-                let flag = if *time_ms == 0 { flag } else { flag | HAS_TIME };
+                let flag = if time.ms == 0 { flag } else { flag | HAS_TIME };
+                let flag = if time.is_for_update { flag | IS_FOR_UPDATE } else { flag };
                 out.raw(&[TOKEN_KINDS[usize::from(ordered)] | flag]).raw(&cluster.0.to_le_bytes());
                 out.raw(identity).raw(&signature.to_le_bytes());
                 if *timeline != Timeline::FIRST {
@@ -147,8 +162,8 @@ impl SessionToken {
                 if *period != 0 {
                     out.put(period);
                 }
-                if *time_ms != 0 {
-                    out.put(time_ms);
+                if time.ms != 0 {
+                    out.put(&time.ms);
                 }
                 out.timestamp(ts);
             });
@@ -164,7 +179,7 @@ impl SessionToken {
         let mut reader = Reader::new(&self.0, codec.membership, codec.service);
         while !reader.is_empty() {
             let [first, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
-            let kind = first & !(HAS_TIMELINE | HAS_PERIOD | HAS_TIME);
+            let kind = first & !(HAS_TIMELINE | HAS_PERIOD | HAS_TIME | IS_FOR_UPDATE);
             if codec.cluster.0.to_le_bytes() != cluster || !TOKEN_KINDS.contains(&kind) {
                 return Err(SessionError::Foreign);
             }
@@ -176,10 +191,11 @@ impl SessionToken {
             let timeline = timeline.map_err(SessionError::Malformed)?;
             let period = if first & HAS_PERIOD == 0 { Ok(0) } else { reader.take() };
             let period = period.map_err(SessionError::Malformed)?;
-            let time_ms = if first & HAS_TIME == 0 { Ok(0) } else { reader.take() };
-            let time_ms = time_ms.map_err(SessionError::Malformed)?;
+            let ms = if first & HAS_TIME == 0 { Ok(0) } else { reader.take() };
+            let ms = ms.map_err(SessionError::Malformed)?;
+            let time = TokenTime { ms, is_for_update: first & IS_FOR_UPDATE != 0 };
             let ts = reader.timestamp().map_err(SessionError::Malformed)?;
-            claims.push(Claim { identity, signature, timeline, period, time_ms, ts });
+            claims.push(Claim { identity, signature, timeline, period, time, ts });
         }
         claims.retain(|claim| claim.is_signed() || claim.ts.weight() > 0);
         Ok(claims)

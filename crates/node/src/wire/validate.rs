@@ -28,6 +28,9 @@ pub(super) fn header(header: &mut Header, members: Membership) -> Checked {
     if let Some(flow) = &mut header.flow {
         timestamp(&mut flow.replica_ts, members)?;
     }
+    if let Some(value_ts) = &mut header.value_ts {
+        timestamp(value_ts, members)?;
+    }
     count(header.epoch)
 }
 

@@ -93,6 +93,13 @@ impl AsyncConnection {
         connection.session.dated_token(connection.clock.now())
     }
 
+    /// See [`Session::token_for_update`].
+    #[cfg(feature = "http")]
+    pub(crate) fn token_for_update(&self) -> SessionToken {
+        let connection = &self.driver.lock().connection;
+        connection.session.token_for_update(connection.clock.now())
+    }
+
     /// See [`Session::adopt_catch_up`].
     pub fn adopt_catch_up(&self, context: &CausalContext) {
         let connection = &mut self.driver.lock().connection;
@@ -188,7 +195,12 @@ impl AsyncConnection {
         op: ErasedOp,
     ) -> Result<Acknowledged<ErasedOp>, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
-        let operation = Operation::Keyed { key: key.clone(), client: key.client_id(), op };
+        let operation = Operation::Keyed {
+            key: key.clone(),
+            client: key.client_id(),
+            op,
+            reuse: Default::default(),
+        };
         self.execute(operation).await.map(acknowledgement)
     }
 

@@ -1,12 +1,29 @@
 //! Updates that are safe to repeat, at any replica.
 
-use crate::http::problem::Problem;
-use axum::http::{HeaderMap, HeaderName, StatusCode};
-use chinwag_node::{pool::parse_idempotency_key, session::IdempotencyKey, wire::SessionToken};
+use crate::http::{listener::LocalAddress, problem::Problem};
+use axum::{
+    extract::ConnectInfo,
+    http::{HeaderMap, HeaderName, StatusCode, request::Parts},
+};
+use chinwag_node::{
+    pool::parse_idempotency_key,
+    session::{IdempotencyKey, TokenReuse},
+    wire::SessionToken,
+};
 use serde::Serialize;
+use std::net::SocketAddr;
 
 /// The header that identifies an update, so that its repetition has no effect.
 pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
+/// The header with the milliseconds since the response from which the client has its token.
+const TOKEN_AGE: HeaderName = HeaderName::from_static("chinwag-token-age");
+
+/// The header that asks for a check. It names both ends of the client's connection.
+const CHECKED: HeaderName = HeaderName::from_static("chinwag-checked");
+
+/// The headers by which proxies show themselves.
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto"];
 
 /// Returns the key of an update, if the request has one. `source` is the JSON from which `op` was read.
 pub fn key(
@@ -21,11 +38,56 @@ pub fn key(
     Ok(Some(key))
 }
 
-/// Returns the error for a key without a session token.
+/// Reads the headers of an update whose client has not asked for a new token first.
+pub fn token_reuse(headers: &HeaderMap) -> Result<Option<TokenReuse>, Problem> {
+    let is_checked = headers.contains_key(CHECKED);
+    let age = headers.get(TOKEN_AGE);
+    if age.is_none() && !is_checked {
+        return Ok(None);
+    }
+
+    let age_ms = age.and_then(|age| age.to_str().ok()?.parse().ok());
+    match age_ms {
+        Some(age_ms) if headers.contains_key(KEY) => Ok(Some(TokenReuse { age_ms, is_checked })),
+        _ => Err(Problem::invalid(
+            "an update in one round trip needs `Idempotency-Key`, and `Chinwag-Token-Age` with 0 to 65535 \
+             milliseconds",
+        )),
+    }
+}
+
+/// Returns whether a checked update has arrived on the connection that its client has named.
+///
+/// A proxy can repeat a request by itself. If one replica recorded a copy and another one refused the next,
+/// the client would send a new update, and both would take effect. So no copy from a proxy is ever recorded.
+pub fn is_direct(head: &Parts) -> bool {
+    let Parts { headers, extensions, .. } = head;
+    let (Some(&ConnectInfo(client)), Some(&LocalAddress(server))) =
+        (extensions.get::<ConnectInfo<SocketAddr>>(), extensions.get())
+    else {
+        return false;
+    };
+    let named = headers.get(CHECKED).and_then(|value| value.to_str().ok()?.split_once(' '));
+    let is_same =
+        named.is_some_and(|(from, to)| from.parse() == Ok(client) && to.parse() == Ok(server));
+
+    // A transparent proxy keeps the addresses.
+    is_same && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
+}
+
+/// Returns the error for a checked update that is not [direct](is_direct).
+pub fn indirect_connection() -> Problem {
+    let reason = "`Chinwag-Checked` needs a connection without a proxy, and must name its two addresses. \
+                  Send a new update with the token of this response, and without this header";
+    Problem::new(StatusCode::PRECONDITION_REQUIRED, "indirect_connection", reason)
+}
+
+/// Returns the error for a key without a suitable session token.
 pub fn session_required(token: &SessionToken) -> Problem {
     let reason = format!(
-        "a request with `Idempotency-Key` needs the session token of an HTTP response. Send it again with \
-         the header `Chinwag-Session: {token}`, and keep this header for every repetition"
+        "this update with `Idempotency-Key` needs a new session token, as from /v1/session. Send it again \
+         with the header `Chinwag-Session: {token}` and without `Chinwag-Token-Age` and \
+         `Chinwag-Checked`, and keep this token for every repetition"
     );
     Problem::new(StatusCode::PRECONDITION_REQUIRED, "session_required", reason)
 }

@@ -17,7 +17,7 @@ use axum::{
     Extension, Router,
     body::{Body, Bytes, HttpBody},
     extract::{Request, State},
-    http::{HeaderMap, StatusCode, header::CONTENT_TYPE},
+    http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts},
     middleware::{from_fn, from_fn_with_state},
     response::{IntoResponse, Response},
     routing::{get, post},
@@ -97,7 +97,7 @@ async fn update(
     let (head, body) = request.into_parts();
     let text = content(body, api.body_bytes_max()).await?;
     let op = json::parse_data(version.table(), &text).map_err(Problem::invalid)?;
-    change(&api, &rights, &head.headers, op, Some((&text, &version))).await
+    change(&api, &rights, &head, op, Some((&text, &version))).await
 }
 
 async fn query(
@@ -121,10 +121,11 @@ async fn query(
 pub async fn change(
     api: &Arc<Sessions>,
     rights: &Rights,
-    headers: &HeaderMap,
+    head: &Parts,
     original: ErasedOp,
     source: Option<(&[u8], &ClientVersion)>,
 ) -> Result {
+    let headers = &head.headers;
     let (text, version) = source.unzip();
     let op = match version {
         Some(version) => version.op(original.clone())?,
@@ -136,21 +137,29 @@ pub async fn change(
     // The key covers the operation as the client sent it, so that an upgraded server knows a repetition.
     let key = idempotency::key(headers, rights.owner(), &original, text)?
         .map(|key| IdempotencyKey { version: version.map(ClientVersion::number), ..key });
+    let reuse = idempotency::token_reuse(headers)?;
     drop(original);
+
     let is_ordered = ErasedService::order(&op) != Order::Causal;
     let sent = is_ordered.then(|| op.clone());
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
-    // A keyed update takes its time from the token. Without one, its values would expire at once.
+
     let has_key = key.is_some();
-    let lacks_time = has_key && !session.with_session(|session| session.has_dated_token());
-    let tokens = if lacks_time { TokenSource::None } else { seen.source() };
-    let request = ApiRequest::Update { op, key, tokens };
+    let is_indirect = reuse.is_some_and(|reuse| reuse.is_checked) && !idempotency::is_direct(head);
+    let lacks_token = has_key && !session.with_session(|session| session.has_token_for(&op, reuse));
+    let tokens = if is_indirect || lacks_token { TokenSource::None } else { seen.source() };
+    let request = ApiRequest::Update { op, key, reuse, tokens };
     api.prepare(&session, request.preparation()).await?;
     let Some(operation) = request.into_operation() else {
-        let token = session.dated_token();
-        let problem = idempotency::session_required(&token);
+        let token = session.token_for_update();
+        let problem = if is_indirect {
+            idempotency::indirect_connection()
+        } else {
+            idempotency::session_required(&token)
+        };
         return Ok(seen.with_token(token).mark(problem.into_response()));
     };
+
     let (session, result) = session.send_update(operation).await;
     let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
     let needs_token = reveals_data(&result) || is_expired;
@@ -252,7 +261,7 @@ async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Res
         session.learn_period().await?;
         seen = Seen::of(&headers, &session, api.cluster())?;
     }
-    Ok(seen.after(&session).respond(written(json::write(&Empty {}))?))
+    Ok(seen.with_token(session.token_for_update()).respond(written(json::write(&Empty {}))?))
 }
 
 /// Tells which replicas have applied everything that the session has seen.

@@ -99,7 +99,7 @@ pub async fn write(
         (value, ttl_ms) => StoreOp::Write { key, value, ttl_ms },
     };
     let op = of_store(api.service(), within(context, preconditions.guard(op)))?;
-    let mut response = change(&api, &rights, &head.headers, op, None).await?;
+    let mut response = change(&api, &rights, &head, op, None).await?;
     if let Some(&id) = response.extensions().get::<RequestId>() {
         response
             .headers_mut()
@@ -125,11 +125,11 @@ pub async fn delete(
     rights: Rights,
     Key(key): Key,
     parameters: Parameters<Deleting>,
-    headers: HeaderMap,
+    head: Parts,
 ) -> Result {
     let Deleting { context } = valid(parameters)?;
-    let op = Preconditions::of(&headers)?.guard(StoreOp::Delete(key));
-    change(&api, &rights, &headers, of_store(api.service(), within(context, op))?, None).await
+    let op = Preconditions::of(&head.headers)?.guard(StoreOp::Delete(key));
+    change(&api, &rights, &head, of_store(api.service(), within(context, op))?, None).await
 }
 
 fn within(context: Option<Context>, op: StoreOp) -> StoreOp {
@@ -148,11 +148,11 @@ pub async fn delete_prefix(
     State(api): Api,
     rights: Rights,
     deletion: Parameters<Deletion>,
-    headers: HeaderMap,
+    head: Parts,
 ) -> Result {
     let Deletion { prefix } = valid(deletion)?;
     let op = of_store(api.service(), StoreOp::DeletePrefix(prefix))?;
-    change(&api, &rights, &headers, op, None).await
+    change(&api, &rights, &head, op, None).await
 }
 
 /// The parameters of a read.

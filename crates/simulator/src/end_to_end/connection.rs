@@ -10,8 +10,9 @@ use chinwag_catalogue::model::ServiceKind;
 use chinwag_node::{
     pool::{ANSWER_TIMEOUT, Reusable},
     session::{ClientError, ClientSetup, Operation, OperationId, Output, Session},
+    wire::{Codec, Packet},
 };
-use chinwag_proto::{ClientId, Membership, ReplicaId};
+use chinwag_proto::{ClientId, Membership, Message, ReplicaId, RequestId};
 use std::{net::SocketAddr, time::Duration};
 
 /// The result of an operation of a session.
@@ -28,6 +29,41 @@ pub(super) struct Connection {
     rejected: Option<ClientError>,
     /// The time of the last input.
     now: Duration,
+    copies: Copies,
+    codec: Codec,
+}
+
+/// The copies of a session's latest update, as its socket has seen them.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Copies {
+    id: Option<RequestId>,
+    pub sent: u32,
+    refused: u32,
+    /// Whether a copy has asked for a check.
+    pub is_checked: bool,
+    /// Whether a copy was sent while another one had no refusal, as after a timeout.
+    pub have_overlapped: bool,
+}
+
+impl Copies {
+    /// Notes a message that the session sends or receives.
+    fn note(&mut self, codec: &Codec, bytes: &[u8]) {
+        let Ok((header, Packet::Message(message))) = codec.decode_with_header(bytes) else {
+            return;
+        };
+        match message {
+            Message::Update(update) => {
+                if self.id != Some(update.id) {
+                    *self = Self { id: Some(update.id), ..Self::default() };
+                }
+                self.is_checked |= header.is_checked;
+                self.have_overlapped |= self.refused < self.sent;
+                self.sent += 1;
+            }
+            Message::Refused { id, .. } if self.id == Some(id) => self.refused += 1,
+            _ => {}
+        }
+    }
 }
 
 impl Connection {
@@ -83,7 +119,16 @@ impl Connection {
         }
 
         let now = Duration::from_micros(cluster.now);
-        Self { session, id, address, running: None, rejected: None, now }
+        Self {
+            session,
+            id,
+            address,
+            running: None,
+            rejected: None,
+            now,
+            copies: Copies::default(),
+            codec: config.codec(),
+        }
     }
 
     /// Begins an operation, whose result comes from [`Connection::poll`].
@@ -112,6 +157,7 @@ impl Connection {
             self.session.handle_timeout(self.now);
         }
         while let Some(transmit) = self.session.poll_transmit() {
+            self.copies.note(&self.codec, &transmit.bytes);
             cluster.send(self.address, transmit.to, transmit.bytes);
         }
         let completion = self.session.poll_completion()?;
@@ -124,6 +170,7 @@ impl Connection {
     fn receive(&mut self, cluster: &mut Replicas) {
         self.now = Duration::from_micros(cluster.now);
         while let Some((from, bytes)) = cluster.receive(self.address) {
+            self.copies.note(&self.codec, &bytes);
             self.session.handle_message_from(self.now, from, &bytes);
         }
     }
@@ -143,6 +190,10 @@ impl Connection {
         let known = self.session.known_replicas();
         let is_known = |address: &String| known.iter().any(|one| one.address == *address);
         !cluster.group.members().any(|(_, member)| is_known(&member.address))
+    }
+
+    pub fn copies(&self) -> Copies {
+        self.copies
     }
 
     pub fn is_idle(&self) -> bool {

@@ -16,11 +16,10 @@ use chinwag_node::{
         reveals_data,
     },
     protocol::ErasedQuery,
-    session::{Operation, Output, Scope, SessionKind},
+    session::{Operation, Output, Scope, SessionKind, TokenReuse},
     wire::{SessionError, SessionToken},
 };
 use chinwag_proto::{MemberName, Order, ReplicaId, Timeline};
-use chinwag_services::StoreOp;
 use std::time::Duration;
 
 /// An HTTP request.
@@ -28,6 +27,8 @@ use std::time::Duration;
 pub(super) struct Request {
     /// The header `Chinwag-Session`.
     pub tokens: Vec<String>,
+    /// The headers `Chinwag-Token-Age` and `Chinwag-Checked`.
+    pub reuse: Option<TokenReuse>,
     pub body: Body,
 }
 
@@ -124,12 +125,11 @@ impl Gateway {
             Body::Update { entry, key } => {
                 let parse = |text: String| parse_idempotency_key(&text, "", &entry, None);
                 let key = key.map(parse).transpose().expect("users send valid keys");
-                // A time to live counts from the time in the token, so clients get a new token first.
-                let expires =
-                    matches!(entry.store_op(), Some(StoreOp::Write { ttl_ms: Some(_), .. }));
-                let lacks_time = key.is_some() && expires && !connection.session.has_dated_token();
-                let tokens = if lacks_time { TokenSource::None } else { tokens };
-                ApiRequest::Update { op: entry.erased(), key, tokens }
+                let op = entry.erased();
+                let lacks_token =
+                    key.is_some() && !connection.session.has_token_for(&op, request.reuse);
+                let tokens = if lacks_token { TokenSource::None } else { tokens };
+                ApiRequest::Update { op, key, reuse: request.reuse, tokens }
             }
             Body::Query { query, is_fresh } => {
                 ApiRequest::Query { query: ErasedQuery::new::<First>(query), is_fresh, tokens }
@@ -281,7 +281,7 @@ impl Gateway {
                     let is_update = matches!(request, ApiRequest::Update { .. });
                     let Some(operation) = request.into_operation() else {
                         return Some(Response::SessionRequired(
-                            connection.session.dated_token(now),
+                            connection.session.token_for_update(now),
                         ));
                     };
                     connection.submit(cluster, operation);
@@ -293,7 +293,7 @@ impl Gateway {
                     if result.is_ok() && self.member.is_some() {
                         cluster.counts.add(Feature::MemberApi);
                     }
-                    let token = reveals_data(&result).then(|| connection.session.token());
+                    let token = reveals_data(&result).then(|| connection.session.dated_token(now));
                     return Some(Response::Completed(result, token));
                 }
             };

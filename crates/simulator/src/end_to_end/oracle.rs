@@ -134,6 +134,18 @@ impl Oracle {
         Entry { tag, is_poison: std::mem::take(&mut self.poisons_next), ..entry }
     }
 
+    /// Returns the next write of a busy session, which must replace the values of these updates.
+    pub fn new_plain_write(&mut self, latest: Tags) -> Entry {
+        let before = Before { known: &Tags::default(), latest, read: &LastRead::default() };
+        let tag = self.new_tag(before.known);
+        Entry::of_store(tag, self.replacing.plain_write(tag, &before), self.store_bug)
+    }
+
+    /// Notes that a write had no timeout, and so must replace all that the replicas had when it began.
+    pub fn require_replaced(&mut self, tag: u32, latest: &Tags) {
+        self.replacing.require_replaced(tag, latest);
+    }
+
     /// Returns the next update, which has no dependencies and changes no data of the service.
     pub fn new_empty_update(&mut self) -> Entry {
         Entry::new(self.new_tag(&Tags::default()), Payload::Noop)

@@ -12,9 +12,10 @@ use crate::{
     random::Random,
 };
 use chinwag_node::{
-    session::{ClientError, Output},
+    session::{ClientError, Output, TokenReuse},
     wire::{SessionError, SessionToken},
 };
+use chinwag_proto::Refusal;
 use chinwag_services::Context;
 use std::collections::VecDeque;
 
@@ -207,7 +208,10 @@ impl User {
             }
             Action::Tell(_) => return None,
         };
-        let request = Request { tokens, body };
+        // Every second user asks for checks, as the clients for Python and JavaScript do.
+        let is_checked = action == Action::KeyedUpdate && self.number % 2 == 1;
+        let reuse = is_checked.then_some(TokenReuse { age_ms: 1, is_checked });
+        let request = Request { tokens, reuse, body };
         let ordered = oracle.acknowledged_ordered_updates();
         Some(Call { request, required, ordered, purpose, attempts: 0, is_sent: false, deadline: 0 })
     }
@@ -229,7 +233,15 @@ impl User {
             oracle.on_refused(entry.tag);
         }
 
+        if let Some(reuse) = &mut call.request.reuse {
+            reuse.is_checked = false;
+        }
         match response {
+            Response::Completed(Err(ClientError::Refused(Refusal::Outdated)), Some(token)) => {
+                cluster.counts.add(Feature::OutdatedToken);
+                call.request.tokens = vec![token.to_string()];
+                call.request.reuse = None;
+            }
             Response::Completed(result, Some(token)) => {
                 return self.on_result(cluster, oracle, &call, result.ok(), &token);
             }
@@ -254,6 +266,7 @@ impl User {
             Response::SessionRequired(token) => {
                 cluster.counts.add(Feature::SessionRequired);
                 call.request.tokens = vec![token.to_string()];
+                call.request.reuse = None;
             }
             Response::Completed(..) | Response::InvalidToken(_) | Response::Reset => {}
         }

@@ -56,6 +56,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     if serves == STORE {
         settings.lease_ms = random.pick(&[300, 1_000, 2_500, 2_500, 6_000]);
         settings.holders = random.between(1, 3);
+        settings.writers = Random::of(&[seed, 0xc4ec]).pick(&[0, 2]);
     }
     let operations = operations(random, &settings);
     let mut faults = faults(random, &settings, settings.faults_end_ms);

@@ -93,18 +93,6 @@ impl Http {
         headers
     }
 
-    /// Returns a token of the present time for the session in these headers, if the server gives one.
-    fn renew_token(&self, headers: &Headers, server: usize, timeout: Duration) -> Option<String> {
-        let mut builder = self.agent.get(format!("{}/v1/session", self.urls[server]));
-        for (name, value) in headers.iter().filter(|(name, _)| **name != KEY) {
-            builder = builder.header(*name, value);
-        }
-
-        let response = builder.config().timeout_global(Some(timeout)).build().call().ok()?;
-        let token = response.headers().get(SESSION).filter(|_| response.status().is_success())?;
-        Some(token.to_str().unwrap().into())
-    }
-
     fn exchange(
         &self,
         server: usize,
@@ -143,8 +131,8 @@ impl Http {
         timeout: Duration,
     ) -> Response {
         match self.exchange(server, request, headers, timeout) {
-            Ok(Response { status: 428, session: Some(token), .. })
-                if !headers.contains_key(SESSION) =>
+            Ok(Response { status: 428, session: Some(token), body })
+                if body["code"] == "session_required" =>
             {
                 headers.insert(SESSION, token);
                 self.attempt(server, request, headers, timeout)
@@ -165,16 +153,6 @@ impl Client for Http {
         self.urls.clone_from(&self.present_urls.lock().unwrap());
         let gateway = self.urls.len() - 1;
         let mut headers = self.headers(request);
-        // The time to live of an update with a key counts from its token, which must therefore be new.
-        let expires = matches!(request, Request::Update(StoreOp::Write { ttl_ms: Some(_), .. }));
-        if expires && headers.contains_key(KEY) {
-            let server = self.rng.random_range(0..=gateway);
-            match self.renew_token(&headers, server, timeout) {
-                Some(token) => headers.insert(SESSION, token),
-                None => headers.remove(KEY),
-            };
-        }
-
         let has_key = headers.contains_key(KEY);
         let may_repeat = has_key || matches!(request, Request::Query { .. });
         // A repetition with another session token breaks the rules. It can be refused or count twice, which

@@ -214,6 +214,14 @@ impl Admission {
         if !replica.value_ts().covers(&update.prev) && !may_block(update, replica) {
             return Some(Denial::BLOCKED);
         }
+
+        let is_checked = candidate.envelope.header.is_checked;
+        #[cfg(feature = "mutants")]
+        let is_checked = is_checked && !crate::seeded::SeededBug::SkipsCheck.is_active();
+        if is_checked && machine.manager().is_outdated(replica, update) {
+            debug!("refusing the checked update {:?}: it has not seen enough", update.id);
+            return Some(Refusal::Outdated.into());
+        }
         None
     }
 }

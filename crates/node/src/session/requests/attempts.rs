@@ -4,7 +4,8 @@
 use crate::session::{
     ClientError, Contact, Context, ReplicaDirectory, Replicas, UnavailableDependencies,
 };
-use chinwag_proto::{Period, Refusal, RequestId, encoding::DataError};
+use crate::wire::Header;
+use chinwag_proto::{Check, Period, Refusal, RequestId, encoding::DataError};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -16,8 +17,9 @@ const BACK_OFF_MAX: u32 = 16;
 
 #[derive(Debug)]
 pub(super) struct Attempts {
-    /// The encoded request. Each repetition sends the same bytes.
+    /// The encoded request. Each repetition sends the same bytes, apart from the flag for `check`.
     bytes: Vec<u8>,
+    check: Check,
     /// The period in `bytes`. Queries have none.
     period: Option<Period>,
     /// Whether an idempotency key fixes the period.
@@ -62,6 +64,7 @@ impl Attempts {
     pub fn new(bytes: Vec<u8>, period: Option<Period>, now: Duration, check_at: Duration) -> Self {
         Self {
             bytes,
+            check: Check::Off,
             period,
             has_key: false,
             sent: BTreeMap::new(),
@@ -98,7 +101,12 @@ impl Attempts {
         copies.last_sent_at = now;
         copies.sent += 1;
         copies.may_record |= !is_reader;
-        self.bytes.clone()
+
+        let mut bytes = self.bytes.clone();
+        if self.check.on_send() {
+            Header::set_checked(&mut bytes);
+        }
+        bytes
     }
 
     pub fn addresses(&self) -> Vec<SocketAddr> {
@@ -142,7 +150,23 @@ impl Attempts {
         self.last_refusal = reason;
     }
 
-    // ---- periods ----
+    // ---- checks and periods ----
+
+    /// Returns the attempts of an update that may ask its replica for a check.
+    pub fn with_check(self, check: Check) -> Self {
+        Self { check, ..self }
+    }
+
+    pub fn check_mut(&mut self) -> &mut Check {
+        &mut self.check
+    }
+
+    /// Replaces an update that has failed its check at this replica. The next copy gets a whole round.
+    pub fn replace_outdated(&mut self, replica: Contact, bytes: Vec<u8>, retry_at: Duration) {
+        self.sent.remove(&replica);
+        self.bytes = bytes;
+        self.release(retry_at);
+    }
 
     /// Returns the attempts of an update whose period cannot change.
     pub fn with_key(self) -> Self {
@@ -241,6 +265,7 @@ impl Attempts {
     }
 
     pub fn on_refusal(&mut self, replica: Contact, reason: Refusal) {
+        self.check.on_refusal();
         self.refusals += 1;
         self.last_refusal = Some(reason);
         self.round.retain(|selected| *selected != replica);

@@ -3,7 +3,7 @@
 //! A replica keeps an update beside all others that its session has not seen. A new session has seen nothing,
 //! so its first `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks
 //! the members of its site for their timestamps. This costs one local round trip. If the service asks for it,
-//! each later update catches up with the nearest replica.
+//! each later update catches up with the nearest replica, unless `recent.rs` lets it ask for a check.
 
 use crate::{
     session::{ClientError, Contact, Context, Replicas, Route},

@@ -15,8 +15,8 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    Cancel, ClientId, Destination, FrontEnd, Order, Period, Refusal, ReplicaId, RequestId, Routing,
-    Sender, Serial, Service, Timer, Timestamp, encoding::DataError,
+    Cancel, Check, ClientId, Destination, FrontEnd, Order, Period, Refusal, ReplicaId, RequestId,
+    Routing, Sender, Serial, Service, Timer, Timestamp, UpdateLabel, encoding::DataError,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -35,8 +35,8 @@ const PERIOD_TRUSTED_FOR: Duration = Duration::from_secs(30);
 pub(in crate::session) struct Dispatcher {
     front_end: FrontEnd,
     state: FrontEndState,
-    /// The operation of each request in `state.outbox`, in the same order.
-    unsent: VecDeque<OperationId>,
+    /// The operation of each request in `state.outbox`, in the same order, and its check.
+    unsent: VecDeque<(OperationId, Check)>,
     /// The operation that waits for a request in flight, by the request's number. An update without one was
     /// abandoned with an unknown outcome, and is still repeated.
     owners: BTreeMap<u64, OperationId>,
@@ -95,6 +95,11 @@ impl Dispatcher {
     /// long a message has waited there.
     pub fn is_awaited(&self) -> bool {
         !self.owners.is_empty() || !self.unsent.is_empty()
+    }
+
+    /// Returns whether a caller waits for the reply to this request.
+    pub(super) fn awaits(&self, id: RequestId) -> bool {
+        self.number(id).is_some_and(|number| self.owners.contains_key(&number))
     }
 
     /// Lets open requests be independent of each other.
@@ -186,9 +191,15 @@ impl Dispatcher {
 
     // ---- operations ----
 
-    pub(super) fn submit(&mut self, cx: &mut Context<'_>, id: OperationId, request: Request) {
+    pub(super) fn submit(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: OperationId,
+        request: Request,
+        check: Check,
+    ) {
         self.submitted += 1;
-        self.unsent.push_back(id);
+        self.unsent.push_back((id, check));
         self.step(cx, Input::Request(request));
     }
 
@@ -198,15 +209,14 @@ impl Dispatcher {
         cx: &mut Context<'_>,
         id: OperationId,
         op: ErasedOp,
-        period: Period,
-        time_ms: u64,
+        label: UpdateLabel,
+        check: Check,
     ) {
         let own = self.state.label.period;
         self.state = self.front_end.resume(self.state.ts.clone(), self.state.next);
-        self.front_end.on_period(&mut self.state, period);
-        self.set_time(time_ms);
+        self.state.label = label;
         cx.replicas.forget_statuses();
-        self.submit(cx, id, Request::Update(op));
+        self.submit(cx, id, Request::Update(op), check);
         self.state.label.period = own;
     }
 
@@ -251,7 +261,7 @@ impl Dispatcher {
     /// An update that may be recorded stays in progress, because later requests must depend on it. Any other
     /// request is cancelled.
     pub(super) fn give_up(&mut self, cx: &mut Context<'_>, id: OperationId) -> Option<ClientError> {
-        if let Some(index) = self.unsent.iter().rposition(|unsent| *unsent == id) {
+        if let Some(index) = self.unsent.iter().rposition(|(unsent, _)| *unsent == id) {
             self.unsent.remove(index);
             self.step(cx, Input::Cancel(Cancel::Queued { index }));
             return Some(
@@ -363,6 +373,36 @@ impl Dispatcher {
         self.on_message(cx, sender, Message::UpdateReply { id, ts, decided: None });
         if let Some(completion) = self.completions.get_mut(earlier) {
             completion.result = Err(ClientError::Declined(reason));
+        }
+    }
+
+    /// Sends an update that has failed its check again, with the replica's `value_ts` among its dependencies.
+    pub(super) fn on_outdated(
+        &mut self,
+        cx: &mut Context<'_>,
+        replica: Contact,
+        id: RequestId,
+        value_ts: &Timestamp,
+    ) {
+        let Some(number) = self.number(id) else { return };
+        let Some(attempts) = self.attempts.get_mut(number) else { return };
+        let seen = self.state.ts.clone();
+        let check = attempts.check_mut();
+        let Some(renewed) = self.front_end.on_outdated(&mut self.state, number, check, value_ts)
+        else {
+            return;
+        };
+        cx.trust.on_catch_up(value_ts, &seen);
+
+        if attempts.is_renewable() {
+            let bytes = encode(cx, self.front_end.id, &self.state.ts, &renewed);
+            attempts.replace_outdated(replica, bytes, cx.now + cx.setup.retry_after);
+            transmit(cx, attempts, replica);
+        } else if let Some(owner) = self.owners.remove(&number) {
+            // The identifier of a keyed update covers its dependencies, so only its client can renew it.
+            let error = ClientError::Refused(Refusal::Outdated);
+            self.completions.push_back(Completion::new(owner, Err(error)));
+            self.retract(cx, id);
         }
     }
 
@@ -579,12 +619,18 @@ impl Dispatcher {
         };
         let number = id.serial.number;
         let attempts = self.attempts.get_or_insert_with(number, || {
-            if self.unsent.len() > self.state.outbox.len() {
-                self.owners.extend(self.unsent.pop_front().map(|id| (number, id)));
+            let mut check = Check::Off;
+            if self.unsent.len() > self.state.outbox.len()
+                && let Some((owner, wanted)) = self.unsent.pop_front()
+            {
+                self.owners.insert(number, owner);
+                check = wanted;
             }
+
             let bytes = encode(cx, self.front_end.id, &self.state.ts, message);
             let check_after = cx.setup.retry_after.min(cx.setup.give_up_after / 2);
-            let attempts = Attempts::new(bytes, period, cx.now, cx.now + check_after);
+            let attempts =
+                Attempts::new(bytes, period, cx.now, cx.now + check_after).with_check(check);
             if id.same_key().is_some() { attempts.with_key() } else { attempts }
         });
 

@@ -7,6 +7,7 @@ mod attempts;
 mod attempts_table;
 mod catch_up;
 mod dispatcher;
+mod recent;
 
 use crate::protocol::{
     ErasedOp, ErasedQuery, ErasedService, ServiceTable, check_request, validate,
@@ -16,16 +17,19 @@ pub use catch_up::Scope;
 use self::{
     catch_up::{CatchUp, StatusRound},
     dispatcher::{Dispatcher, is_ordered},
+    recent::RecentReplica,
 };
 use crate::{
-    protocol::Request,
+    protocol::{Message, Request},
     session::{
         CausalContext, ClientError, ClientSetup, Completion, Contact, Context, IdempotencyKey,
-        OperationId, Output, Replicas, Route, SessionKind, TIMEOUT_ROUND_TRIPS, Trust,
+        OperationId, Output, Replicas, Route, SessionKind, TIMEOUT_ROUND_TRIPS, TokenReuse, Trust,
     },
-    wire::{Claim, Codec, SessionError, SessionToken, Status},
+    wire::{Claim, Codec, SessionError, SessionToken, Status, TokenTime},
 };
-use chinwag_proto::{ClientId, Order, Period, Refusal, ReplicaId, RequestId, Service, Timestamp};
+use chinwag_proto::{
+    Check, ClientId, Order, Period, Refusal, ReplicaId, RequestId, Service, Timestamp, UpdateLabel,
+};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
@@ -54,8 +58,9 @@ pub(super) struct Requests {
     /// Whether this incarnation has finished any catch-up.
     has_begun: bool,
     kind: SessionKind,
-    /// Whether each update catches up with the nearest replica.
+    /// Whether each update catches up with the nearest replica, or is checked by it.
     replaces_latest: bool,
+    recent: Option<RecentReplica>,
     /// Whether the timeouts of further operations grow with the round trip.
     allows_for_distance: bool,
     /// During a keyed update: the identifier of the session's next request.
@@ -63,7 +68,7 @@ pub(super) struct Requests {
     /// The latest period in the tokens that this incarnation has merged.
     token_period: Period,
     /// The latest time in these tokens.
-    token_time_ms: u64,
+    token_time: TokenTime,
     completions: VecDeque<Completion>,
     /// The number of restarts, which only a seeded bug needs.
     #[cfg(feature = "mutants")]
@@ -76,6 +81,8 @@ struct Open {
     deadline: Option<Duration>,
     /// Whether round trips are added when the deadline has come. They can be unknown at the submission.
     awaits_allowance: bool,
+    /// Whether an update asks for a check, because it has skipped its catch-up.
+    check: Check,
 }
 
 /// A round of status requests, which shows whether ordered updates wait in vain.
@@ -126,7 +133,8 @@ impl Requests {
             allows_for_distance: false,
             own_id: None,
             token_period: 0,
-            token_time_ms: 0,
+            token_time: TokenTime::default(),
+            recent: None,
             completions: VecDeque::new(),
         }
     }
@@ -165,6 +173,11 @@ impl Requests {
 
     pub fn build_on_latest(&mut self, builds_on_latest: bool) {
         self.builds_on_latest = builds_on_latest;
+    }
+
+    /// Lets the next update catch up, and so select its replica again.
+    pub fn forget_replica(&mut self) {
+        self.recent = None;
     }
 
     pub fn replace_only_seen(&mut self) {
@@ -214,12 +227,12 @@ impl Requests {
         trust.admit(&claims, self.seen())?;
         self.dispatcher.observe(&Claim::merged(&claims, self.seen().len()));
         self.token_period = claims.iter().map(Claim::period).fold(self.token_period, Period::max);
-        self.token_time_ms = claims.iter().map(Claim::time_ms).fold(self.token_time_ms, u64::max);
+        self.token_time = claims.iter().map(Claim::time).fold(self.token_time, TokenTime::max);
         Ok(())
     }
 
-    pub fn has_dated_token(&self) -> bool {
-        self.token_time_ms > 0
+    pub fn token_time(&self) -> TokenTime {
+        self.token_time
     }
 
     // ---- submission ----
@@ -278,7 +291,7 @@ impl Requests {
 
     /// Sends an update with an idempotency key at once, because its identifier covers the dependencies.
     ///
-    /// Only the tokens decide its period and its time, because they are equal in all repetitions.
+    /// Only the tokens and their age decide its period and its time, because they are equal in all repetitions.
     pub fn submit_keyed(
         &mut self,
         cx: &mut Context<'_>,
@@ -286,19 +299,25 @@ impl Requests {
         key: IdempotencyKey,
         client: ClientId,
         op: ErasedOp,
+        reuse: TokenReuse,
     ) -> Result<(), ClientError> {
         if !self.open.is_empty() || !self.dispatcher.is_empty() {
             return Err(ClientError::EarlierUpdatePending);
         }
         Self::check_op(cx.setup.codec, &op)?;
+
         let own_id = self.next_id();
-        let time_ms = self.token_time_ms;
+        let time_ms = self.token_time.ms.saturating_add(reuse.age_ms.into());
         let version = key.version.unwrap_or(cx.setup.codec.service.version);
         let of_key = key.identifier(self.seen(), self.token_period, time_ms, version);
         self.dispatcher.restart(RequestId { client, ..of_key }, self.seen().clone());
         self.own_id = Some(own_id);
         self.register(id, Kind::Plain, Some(cx.deadline()));
-        self.dispatcher.submit_keyed(cx, id, op, self.token_period, time_ms);
+
+        let label = UpdateLabel { period: self.token_period, time_ms };
+        let is_checked = reuse.is_checked && self.replaces_latest;
+        let check = if is_checked { Check::Wanted } else { Check::Off };
+        self.dispatcher.submit_keyed(cx, id, op, label, check);
         Ok(())
     }
 
@@ -356,7 +375,7 @@ impl Requests {
     /// Sets the kind and the deadline of an operation.
     fn register(&mut self, id: OperationId, kind: Kind, deadline: Option<Duration>) {
         let awaits_allowance = self.allows_for_distance && kind != Kind::Status;
-        self.insert(id, Open { kind, deadline, awaits_allowance });
+        self.insert(id, Open { kind, deadline, awaits_allowance, check: Check::Off });
     }
 
     fn insert(&mut self, id: OperationId, open: Open) {
@@ -369,9 +388,9 @@ impl Requests {
     fn add_allowances(&mut self, cx: &Context<'_>) {
         let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now);
         for (deadline, id) in expired.copied().collect::<Vec<_>>() {
-            let Open { kind, awaits_allowance: true, .. } = self.open[&id] else { continue };
+            let open @ Open { awaits_allowance: true, .. } = self.open[&id] else { continue };
             let deadline = Some(deadline + round_trips(cx.replicas));
-            self.insert(id, Open { kind, deadline, awaits_allowance: false });
+            self.insert(id, Open { deadline, awaits_allowance: false, ..open });
         }
     }
 
@@ -428,6 +447,38 @@ impl Requests {
                 self.give_up(cx, id);
             }
         }
+    }
+
+    /// Handles a reply of the protocol. `value_ts` is from its header, if the session can use it.
+    pub fn on_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        replica: Contact,
+        message: Message,
+        value_ts: Option<&Timestamp>,
+    ) {
+        match message {
+            Message::Refused { id, reason: Refusal::Outdated } => {
+                // Without a timestamp, the refusal counts as lost.
+                if let Some(value_ts) = value_ts {
+                    self.dispatcher.on_outdated(cx, replica, id, value_ts);
+                }
+                return;
+            }
+            Message::UpdateReply { id, decided: None, .. } | Message::QueryReply { id, .. }
+                if self.replaces_latest && self.dispatcher.awaits(id) =>
+            {
+                if let Some(value_ts) = value_ts {
+                    cx.trust.on_catch_up(value_ts, self.seen());
+                    self.dispatcher.observe(value_ts);
+                }
+                if let Some(recent) = &mut self.recent {
+                    recent.on_reply(cx.now, replica);
+                }
+            }
+            _ => {}
+        }
+        self.dispatcher.on_message(cx, replica, message);
     }
 
     /// Passes a status to the updates that wait for a member with a majority.
@@ -493,7 +544,7 @@ impl Requests {
             Task::Send(request) => {
                 let is_prepared = match &request {
                     Request::Update(op) | Request::Independent(op) => {
-                        self.prepare_update(cx, id, ErasedService::order(op))?
+                        self.prepare_update(cx, id, op)?
                     }
                     _ if self.catch_up.is_some() || self.query_needs_catch_up(cx.replicas) => {
                         self.poll_catch_up(cx, None, Scope::Site)?
@@ -555,7 +606,7 @@ impl Requests {
         if !self.dispatcher.is_awaited() && self.catch_up.is_none() {
             cx.replicas.forget_statuses();
         }
-        self.dispatcher.submit(cx, id, request);
+        self.dispatcher.submit(cx, id, request, self.open[&id].check);
     }
 
     /// Begins or continues the catch-up that an update needs, if any. Returns whether it can be sent.
@@ -566,8 +617,9 @@ impl Requests {
         &mut self,
         cx: &mut Context<'_>,
         id: OperationId,
-        order: Order,
+        op: &ErasedOp,
     ) -> Result<bool, ClientError> {
+        let order = ErasedService::order(op);
         let is_served = self.has_caught_up && Some(id) <= self.catch_up_serves;
         let replaces = self.replaces_latest && self.open[&id].kind != Kind::Fence;
         #[cfg(feature = "mutants")]
@@ -584,6 +636,15 @@ impl Requests {
         let has_failed = cx.replicas.address_error().is_some() || cx.trust.refutation().is_some();
         if has_failed && self.open[&id].kind == Kind::Persistent {
             self.catch_up = None;
+            return Ok(true);
+        }
+
+        if self.catch_up.is_none()
+            && may_be_checked(op)
+            && let Some(replica) = self.recent.as_ref().and_then(|it| it.for_checked_update(cx))
+        {
+            cx.replicas.set_first_choice(Some(replica));
+            self.open.entry(id).and_modify(|open| open.check = Check::Wanted);
             return Ok(true);
         }
         self.poll_catch_up(cx, Some(order), Scope::Nearest)
@@ -622,6 +683,9 @@ impl Requests {
         let Some((replica, applied)) = catch_up.poll(cx)? else { return Ok(None) };
         self.catch_up = None;
         self.has_begun = true;
+        if order == Some(Order::Causal) {
+            self.recent = Some(RecentReplica::new(cx.now, replica));
+        }
         cx.replicas.set_first_choice(Some(replica));
         Ok(Some(applied))
     }
@@ -683,7 +747,8 @@ impl Requests {
         self.end_keyed();
         self.has_begun = false;
         self.token_period = 0;
-        self.token_time_ms = 0;
+        self.token_time = TokenTime::default();
+        self.recent = None;
         let mut next = self.next_id();
         next.client = client;
         next.serial.incarnation += 1;
@@ -745,6 +810,14 @@ impl Requests {
     fn next_id(&self) -> RequestId {
         self.dispatcher.id(self.dispatcher.state().next)
     }
+}
+
+/// Returns whether a check can take the place of this operation's catch-up.
+///
+/// An ordered update is decided elsewhere and later. A deadline needs a time that a member has told after the
+/// call began, or its value could expire early.
+pub fn may_be_checked(op: &ErasedOp) -> bool {
+    ErasedService::order(op) == Order::Causal && !ErasedService::may_set_deadline(op)
 }
 
 fn round_trips(replicas: &Replicas) -> Duration {

@@ -53,6 +53,10 @@ impl ReplacingOracle {
         write(NOTE, &tag.to_string(), None)
     }
 
+    pub fn require_replaced(&mut self, tag: u32, latest: &Tags) {
+        self.notes.entry(tag).or_default().merge(latest);
+    }
+
     pub fn write_with_context(&mut self, tag: u32, before: &Before<'_>) -> StoreOp {
         let LastRead { context, applied } = before.read.clone();
         let unread = before.known.without(&applied);

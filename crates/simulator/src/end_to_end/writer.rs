@@ -1,0 +1,83 @@
+//! A program with a session of its own that writes one key in bursts, so that its updates are checked.
+
+use super::{
+    Replicas,
+    connection::Connection,
+    oracle::{Oracle, applied_everywhere},
+};
+use crate::{
+    ledger::{Entry, Tags},
+    outcome::Feature,
+    random::Random,
+};
+use chinwag_node::session::{Operation, SessionKind};
+
+/// The pauses between two writes, in milliseconds. Only the last one makes the session idle.
+const PAUSES_MS: [u64; 5] = [0, 0, 10, 60, 1_500];
+
+pub(super) struct Writer {
+    connection: Connection,
+    random: Random,
+    writes_at: u64,
+    call: Option<Call>,
+    /// The updates that all replicas had when the last successful call began.
+    earlier: Tags,
+}
+
+struct Call {
+    entry: Entry,
+    /// The updates that all replicas had when the call began.
+    latest: Tags,
+}
+
+impl Writer {
+    pub fn new(number: u16, cluster: &mut Replicas) -> Self {
+        let mut connection = Connection::open(cluster, number);
+        connection.session.set_kind(SessionKind::Own);
+        let random = Random::of(&[cluster.plan.seed, number.into(), 0xc4ec]);
+        Self { connection, random, writes_at: 1_000_000, call: None, earlier: Tags::default() }
+    }
+
+    pub fn next_deadline(&self) -> Option<u64> {
+        if self.call.is_some() { self.connection.next_deadline() } else { Some(self.writes_at) }
+    }
+
+    /// Sends a write when it is due, and reports its result.
+    pub fn poll(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
+        if self.call.is_none() && self.writes_at <= cluster.now {
+            let latest = applied_everywhere(cluster);
+            // Even after a timeout, a write replaces the values from before the session's last reply.
+            let entry = oracle.new_plain_write(self.earlier.meet(&latest));
+            self.connection.submit(cluster, Operation::Update(entry.clone().erased()));
+            self.call = Some(Call { entry, latest });
+        }
+
+        let Some(result) = self.connection.poll(cluster) else { return };
+        let Call { entry, latest } = self.call.take().expect("a result follows a request");
+        cluster.log(|| format!("a writer gets {result:?} for {entry:?}"));
+        match result {
+            Ok(_) => {
+                oracle.on_acknowledged(&mut cluster.counts, &entry);
+                self.on_success(cluster, oracle, entry.tag, latest);
+            }
+            Err(error) if error.had_no_effect() => oracle.on_refused(entry.tag),
+            Err(_) => {}
+        }
+        self.writes_at = cluster.now + self.random.pick(&PAUSES_MS) * 1_000;
+    }
+
+    fn on_success(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, tag: u32, latest: Tags) {
+        let copies = self.connection.copies();
+        if !copies.is_checked || !copies.have_overlapped {
+            oracle.require_replaced(tag, &latest);
+        }
+        if copies.is_checked && copies.sent == 1 {
+            cluster.counts.add(Feature::CheckedWrite);
+        }
+        self.earlier = latest;
+    }
+
+    pub fn close(self, cluster: &mut Replicas) {
+        self.connection.close(cluster);
+    }
+}
