@@ -279,7 +279,8 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.client);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "00de9598d5ebf6b78c70010707000000000000000000000000000000070001000000000100040000000000016b027676"
+        "0000de9598d5ebf6b78c7001070700000000000000000000000000000000070001000000000100040000000000016b\
+         027676"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
@@ -293,7 +294,7 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "07de9598d5ebf6b78c700001070000000000000000000000000000050004030000000100000000000000000000034001\
+        "0700de9598d5ebf6b78c70000107000000000000000000000000000000050004030000000100000000000000000000034001\
          0700010000000000016b02767600f0000200016b0000f0000300016b01760000"
     );
 }

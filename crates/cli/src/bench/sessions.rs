@@ -14,7 +14,7 @@ const ID_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 pub struct Sessions {
     /// Whether each request begins a new session.
     pub is_short_lived: bool,
-    /// Whether each update first asks its replica for its timestamp, as the clients of the store do.
+    /// Whether each update first asks its replica for its timestamp, as an idle client of the store does.
     pub catches_up: bool,
     /// The clients that wait for a status, by the round of their request, and the last round.
     rounds: HashMap<u32, usize>,

@@ -1,3 +1,4 @@
+mod checks;
 mod members;
 mod periods;
 

@@ -291,7 +291,7 @@ impl Requests {
 
     /// Sends an update with an idempotency key at once, because its identifier covers the dependencies.
     ///
-    /// Only the tokens and their age decide its period and its time, because they are equal in all repetitions.
+    /// Only the tokens and their age decide its period and its time, because all repetitions share them.
     pub fn submit_keyed(
         &mut self,
         cx: &mut Context<'_>,

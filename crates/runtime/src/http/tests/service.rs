@@ -4,8 +4,12 @@ use super::common::{Cluster, begin, open_to_all, read_until};
 use chinwag_proto::{AppliedUpdate, Order, RequestId, Service};
 use chinwag_services::Store;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use std::collections::BTreeMap;
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    io::{Write, read_to_string},
+    net::TcpStream,
+};
 
 /// Amounts by account and update.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -36,6 +40,10 @@ impl Service for Ledger {
 
     fn decide(&self, _: &[Op], &Op::Enter { account, amount }: &Op) -> Op {
         Op::Enter { account, amount: amount.min(10) }
+    }
+
+    fn may_set_deadline(_: &Op) -> bool {
+        false
     }
 
     fn answer(&self, account: &u64) -> Self::Answer {
@@ -144,7 +152,7 @@ fn update_with_the_same_key_is_applied_once() {
 }
 
 #[test]
-fn update_with_a_key_needs_a_token_with_a_time() {
+fn keyed_write_with_a_ttl_needs_a_new_token() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let mut watch = begin(&cluster.urls[0], "GET watch?key=hits", "", "");
     let event = read_until(&mut watch, "position");
@@ -154,10 +162,66 @@ fn update_with_a_key_needs_a_token_with_a_time() {
         cluster.ask(0, "POST update", &[("Idempotency-Key", "a"), ("Chinwag-Session", token)], &op)
     };
 
-    let refused = send(position.split(['-', '"']).next().unwrap());
-    let repeated = send(&refused.session);
+    let of_watch = send(position.split(['-', '"']).next().unwrap());
+    let of_read = send(&cluster.ask(0, "GET kv/hits", &[], "").session);
+    let renewed = send(&of_read.session);
+    let of_write = send(&renewed.session);
 
-    assert_eq!([refused.status, repeated.status], [428, 200]);
+    let statuses = [of_watch, of_read, renewed, of_write].map(|reply| reply.status);
+    assert_eq!(statuses, [428, 428, 200, 428]);
+}
+
+/// Sends a checked put on a new connection. Returns the code of its error, or `None` after a success.
+fn checked_put(cluster: &Cluster, key: &str, token: &str, more_headers: &str) -> Option<String> {
+    let mut stream = TcpStream::connect(cluster.urls[0].split('/').nth(2).unwrap()).unwrap();
+    let (from, to) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
+    let request = format!(
+        "PUT /v1/kv/{key} HTTP/1.0\r\nHost: localhost\r\nIdempotency-Key: {key}\r\n\
+         Chinwag-Session: {token}\r\nChinwag-Token-Age: 3\r\nChinwag-Checked: {from} {to}\r\n\
+         {more_headers}Content-Length: 3\r\n\r\nnew"
+    );
+    stream.write_all(request.as_bytes()).unwrap();
+
+    let response = read_to_string(stream).unwrap();
+    let body: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    body["code"].as_str().map(String::from)
+}
+
+#[test]
+fn checked_put_is_recorded_only_if_it_is_safe() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let token = cluster.ask(0, "PUT kv/seen", &[], "old").session;
+    cluster.ask(0, "PUT kv/unseen", &[], "old");
+
+    for (key, header, code) in [
+        ("seen", "", None),
+        ("unseen", "", Some("token_outdated")),
+        ("a", "Via: 1.1 proxy\r\n", Some("indirect_connection")),
+        ("b?ttl_ms=60000", "", Some("session_required")),
+        ("c", "If-None-Match: *\r\n", Some("session_required")),
+    ] {
+        assert_eq!(checked_put(&cluster, key, &token, header).as_deref(), code, "{key}");
+    }
+
+    let entries = json!([["seen", [{ "text": "new" }]], ["unseen", [{ "text": "old" }]]]);
+    assert_eq!(cluster.ask(0, "GET kv", &[], "").body["entries"], entries);
+}
+
+#[test]
+fn repetition_of_a_checked_put_has_the_same_age() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let token = cluster.ask(0, "GET kv/door", &[], "").session;
+    assert_eq!(checked_put(&cluster, "door", &token, ""), None);
+    let repeat = |more: &[(&str, &str)]| {
+        let same = [("Idempotency-Key", "door"), ("Chinwag-Session", &token)];
+        cluster.ask(0, "PUT kv/door", &[&same, more].concat(), "new").status
+    };
+    let age = ("Chinwag-Token-Age", "3");
+    let other_connection = format!("127.0.0.1:9 {}", cluster.urls[0].split('/').nth(2).unwrap());
+
+    assert_eq!(repeat(&[age]), 200);
+    assert_eq!(repeat(&[("Chinwag-Token-Age", "4")]), 422);
+    assert_eq!(repeat(&[age, ("Chinwag-Checked", &other_connection)]), 428);
 }
 
 #[test]
