@@ -8,7 +8,7 @@
 //! hide that some of its updates are lost. So a session checks each of its timestamps against the losses of
 //! the cluster, before it continues in a later timeline or beyond a gap.
 
-use crate::wire::{Claim, ClusterId, Codec, Losses, SessionError, SessionToken, TokenTime};
+use crate::wire::{Claim, ClusterId, Codec, Losses, SessionError, SessionToken, Signer, TokenTime};
 use chinwag_proto::{ClusterSecret, GAP_NUMBERS, Period, Refusal, Timeline, Timestamp};
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ pub(super) struct Trust {
     has_asked: bool,
     /// Why the last replica that answered cannot continue this session.
     refutation: Option<Refusal>,
+    signer: Signer,
 }
 
 /// A cluster, as its replies name it.
@@ -69,8 +70,8 @@ pub(super) enum Verdict {
 impl Trust {
     /// Forgets all tokens, for a session that begins again.
     pub fn restart(&mut self) {
-        let losses = std::mem::take(&mut self.losses);
-        *self = Self { issuer: self.issuer, heard_at: self.heard_at, losses, ..Self::default() };
+        let Self { issuer, heard_at, losses, signer, .. } = std::mem::take(self);
+        *self = Self { issuer, heard_at, losses, signer, ..Self::default() };
     }
 
     /// Admits the claims of a token to a session that has seen `seen`. After an error, nothing has changed.
@@ -85,7 +86,7 @@ impl Trust {
             return Err(SessionError::NotIssued);
         }
         if let Some(issuer) = self.issuer.filter(|issuer| issuer.secret.identity == identity) {
-            claims.iter().try_for_each(|claim| claim.verify(issuer.secret))?;
+            claims.iter().try_for_each(|claim| claim.verify(&self.signer, issuer.secret))?;
             if let [claim] = claims
                 && self.is_verified()
                 && claim.timeline() == issuer.timeline
@@ -207,7 +208,10 @@ impl Trust {
     fn judge(&self, issuer: Issuer, seen: &Timestamp) -> Verdict {
         let is_same_cluster =
             self.identity(seen).is_none_or(|identity| identity == issuer.secret.identity)
-                && self.unverified.iter().all(|claim| claim.verify(issuer.secret).is_ok());
+                && self
+                    .unverified
+                    .iter()
+                    .all(|claim| claim.verify(&self.signer, issuer.secret).is_ok());
         if !is_same_cluster {
             return Verdict::Refuted(Refusal::UnknownSession);
         }
@@ -329,8 +333,12 @@ impl Trust {
         time: TokenTime,
     ) -> SessionToken {
         if self.is_verified() {
-            let claim =
-                self.issuer.map_or_else(|| Claim::new(None, seen), |issuer| issuer.claim(seen));
+            let claim = match self.issuer {
+                Some(Issuer { secret, timeline }) => {
+                    Claim::signed_by(&self.signer, Some(secret), seen).in_timeline(timeline)
+                }
+                None => Claim::new(None, seen),
+            };
             return SessionToken::of(cluster, &[claim.in_period(period).at(time)]);
         }
         let mut claims = self.unverified.clone();

@@ -70,5 +70,5 @@ pub(crate) use fields::{Reader, Writer};
 pub(crate) use notification::PROGRESS_INTERVAL_MIN;
 pub(crate) use poll::{Cursor, PollError, PollResult};
 pub(crate) use position::{ResumePoint, digest};
-pub(crate) use signature::Signature;
+pub(crate) use signature::{Signature, Signer};
 pub use token::Claim;

@@ -2,7 +2,7 @@
 //!
 //! A token can be copied, and another session can continue after it. `session/trust.rs` verifies tokens.
 
-use crate::wire::{ClusterId, Codec, Reader, Signature, Writer, signature::sign};
+use crate::wire::{ClusterId, Codec, Reader, Signature, Signer, Writer};
 use chinwag_proto::{ClusterSecret, Period, Timeline, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
@@ -62,10 +62,19 @@ pub struct Claim {
 impl Claim {
     /// Signs a timestamp. Without a secret, the claim is valid only if it contains no updates.
     pub fn new(secret: Option<ClusterSecret>, ts: &Timestamp) -> Self {
+        Self::signed_by(&Signer::default(), secret, ts)
+    }
+
+    /// Does [`Claim::new`] with the signer of a session.
+    pub(crate) fn signed_by(
+        signer: &Signer,
+        secret: Option<ClusterSecret>,
+        ts: &Timestamp,
+    ) -> Self {
         let identity = secret.unwrap_or_default().identity;
         Self {
             identity,
-            signature: sign(secret, ts, None),
+            signature: secret.map_or(0, |secret| signer.sign(secret, ts)),
             timeline: Timeline::FIRST,
             period: 0,
             time: TokenTime::default(),
@@ -89,9 +98,12 @@ impl Claim {
     }
 
     /// Checks that the cluster with this secret has issued the claim.
-    pub fn verify(&self, secret: ClusterSecret) -> Result<(), SessionError> {
-        let issued = Self::new(Some(secret), &self.ts).in_timeline(self.timeline);
-        if *self == issued.in_period(self.period).at(self.time) {
+    pub(crate) fn verify(
+        &self,
+        signer: &Signer,
+        secret: ClusterSecret,
+    ) -> Result<(), SessionError> {
+        if self.identity == secret.identity && self.signature == signer.sign(secret, &self.ts) {
             Ok(())
         } else {
             Err(SessionError::NotIssued)
@@ -231,12 +243,19 @@ impl FromStr for SessionToken {
 
     fn from_str(text: &str) -> Result<Self, SessionError> {
         let digits = text.strip_prefix(TOKEN_PREFIX).unwrap_or("").as_bytes();
-        let byte = |pair: &[u8]| {
-            let text = std::str::from_utf8(pair).ok().filter(|pair| pair.len() == 2)?;
-            u8::from_str_radix(text, 16).ok()
+        let (pairs @ [_, ..], []) = digits.as_chunks() else { return Err(SessionError::NotAToken) };
+
+        let value = |digit: u8| match digit {
+            b'0'..=b'9' => Ok(digit - b'0'),
+            b'a'..=b'f' => Ok(digit - b'a' + 10),
+            b'A'..=b'F' => Ok(digit - b'A' + 10),
+            _ => Err(SessionError::NotAToken),
         };
-        let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();
-        bytes.filter(|bytes| !bytes.is_empty()).map(Self).ok_or(SessionError::NotAToken)
+        let mut bytes = Vec::with_capacity(pairs.len());
+        for &[high, low] in pairs {
+            bytes.push(value(high)? * 16 + value(low)?);
+        }
+        Ok(Self(bytes))
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::{
     protocol::{ErasedQuery, ErasedService, Replica},
     wire::{
-        Claim, Codec, Cursor, Notification, Position, SUBSCRIBERS_MAX, SessionError, Since,
+        Claim, Codec, Cursor, Notification, Position, SUBSCRIBERS_MAX, SessionError, Signer, Since,
         SubscribeError,
     },
 };
@@ -369,7 +369,8 @@ impl Issuer {
             Since::Session(token) => {
                 let claims = token.claims(codec)?;
                 for claim in &claims {
-                    claim.verify(self.secret.ok_or(SessionError::Unverified)?)?;
+                    claim
+                        .verify(&Signer::default(), self.secret.ok_or(SessionError::Unverified)?)?;
                     self.check_claim(claim)?;
                 }
                 Ok(Cursor::Session(Claim::merged(&claims, codec.membership.replicas.into())))
