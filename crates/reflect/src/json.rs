@@ -32,8 +32,10 @@ pub fn parse<T: DeserializeOwned + PartialEq + Serialize>(text: &[u8]) -> Result
     if tree_bytes(text) > TREE_BYTES_MAX.max(text.len() / 2 * size_of::<Value>()) {
         return Err("the JSON has too many objects and arrays: divide the request".into());
     }
-    let parsed = convert(serde_json::from_slice(text).map_err(|error| error.to_string())?)?;
-    check_json_fields(text, &parsed, |changed| convert(changed).ok())?;
+
+    let given: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+    let parsed = convert(given.clone())?;
+    check_json_fields(text, given, &parsed, |changed| convert(changed).ok())?;
     Ok(parsed)
 }
 

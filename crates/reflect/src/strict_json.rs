@@ -17,23 +17,27 @@ const EXPERIMENT_BYTES_MAX: usize = 1 << 20;
 /// The number of experiments that a request of any size gets.
 const EXPERIMENTS_MIN: usize = 4;
 
-/// Checks that `parsed`, which `parse` has made from `text`, reflects every field of this JSON.
+/// Checks that `parsed`, which `parse` has made from `text`, reflects every field of this JSON. `given` is
+/// the tree of `text`.
 ///
 /// Only fields that are missing when `parsed` is written again need an experiment, for example aliases. If a
 /// large request has too many of these, the first field of each name has priority, and the rest passes.
 /// The error names the field.
 pub fn check_json_fields<T: PartialEq + Serialize>(
     text: &[u8],
+    given: Value,
     parsed: &T,
     parse: impl Fn(Value) -> Option<T>,
 ) -> Result<(), String> {
     serde_json::from_slice::<UniqueFields>(text).map_err(|error| error.to_string())?;
-    let read = || serde_json::from_slice::<Value>(text).map_err(|error| error.to_string());
+
     let limit = (EXPERIMENT_BYTES_MAX / text.len()).max(EXPERIMENTS_MIN);
     let mut suspects = Suspects { limit, ..Suspects::default() };
-    suspects.find(&read()?, &serde_json::to_value(parsed).unwrap_or_default(), &mut Vec::new());
+    suspects.find(&given, &serde_json::to_value(parsed).unwrap_or_default(), &mut Vec::new());
+    drop(given);
+
     for pointer in suspects.first.iter().chain(&suspects.further).take(limit) {
-        let mut changed = read()?;
+        let mut changed: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         *changed.pointer_mut(pointer).expect("the field was found there") = json!([[], "\0", {}]);
         if parse(changed).as_ref() == Some(parsed) {
             return Err(format!("`{pointer}`: unknown field"));

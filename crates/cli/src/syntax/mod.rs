@@ -65,7 +65,8 @@ pub(crate) fn parse_json<T: Datum>(words: &[&str]) -> Result<T, String> {
     let error = match serde_json::from_str(text) {
         Ok(value) => {
             let parse = |json: serde_json::Value| serde_json::from_str(&json.to_string()).ok();
-            return check_json_fields(text.as_bytes(), &value, parse).map(|()| value);
+            let given = serde_json::from_str(text).map_err(|error| error.to_string())?;
+            return check_json_fields(text.as_bytes(), given, &value, parse).map(|()| value);
         }
         Err(error) => error,
     };
