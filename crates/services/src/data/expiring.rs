@@ -211,7 +211,8 @@ pub(crate) struct Deadlines<K: Key + Clone> {
 impl<K: Key + Datum> Deadlines<K> {
     /// Keeps the index on disk, beside the table with this name.
     pub fn add_to(&mut self, tables: &mut Tables<'_>, name: &str) {
-        tables.add(&format!("{name}.deadlines"), &mut self.rows);
+        // This runs after every batch of updates, and `format!` is several times slower.
+        tables.add(&[name, ".deadlines"].concat(), &mut self.rows);
     }
 
     /// Follows a change of the deadlines of a row.
