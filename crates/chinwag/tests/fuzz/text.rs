@@ -1,8 +1,15 @@
 //! Text files that operators and the users of the tools supply.
 
 use super::bounded;
-use chinwag::{Config, RequestId, services::Store};
-use chinwag_node::{pool::parse_idempotency_key, protocol::ServiceTable, transport::KeyRole};
+use chinwag::{
+    Config, RequestId,
+    services::{Store, StoreOp},
+};
+use chinwag_node::{
+    pool::parse_idempotency_key,
+    protocol::{ErasedOp, ServiceTable},
+    transport::KeyRole,
+};
 use chinwag_runtime::{http::Tokens, net::KeyRing};
 use chinwag_simulator::Plan;
 use std::{fs, path::Path};
@@ -56,7 +63,8 @@ pub fn api_token_seeds() -> Vec<Vec<u8>> {
 }
 
 pub fn idempotency_key(bytes: &[u8]) -> bool {
-    let Some(key) = decode(bytes, |text| parse_idempotency_key(text, "ann", &1, None).ok()) else {
+    let op = ErasedOp::new::<Store>(StoreOp::Delete("door".into()));
+    let Some(key) = decode(bytes, |text| parse_idempotency_key(text, "ann", &op, None).ok()) else {
         return false;
     };
     assert!(key.name.starts_with("ann\n") && key.number <= RequestId::KEY_NUMBER_MAX);

@@ -1,8 +1,9 @@
 //! Turns the text of an idempotency key, and the operation that it belongs to, into the key of a session.
 
-use crate::session::IdempotencyKey;
+use crate::{protocol::ErasedOp, session::IdempotencyKey};
 use chinwag_proto::RequestId;
 use chinwag_reflect::json;
+use chinwag_services::Store;
 use serde::Serialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -15,7 +16,7 @@ pub const KEY_LENGTH_MAX: usize = 255;
 pub fn parse_idempotency_key(
     text: &str,
     owner: &str,
-    op: &impl Serialize,
+    op: &ErasedOp,
     source: Option<&[u8]>,
 ) -> Result<IdempotencyKey, String> {
     if text.is_empty() || text.len() > KEY_LENGTH_MAX {
@@ -30,17 +31,28 @@ pub fn parse_idempotency_key(
     };
     // A header has no line breaks, so no key can stand for the key of another owner.
     let name = format!("{owner}\n{client}");
-    match digest(op, source) {
-        Ok(operation) => Ok(IdempotencyKey { name, number, operation, version: None }),
-        Err(error) => Err(format!("the operation cannot be written as JSON: {error}")),
-    }
+    Ok(IdempotencyKey { name, number, operation: digest(op, source)?, version: None })
 }
 
 /// Returns a digest that is equal for repetitions, and different for different operations.
+fn digest(op: &ErasedOp, source: Option<&[u8]>) -> Result<[u8; 32], String> {
+    // The operations of the store have no hash tables and no random defaults, so each has one encoding. It
+    // changes only with the version of the store, which the identifier of an update covers anyway.
+    if op.service().is::<Store>() {
+        let encoded =
+            op.encode().map_err(|error| format!("the operation cannot be encoded: {error}"))?;
+        return Ok(Sha256::digest(encoded).into());
+    }
+
+    json_digest(op, source)
+        .map_err(|error| format!("the operation cannot be written as JSON: {error}"))
+}
+
+/// Returns the digest of an operation of any service.
 ///
 /// The source alone is not enough, because a field can have a random default. The operation alone is not
 /// enough, because a `HashSet` is written in random order, and the order of a `Vec` counts.
-fn digest(op: &impl Serialize, source: Option<&[u8]>) -> serde_json::Result<[u8; 32]> {
+fn json_digest(op: &impl Serialize, source: Option<&[u8]>) -> serde_json::Result<[u8; 32]> {
     let written = json::write(op)?;
     let source = serde_json::from_slice::<Value>(source.unwrap_or(&written))?.to_string();
     let unordered = unordered_digest(&serde_json::from_slice(&written)?);
@@ -83,8 +95,21 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn digest_of_a_write_ignores_only_its_spelling() {
+        let of = |source: &str| {
+            let op = ErasedOp::new::<Store>(json::parse(source.as_bytes()).unwrap());
+            digest(&op, Some(source.as_bytes())).unwrap()
+        };
+        let first = of(r#"{"add":{"key":"a","amount":1}}"#);
+
+        assert_eq!(of(r#"{"add": {"amount": "1", "key": "a", "ttl_ms": null}}"#), first);
+        assert_ne!(of(r#"{"add":{"key":"a","amount":2}}"#), first);
+        assert_ne!(of(r#"{"add":{"key":"a","amount":1,"ttl_ms":0}}"#), first);
+    }
+
+    #[test]
     fn digest_ignores_only_layout_and_hash_order() {
-        let of = |op: Value, source: &str| digest(&op, Some(source.as_bytes())).unwrap();
+        let of = |op: Value, source: &str| json_digest(&op, Some(source.as_bytes())).unwrap();
         let first = of(json!({ "a": [1, 2], "id": 7 }), r#"{"a":[1,2]}"#);
 
         assert_eq!(of(json!({ "a": [2, 1], "id": 7 }), r#"{ "a": [1, 2] }"#), first, "a set");

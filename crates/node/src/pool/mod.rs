@@ -157,7 +157,7 @@ impl ApiRequest {
                 let is_repeatable =
                     is_repeatable || crate::seeded::SeededBug::KeyOmitsDependencies.is_active();
                 let reuse = reuse.unwrap_or_default();
-                is_repeatable.then(|| Operation::Keyed { client: key.client_id(), key, op, reuse })
+                is_repeatable.then_some(Operation::Keyed { key, op, reuse })
             }
         }
     }

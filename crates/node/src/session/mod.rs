@@ -241,8 +241,8 @@ impl Session {
                 requests.submit_request(&mut cx, id, Request::Query(query))?
             }
             Operation::Persistent(op) => requests.submit_persistent(&cx, id, op)?,
-            Operation::Keyed { key, client, op, reuse } => {
-                requests.submit_keyed(&mut cx, id, key, client, op, reuse)?;
+            Operation::Keyed { key, op, reuse } => {
+                requests.submit_keyed(&mut cx, id, key, op, reuse)?;
             }
             Operation::CatchUp(order, scope) => requests.submit_catch_up(&cx, id, order, scope)?,
             Operation::Synchronize => requests.submit_synchronize(&cx, id)?,

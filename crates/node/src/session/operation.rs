@@ -32,8 +32,6 @@ pub enum Operation {
     Keyed {
         /// The key, from which the session derives the identifier of the update.
         key: IdempotencyKey,
-        /// [`IdempotencyKey::client_id`], or the identifier that an encrypted channel derives from it.
-        client: ClientId,
         /// The operation of the service.
         op: ErasedOp,
         /// The default, unless the client has not asked for a new token first.
@@ -171,12 +169,6 @@ pub struct IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// Returns the client identifier that all updates with this name share.
-    pub fn client_id(&self) -> ClientId {
-        let name = Sha256::digest(&self.name);
-        ClientId(u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes")))
-    }
-
     /// Returns the identifier of the update with these dependencies, this period, this time, and this
     /// version of the service.
     ///
@@ -189,13 +181,17 @@ impl IdempotencyKey {
         time_ms: u64,
         version: u32,
     ) -> RequestId {
+        // All updates with this name share a client identifier.
         let name = Sha256::digest(&self.name);
+        let client =
+            ClientId(u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes")));
+
         let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
         digest.update(self.number.to_be_bytes());
         digest.update(version.to_be_bytes());
         #[cfg(feature = "mutants")]
         if crate::seeded::SeededBug::KeyOmitsDependencies.is_active() {
-            return RequestId::of_key(self.client_id(), self.number, digest.finalize().into());
+            return RequestId::of_key(client, self.number, digest.finalize().into());
         }
         digest.update(period.to_be_bytes());
         digest.update(time_ms.to_be_bytes());
@@ -204,7 +200,7 @@ impl IdempotencyKey {
             digest.update(origin.0.to_be_bytes());
             digest.update(count.to_be_bytes());
         }
-        RequestId::of_key(self.client_id(), self.number, digest.finalize().into())
+        RequestId::of_key(client, self.number, digest.finalize().into())
     }
 }
 

@@ -195,12 +195,7 @@ impl AsyncConnection {
         op: ErasedOp,
     ) -> Result<Acknowledged<ErasedOp>, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
-        let operation = Operation::Keyed {
-            key: key.clone(),
-            client: key.client_id(),
-            op,
-            reuse: Default::default(),
-        };
+        let operation = Operation::Keyed { key: key.clone(), op, reuse: Default::default() };
         self.execute(operation).await.map(acknowledgement)
     }
 

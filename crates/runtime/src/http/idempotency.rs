@@ -7,10 +7,10 @@ use axum::{
 };
 use chinwag_node::{
     pool::parse_idempotency_key,
+    protocol::ErasedOp,
     session::{IdempotencyKey, TokenReuse},
     wire::SessionToken,
 };
-use serde::Serialize;
 use std::net::SocketAddr;
 
 /// The header that identifies an update, so that its repetition has no effect.
@@ -29,7 +29,7 @@ const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forw
 pub fn key(
     headers: &HeaderMap,
     owner: &str,
-    op: &impl Serialize,
+    op: &ErasedOp,
     source: Option<&[u8]>,
 ) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(value) = headers.get(KEY) else { return Ok(None) };
@@ -98,9 +98,10 @@ mod tests {
 
     #[test]
     fn key_has_an_owner_and_a_number() {
+        let op = ErasedOp::new::<chinwag_services::Counter>(1);
         let of = |text: &str| {
             let headers = HeaderMap::from_iter([(KEY, text.parse().unwrap())]);
-            key(&headers, "ann", &1, None).ok().flatten().map(|key| (key.name, key.number))
+            key(&headers, "ann", &op, None).ok().flatten().map(|key| (key.name, key.number))
         };
         assert_eq!(of("a"), Some(("ann\na".into(), 0)));
         assert_eq!(of("a;n=2"), Some(("ann\na".into(), 2)));

@@ -123,9 +123,9 @@ impl Gateway {
             if request.tokens.is_empty() { TokenSource::None } else { TokenSource::Header };
         let request = match request.body.clone() {
             Body::Update { entry, key } => {
-                let parse = |text: String| parse_idempotency_key(&text, "", &entry, None);
-                let key = key.map(parse).transpose().expect("users send valid keys");
                 let op = entry.erased();
+                let parse = |text: String| parse_idempotency_key(&text, "", &op, None);
+                let key = key.map(parse).transpose().expect("users send valid keys");
                 let lacks_token =
                     key.is_some() && !connection.session.has_token_for(&op, request.reuse);
                 let tokens = if lacks_token { TokenSource::None } else { tokens };

@@ -297,7 +297,6 @@ impl Requests {
         cx: &mut Context<'_>,
         id: OperationId,
         key: IdempotencyKey,
-        client: ClientId,
         op: ErasedOp,
         reuse: TokenReuse,
     ) -> Result<(), ClientError> {
@@ -310,7 +309,7 @@ impl Requests {
         let time_ms = self.token_time.ms.saturating_add(reuse.age_ms.into());
         let version = key.version.unwrap_or(cx.setup.codec.service.version);
         let of_key = key.identifier(self.seen(), self.token_period, time_ms, version);
-        self.dispatcher.restart(RequestId { client, ..of_key }, self.seen().clone());
+        self.dispatcher.restart(of_key, self.seen().clone());
         self.own_id = Some(own_id);
         self.register(id, Kind::Plain, Some(cx.deadline()));
 

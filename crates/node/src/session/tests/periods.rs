@@ -103,17 +103,7 @@ fn keyed_update_has_the_period_of_its_token() {
     session.restart(START, ClientId(1));
     session.merge_token(&token).unwrap();
 
-    session
-        .submit(
-            START,
-            Operation::Keyed {
-                client: key.client_id(),
-                key,
-                op: add(1),
-                reuse: Default::default(),
-            },
-        )
-        .unwrap();
+    session.submit(START, Operation::Keyed { key, op: add(1), reuse: Default::default() }).unwrap();
     let mut sent = sent_updates(&mut session);
     refuse(&mut session, sent[0].id, 41);
     sent.extend(sent_updates(&mut session));
@@ -130,12 +120,7 @@ fn keyed_update_has_another_identifier_in_another_version() {
             IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], version: None };
         let mut session = session_in(7);
         session.setup.codec.service = op.service();
-        session
-            .submit(
-                START,
-                Operation::Keyed { client: key.client_id(), key, op, reuse: Default::default() },
-            )
-            .unwrap();
+        session.submit(START, Operation::Keyed { key, op, reuse: Default::default() }).unwrap();
         sent_updates(&mut session)[0].id
     };
     let of_store = ErasedOp::new::<Store>(StoreOp::Delete("key".into()));
