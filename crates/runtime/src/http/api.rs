@@ -13,18 +13,23 @@ use crate::{
     settings,
     telemetry::ApiMetrics,
 };
-use axum::{Router, routing::any_service};
+use axum::{
+    Router,
+    extract::{ConnectInfo, Request},
+    routing::any_service,
+};
 use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceTable};
 use hyper::server::conn::http1;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
-    io,
+    io, mem,
     net::{SocketAddr, TcpListener},
     sync::{Arc, atomic::AtomicBool},
     thread,
     time::Duration,
 };
 use tokio::{net::TcpSocket, runtime};
+use tower::ServiceExt;
 use tracing::{info, warn};
 
 /// Maximum number of open connections.
@@ -108,7 +113,8 @@ impl Api {
 
     /// Returns a router for the paths below `/v1`.
     pub(crate) fn router(&self) -> Router {
-        Router::new().route("/v1/{*path}", any_service(self.service.clone()))
+        let service = self.service.clone().map_request(without_outer_extensions);
+        Router::new().route("/v1/{*path}", any_service(service))
     }
 
     /// Returns a flag that is set whenever the API has taken a request of [`Settings::reload`].
@@ -171,6 +177,16 @@ impl Api {
     }
 }
 
+/// Keeps only the address of the client, because the routes must not see the path parameters of a router in
+/// which they are mounted.
+fn without_outer_extensions(mut request: Request) -> Request {
+    let outer = mem::take(request.extensions_mut());
+    if let Some(&from) = outer.get::<ConnectInfo<SocketAddr>>() {
+        request.extensions_mut().insert(from);
+    }
+    request
+}
+
 /// Reloads on a thread of its own, because reading a file can block. The thread ends with the credentials.
 fn reload_in_background(credentials: &Arc<Credentials>) -> io::Result<()> {
     let credentials = Arc::downgrade(credentials);
@@ -211,12 +227,10 @@ mod tests {
     use crate::http::{connections::Connections, middleware::BODY_BYTES_FREE};
     use axum::{
         body::Body,
-        extract::{ConnectInfo, Request},
         http::{StatusCode, header::RETRY_AFTER},
     };
     use chinwag_services::Store;
     use std::{fs, iter::from_fn};
-    use tower::ServiceExt;
 
     /// Returns an API without a cluster, and a request with a body of this size that needs none.
     fn api_and_request(bytes: usize) -> (Api, Request) {

@@ -62,16 +62,20 @@ pub fn wrap(routes: Router, api: &Arc<Sessions>) -> HttpService {
     HttpService::new(service)
 }
 
-/// Adds the headers that all responses have, and records the request in the metrics.
+/// Adds the headers of all responses, deletes the cookies of a lost session, and records the metrics.
 async fn finish_response(State(api): Api, request: Request, next: Next) -> Response {
     let began = Instant::now();
     let (method, route) = labels(&request);
     // The certificate says nothing about the server of a program that has mounted the router.
     let is_own = request.extensions().get::<Arc<Connection>>().is_some();
     let is_secure = is_own && api.credentials().tls().is_some() || seen::was_encrypted(&request);
+    let cookies = seen::cookies_in_use(request.headers());
 
     let mut response = next.run(request).await;
 
+    if response.status() == StatusCode::GONE {
+        seen::delete_cookies(response.headers_mut(), &cookies, api.cluster());
+    }
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.entry(SERVICE_VERSION).or_insert_with(|| versions::header(api.service()));
@@ -103,9 +107,7 @@ fn cors(origins: &[Origin]) -> Option<CorsLayer> {
 
 /// Authenticates a request, and counts its connection, its body and its response for its token.
 async fn admit(State(api): Api, mut request: Request, next: Next) -> Result<Response, Problem> {
-    // The routes must not see the path parameters of a router in which they are mounted.
-    let extensions = std::mem::take(request.extensions_mut());
-    let from = extensions.get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
+    let from = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
     let credentials = api.credentials();
     let rights =
         Rights::of(request.headers(), credentials.tokens().as_deref(), credentials.origins(), from);
@@ -115,7 +117,7 @@ async fn admit(State(api): Api, mut request: Request, next: Next) -> Result<Resp
     let Ok(rights) = rights else { return Ok(next.run(request).await) };
     let name = rights.owner();
 
-    if let Some(connection) = extensions.get::<Arc<Connection>>()
+    if let Some(connection) = request.extensions().get::<Arc<Connection>>()
         && !connection.try_assign(name)
     {
         return Err(Problem::overloaded(name, "open connections"));

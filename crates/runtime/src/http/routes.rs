@@ -7,10 +7,10 @@ use crate::http::{
     middleware::BODY_TIMEOUT,
     preconditions,
     problem::Problem,
-    seen::{self, Seen},
+    seen::Seen,
     sessions::{Api, Session, Sessions},
     store, strict,
-    versions::{self, ClientVersion},
+    versions::{self, ClientVersion, SERVICE_VERSION},
     watch::{Local, watch},
 };
 use axum::{
@@ -18,14 +18,14 @@ use axum::{
     body::{Body, Bytes, HttpBody},
     extract::{Request, State},
     http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts},
-    middleware::{from_fn, from_fn_with_state},
+    middleware::{Next, from_fn, from_fn_with_state},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
 use chinwag_node::{
     host::Subscriptions,
     pool::{ApiRequest, TokenSource, reveals_data},
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, validate},
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable, validate},
     session::{ClientError, IdempotencyKey, Output, Scope},
     wire::SessionError,
 };
@@ -58,30 +58,50 @@ pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> 
         let reason = "this path has no such method: see /v1/openapi.json";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", reason)
     };
-    let cluster = Arc::<str>::from(sessions.cluster());
     let service = sessions.service();
     let described = Arc::new(LazyLock::new(move || Bytes::from(description::of(service))));
-    Router::new()
+
+    let with_data = Router::new()
         .route("/v1/update", post(update))
         .route("/v1/query", post(query))
         .route("/v1/kv", get(store::entries).delete(store::delete_prefix))
         .route("/v1/kv/{*key}", get(store::read).put(store::write).delete(store::delete))
         .route("/v1/elements/{*key}", get(store::elements))
         .route("/v1/watch", get(watch).layer(Extension(subscriptions.map(Local::new))))
-        // The paths below have no data of the service.
-        .route_layer(from_fn_with_state(service, versions::check))
+        .route_layer(from_fn_with_state(service, check_input_and_version));
+    let without_data = Router::new()
         .route("/v1/session", get(renew_token))
         .route("/v1/replicas", get(replicas))
         .route(
             "/v1/openapi.json",
             get(|_: Rights| async move { document("application/json", (**described).clone()) }),
         )
+        .route_layer(from_fn(strict::refuse_unknown_input));
+    let page = data_page::files().route_layer(from_fn(strict::refuse_unknown_input));
+
+    with_data
+        .merge(without_data)
         .fallback(unknown)
         .method_not_allowed_fallback(method)
         .with_state(sessions)
-        .merge(data_page::files())
-        .route_layer(from_fn(strict::refuse_unknown_input))
-        .route_layer(from_fn_with_state(cluster, seen::delete_lost_cookies))
+        .merge(page)
+}
+
+/// Passes a valid request to its route with its [`ClientVersion`]. One layer makes both checks, because axum
+/// clones and boxes each layer for every request.
+async fn check_input_and_version(
+    State(service): State<&'static ServiceTable>,
+    mut request: Request,
+    next: Next,
+) -> Result {
+    strict::check(&mut request).await?;
+    let version = ClientVersion::of(service, &request)?;
+    let header = versions::header(version.table());
+    request.extensions_mut().insert(version);
+
+    let mut response = next.run(request).await;
+    response.headers_mut().insert(SERVICE_VERSION, header);
+    Ok(response)
 }
 
 fn document(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
@@ -267,7 +287,11 @@ async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Res
 /// Tells which replicas have applied everything that the session has seen.
 async fn replicas(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let session = api.begin(&rights).await?;
-    let seen = Seen::of(&headers, &session, api.cluster())?;
+    let mut seen = Seen::of(&headers, &session, api.cluster())?;
+    if !seen.is_nothing() {
+        seen = seen.with_token(session.token());
+    }
+
     let statuses = session.statuses(STATUS_TIMEOUT).await;
     if let Err(error @ (SessionError::NotIssued | SessionError::Lost)) =
         session.with_session(|session| session.check_tokens())

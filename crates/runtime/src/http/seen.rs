@@ -6,12 +6,11 @@
 use crate::http::{problem::Problem, sessions::Session};
 use axum::{
     body::Body,
-    extract::{Request, State},
+    extract::Request,
     http::{
-        HeaderMap, HeaderName, HeaderValue, StatusCode,
+        HeaderMap, HeaderName, HeaderValue,
         header::{CONTENT_TYPE, COOKIE, SET_COOKIE},
     },
-    middleware::Next,
     response::{IntoResponse, Response},
 };
 use chinwag_node::{
@@ -19,10 +18,7 @@ use chinwag_node::{
     wire::{SessionError, SessionToken},
 };
 use chinwag_services::Context;
-use std::{
-    hash::{BuildHasher, RandomState},
-    sync::Arc,
-};
+use std::hash::{BuildHasher, RandomState};
 
 /// The header with the session tokens, separated by commas.
 pub const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
@@ -32,6 +28,8 @@ const COOKIE_RULES: &str = "Path=/; HttpOnly; SameSite=Strict";
 
 /// The updates that a client has seen.
 pub struct Seen {
+    source: TokenSource,
+    /// The token for the response.
     token: Option<SessionToken>,
     /// The updates that the response reflects.
     context: Context,
@@ -65,22 +63,23 @@ impl Seen {
             }
             cookies = Some((prefix, names));
         }
-        let token = (!is_nothing).then(|| session.token());
-        Ok(Self { token, context: Context::default(), cookies })
+
+        let source = match cookies {
+            _ if is_nothing => TokenSource::None,
+            Some(_) => TokenSource::Cookie,
+            None => TokenSource::Header,
+        };
+        Ok(Self { source, token: None, context: Context::default(), cookies })
     }
 
     /// Returns whether the request had no valid session token.
     pub fn is_nothing(&self) -> bool {
-        self.token.is_none()
+        self.source == TokenSource::None
     }
 
     /// Returns where the request had its tokens.
     pub fn source(&self) -> TokenSource {
-        match (&self.token, &self.cookies) {
-            (None, _) => TokenSource::None,
-            (Some(_), Some(_)) => TokenSource::Cookie,
-            (Some(_), None) => TokenSource::Header,
-        }
+        self.source
     }
 
     /// Adds the token of the session, which covers the updates that the client sees with this response.
@@ -128,22 +127,20 @@ impl Seen {
     }
 }
 
-/// Deletes the session cookies of a request that gets status 410, because scripts cannot delete them.
-pub async fn delete_lost_cookies(
-    State(cluster): State<Arc<str>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let cookies: Vec<_> = request.headers().get_all(COOKIE).iter().cloned().collect();
-    let uses_cookies = !request.headers().contains_key(SESSION);
-    let mut response = next.run(request).await;
-    if uses_cookies && response.status() == StatusCode::GONE {
-        for (name, _) in session_cookies(&cookies, &cookie_prefix(&cluster)) {
-            let cookie = deletion(name).try_into().expect("the name was part of a header");
-            response.headers_mut().append(SET_COOKIE, cookie);
-        }
+/// Returns the cookies of a request, unless it has its session in the header.
+pub fn cookies_in_use(headers: &HeaderMap) -> Vec<HeaderValue> {
+    if headers.contains_key(SESSION) {
+        return Vec::new();
     }
-    response
+    headers.get_all(COOKIE).iter().cloned().collect()
+}
+
+/// Tells the browser to delete the session cookies among those of its request, because scripts cannot.
+pub fn delete_cookies(response: &mut HeaderMap, cookies: &[HeaderValue], cluster: &str) {
+    for (name, _) in session_cookies(cookies, &cookie_prefix(cluster)) {
+        let cookie = deletion(name).try_into().expect("the name was part of a header");
+        response.append(SET_COOKIE, cookie);
+    }
 }
 
 /// Returns whether a proxy or an outer server reports that the client has used TLS. A false report harms only

@@ -54,21 +54,27 @@ static ROUTES: LazyLock<BTreeMap<String, BTreeMap<String, Accepted>>> = LazyLock
 
 /// Returns the path as the description has it, such as `/v1/kv/{key}`.
 pub fn route_of(path: &str) -> Option<&'static str> {
-    ROUTES.keys().map(String::as_str).find(|template| match template.split_once('{') {
-        Some((prefix, _)) => path.starts_with(prefix),
+    ROUTES.keys().map(String::as_str).find(|template| match template.strip_suffix("{key}") {
+        Some(prefix) => path.starts_with(prefix),
         None => path == *template,
     })
 }
 
 /// Passes a request to its route only if the route obeys all of its input.
 pub async fn refuse_unknown_input(mut request: Request, next: Next) -> Result<Response, Problem> {
+    check(&mut request).await?;
+    Ok(next.run(request).await)
+}
+
+/// Checks that the route of a request obeys all of its input.
+pub async fn check(request: &mut Request) -> Result<(), Problem> {
     let described = route_of(request.uri().path()).map(|route| &ROUTES[route]);
     let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
     let accepted = match described.map(|methods| methods.get(method)) {
         None => &Accepted::default(),
         Some(Some(accepted)) => accepted,
         // The router answers with status 405.
-        Some(None) => return Ok(next.run(request).await),
+        Some(None) => return Ok(()),
     };
     accepted
         .check_parameters(request.uri().query().unwrap_or_default())
@@ -82,7 +88,7 @@ pub async fn refuse_unknown_input(mut request: Request, next: Next) -> Result<Re
             return Err(Problem::invalid("this request takes no body: see /v1/openapi.json"));
         }
     }
-    Ok(next.run(request).await)
+    Ok(())
 }
 
 /// The input that one route obeys.

@@ -3,10 +3,8 @@
 
 use crate::http::{problem::Problem, routes::Result};
 use axum::{
-    extract::{Request, State},
+    extract::Request,
     http::{HeaderName, HeaderValue, StatusCode},
-    middleware::Next,
-    response::Response,
 };
 use chinwag_node::{
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
@@ -37,20 +35,6 @@ pub fn header(service: &ServiceTable) -> HeaderValue {
     name(service).try_into().expect("a version is plain text")
 }
 
-/// Passes a request to its route with its [`ClientVersion`], if the service can read this version.
-pub async fn check(
-    State(service): State<&'static ServiceTable>,
-    mut request: Request,
-    next: Next,
-) -> Result {
-    let version = ClientVersion::of(service, &request)?;
-    let written = header(version.table());
-    request.extensions_mut().insert(version);
-    let mut response: Response = next.run(request).await;
-    response.headers_mut().insert(SERVICE_VERSION, written);
-    Ok(response)
-}
-
 /// The version of a client, with the migrations between it and the version of the server.
 #[derive(Clone)]
 pub struct ClientVersion {
@@ -61,7 +45,8 @@ pub struct ClientVersion {
 }
 
 impl ClientVersion {
-    fn of(service: &'static ServiceTable, request: &Request) -> Result<Self> {
+    /// Returns the version of a request, if the service can read it.
+    pub fn of(service: &'static ServiceTable, request: &Request) -> Result<Self> {
         let headers = request.headers().get_all(SERVICE_VERSION).iter();
         let pairs = request.uri().query().unwrap_or_default().split('&');
         let mut all = headers
