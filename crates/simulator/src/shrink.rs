@@ -86,7 +86,7 @@ impl Shrinker {
     }
 
     fn settings(&mut self) {
-        const SIMPLER: [(&str, u64); 18] = [
+        const SIMPLER: [(&str, u64); 19] = [
             ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
