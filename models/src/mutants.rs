@@ -396,6 +396,22 @@ pub const BUGS: &[Bug] = bugs! {
     "merges a second record into one change of a batch", "the changes share their timestamps",
         {} on Store(StoreBug::MergesFirstChange) => killed("batches-sent-twice", "a batch takes effect whole or not at all");
 
+    // ---- checked updates ----
+    "raises the dependencies of a put", "the replica knows best what to replace",
+        {} on Store(StoreBug::RaisesDependencies) => killed("checked-retry", "replicas with equal timestamps have equal values");
+    "replaces values with each record of a put", "then all replicas remove the same values",
+        {} on Store(StoreBug::ReplacesWithEachRecord) => killed("checked-retry", "puts leave a value");
+    "makes each attempt of a put a new update", "a put is idempotent",
+        {} on Client(ClientBug::RetriesWithNewNumber) => killed("checked-delete", "a deleted value never returns");
+    "renews a put after a late refusal", "a refused update has no effect",
+        {} on Store(StoreBug::RenewsAfterLateRefusal) => killed("checked-retry", "replicas with equal timestamps have equal values");
+    "skips the check of a put", "a busy session is up to date",
+        {} on Store(StoreBug::SkipsCheck) => killed("checked", "a checked update replaces the values of its replica");
+    "checks only the first copy of a put", "every further copy follows a timeout",
+        {} on Store(StoreBug::ChecksOnlyFirstCopy) => killed("checked-overload", "a checked update replaces the values of its replica");
+    "ignores the value timestamp of a reply", "it only saves a later round trip",
+        {} on Store(StoreBug::IgnoresValueTimestamp) => killed("checked-read", "a client reads no value from before its checked update");
+
     // ---- readers ----
     "never tells a reader that it is too old", "the log has all records that anyone lacks",
         { is_too_old: |_, _| false } => killed("reader-crash", "gossip terminates");

@@ -39,7 +39,7 @@ LATE_METRICS = ["api_requests", "api_request_seconds", "dropped", "peer_in_fligh
 TOPICS = {"sessions": "Sessions", "causality": "Causal order", "convergence": "Convergence",
           "bookkeeping": "Timestamps and logs", "fields": "Durable state", "ordered": "Ordered updates",
           "changes": "Changes of the members", "absences": "Long absences", "store": "The store",
-          "subscriptions": "Subscriptions", "step_properties": "Single steps"}
+          "checked": "Checked updates", "subscriptions": "Subscriptions", "step_properties": "Single steps"}
 
 # The properties without a predicate in these files.
 OF_RUNS = {

@@ -174,6 +174,7 @@ pub enum ServiceKind {
     ///   `g` is Bob's guarded write.
     /// - `c` creates a key, and `v` replaces the version of the first update.
     /// - `w` writes two keys, `W` does so if they are absent, `P` if they are present, and `d` deletes them.
+    /// - `x` puts a key, `X` deletes it, and `y` puts another one.
     Store(&'static str),
 }
 
@@ -305,6 +306,12 @@ impl Service for Application {
                 map.merge_duplicate(update.with_op(op))
             }
             (Value::Store(store), Payload::Store(own)) => {
+                if own.bug == Some(StoreBug::ReplacesWithEachRecord) {
+                    // Under the identifier of the update, the deletion would remove its own value too.
+                    let id = RequestId::in_model(u64::MAX, 0);
+                    let deletion = StoreOp::Delete(own.op.key().into());
+                    store.apply(AppliedUpdate { id, ..update.with_op(&deletion) });
+                }
                 store.merge_duplicate(update.with_op(&own.repeated()))
             }
             _ => {}
@@ -355,6 +362,25 @@ impl Service for Application {
         let Value::Store(store) = &self.value else { return None };
         let update = StoreUpdate { op: store.expiry(now_ms)?, bug: None };
         Some(Op { tag: FENCE, payload: Payload::Store(update) })
+    }
+
+    fn may_set_deadline(op: &Op) -> bool {
+        match &op.payload {
+            Payload::Register(op) | Payload::Store(StoreUpdate { op, .. }) => {
+                Store::may_set_deadline(op)
+            }
+            _ => false,
+        }
+    }
+
+    fn has_seen_enough(&self, op: &Op, prev: &Timestamp) -> bool {
+        match (&self.value, &op.payload) {
+            (Value::Registers(store), Payload::Register(op))
+            | (Value::Store(store), Payload::Store(StoreUpdate { op, .. })) => {
+                store.has_seen_enough(op, prev)
+            }
+            _ => false,
+        }
     }
 
     fn declined(op: &Op) -> Option<Op> {

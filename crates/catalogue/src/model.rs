@@ -120,7 +120,7 @@ pub enum Family {
     Immediate,
     /// Ordered updates while a minority of the replicas stays down.
     Outage,
-    /// The store with ticks, leases, conditions and batches.
+    /// The store with ticks, leases, conditions, batches and checked updates.
     Store,
     /// Subscriptions, `Service::settled` and held replies.
     Observed,
@@ -140,7 +140,7 @@ impl Family {
             Self::Forced => "forced updates",
             Self::Immediate => "immediate updates",
             Self::Outage => "a minority stays down",
-            Self::Store => "expiry, leases, batches",
+            Self::Store => "the store",
             Self::Observed => "feed, settled, held replies",
             Self::Pairs => "pairs of features",
         }
@@ -220,6 +220,9 @@ pub struct Model {
     pub limits: Limits,
     /// The service.
     pub service: ServiceKind,
+    /// Whether each update asks for a check, as in a busy session of the store. Not for models with changes
+    /// of the members, held replies or restarts of clients, whose steps attach no headers.
+    pub checks_updates: bool,
     /// Does the last client claim, from the start, to have seen the first update of `rm0`?
     pub forges_dependencies: bool,
     /// Whether each single step is checked, too. With a seeded bug that violates another property, the search
@@ -280,6 +283,7 @@ pub const DEFAULTS: Model = Model {
     records_per_gossip_max: usize::MAX,
     limits: Limits::STANDARD,
     service: ServiceKind::Transcript,
+    checks_updates: false,
     forges_dependencies: false,
     step_properties: true,
     trials: false,
@@ -542,6 +546,7 @@ impl Model {
             seen,
             op: operation(self.service, bug),
             keeps_history: self.histories,
+            checks_updates: self.checks_updates,
             gives_up: self.gives_up || !self.outage.is_empty(),
             driver,
             step_properties: self.step_properties,

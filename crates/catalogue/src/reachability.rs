@@ -39,6 +39,9 @@ const KEY_EXPIRES: &str = "a key expires";
 const DECLINED: &str = "the store declines an update";
 const WAITS_FOR_LOCK: &str = "a client waits for a lock";
 const BATCH: &str = "a batch of two changes is applied";
+const ONE_TRIP: &str = "a checked update takes one round trip";
+const TWO_TRIPS: &str = "a checked update takes two round trips";
+const VALUE_STAYS: &str = "a value stays after a checked update times out";
 
 /// Groups of models, each with the witnesses that all of its models must show.
 pub const REQUIRED: &[(&[&str], &[&str])] = &[
@@ -151,6 +154,14 @@ pub const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["batches"], &[BATCH, DECLINED, ORDERS_DIFFER]),
     (&["batches-sent-twice"], &[BATCH, RECORDED_TWICE]),
     (&["replacing-write"], &[RECORDED_TWICE]),
+    (&["checked"], &[ONE_TRIP, TWO_TRIPS, UPDATE_WAITS]),
+    (
+        &["checked-retry", "checked-delete", "checked-three-calls"],
+        &[TWO_TRIPS, VALUE_STAYS, RECORDED_TWICE],
+    ),
+    (&["checked-loss"], &[ONE_TRIP, TWO_TRIPS]),
+    (&["checked-overload"], &[TWO_TRIPS, VALUE_STAYS]),
+    (&["checked-read"], &[ONE_TRIP, TWO_TRIPS, OWN_WRITES]),
     (&["periods-absent"], &[]),
     (&["periods-decisions"], &[EXPIRED, IDENTIFIER_DROPPED]),
     (&["expiry-twice"], &[KEY_EXPIRES]),

@@ -25,7 +25,7 @@ pub const PRESENCE: &str = "presence";
 /// The key of the lock.
 pub const LOCK: &str = "lock";
 
-/// A key whose text is always the same, so that only its version shows a write.
+/// A key to which conditional batches always write the same text, so that only its version shows a write.
 pub const SETTING: &str = "setting";
 
 /// Two keys that every update changes together.
@@ -55,6 +55,9 @@ impl StoreUpdate {
         let op = match letter {
             b'e' => write(PRESENCE, &name(tag), ttl_ms),
             b'p' => write(PRESENCE, &name(tag), None),
+            b'x' => StoreOp::Put { key: PRESENCE.into(), value: name(tag) },
+            b'y' => StoreOp::Put { key: SETTING.into(), value: name(tag) },
+            b'X' => StoreOp::Delete(PRESENCE.into()),
             b'A' => lock("ann", None),
             b'B' => lock("bob", None),
             b'a' => lock("ann", Some(1)),

@@ -9,8 +9,8 @@ use crate::{
     },
     model::{ExpectedVerdict, Model, NetworkModel, Restart},
     node::{
-        ClientNode, ClientNodeState, MemberState, MembershipEvent, Node, NodeState, Outgoing,
-        ReplicaNode, ReplicaNodeState,
+        ClientNode, ClientNodeState, Header, MemberState, MembershipEvent, Node, NodeState,
+        Outgoing, ReplicaNode, ReplicaNodeState,
     },
     properties::{Kind, MAJORITY_PROGRESS, PROPERTIES, Property, Scope},
     view::{Constants, View},
@@ -250,12 +250,13 @@ impl engine::System for System {
     /// This follows from monotonicity: logged, learnt, finished and reported updates stay so. Data that a
     /// crash can take is checked when it leaves a replica. `check_dead` tests this for every step.
     fn is_dead(&self, node: usize, local: &NodeState, src: usize, message: &Self::Message) -> bool {
+        let (_, inner) = Header::split(message);
         let spent = match (&self.nodes[node], local) {
             (Node::Replica(actor), NodeState::Replica(local)) => {
-                is_dead_at_replica(actor, local, src, message)
+                is_dead_at_replica(actor, local, src, &inner)
             }
             (_, NodeState::Client(local)) => {
-                is_dead_at_client(local, src - src.min(self.replicas()), message)
+                is_dead_at_client(local, src - src.min(self.replicas()), &inner)
             }
             _ => unreachable!("a party's state has the party's kind"),
         };
@@ -266,7 +267,8 @@ impl engine::System for System {
         let NodeState::Client(client) = local else {
             return self.model.changes.prompt_votes && matches!(message, Message::Sequencing(_));
         };
-        match message {
+        let (_, inner) = Header::split(message);
+        match &*inner {
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
                 client.state.in_flight.contains_key(&id.serial.number)
             }
@@ -379,7 +381,8 @@ impl engine::System for System {
     }
 
     fn message_kind(&self, message: &Self::Message) -> &'static str {
-        message.kind()
+        let (_, inner) = Header::split(message);
+        inner.kind()
     }
 
     fn event_kind(&self, event: &NodeEvent) -> &'static str {

@@ -35,7 +35,7 @@ pub enum DriverMutation {
     RepliesBeforeVote,
     /// The driver ignores one kind of effect.
     Drops(EffectKind),
-    /// The store mishandles durations, conditions or batches.
+    /// The store mishandles durations, conditions, batches or checked updates.
     Store(StoreBug),
 }
 

@@ -27,4 +27,16 @@ pub enum StoreBug {
     AppliesFirstChange,
     /// Only the first change of a batch learns of a further record of its update.
     MergesFirstChange,
+    /// A replica adds its value timestamp to the dependencies of an update, and the first record counts.
+    RaisesDependencies,
+    /// A replica raises the dependencies, and each record of an update replaces the values that it covers.
+    ReplacesWithEachRecord,
+    /// A replica records a checked update without the check.
+    SkipsCheck,
+    /// A client gives an update new dependencies although it has sent a retry.
+    RenewsAfterLateRefusal,
+    /// A client asks for no check after a full replica has refused the only copy.
+    ChecksOnlyFirstCopy,
+    /// A client does not merge the value timestamp in the reply to an update.
+    IgnoresValueTimestamp,
 }

@@ -1,9 +1,10 @@
-//! The models of the store: keys that expire, leases, conditions and batches.
+//! The models of the store: keys that expire, leases, conditions, batches and checked updates.
 
 use crate::{
     changes::{Changes, GroupChange::EndPeriod},
-    model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
+    model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind},
 };
+use chinwag_proto::Limits;
 
 /// Both replicas can remove the key, and neither needs the other for that.
 pub const EXPIRY: Model = Model {
@@ -203,4 +204,88 @@ pub const CONDITIONS: Model = Model {
     service: ServiceKind::Store("cPW"),
     expected_size: (1_027, 18),
     ..VERSIONS
+};
+
+/// The second put of the first client can pass its check, or meet the value of the other client.
+pub const CHECKED: Model = Model {
+    name: "checked",
+    purpose: "three checked puts of one key, each at any replica",
+    scripts: &["uu", "u"],
+    service: ServiceKind::Store("xxx"),
+    checks_updates: true,
+    pulls: false,
+    relays: false,
+    eager: true,
+    expected_size: (7_018, 22),
+    ..DEFAULTS
+};
+
+/// The two replicas can record the two puts in opposite orders.
+pub const CHECKED_RETRY: Model = Model {
+    name: "checked-retry",
+    purpose: "two checked puts that can both time out, with late refusals",
+    scripts: &["u", "u"],
+    service: ServiceKind::Store("xx"),
+    replica_choice: ReplicaChoice::Home(&[0, 0]),
+    retries: 1,
+    eager: false,
+    expected_size: (142_192, 32),
+    ..CHECKED
+};
+
+/// The deletion can cover only one of the two records of the put.
+pub const CHECKED_DELETE: Model = Model {
+    name: "checked-delete",
+    purpose: "a checked put and a checked deletion that can both time out",
+    service: ServiceKind::Store("xX"),
+    expected_size: (121_156, 32),
+    ..CHECKED_RETRY
+};
+
+/// The put of the second client can come before the deletion, after it, or both.
+pub const CHECKED_THREE_CALLS: Model = Model {
+    name: "checked-three-calls",
+    purpose: "two checked puts and a checked deletion, with two timeouts",
+    scripts: &["uu", "u"],
+    service: ServiceKind::Store("xXx"),
+    expected_size: (3_842_699, 41),
+    ..CHECKED_RETRY
+};
+
+/// The clients time out only after the last loss.
+pub const CHECKED_LOSS: Model = Model {
+    name: "checked-loss",
+    purpose: "two checked puts and a checked deletion, while any message can be lost",
+    network: NetworkModel::Lossy,
+    retries: 0,
+    expected_size: (25_261, 27),
+    ..CHECKED_THREE_CALLS
+};
+
+/// The second replica refuses the second put until it has the first one.
+pub const CHECKED_OVERLOAD: Model = Model {
+    name: "checked-overload",
+    purpose: "checked puts of two keys, one of which a full replica refuses",
+    scripts: &["uu", "u"],
+    service: ServiceKind::Store("yxx"),
+    replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
+    limits: Limits { pending_updates: 0, ..Limits::STANDARD },
+    expected_size: (61_801, 27),
+    ..CHECKED_RETRY
+};
+
+/// The last replica can get the put and the second deletion, which has not seen it, before the first
+/// deletion. The query of the first client only makes the second replica pull its updates.
+pub const CHECKED_READ: Model = Model {
+    name: "checked-read",
+    purpose: "a checked deletion of a key that is deleted already, and a read at a third replica",
+    replicas: 3,
+    scripts: &["uuq", "uq"],
+    service: ServiceKind::Store("xXX"),
+    replica_choice: ReplicaChoice::Route(&[&[0, 0, 1], &[1, 2]]),
+    late_gossip: true,
+    pulls: true,
+    records_per_gossip_max: 1,
+    expected_size: (117, 13),
+    ..CHECKED
 };

@@ -1,6 +1,6 @@
 //! A client of a model: the protocol's front end, its script and its ghost state.
 
-use super::{Outgoing, client_step::ClientStep, panics, violation};
+use super::{CheckedCall, Outgoing, client_step::ClientStep, panics, violation};
 use crate::{
     application::{Answer, Application, Operations, Tag, Tags},
     dead_messages::is_answered,
@@ -11,6 +11,7 @@ use chinwag_proto::{
     Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message,
     Refusal, ReplicaId, Request, RequestId, Sender, Steps, Timestamp,
 };
+use std::collections::BTreeMap;
 
 /// The next action of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +53,8 @@ pub struct ClientNode {
     /// Whether the client gives up after some repetitions, because the updates that it has seen may be
     /// lost.
     pub gives_up: bool,
+    /// Whether each update asks for a check.
+    pub checks_updates: bool,
     /// Which requests of the protocol the driver ignores.
     pub driver: DriverMutation,
     /// Is each step checked by itself?
@@ -100,6 +103,8 @@ pub enum ClientEvent {
 pub struct ClientNodeState {
     /// The state of the protocol.
     pub state: FrontEndState<Application>,
+    /// The checked updates that the client has sent.
+    pub checked_calls: BTreeMap<Tag, CheckedCall>,
     /// The next line of the script.
     pub script_position: usize,
     /// Retries left.
@@ -143,6 +148,7 @@ impl ClientNode {
     pub fn start(&self) -> (ClientNodeState, Vec<Outgoing>) {
         let mut local = ClientNodeState {
             state: self.node.start(self.seen.clone()),
+            checked_calls: BTreeMap::new(),
             script_position: 0,
             retries: self.retries,
             restarts: 0,
@@ -445,7 +451,7 @@ fn told_in(body: &[u8]) -> Tags {
 }
 
 /// The update that a request asks for.
-fn tag(request: &Request<Application>) -> Option<Tag> {
+pub(super) fn tag(request: &Request<Application>) -> Option<Tag> {
     match request {
         Request::Update(op) | Request::Independent(op) => Some(op.tag),
         Request::Query(()) | Request::Tell { .. } => None,

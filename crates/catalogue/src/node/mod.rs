@@ -6,6 +6,7 @@
 
 mod absences;
 mod changes;
+mod checked;
 mod client;
 mod client_step;
 mod clock;
@@ -21,6 +22,7 @@ mod trials;
 pub(crate) mod vote_step;
 
 pub use changes::{ChangeRole, ChangeState, Goal};
+pub use checked::{CheckedCall, Header};
 pub use client::{
     ClientAction, ClientEvent, ClientNode, ClientNodeState, Dependencies, ObservedAnswer,
 };
@@ -60,7 +62,8 @@ impl Node {
         match self {
             Node::Replica(manager) => (NodeState::Replica(manager.start()), Vec::new()),
             Node::Client(client) => {
-                let (local, sends) = client.start();
+                let (mut local, mut sends) = client.start();
+                client.attach_headers(&mut local, &mut sends);
                 (NodeState::Client(local), sends)
             }
         }
@@ -70,11 +73,11 @@ impl Node {
     pub fn step(&self, local: &NodeState, input: Input<Application>) -> (NodeState, Vec<Outgoing>) {
         match (self, local) {
             (Node::Replica(manager), NodeState::Replica(local)) => {
-                let (next, sends) = manager.step(local, input);
+                let (next, sends) = manager.step_with_headers(local, input);
                 (NodeState::Replica(next), sends)
             }
             (Node::Client(client), NodeState::Client(local)) => {
-                let (next, sends) = client.step(local, input);
+                let (next, sends) = client.step_with_headers(local, input);
                 (NodeState::Client(next), sends)
             }
             _ => unreachable!("a party's state has the party's kind"),

@@ -8,6 +8,7 @@ pub mod absences;
 mod bookkeeping;
 mod causality;
 pub mod changes;
+pub mod checked;
 mod convergence;
 pub mod fields;
 pub mod ordered;
@@ -157,6 +158,10 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Node "a restore keeps its backup and reuses no number"                                => step_properties::restores_are_safe;
     Always Node "each durable field agrees with the records"                                     => fields::agree_with_records;
     Always Node "a batch takes effect whole or not at all"                                       => store::batches_are_atomic;
+    Always Pair "a checked update replaces the values of its replica"                            => checked::replaces_values;
+    Always Node "a client reads no value from before its checked update"                         => checked::reads_no_earlier_value;
+    Always Node "a deleted value never returns"                                                  => checked::deleted_values_never_return;
+    Always Node "puts leave a value"                                                             => checked::puts_leave_a_value;
     Always Node "each request gets the correct reply"                                            => step_properties::replies_are_correct;
     Always Idle "idle replicas are equal"                                                        => convergence::idle_is_equal;
     Always End  "every update is eventually applied everywhere"                                  => convergence::all_applied_everywhere;
@@ -213,6 +218,9 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Node "a client waits for a lock"                                                      => store::a_client_waits_for_a_lock;
     Sometimes Node "the store declines an update"                                                   => store::an_update_is_declined;
     Sometimes Node "a batch of two changes is applied"                                              => store::a_batch_is_applied;
+    Sometimes Node "a checked update takes one round trip"                                          => checked::takes_one_trip;
+    Sometimes Node "a checked update takes two round trips"                                         => checked::takes_two_trips;
+    Sometimes Pair "a value stays after a checked update times out"                                 => checked::a_value_stays_after_a_timeout;
     Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };
 

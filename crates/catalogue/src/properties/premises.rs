@@ -118,6 +118,17 @@ pub const PREMISES: &[(Premise, &[&str])] = &[
         Premise::Witness("a batch of two changes is applied"),
         &["a batch takes effect whole or not at all"],
     ),
+    (
+        Premise::Witness("a checked update takes two round trips"),
+        &[
+            "a checked update replaces the values of its replica",
+            "a client reads no value from before its checked update",
+        ],
+    ),
+    (
+        Premise::Witness("a value stays after a checked update times out"),
+        &["a deleted value never returns", "puts leave a value"],
+    ),
     (Premise::Action("lost"), &["a majority makes progress while a minority stays down"]),
     (
         Premise::Witness("an immediate update is applied at two replicas"),

@@ -200,7 +200,7 @@ fn may_end(view: &View<'_>, later: &Record, write: &Record) -> bool {
 }
 
 /// Returns the records of the updates of the store that a replica has applied.
-fn applied(m: &ReplicaNodeState) -> impl Iterator<Item = &Record> {
+pub(super) fn applied(m: &ReplicaNodeState) -> impl Iterator<Item = &Record> {
     m.records().filter(|r| operation(r).is_some() && m.order().contains(&r.update.op.tag))
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn operation(record: &Record) -> Option<&StoreOp> {
     record.update.op.of_store()
 }
 
-fn texts_at(m: &ReplicaNodeState, key: &str) -> Vec<String> {
+pub(super) fn texts_at(m: &ReplicaNodeState, key: &str) -> Vec<String> {
     store(m).map(|store| texts(store, key)).unwrap_or_default()
 }
 

@@ -83,6 +83,7 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
     let singles = [&causal[..], &[swap(None, Some("x")), swap(Some("x"), None)]].concat();
     let in_turn = steps(&singles, &[Step::Next]);
     let any = steps(&singles, &[Step::Next, Step::Concurrent, Step::RecordedTwice]);
+    start.search(&[&any, &any], &Run::check_has_seen_enough)?;
     start.search(&[&any, &any], &|run| run.check_decisions(&[]))?;
 
     let pairs = extended(&causal, &causal);
@@ -231,6 +232,8 @@ fn check_small_steps(mut start: Run, causal: &[StoreOp]) -> Result<(), String> {
     let mut first = steps(&deletions, &[Step::Next, Step::Concurrent, Step::FoldPast]);
     first.extend([Step::Collect, Step::Expiry(60_000)]);
     let later = [&steps(causal, &[Step::Next])[..], &first].concat();
+    counter.search(&[&first], &Run::check_has_seen_enough)?;
+    start.search(&[&first], &Run::check_has_seen_enough)?;
     counter.search(&[&first, &first], &Run::check_collection)?;
     start.search(&[&first[..6], &later], &Run::check_collection)
 }
@@ -402,6 +405,31 @@ impl Run {
             let is_forced = [asked.order(), decided.order()] == [Order::Forced; 2];
             let is_reported = Store::refusal(&decided.op).is_some() == (decided != asked);
             ensure!(is_forced && is_reported, "does not order or report {:?}", decided.op);
+        }
+        Ok(())
+    }
+
+    /// Tries each kind of change with fewer dependencies. If it has seen enough, it must have the same result
+    /// as with all of them.
+    fn check_has_seen_enough(&self) -> Result<(), String> {
+        let both_keys = batch(vec![write("b", "y", None), write(KEY, "y", None)]);
+        let in_context = both_keys.clone().with_context(Context::of(self.seen.clone()));
+        let ops = [causal_changes(), vec![both_keys, in_context, StoreOp::DeleteAll]].concat();
+
+        let items_after = |op, prev: &Timestamp| {
+            let id = RequestId::in_model(1, 0);
+            let ts = &prev.with(ReplicaId(self.records), 1);
+            let mut store = self.store.clone();
+            store.apply(AppliedUpdate { op, id, prev, ts, time_ms: 100 });
+            store.answer(&StoreQuery::Scan(Page::default()))
+        };
+
+        for (missed, _) in self.seen.entries().filter(|(_, count)| *count > 0) {
+            let prev = self.seen.with(missed, 0);
+            for op in ops.iter().filter(|op| self.store.has_seen_enough(op, &prev)) {
+                let is_same = items_after(op, &prev) == items_after(op, &self.seen);
+                ensure!(is_same, "claims that {op:?} has seen enough with {prev:?}");
+            }
         }
         Ok(())
     }

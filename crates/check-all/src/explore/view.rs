@@ -61,7 +61,7 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, view: &View
         "texts": view.texts,
         "last": describe_last_steps(system, trace, last),
         "parties": nodes.map(|(i, (was, is))| node_view(&names[i], was, is)).collect::<Vec<_>>(),
-        "messages": messages(&before.in_flight, &after.in_flight, &names),
+        "messages": messages(system, &before.in_flight, &after.in_flight, &names),
         "choices": choices.map(|(i, choice)| step(system, i, choice, &names)).collect::<Vec<_>>(),
         "found": view.property.map(|property| property.name),
         "violated": property_names(violated),
@@ -128,9 +128,9 @@ fn node_view(name: &str, before: &NodeState, after: &NodeState) -> Value {
 type Envelopes = [Envelope<Message<Application>>];
 
 /// Lists the messages in flight and those that have just left the network. New ones are marked.
-fn messages(before: &Envelopes, after: &Envelopes, names: &[String]) -> Value {
+fn messages(system: &System, before: &Envelopes, after: &Envelopes, names: &[String]) -> Value {
     let row = |envelope: &Envelope<_>, mark: &str| {
-        let kind = Message::kind(&envelope.message);
+        let kind = system.message_kind(&envelope.message);
         json!({ "text": explain::describe_envelope(envelope, names), "kind": kind, "mark": mark })
     };
     let mut old: Vec<_> = before.iter().collect();
@@ -147,7 +147,9 @@ fn messages(before: &Envelopes, after: &Envelopes, names: &[String]) -> Value {
 /// Describes a possible step and its group.
 fn step(system: &System, number: usize, choice: &Choice, names: &[String]) -> Value {
     let (kind, actor) = match &choice.action {
-        Action::Deliver { envelope, node } => (envelope.message.kind().to_owned(), *node),
+        Action::Deliver { envelope, node } => {
+            (system.message_kind(&envelope.message).to_owned(), *node)
+        }
         Action::Fire { node, event } => (system.event_kind(event).to_owned(), *node),
         Action::Drop(envelope) => ("loss".to_owned(), envelope.to.receivers().start),
         Action::LoseAll => ("loss".to_owned(), 0),

@@ -5,7 +5,9 @@
 use chinwag_catalogue::{
     application::{Application, Tags, name, names},
     engine::{Envelope, Receivers},
-    node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState, UNLIMITED, violation},
+    node::{
+        ClientNodeState, Header, MemberState, NodeState, ReplicaNodeState, UNLIMITED, violation,
+    },
     view::Record,
 };
 use chinwag_proto::{Gossip, Message, RecordKey, Request, Timestamp};
@@ -207,6 +209,16 @@ fn describe_violations(bits: u64) -> Vec<&'static str> {
 
 /// Returns a short label that distinguishes a message from similar ones in a diagram.
 pub fn label(message: &Message<Application>) -> String {
+    if let (Some(header), inner) = Header::split(message) {
+        return match header {
+            Header::Request { is_checked: true } => format!("checked {}", label(&inner)),
+            Header::Request { is_checked: false } => label(&inner),
+            Header::Response { value_ts, .. } => {
+                format!("{}, value at {value_ts:?}", label(&inner))
+            }
+        };
+    }
+
     match message {
         Message::Update(u) => format!("update {:?} {:?} after {:?}", u.id, u.op, u.prev),
         Message::Query { id, prev, .. } => format!("query {id:?} after {prev:?}"),

@@ -276,6 +276,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     let down: Vec<_> = model.outage.iter().map(|id| format!("rm{id}")).collect();
     also(!down.is_empty(), format!("{} stops forever", down.join(", ")));
     also(model.ack_replicas > 1, format!("replies wait for {} replicas", model.ack_replicas));
+    also(model.checks_updates, "updates ask for a check".to_owned());
     also(model.subscribers, "subscribers at every position".to_owned());
     also(model.batch > 0, format!("gossip after {} updates", model.batch));
     also(!model.pulls, "unlike servers, no pulls".to_owned());

@@ -9,7 +9,7 @@ use super::{
 use chinwag_catalogue::{
     application::Application,
     engine::{Envelope, PathStep, Receivers, Stage, System as _},
-    node::{MembershipEvent, Node},
+    node::{Header, MembershipEvent, Node},
     system::{NodeEvent, System},
 };
 use chinwag_proto::{Message, Sequencing, Timer};
@@ -140,7 +140,8 @@ pub fn describe_action(
 }
 
 fn describe_receipt(message: &Message<Application>, from: &str) -> String {
-    match message {
+    let (_, inner) = Header::split(message);
+    match &*inner {
         Message::Update(u) => format!("receives update {:?} {:?}", u.id, u.op),
         Message::UpdateReply { id, ts, .. } => {
             format!("learns that {id:?} is recorded at {ts:?}")

@@ -103,6 +103,7 @@ impl FullClient {
             // are not.
             keeps_history: !operations.iter().any(|e| e.action == Action::Independent),
             gives_up: false,
+            checks_updates: false,
             driver: DriverMutation::None,
             step_properties: false,
         };

@@ -1,0 +1,133 @@
+//! Properties of checked puts and deletions. Each put writes the name of its tag, so the texts of a key show
+//! which puts have survived.
+
+use super::store::{applied, operation, texts_at};
+use crate::{
+    application::{Op, Tag, Tags, name},
+    node::{CheckedCall, ReplicaNodeState},
+    view::{Record, View},
+};
+use chinwag_services::StoreOp;
+use serde::{Deserialize, Serialize};
+
+/// The puts that a replica has applied to the key of an update, before this update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct EarlierPuts {
+    all: Tags,
+    /// Those whose values no other update had replaced or deleted.
+    shown: Tags,
+}
+
+impl EarlierPuts {
+    pub(crate) fn at(m: &ReplicaNodeState, op: &Op) -> Self {
+        let key = op.of_store().map(StoreOp::key);
+        let before: Tags = m.order().iter().copied().take_while(|tag| *tag != op.tag).collect();
+        let earlier = || puts(m).filter(|put| key_of(put) == key && before.contains(tag_of(put)));
+
+        Self {
+            all: earlier().map(tag_of).collect(),
+            shown: earlier().filter(|put| shows(m, put)).map(tag_of).collect(),
+        }
+    }
+}
+
+/// Unless a checked update times out, it replaces all values that its key had at the replica that checked it.
+/// See `docs/properties.md#a-checked-update-replaces-the-values-of-its-replica`.
+pub fn replaces_values(view: &View<'_>) -> bool {
+    calls(view).all(|(tag, call)| call.has_timed_out || !leaves_a_value(view, tag, call))
+}
+
+/// After a checked update without a timeout, its client reads no earlier value of that replica anywhere. This
+/// includes the values that another client had deleted there.
+/// See `docs/properties.md#a-client-reads-no-value-from-before-its-checked-update`.
+pub fn reads_no_earlier_value(view: &View<'_>) -> bool {
+    view.clients.iter().all(|client| {
+        let Some(answer) = client.last_answer.as_ref().map(|last| &last.answer) else {
+            return true;
+        };
+        let is_shown = |put: &Tag| answer.shown.contains(&format!("{:?}", name(*put)));
+        let shows_any =
+            |puts: Tags| answer.order.iter().any(|put| puts.contains(*put) && is_shown(put));
+
+        let mut calls = answer.order.iter().filter_map(|tag| client.checked_calls.get(tag));
+        calls.all(|call| call.has_timed_out || call.earlier.is_none_or(|puts| !shows_any(puts.all)))
+    })
+}
+
+/// A deletion that has seen one record of a put removes its value for good, however often the put was sent.
+/// See `docs/properties.md#a-deleted-value-never-returns`.
+pub fn deleted_values_never_return(view: &View<'_>) -> bool {
+    view.replicas.iter().all(|(_, m)| {
+        let is_deleted = |put| deletions(m, put).any(|later| later.update.prev.covers(&put.ts));
+        puts(m).all(|put| !is_deleted(put) || !shows(m, put))
+    })
+}
+
+/// Puts never replace each other in a circle, so a key that nobody has deleted keeps a value.
+/// See `docs/properties.md#puts-leave-a-value`.
+pub fn puts_leave_a_value(view: &View<'_>) -> bool {
+    view.replicas.iter().all(|(_, m)| {
+        let kept = puts(m).filter(|put| deletions(m, put).next().is_none());
+        kept.filter_map(key_of).all(|key| !texts_at(m, key).is_empty())
+    })
+}
+
+// ---- witnesses ----
+
+/// An update has passed its check, although its key had been written before.
+pub fn takes_one_trip(view: &View<'_>) -> bool {
+    calls(view).any(|(_, call)| {
+        let is_overwrite = call.earlier.is_some_and(|puts| puts.all != Tags::default());
+        is_overwrite && !call.is_renewed && !call.has_timed_out
+    })
+}
+
+/// An update has failed its check, and is acknowledged with its new dependencies.
+pub fn takes_two_trips(view: &View<'_>) -> bool {
+    calls(view).any(|(tag, call)| {
+        call.is_renewed && view.clients.iter().any(|client| client.acknowledged.contains(tag))
+    })
+}
+
+/// The limit of checked updates: a retry keeps its dependencies, so it can miss a value of its replica.
+pub fn a_value_stays_after_a_timeout(view: &View<'_>) -> bool {
+    calls(view).any(|(tag, call)| call.has_timed_out && leaves_a_value(view, tag, call))
+}
+
+// ---- calls and records ----
+
+fn calls<'a>(view: &'a View<'_>) -> impl Iterator<Item = (Tag, &'a CheckedCall)> {
+    view.clients.iter().flat_map(|client| &client.checked_calls).map(|(tag, call)| (*tag, call))
+}
+
+/// Returns whether a replica has applied the update, and still shows a value that the call had met.
+fn leaves_a_value(view: &View<'_>, tag: Tag, call: &CheckedCall) -> bool {
+    let Some(earlier) = call.earlier else { return false };
+    view.replicas.iter().any(|(_, m)| {
+        m.applied().contains(tag)
+            && puts(m).any(|put| earlier.shown.contains(tag_of(put)) && shows(m, put))
+    })
+}
+
+fn puts(m: &ReplicaNodeState) -> impl Iterator<Item = &Record> {
+    applied(m).filter(|record| matches!(operation(record), Some(StoreOp::Put { .. })))
+}
+
+/// Returns the applied deletions of the key of a put.
+fn deletions<'a>(m: &'a ReplicaNodeState, put: &'a Record) -> impl Iterator<Item = &'a Record> {
+    applied(m).filter(move |record| {
+        matches!(operation(record), Some(StoreOp::Delete(_))) && key_of(record) == key_of(put)
+    })
+}
+
+fn shows(m: &ReplicaNodeState, put: &Record) -> bool {
+    key_of(put).is_some_and(|key| texts_at(m, key).contains(&name(tag_of(put))))
+}
+
+fn key_of(record: &Record) -> Option<&str> {
+    operation(record).map(StoreOp::key)
+}
+
+fn tag_of(record: &Record) -> Tag {
+    record.update.op.tag
+}
