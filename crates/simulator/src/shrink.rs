@@ -86,7 +86,7 @@ impl Shrinker {
     }
 
     fn settings(&mut self) {
-        const SIMPLER: [(&str, u64); 18] = [
+        const SIMPLER: [(&str, u64); 19] = [
             ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
@@ -101,6 +101,7 @@ impl Shrinker {
             ("subscribers", 0),
             ("holders", 0),
             ("member_apis", 0),
+            ("writers", 0),
             ("ordered", 0),
             ("backlog", 0),
             ("audit_s", 0),

@@ -32,10 +32,10 @@ pub enum Operation {
     Keyed {
         /// The key, from which the session derives the identifier of the update.
         key: IdempotencyKey,
-        /// [`IdempotencyKey::client_id`], or the identifier that an encrypted channel derives from it.
-        client: ClientId,
         /// The operation of the service.
         op: ErasedOp,
+        /// The default, unless the client has not asked for a new token first.
+        reuse: TokenReuse,
     },
     /// Sends a query after all earlier requests have ended. Ends with [`Output::Answer`].
     Query(ErasedQuery),
@@ -141,6 +141,17 @@ pub struct CausalContext {
     pub(super) time_ms: u64,
 }
 
+/// How an update with an idempotency key continues from the token of its client's last response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TokenReuse {
+    /// The milliseconds from that response to the call. They are added to the time in the token, and must be
+    /// equal in all repetitions.
+    pub age_ms: u16,
+    /// Whether the update asks for a [`Check`](chinwag_proto::Check), which only its first attempt may do. It
+    /// can then end with [`Refusal::Outdated`](chinwag_proto::Refusal::Outdated).
+    pub is_checked: bool,
+}
+
 /// The name under which any client of the cluster can repeat an update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
@@ -158,12 +169,6 @@ pub struct IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// Returns the client identifier that all updates with this name share.
-    pub fn client_id(&self) -> ClientId {
-        let name = Sha256::digest(&self.name);
-        ClientId(u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes")))
-    }
-
     /// Returns the identifier of the update with these dependencies, this period, this time, and this
     /// version of the service.
     ///
@@ -176,13 +181,17 @@ impl IdempotencyKey {
         time_ms: u64,
         version: u32,
     ) -> RequestId {
+        // All updates with this name share a client identifier.
         let name = Sha256::digest(&self.name);
+        let client =
+            ClientId(u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes")));
+
         let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
         digest.update(self.number.to_be_bytes());
         digest.update(version.to_be_bytes());
         #[cfg(feature = "mutants")]
         if crate::seeded::SeededBug::KeyOmitsDependencies.is_active() {
-            return RequestId::of_key(self.client_id(), self.number, digest.finalize().into());
+            return RequestId::of_key(client, self.number, digest.finalize().into());
         }
         digest.update(period.to_be_bytes());
         digest.update(time_ms.to_be_bytes());
@@ -191,7 +200,7 @@ impl IdempotencyKey {
             digest.update(origin.0.to_be_bytes());
             digest.update(count.to_be_bytes());
         }
-        RequestId::of_key(self.client_id(), self.number, digest.finalize().into())
+        RequestId::of_key(client, self.number, digest.finalize().into())
     }
 }
 

@@ -63,12 +63,12 @@ pub use readers::{Pace, ReaderAnswer, ReaderPoll};
 pub use relay::{Relay, Requester};
 pub use schema::Schema;
 pub use status::{DATA_PROBLEM_BYTES_MAX, Divergence, PanicReport, PeerLink, Readiness, Status};
-pub use token::{SessionError, SessionToken};
+pub use token::{SessionError, SessionToken, TokenTime};
 
 pub(crate) use encoding::Unreadable;
 pub(crate) use fields::{Reader, Writer};
 pub(crate) use notification::PROGRESS_INTERVAL_MIN;
 pub(crate) use poll::{Cursor, PollError, PollResult};
 pub(crate) use position::{ResumePoint, digest};
-pub(crate) use signature::Signature;
+pub(crate) use signature::{Signature, Signer};
 pub use token::Claim;

@@ -7,25 +7,25 @@ use crate::http::{
     middleware::BODY_TIMEOUT,
     preconditions,
     problem::Problem,
-    seen::{self, Seen},
+    seen::Seen,
     sessions::{Api, Session, Sessions},
     store, strict,
-    versions::{self, ClientVersion},
+    versions::{self, ClientVersion, SERVICE_VERSION},
     watch::{Local, watch},
 };
 use axum::{
     Extension, Router,
     body::{Body, Bytes, HttpBody},
     extract::{Request, State},
-    http::{HeaderMap, StatusCode, header::CONTENT_TYPE},
-    middleware::{from_fn, from_fn_with_state},
+    http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts},
+    middleware::{Next, from_fn, from_fn_with_state},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
 use chinwag_node::{
     host::Subscriptions,
     pool::{ApiRequest, TokenSource, reveals_data},
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, validate},
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable, validate},
     session::{ClientError, IdempotencyKey, Output, Scope},
     wire::SessionError,
 };
@@ -58,30 +58,50 @@ pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> 
         let reason = "this path has no such method: see /v1/openapi.json";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", reason)
     };
-    let cluster = Arc::<str>::from(sessions.cluster());
     let service = sessions.service();
     let described = Arc::new(LazyLock::new(move || Bytes::from(description::of(service))));
-    Router::new()
+
+    let with_data = Router::new()
         .route("/v1/update", post(update))
         .route("/v1/query", post(query))
         .route("/v1/kv", get(store::entries).delete(store::delete_prefix))
         .route("/v1/kv/{*key}", get(store::read).put(store::write).delete(store::delete))
         .route("/v1/elements/{*key}", get(store::elements))
         .route("/v1/watch", get(watch).layer(Extension(subscriptions.map(Local::new))))
-        // The paths below have no data of the service.
-        .route_layer(from_fn_with_state(service, versions::check))
+        .route_layer(from_fn_with_state(service, check_input_and_version));
+    let without_data = Router::new()
         .route("/v1/session", get(renew_token))
         .route("/v1/replicas", get(replicas))
         .route(
             "/v1/openapi.json",
             get(|_: Rights| async move { document("application/json", (**described).clone()) }),
         )
+        .route_layer(from_fn(strict::refuse_unknown_input));
+    let page = data_page::files().route_layer(from_fn(strict::refuse_unknown_input));
+
+    with_data
+        .merge(without_data)
         .fallback(unknown)
         .method_not_allowed_fallback(method)
         .with_state(sessions)
-        .merge(data_page::files())
-        .route_layer(from_fn(strict::refuse_unknown_input))
-        .route_layer(from_fn_with_state(cluster, seen::delete_lost_cookies))
+        .merge(page)
+}
+
+/// Passes a valid request to its route with its [`ClientVersion`]. One layer makes both checks, because axum
+/// clones and boxes each layer for every request.
+async fn check_input_and_version(
+    State(service): State<&'static ServiceTable>,
+    mut request: Request,
+    next: Next,
+) -> Result {
+    strict::check(&mut request).await?;
+    let version = ClientVersion::of(service, &request)?;
+    let header = versions::header(version.table());
+    request.extensions_mut().insert(version);
+
+    let mut response = next.run(request).await;
+    response.headers_mut().insert(SERVICE_VERSION, header);
+    Ok(response)
 }
 
 fn document(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
@@ -97,7 +117,7 @@ async fn update(
     let (head, body) = request.into_parts();
     let text = content(body, api.body_bytes_max()).await?;
     let op = json::parse_data(version.table(), &text).map_err(Problem::invalid)?;
-    change(&api, &rights, &head.headers, op, Some((&text, &version))).await
+    change(&api, &rights, &head, op, Some((&text, &version))).await
 }
 
 async fn query(
@@ -121,10 +141,11 @@ async fn query(
 pub async fn change(
     api: &Arc<Sessions>,
     rights: &Rights,
-    headers: &HeaderMap,
+    head: &Parts,
     original: ErasedOp,
     source: Option<(&[u8], &ClientVersion)>,
 ) -> Result {
+    let headers = &head.headers;
     let (text, version) = source.unzip();
     let op = match version {
         Some(version) => version.op(original.clone())?,
@@ -136,21 +157,29 @@ pub async fn change(
     // The key covers the operation as the client sent it, so that an upgraded server knows a repetition.
     let key = idempotency::key(headers, rights.owner(), &original, text)?
         .map(|key| IdempotencyKey { version: version.map(ClientVersion::number), ..key });
+    let reuse = idempotency::token_reuse(headers)?;
     drop(original);
+
     let is_ordered = ErasedService::order(&op) != Order::Causal;
     let sent = is_ordered.then(|| op.clone());
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
-    // A keyed update takes its time from the token. Without one, its values would expire at once.
+
     let has_key = key.is_some();
-    let lacks_time = has_key && !session.with_session(|session| session.has_dated_token());
-    let tokens = if lacks_time { TokenSource::None } else { seen.source() };
-    let request = ApiRequest::Update { op, key, tokens };
+    let is_indirect = reuse.is_some_and(|reuse| reuse.is_checked) && !idempotency::is_direct(head);
+    let lacks_token = has_key && !session.with_session(|session| session.has_token_for(&op, reuse));
+    let tokens = if is_indirect || lacks_token { TokenSource::None } else { seen.source() };
+    let request = ApiRequest::Update { op, key, reuse, tokens };
     api.prepare(&session, request.preparation()).await?;
     let Some(operation) = request.into_operation() else {
-        let token = session.dated_token();
-        let problem = idempotency::session_required(&token);
+        let token = session.token_for_update();
+        let problem = if is_indirect {
+            idempotency::indirect_connection()
+        } else {
+            idempotency::session_required(&token)
+        };
         return Ok(seen.with_token(token).mark(problem.into_response()));
     };
+
     let (session, result) = session.send_update(operation).await;
     let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
     let needs_token = reveals_data(&result) || is_expired;
@@ -252,13 +281,17 @@ async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Res
         session.learn_period().await?;
         seen = Seen::of(&headers, &session, api.cluster())?;
     }
-    Ok(seen.after(&session).respond(written(json::write(&Empty {}))?))
+    Ok(seen.with_token(session.token_for_update()).respond(written(json::write(&Empty {}))?))
 }
 
 /// Tells which replicas have applied everything that the session has seen.
 async fn replicas(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let session = api.begin(&rights).await?;
-    let seen = Seen::of(&headers, &session, api.cluster())?;
+    let mut seen = Seen::of(&headers, &session, api.cluster())?;
+    if !seen.is_nothing() {
+        seen = seen.with_token(session.token());
+    }
+
     let statuses = session.statuses(STATUS_TIMEOUT).await;
     if let Err(error @ (SessionError::NotIssued | SessionError::Lost)) =
         session.with_session(|session| session.check_tokens())
