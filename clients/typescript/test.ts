@@ -8,17 +8,34 @@ const first = process.argv[2];
 const client = new Client(first);
 
 // No argument gets a silent meaning.
-const loose: any = client;
+const loose = client as unknown as Record<string, (...args: unknown[]) => unknown>;
 const bytes = Uint8Array.of(1);
 for (const [method, ...rest] of [
-  ["put", "k", { a: 1 }], ["put", bytes, "v"], ["put", "k", "\ud800"], ["put", "k", "v", 30],
-  ["put", "k", "v", { ttl: 10 }], ["put", "k", "v", { ttlMs: NaN }], ["put", "k", "v", { ttlMs: null }],
-  ["put", "k", "v", { ifVersion: undefined }], ["put", "k", "v", { context: "0", ifAbsent: true }],
-  ["delete", undefined], ["delete", "a", "b"], ["deletePrefix", ""], ["deleteAll", "a/"], ["read", "keys"],
-  ["compareAndSet", "k", "old"], ["add", "k", 2 ** 53], ["insert", "k", "a", "b"], ["batch", "changes"],
-  ["batch", [{ put: { key: "k", value: bytes } }]], ["batch", [], { conditions: undefined }],
-  ["update", { compare_and_set: { key: "k", value: undefined } }], ["update", { put: new Map() }],
-  ["watch", { prefix: undefined }], ["watch", { keys: "ab" }], ["lock", "k", { wait: 1 }],
+  ["put", "k", { a: 1 }],
+  ["put", bytes, "v"],
+  ["put", "k", "\ud800"],
+  ["put", "k", "v", 30],
+  ["put", "k", "v", { ttl: 10 }],
+  ["put", "k", "v", { ttlMs: NaN }],
+  ["put", "k", "v", { ttlMs: null }],
+  ["put", "k", "v", { ifVersion: undefined }],
+  ["put", "k", "v", { context: "0", ifAbsent: true }],
+  ["delete", undefined],
+  ["delete", "a", "b"],
+  ["deletePrefix", ""],
+  ["deleteAll", "a/"],
+  ["read", "keys"],
+  ["compareAndSet", "k", "old"],
+  ["add", "k", 2 ** 53],
+  ["insert", "k", "a", "b"],
+  ["batch", "changes"],
+  ["batch", [{ put: { key: "k", value: bytes } }]],
+  ["batch", [], { conditions: undefined }],
+  ["update", { compare_and_set: { key: "k", value: undefined } }],
+  ["update", { put: new Map() }],
+  ["watch", { prefix: undefined }],
+  ["watch", { keys: "ab" }],
+  ["lock", "k", { wait: 1 }],
 ] as [string, ...unknown[]][]) {
   await assert.rejects(async () => loose[method](...rest), { name: "TypeError", message: /must be/ }, method);
 }
@@ -52,8 +69,14 @@ await Promise.all([
   ...[client.put("js/u/old", "1"), client.deletePrefix("js/u/"), client.put("js/u/new", "2")],
 ]);
 const texts = await client.read(["js/last", "js/text", "js/u/new", "js/u/old"]);
-assert.deepEqual([...texts.values()].map(({ values }) => values[0].text), ["9", "x".repeat(10), "2"]);
-assert.deepEqual((await client.getList("js/list")).map(([, text]) => text), numbers);
+assert.deepEqual(
+  [...texts.values()].map(({ values }) => values[0].text),
+  ["9", "x".repeat(10), "2"],
+);
+assert.deepEqual(
+  (await client.getList("js/list")).map(([, text]) => text),
+  numbers,
+);
 assert.deepEqual(await client.getSet("js/set"), new Set("b"));
 
 // An error of the work frees the lock, and aborts its signal. A false condition is not the loss of the lock.
@@ -84,19 +107,4 @@ const end = watch.next();
 watch.close();
 assert((await end).done);
 
-// A reload that breaks off and begins again reports only the differences.
-const page = (position: string | null, cleared: string[], ...names: string[]) => {
-  const items = names.map((key) => ({ key, version: "1", values: [], ttl_ms: null }));
-  return `data: ${JSON.stringify({ cleared, absent: [], items, position })}\n\n`;
-};
-const responses = [
-  page("t-1", [""], "a", "b", "c") + page(null, [""], "x"),
-  page(null, [""], "a") + page("t-2", [], "c"),
-];
-globalThis.fetch = async () => new Response(responses.shift());
-const story: string[] = [];
-for await (const event of new Client(first).watch({ prefix: "" })) {
-  if (story.push("key" in event ? `${event.kind} ${event.key}` : event.kind) === 8) break;
-}
-assert.deepEqual(story.slice(3), ["complete", "disconnected", "connected", "absent b", "complete"]);
 console.log("the JavaScript client: passed");

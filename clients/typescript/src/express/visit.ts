@@ -1,12 +1,15 @@
-// A store for express-session that works with any one replica.
+// Reads and writes the sessions of one request.
 //
 // A logout writes a marker under a key of its own. A concurrent save would survive a mere deletion.
 // A second cookie has the token of the last save, so that no site reads an older state of the session.
 
 import { createHmac, timingSafeEqual } from "node:crypto";
-import { ChinwagError, OutcomeUnknownError } from "./index.js";
-
-/** @import { Client, Value } from "./index.js" */
+import type { ServerResponse } from "node:http";
+import type { Client } from "../client.js";
+import { OutcomeUnknownError } from "../errors.js";
+import { hasCode } from "../problems.js";
+import type { Value } from "../types.js";
+import type { Options, SessionData, SessionRequest, WebSession } from "./types.js";
 
 const DATA = "express/sessions/data/";
 const ENDED = "express/sessions/ended/";
@@ -32,80 +35,29 @@ const TOKEN_ERRORS = [
 /** A renewal must gain this share of the session's lifetime, so that most requests write nothing. */
 const RENEWAL_GAIN_MIN = 0.01;
 
-/**
- * Returns the middleware of express-session with a store in the cluster of `client`:
- * `app.use(sessions(session, client, { secret, resave: false, saveUninitialized: false }))`.
- * A session whose cookie has no `maxAge` lives for a day after its last request.
- * @template {((options: any) => any) & { Store: any }} S
- * @param {S} session The default export of express-session.
- * @param {Client} client
- * @param {Omit<NonNullable<Parameters<S>[0]>, "store">} options The options of express-session.
- * @returns {ReturnType<S>}
- */
-export function sessions(session, client, options) {
-  if (typeof session?.Store !== "function" || typeof client?.withSession !== "function") {
-    throw new TypeError("`sessions` takes the module express-session, a Client, and the options");
-  }
-  if (!options || !("secret" in options && options.secret) || "store" in options) {
-    throw new TypeError("the options of `sessions` need a `secret`, and must have no `store`");
-  }
-
-  /** @type {(request: any, response: any, next: (error?: unknown) => void) => void} */
-  const middleware = (request, response, next) => {
-    if (request.session) return next();
-
-    // Each request has its own store, because express-session tells a store nothing about the request.
-    const visit = new Visit(client, options, request, response);
-    const store = new session.Store();
-    for (const name of /** @type {const} */ (["get", "set", "touch", "destroy"])) {
-      store[name] = (/** @type {string} */ id, /** @type {any[]} */ ...rest) => {
-        const done = rest.find((argument) => typeof argument === "function");
-        const result = visit.inTurn(() => visit[name](id, rest[0]));
-        result.then((value) => done?.(null, value), done).catch(next);
-      };
-    }
-
-    session({ ...options, store })(request, response, (/** @type {unknown} */ error) => {
-      if (!error) {
-        visit.begin();
-        beforeHeaders(response, () => visit.inTurn(() => visit.commit()), next);
-      }
-      next(error);
-    });
-  };
-  return /** @type {any} */ (middleware);
+interface StoredSession {
+  revision: number;
+  deadline: number;
+  data: SessionData;
 }
 
 /** The sessions as one request sees them. */
-class Visit {
-  #client;
-  #options;
-  #request;
-  #response;
-  #cookieName;
+export class Visit {
+  readonly #client: Client;
+  readonly #options: Options;
+  readonly #request: SessionRequest;
+  readonly #response: ServerResponse;
+  readonly #cookieName: string;
   /** Covers the last save. Reads do not advance it, so that a crash ends as few logins as possible. */
   #token = "";
   #receivedToken = "";
-  /**
-   * The session with which the application has begun, and its content before any change.
-   * @type {{ session: any, content: string } | undefined}
-   */
-  #first;
-  /**
-   * The sessions that this request has read or saved.
-   * @type {Map<string, { deadline: number, content: string }>}
-   */
-  #known = new Map();
-  /** @type {Promise<unknown>} */
-  #last = Promise.resolve();
+  /** The session with which the application has begun, and its content before any change. */
+  #first: { session?: WebSession; content: string } | undefined;
+  /** The sessions that this request has read or saved. */
+  readonly #known = new Map<string, { deadline: number; content: string }>();
+  #last: Promise<unknown> = Promise.resolve();
 
-  /**
-   * @param {Client} client
-   * @param {any} options
-   * @param {any} request
-   * @param {any} response
-   */
-  constructor(client, options, request, response) {
+  constructor(client: Client, options: Options, request: SessionRequest, response: ServerResponse) {
     this.#client = client;
     this.#options = options;
     this.#request = request;
@@ -113,11 +65,8 @@ class Visit {
     this.#cookieName = `${options.name ?? options.key ?? "connect.sid"}.token`;
   }
 
-  /**
-   * Runs `work` after the earlier calls, because an application need not wait for `save` or `destroy`.
-   * @param {() => Promise<unknown>} work
-   */
-  inTurn(work) {
+  /** Runs `work` after the earlier calls, because an application need not wait for `save` or `destroy`. */
+  inTurn(work: () => Promise<unknown>): Promise<unknown> {
     const result = this.#last.then(work).catch((cause) => {
       // Express would send the `status` of the cluster's response to the browser.
       throw new Error(`the session store has failed: ${cause.message}`, { cause });
@@ -127,13 +76,13 @@ class Visit {
   }
 
   /** Notes the session with which the application begins. */
-  begin() {
+  begin(): void {
     const { session } = this.#request;
     this.#first = { session, content: contentOf(session) };
   }
 
   /** Saves a changed session. express-session does so only after the headers, too late for the token. */
-  async commit() {
+  async commit(): Promise<void> {
     const { session, sessionID } = this.#request;
     if (session) {
       const isBlank = this.#wasNeverSaved(session.id) && contentOf(session) === this.#first?.content;
@@ -145,8 +94,7 @@ class Visit {
     if (this.#token !== this.#receivedToken) this.#setCookie();
   }
 
-  /** @param {string} id */
-  async get(id) {
+  async get(id: string): Promise<SessionData | null> {
     if (!this.#first) {
       this.#token = this.#receivedToken = this.#tokenInCookie(id);
       if (!this.#token) return null;
@@ -158,12 +106,8 @@ class Visit {
     return record.data;
   }
 
-  /**
-   * Saves a session, unless it has ended.
-   * @param {string} id
-   * @param {any} data
-   */
-  async set(id, data) {
+  /** Saves a session, unless it has ended. */
+  async set(id: string, data: SessionData): Promise<void> {
     const known = this.#known.get(id);
     const content = contentOf(data);
     if (known?.content === content) return this.touch(id, data);
@@ -184,12 +128,8 @@ class Visit {
     });
   }
 
-  /**
-   * Renews a session. This keeps the stored data and revision, so that every concurrent save wins.
-   * @param {string} id
-   * @param {any} data
-   */
-  async touch(id, data) {
+  /** Renews a session. This keeps the stored data and revision, so that every concurrent save wins. */
+  async touch(id: string, data: SessionData): Promise<void> {
     const known = this.#known.get(id);
     const ttlMs = lifetimeOf(data);
     const deadline = Date.now() + ttlMs;
@@ -205,8 +145,7 @@ class Visit {
     });
   }
 
-  /** @param {string} id */
-  async destroy(id) {
+  async destroy(id: string): Promise<void> {
     if (this.#wasNeverSaved(id)) return;
 
     // The marker wins without having seen the data, so a logout does not need the user's token.
@@ -216,42 +155,31 @@ class Visit {
     if (id === this.#request.sessionID) this.#token = "";
   }
 
-  /** @param {string} id */
-  #wasNeverSaved(id) {
+  #wasNeverSaved(id: string): boolean {
     return id === this.#first?.session?.id && !this.#known.has(id);
   }
 
-  /** @param {string} id */
-  async #read(id) {
+  async #read(id: string): Promise<StoredSession | undefined> {
     const items = await this.#withToken(id, (client) => client.read([DATA + id, ENDED + id]));
     return items?.has(ENDED + id) ? undefined : latest(items?.get(DATA + id)?.values ?? []);
   }
 
-  /**
-   * Makes a call for the user. If no server serves the token, this ends the login and returns nothing.
-   * @template T
-   * @param {string} id
-   * @param {(client: Client) => Promise<T>} call
-   */
-  async #withToken(id, call) {
+  /** Makes a call for the user. If no server serves the token, this ends the login and returns nothing. */
+  async #withToken<T>(id: string, call: (client: Client) => Promise<T>): Promise<T | undefined> {
     try {
       return await this.#call(this.#token, call);
     } catch (error) {
-      const isOfToken = this.#token && error instanceof ChinwagError && TOKEN_ERRORS.includes(error.code);
+      const isOfToken = this.#token && hasCode(error, ...TOKEN_ERRORS);
       if (!isOfToken || id !== this.#request.sessionID) throw error;
 
       // If no server works at all, this fails too, and the login stays.
       await this.destroy(id);
+      return undefined;
     }
   }
 
-  /**
-   * Repeats a write that a crash has interrupted. It does no harm if both attempts take effect.
-   * @template T
-   * @param {string} token
-   * @param {(client: Client) => Promise<T>} call
-   */
-  async #call(token, call) {
+  /** Repeats a write that a crash has interrupted. It does no harm if both attempts take effect. */
+  async #call<T>(token: string, call: (client: Client) => Promise<T>): Promise<T> {
     const attempt = () => call(this.#client.withSession(token, { timeoutMs: TIMEOUT_MS, failFast: true }));
     try {
       return await attempt();
@@ -261,18 +189,16 @@ class Visit {
     }
   }
 
-  /**
-   * Returns the token that the request has for this session, or "".
-   * @param {string} id
-   */
-  #tokenInCookie(id) {
+  /** Returns the token that the request has for this session, or "". */
+  #tokenInCookie(id: string): string {
     for (const pair of (this.#request.headers.cookie ?? "").split(";")) {
       const [name, value = ""] = pair.trim().split("=");
       if (name !== this.#cookieName) continue;
 
       const token = value.split(".")[0].replaceAll("~", ",");
       for (const secret of [this.#options.secret].flat()) {
-        const [found, expected] = [Buffer.from(value), Buffer.from(signed(id, token, secret))];
+        const found = Buffer.from(value);
+        const expected = Buffer.from(signed(id, token, secret));
         if (found.length === expected.length && timingSafeEqual(found, expected)) return token;
       }
     }
@@ -280,7 +206,7 @@ class Visit {
   }
 
   /** Sends the token with the attributes of the session's cookie, or removes it if there is none. */
-  #setCookie() {
+  #setCookie(): void {
     const { session, sessionID } = this.#request;
     const own = (session ?? this.#first?.session)?.cookie;
     if (!own) return;
@@ -294,74 +220,24 @@ class Visit {
   }
 }
 
-/**
- * Holds back the output of a response until `work` is done, so that `work` can add headers.
- * @param {any} response
- * @param {() => Promise<unknown>} work
- * @param {(error: unknown) => void} fail Sends another response in the place of the held one.
- */
-function beforeHeaders(response, work, fail) {
-  /** @type {(() => void)[]} */
-  const held = [];
-  let isReleased = false;
-  let owesDrain = false;
-
-  async function release() {
-    // Express must not take the request for unanswered in the meantime.
-    Object.defineProperty(response, "headersSent", { value: true, configurable: true });
-    try {
-      await work();
-    } finally {
-      isReleased = true;
-      delete response.headersSent;
-    }
-
-    for (const call of held.splice(0)) call();
-    if (owesDrain && !response.writableNeedDrain) response.emit("drain");
-  }
-
-  for (const name of ["writeHead", "flushHeaders", "write", "end"]) {
-    const original = response[name];
-    response[name] = (/** @type {unknown[]} */ ...args) => {
-      if (isReleased) return original.apply(response, args);
-
-      held.push(() => original.apply(response, args));
-      if (held.length === 1) release().catch(fail);
-      owesDrain ||= name === "write";
-      return name === "write" ? false : response;
-    };
-  }
-}
-
-/**
- * Returns the record that counts among concurrent ones, unless it has expired.
- * @param {Value[]} values
- * @returns {{ revision: number, deadline: number, data: any } | undefined}
- */
-function latest(values) {
-  const records = values.flatMap(({ text }) => (text ? [JSON.parse(text)] : []));
+/** Returns the record that counts among concurrent ones, unless it has expired. */
+function latest(values: Value[]): StoredSession | undefined {
+  const records: StoredSession[] = values.flatMap(({ text }) => (text ? [JSON.parse(text)] : []));
   const [record] = records.sort((a, b) => b.revision - a.revision || b.deadline - a.deadline);
   return record?.deadline > Date.now() ? record : undefined;
 }
 
-/**
- * Returns the value of the cookie, which binds a token to its session. A cookie can have no comma.
- * @param {string} id
- * @param {string} token
- * @param {string} secret
- */
-function signed(id, token, secret) {
+/** Returns the value of the cookie, which binds a token to its session. A cookie can have no comma. */
+function signed(id: string, token: string, secret: string): string {
   const signature = createHmac("sha256", secret).update(`chinwag:${id}:${token}`).digest("base64url");
   return `${token.replaceAll(",", "~")}.${signature}`;
 }
 
-/** @param {any} data */
-function contentOf(data) {
+function contentOf(data: SessionData | undefined): string {
   return JSON.stringify({ ...data, cookie: undefined });
 }
 
-/** @param {any} data */
-function lifetimeOf({ cookie }) {
+function lifetimeOf({ cookie }: SessionData): number {
   const left = cookie?.expires ? new Date(cookie.expires).getTime() - Date.now() : DAY_MS;
   return Math.max(1, Math.min(left, SESSION_TTL_MS_MAX));
 }

@@ -1,0 +1,54 @@
+import type { ChinwagError } from "./errors.js";
+import type { Purpose } from "./pool.js";
+import type { Server } from "./server.js";
+import type { Session } from "./session.js";
+import { Scope } from "./time.js";
+import { type HttpRequest, type HttpResponse } from "./transport.js";
+/** A running server gets this time for a vote, even if its share of the timeout is less. */
+export declare const VOTE_TIMEOUT_MS = 2000;
+/** The response of a server. It has an `error` unless its status is a success. */
+export interface Reply {
+    response: HttpResponse;
+    token: string | undefined;
+    error?: ChinwagError;
+}
+interface Limits {
+    timeoutMs: number;
+    /** The end of the whole call, which no extension of the timeout passes. */
+    deadline?: number;
+    signal?: AbortSignal;
+}
+export declare class Attempt {
+    #private;
+    readonly session: Session;
+    readonly server: Server;
+    /** Closes at the timeout, and when the session is lost. The creator of the attempt closes it at the end. */
+    readonly scope: Scope;
+    /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
+    mayTakeEffect: boolean;
+    /** Whether a request has failed before it had a connection. */
+    couldNotConnect: boolean;
+    /** The time before which the server wants no retry. */
+    retryAt: number | undefined;
+    constructor(session: Session, server: Server, { timeoutMs, deadline, signal }: Limits);
+    /** Reserves a connection for the whole attempt, so that no token grows old in the queue. */
+    reserveConnection(purpose: Purpose): Promise<void>;
+    /** Extends the timeout, after the server has shown that it runs. */
+    allowTimeForVote(): void;
+    /** Sends a GET request with these tokens, and leaves the token of a success out of the session. */
+    get(path: string, tokens: string[], options?: {
+        isStreamed: boolean;
+    }): Promise<Reply>;
+    /** Sends a request once. Rejects if there is no response, or if it comes from another timeline. */
+    send(request: HttpRequest): Promise<Reply>;
+    /** Returns the JSON of a reply or throws its error. Its token replaces the session's tokens `sent`. */
+    accept<T>(reply: Reply, sent: string[]): T;
+    /** Refuses a server that runs beside the cluster of the session. Without a token, this asks for one. */
+    checkTimeline(token: string | undefined): Promise<void>;
+    /** Explains an error of the transport. */
+    connectionError(error: unknown): ChinwagError;
+    foreignResponseError({ status }: HttpResponse): ChinwagError;
+    timeoutError(): ChinwagError;
+}
+export declare function sessionHeaders(tokens: string[]): Record<string, string>;
+export {};

@@ -1,0 +1,105 @@
+import type { Change, ClientOptions, Condition, Contact, Entry, Events, ExpiryOptions, Item, Lock, LockOptions, Notification, PutOptions, ReadOptions, Receipt, ReplicaState, SessionOptions, Value, Watch, WatchSelection, WriteOptions } from "./types.js";
+/**
+ * A session: at every replica, it reads its own writes and never goes back in time.
+ *
+ * Requests run concurrently, except that writes of the same key take effect in the order of their calls.
+ * `update`, `query` and `subscribe` work with any service. The other methods are for the store `kv`.
+ */
+export declare class Client {
+    #private;
+    /** @param urls Servers of the API, the preferred one first. */
+    constructor(urls: string | string[], options?: ClientOptions);
+    /** Stands for everything that this session has seen. */
+    get session(): string;
+    /**
+     * Returns a client that continues another session, and never gives it up. It is cheap, because it shares
+     * the connections of this client, and its knowledge of which server works.
+     * @param token The property `session` of a client, or "" for a session that has seen nothing.
+     */
+    withSession(token: string, options?: SessionOptions): Client;
+    /** Sends an update in its JSON form, and returns when it is on disk. */
+    update(operation: object | string, options?: Record<string, never>): Promise<Receipt>;
+    /** Returns the answer to a query in its JSON form. Integers of 64 bits and more are text. */
+    query(query: object | string, options?: ReadOptions): Promise<unknown>;
+    /** Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one. */
+    get(key: string, options?: ReadOptions): Promise<Value | undefined>;
+    /** Returns all values of a key with its version and the context of this read, even if the key is absent. */
+    lookup(key: string, options?: ReadOptions): Promise<Entry>;
+    /** Returns several keys from one state of a replica. Absent keys are left out. */
+    read(keys: string[], options?: ReadOptions): Promise<Map<string, Item>>;
+    /** Yields the keys that begin with `prefix`, which can be empty. Each page can come from a later state. */
+    scan(prefix: string, options?: ReadOptions): AsyncGenerator<Item, void>;
+    /** Yields the key and the values of each item of `scan`. */
+    entries(prefix: string, options?: ReadOptions): AsyncGenerator<[string, Value[]], void>;
+    /** Yields the set, map or list of a key in pages. Each page can come from a later state. */
+    elements(key: string, options?: ReadOptions): AsyncGenerator<Value, void>;
+    /** Writes a text or bytes. */
+    put(key: string, value: string | Uint8Array, options?: PutOptions & WriteOptions): Promise<Receipt>;
+    /** Deletes a key. */
+    delete(key: string, options?: {
+        ifVersion?: string;
+    } & WriteOptions): Promise<Receipt>;
+    /** Deletes the keys that begin with `prefix`, which must not be empty. */
+    deletePrefix(prefix: string, options?: WriteOptions): Promise<Receipt>;
+    /** Deletes all keys of the store. */
+    deleteAll(...none: never[]): Promise<Receipt>;
+    /** Applies all of these changes, or none. With conditions, the batch is ordered and needs a majority. */
+    batch(changes: Change[], options?: {
+        conditions?: Condition[];
+    } & WriteOptions): Promise<Receipt>;
+    /**
+     * Writes `value` if the key has only the text `expected`, and otherwise returns null. Null as an argument
+     * stands for an absent key. The update is ordered, so it needs a majority.
+     */
+    compareAndSet(key: string, expected: string | null, value: string | null, options?: Record<string, never>): Promise<Receipt | null>;
+    /**
+     * Returns the value of a key, if it has one. If it has several, `merge` makes one of them, and this value
+     * replaces only the merged ones. It keeps the time to live of the last one. One replica is enough.
+     */
+    resolve(key: string, merge: (values: Value[]) => string | Uint8Array | Promise<string | Uint8Array>): Promise<Value | undefined>;
+    /**
+     * Writes `change(values)` if the key is unchanged since the read, and otherwise begins again until the
+     * timeout. Returns the written value. This needs a majority.
+     */
+    modify<T extends string | Uint8Array>(key: string, change: (values: Value[]) => T | Promise<T>, options?: ExpiryOptions): Promise<T>;
+    /** Adds an integer to a counter. */
+    add(key: string, amount: number | bigint, options?: ExpiryOptions & WriteOptions): Promise<Receipt>;
+    /** Returns the sum of a counter, or 0 for an absent key. */
+    getCounter(key: string, options?: ReadOptions): Promise<number>;
+    /** Adds an element to a set. */
+    insert(key: string, element: string, options?: ExpiryOptions & WriteOptions): Promise<Receipt>;
+    /** Removes an element from a set. */
+    remove(key: string, element: string, options?: WriteOptions): Promise<Receipt>;
+    /** Returns the elements of a set, in ascending order. */
+    getSet(key: string, options?: ReadOptions): Promise<Set<string>>;
+    /** Writes a field of a map. Of concurrent writes of one field, only one remains. */
+    setField(key: string, field: string, value: string, options?: ExpiryOptions & WriteOptions): Promise<Receipt>;
+    /** Deletes a field of a map. */
+    deleteField(key: string, field: string, options?: WriteOptions): Promise<Receipt>;
+    /** Returns the fields of a map. */
+    getMap(key: string, options?: ReadOptions): Promise<Map<string, string>>;
+    /** Adds a text at the end of a list. */
+    push(key: string, value: string, options?: ExpiryOptions & WriteOptions): Promise<Receipt>;
+    /** Removes the element at a place of a list, as `getList` returns it. */
+    pull(key: string, place: string, options?: WriteOptions): Promise<Receipt>;
+    /** Returns the elements of a list, each with its place. */
+    getList(key: string, options?: ReadOptions): Promise<[place: string, value: string][]>;
+    /** Waits in the queue of a lock, and returns when this client holds it. A lock is not reentrant. */
+    lock(key: string, options?: LockOptions): Promise<Lock>;
+    /** Runs `work` while it holds a lock, and then releases the lock. Rejects if `work` or `release` does. */
+    withLock<T>(key: string, options: LockOptions, work: (lock: Lock) => T | Promise<T>): Promise<T>;
+    /**
+     * Keeps a copy of some keys in `items` while a loop reads the events, and yields each difference. The copy
+     * takes in all keys of a batch or a load before the first of their events.
+     */
+    watch(what: WatchSelection, options?: {
+        signal?: AbortSignal;
+    }): Watch;
+    /** Yields the answer to a query now, and after each change. `since` continues after a `position`. */
+    subscribe(query: object | string, options?: {
+        since?: string;
+        signal?: AbortSignal;
+    }): Events<Notification | Contact>;
+    /** Tells which replicas have everything that this session has seen. */
+    replicas(): Promise<ReplicaState[]>;
+}

@@ -1,0 +1,338 @@
+// The public methods. They check their arguments, and translate them into queries and operations.
+import { baseUrl, checkArray, checkOptions, checkText, checkTexts, invalid } from "./arguments.js";
+import { Cluster } from "./cluster.js";
+import { ChinwagError, DeclinedError } from "./errors.js";
+import { toJson } from "./json.js";
+import { Lease } from "./lock.js";
+import { nullIfDeclined } from "./problems.js";
+import { askReplicas, sendQuery } from "./query.js";
+import { Session } from "./session.js";
+import { blobOf, conditionsOf, decodeItem, decodeValue, putOf, withExpiry, } from "./store.js";
+import { closable, follow } from "./subscription.js";
+import { now, sleep } from "./time.js";
+import { startWatch } from "./watch.js";
+import { Writer } from "./writer.js";
+const DEFAULT_TIMEOUT_MS = 30_000;
+const DEFAULT_LOCK_TTL_MS = 10_000;
+/** The pause of `modify` after a conflict doubles between these times. */
+const CONFLICT_PAUSE_MS_MIN = 10;
+const CONFLICT_PAUSE_MS_MAX = 1_000;
+/**
+ * A session: at every replica, it reads its own writes and never goes back in time.
+ *
+ * Requests run concurrently, except that writes of the same key take effect in the order of their calls.
+ * `update`, `query` and `subscribe` work with any service. The other methods are for the store `kv`.
+ */
+export class Client {
+    #lastSession;
+    #writer = new Writer();
+    constructor(target, options = {}) {
+        this.#lastSession = target instanceof Session ? target : firstSession(target, options);
+    }
+    /** Stands for everything that this session has seen. */
+    get session() {
+        return this.#session.token;
+    }
+    /**
+     * Returns a client that continues another session, and never gives it up. It is cheap, because it shares
+     * the connections of this client, and its knowledge of which server works.
+     * @param token The property `session` of a client, or "" for a session that has seen nothing.
+     */
+    withSession(token, options = {}) {
+        const { timeoutMs = this.#session.timeoutMs, failFast } = checkOptions(options, "timeoutMs", "failFast");
+        checkOptions({ session: token }, "session");
+        return new Client(new Session(this.#session.cluster, { token, timeoutMs, failFast }));
+    }
+    /** Sends an update in its JSON form, and returns when it is on disk. */
+    async update(operation, options = {}) {
+        checkOptions(options);
+        return this.#writer.write(this.#session, operation);
+    }
+    /** Returns the answer to a query in its JSON form. Integers of 64 bits and more are text. */
+    async query(query, options) {
+        const { answer } = await this.#ask(query, options);
+        return answer;
+    }
+    /** Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one. */
+    async get(key, options) {
+        const { answer } = await this.#ask({ get: checkText(key, "key") }, options);
+        return answer.value === null ? undefined : decodeValue(answer.value);
+    }
+    /** Returns all values of a key with its version and the context of this read, even if the key is absent. */
+    async lookup(key, options) {
+        const { answer, context } = await this.#ask({ read: [checkText(key, "key")] }, options);
+        const item = answer.items.at(0);
+        return item ? { ...decodeItem(item), context } : { key, values: [], version: null, ttlMs: null, context };
+    }
+    /** Returns several keys from one state of a replica. Absent keys are left out. */
+    async read(keys, options) {
+        const read = checkArray(keys, "keys").map((key) => checkText(key, "key"));
+        const { answer } = await this.#ask({ read }, options);
+        return new Map(answer.items.map((item) => [item.key, decodeItem(item)]));
+    }
+    /** Yields the keys that begin with `prefix`, which can be empty. Each page can come from a later state. */
+    async *scan(prefix, options) {
+        checkText(prefix, "prefix");
+        const session = this.#session;
+        let after = null;
+        do {
+            session.throwIfLost();
+            const { answer } = await this.#ask({ scan: { prefix, after } }, options);
+            yield* answer.items.map(decodeItem);
+            after = answer.items.at(-1)?.key ?? null;
+        } while (after !== null);
+    }
+    /** Yields the key and the values of each item of `scan`. */
+    async *entries(prefix, options) {
+        for await (const { key, values } of this.scan(prefix, options))
+            yield [key, values];
+    }
+    /** Yields the set, map or list of a key in pages. Each page can come from a later state. */
+    async *elements(key, options) {
+        checkText(key, "key");
+        const session = this.#session;
+        let after = null;
+        do {
+            session.throwIfLost();
+            const { answer } = await this.#ask({ elements: { key, after } }, options);
+            yield* answer.elements.values;
+            after = answer.elements.next;
+        } while (after);
+    }
+    /** Writes a text or bytes. */
+    async put(key, value, options = {}) {
+        checkOptions(options, "ttlMs", "ifVersion", "ifAbsent", "context");
+        return this.#change(putOf(key, value, options), options, conditionsOf(key, options));
+    }
+    /** Deletes a key. */
+    async delete(key, options = {}) {
+        checkOptions(options, "ifVersion", "context");
+        return this.#change({ delete: checkText(key, "key") }, options, conditionsOf(key, options));
+    }
+    /** Deletes the keys that begin with `prefix`, which must not be empty. */
+    async deletePrefix(prefix, options = {}) {
+        checkOptions(options, "context");
+        if (prefix === "")
+            throw invalid("prefix", prefix, "at least one character, or use deleteAll()");
+        return this.#change({ delete_prefix: checkText(prefix, "prefix") }, options);
+    }
+    /** Deletes all keys of the store. */
+    async deleteAll(...none) {
+        if (none.length)
+            throw invalid("the argument of deleteAll", none[0], "left out, or use deletePrefix");
+        return this.update("delete_all");
+    }
+    /** Applies all of these changes, or none. With conditions, the batch is ordered and needs a majority. */
+    async batch(changes, options = {}) {
+        const { conditions = [], context } = checkOptions(options, "conditions", "context");
+        return this.update(batchOf(checkArray(changes, "changes"), conditions, context));
+    }
+    /**
+     * Writes `value` if the key has only the text `expected`, and otherwise returns null. Null as an argument
+     * stands for an absent key. The update is ordered, so it needs a majority.
+     */
+    async compareAndSet(key, expected, value, options) {
+        checkText(key, "key");
+        if (expected !== null)
+            checkText(expected, "an expected value other than null");
+        if (value !== null)
+            checkText(value, "a value other than null");
+        return this.update({ compare_and_set: { key, expected, value } }, options).catch(nullIfDeclined);
+    }
+    /**
+     * Returns the value of a key, if it has one. If it has several, `merge` makes one of them, and this value
+     * replaces only the merged ones. It keeps the time to live of the last one. One replica is enough.
+     */
+    async resolve(key, merge) {
+        if (typeof merge !== "function")
+            throw invalid("merge", merge, "a function");
+        const session = this.#session;
+        const { values, ttlMs, context } = await this.#lookupWhole(key);
+        if (values.length < 2)
+            return values[0];
+        const merged = await merge(values);
+        session.throwIfLost();
+        await this.put(key, merged, ttlMs ? { context, ttlMs } : { context });
+        return blobOf(merged);
+    }
+    /**
+     * Writes `change(values)` if the key is unchanged since the read, and otherwise begins again until the
+     * timeout. Returns the written value. This needs a majority.
+     */
+    async modify(key, change, options = {}) {
+        checkOptions(options, "ttlMs");
+        const session = this.#session;
+        const deadline = now() + session.timeoutMs;
+        let pauseMs = CONFLICT_PAUSE_MS_MIN;
+        while (true) {
+            const { values, version } = await this.#lookupWhole(key);
+            const value = await change(values);
+            session.throwIfLost();
+            const condition = version === null ? { ifAbsent: true } : { ifVersion: version };
+            const isLastTry = now() >= deadline;
+            try {
+                await this.put(key, value, { ...condition, ...options });
+                return value;
+            }
+            catch (error) {
+                if (isLastTry || !(error instanceof DeclinedError))
+                    throw error;
+            }
+            await sleep(pauseMs * Math.random());
+            pauseMs = Math.min(2 * pauseMs, CONFLICT_PAUSE_MS_MAX);
+        }
+    }
+    /** Adds an integer to a counter. */
+    async add(key, amount, options = {}) {
+        checkOptions(options, "ttlMs", "context");
+        if (!Number.isSafeInteger(amount) && typeof amount !== "bigint") {
+            throw invalid("amount", amount, "a safe integer or a BigInt");
+        }
+        return this.#change({ add: withExpiry({ key: checkText(key, "key"), amount }, options) }, options);
+    }
+    /** Returns the sum of a counter, or 0 for an absent key. */
+    async getCounter(key, options) {
+        const [sum = "0"] = await this.#valuesOfType(key, "counter", options);
+        if (Number.isSafeInteger(Number(sum)))
+            return Number(sum);
+        throw new RangeError(`the counter ${toJson(key)} is ${sum}, which a number would round: read it with get`);
+    }
+    /** Adds an element to a set. */
+    async insert(key, element, options = {}) {
+        checkOptions(options, "ttlMs", "context");
+        return this.#change({ insert: withExpiry(checkTexts({ key, element }), options) }, options);
+    }
+    /** Removes an element from a set. */
+    async remove(key, element, options = {}) {
+        checkOptions(options, "context");
+        return this.#change({ remove: checkTexts({ key, element }) }, options);
+    }
+    /** Returns the elements of a set, in ascending order. */
+    async getSet(key, options) {
+        const pages = await this.#valuesOfType(key, "set", options);
+        return new Set(pages.flat());
+    }
+    /** Writes a field of a map. Of concurrent writes of one field, only one remains. */
+    async setField(key, field, value, options = {}) {
+        checkOptions(options, "ttlMs", "context");
+        return this.#change({ set_field: withExpiry(checkTexts({ key, field, value }), options) }, options);
+    }
+    /** Deletes a field of a map. */
+    async deleteField(key, field, options = {}) {
+        checkOptions(options, "context");
+        return this.#change({ delete_field: checkTexts({ key, field }) }, options);
+    }
+    /** Returns the fields of a map. */
+    async getMap(key, options) {
+        const pages = await this.#valuesOfType(key, "map", options);
+        return new Map(pages.flatMap((page) => Object.entries(page)));
+    }
+    /** Adds a text at the end of a list. */
+    async push(key, value, options = {}) {
+        checkOptions(options, "ttlMs", "context");
+        return this.#change({ push: withExpiry(checkTexts({ key, value }), options) }, options);
+    }
+    /** Removes the element at a place of a list, as `getList` returns it. */
+    async pull(key, place, options = {}) {
+        checkOptions(options, "context");
+        return this.#change({ pull: checkTexts({ key, place }) }, options);
+    }
+    /** Returns the elements of a list, each with its place. */
+    async getList(key, options) {
+        const pages = await this.#valuesOfType(key, "list", options);
+        return pages.flat();
+    }
+    /** Waits in the queue of a lock, and returns when this client holds it. A lock is not reentrant. */
+    async lock(key, options = {}) {
+        checkOptions(options, "ttlMs", "waitMs", "signal");
+        const { ttlMs = DEFAULT_LOCK_TTL_MS, waitMs = Infinity, signal } = options;
+        const lease = new Lease(this.#writer, this.#session, checkText(key, "key"), ttlMs);
+        await lease.acquire(now() + waitMs, signal);
+        return lease;
+    }
+    /** Runs `work` while it holds a lock, and then releases the lock. Rejects if `work` or `release` does. */
+    async withLock(key, options, work) {
+        if (typeof work !== "function")
+            throw invalid("the third argument", work, "a function");
+        const lock = await this.lock(key, options);
+        let result;
+        try {
+            result = await work(lock);
+        }
+        catch (error) {
+            await lock.release().catch(() => { });
+            throw error;
+        }
+        await lock.release();
+        return result;
+    }
+    /**
+     * Keeps a copy of some keys in `items` while a loop reads the events, and yields each difference. The copy
+     * takes in all keys of a batch or a load before the first of their events.
+     */
+    watch(what, options = {}) {
+        const { signal } = checkOptions(options, "signal");
+        return startWatch(this.#session, what, signal);
+    }
+    /** Yields the answer to a query now, and after each change. `since` continues after a `position`. */
+    subscribe(query, options = {}) {
+        const { signal, ...start } = checkOptions(options, "since", "signal");
+        const selection = { query: toJson(query), ...start };
+        const session = this.#session;
+        return closable((closed) => follow(session, selection, "watches", closed), signal);
+    }
+    /** Tells which replicas have everything that this session has seen. */
+    async replicas() {
+        return askReplicas(this.#session);
+    }
+    /** The present session. A call of several requests keeps it, and checks it between them. */
+    get #session() {
+        this.#lastSession = this.#lastSession.latest();
+        return this.#lastSession;
+    }
+    #ask(query, options = {}) {
+        const { fresh } = checkOptions(options, "fresh");
+        const purpose = fresh ? "ordered requests" : "causal requests";
+        return sendQuery(this.#session, query, { purpose, fresh });
+    }
+    #change(change, { context }, conditions = []) {
+        const needsBatch = conditions.length > 0 || context !== undefined;
+        return this.#writer.write(this.#session, needsBatch ? batchOf([change], conditions, context) : change);
+    }
+    /** Looks up a key for a write that replaces its values, which must not discard unread ones. */
+    async #lookupWhole(key) {
+        const entry = await this.lookup(key);
+        if (!entry.values.some((value) => value.too_large))
+            return entry;
+        const remedy = "read the key with get or elements, and replace its values with put";
+        throw new ChinwagError("answer_too_large", `the values of ${toJson(key)} exceed one answer: ${remedy}`);
+    }
+    /** Returns the values of one type, in pages if they are large. */
+    async #valuesOfType(key, type, options) {
+        const { answer } = await this.#ask({ lookup: checkText(key, "key") }, options);
+        const values = answer.values.map(decodeValue);
+        if (values.some((value) => value.too_large)) {
+            for await (const page of this.elements(key))
+                values.push(page);
+        }
+        const matching = values.flatMap((value) => (value[type] ? [value[type]] : []));
+        if (matching.length || !values.length)
+            return matching;
+        throw new ChinwagError("wrong_type", `the value of ${toJson(key)} is no ${type}: read it with get`);
+    }
+}
+function firstSession(urls, options) {
+    checkOptions(options, "token", "session", "timeoutMs", "serviceVersion");
+    const bases = [urls].flat().map(baseUrl);
+    if (!bases.length)
+        throw invalid("urls", urls, "at least one URL");
+    const cluster = new Cluster(bases, options.token, options.serviceVersion);
+    return new Session(cluster, { token: options.session, timeoutMs: options.timeoutMs ?? DEFAULT_TIMEOUT_MS });
+}
+function batchOf(changes, conditions, context) {
+    if (context === undefined)
+        return { batch: { conditions, changes } };
+    if (conditions.length)
+        throw invalid("context", context, "left out in a write with a condition");
+    return { with_context: { context, changes } };
+}

@@ -1,0 +1,177 @@
+// Tries a request at the servers in turn, until one completes it or waiting is of no use.
+import { Attempt } from "./attempt.js";
+import { ChinwagError } from "./errors.js";
+import { Failures } from "./failures.js";
+import { errorOf, hasCode, isConnectionFailure, maySucceedElsewhere } from "./problems.js";
+import { CHECK_TIMEOUT_MS, RESTART_MS } from "./server.js";
+import { now, sleep } from "./time.js";
+/** The first pause before a retry. */
+export const RETRY_PAUSE_MS = 100;
+/** The longest pause between two rounds over all servers. */
+const ROUND_PAUSE_MS_MAX = 300;
+/** A server gets this many tries in a row after broken connections, because each can be a stale one. */
+const STALE_CONNECTIONS_MAX = 16;
+const NOT_SENT = { code: "no_answer", message: "the time ran out before the request could be sent" };
+export function withFailover(session, options, request) {
+    return new Call(session, options).run(request);
+}
+/**
+ * Ends the session if a server also refuses its own tokens. The position of a watch and the token of an
+ * update can depend on more than the session does.
+ */
+export async function endSessionIfRefused(session, witness, limits) {
+    if (session.isNamed)
+        return;
+    const attempt = new Attempt(session, witness, { timeoutMs: CHECK_TIMEOUT_MS, ...limits });
+    const ask = async () => attempt.get("/v1/session", await session.tokensFor(attempt));
+    try {
+        await runAttempt(attempt, "causal requests", ask);
+    }
+    catch (error) {
+        if (hasCode(error, "dependency_unreachable", "session_lost"))
+            session.end(witness, error);
+    }
+}
+/** The state that one request keeps between its attempts. */
+class Call {
+    #session;
+    #options;
+    #first;
+    #deadline;
+    /** The time for each attempt, because a server that hangs must leave time for the others. */
+    #shareMs;
+    #failures;
+    #mayTakeEffect = false;
+    #rounds = 0;
+    /** Since this time, all attempts have ended with a refused or broken connection. */
+    #reachedAt = now();
+    constructor(session, options) {
+        const { timeoutMs = session.timeoutMs, began = this.#reachedAt, server = session.server } = options;
+        const { servers } = session.cluster;
+        this.#session = session;
+        this.#options = options;
+        this.#first = server;
+        this.#deadline = began + timeoutMs;
+        this.#shareMs = Math.max(timeoutMs / servers.length, RETRY_PAUSE_MS);
+        this.#failures = new Failures(servers);
+    }
+    async run(request) {
+        const { cluster } = this.#session;
+        this.#session.probeIfDue();
+        cluster.pingSilentBefore(this.#first);
+        cluster.activeCalls++;
+        try {
+            return await this.#tryServers(request);
+        }
+        finally {
+            cluster.activeCalls--;
+        }
+    }
+    async #tryServers(request) {
+        let server = this.#first;
+        while (now() < this.#deadline && !this.#session.loss) {
+            if (now() >= this.#failures.retryAt(server)) {
+                const attempt = this.#beginAttempt(server);
+                try {
+                    const result = await runAttempt(attempt, this.#options.purpose, request);
+                    this.#onAnswer(server);
+                    return result;
+                }
+                catch (error) {
+                    this.#onFailure(attempt, error);
+                }
+            }
+            await this.#throwIfHopeless();
+            server = this.#session.cluster.after(server);
+            if (server === this.#first) {
+                this.#rounds++;
+                if (!this.#isWorthAnotherRound())
+                    break;
+                await this.#pause();
+            }
+        }
+        throw this.#finalError(this.#failures.mostInformative ?? NOT_SENT);
+    }
+    #beginAttempt(server) {
+        const limits = { timeoutMs: this.#shareMs, deadline: this.#deadline, signal: this.#options.signal };
+        const attempt = new Attempt(this.#session, server, limits);
+        attempt.mayTakeEffect = this.#mayTakeEffect;
+        this.#session.cluster.closeOnSilence(server, this.#failures.patienceMs(server), attempt.scope);
+        return attempt;
+    }
+    #onAnswer(server) {
+        if (server !== this.#first)
+            this.#session.moveTo(server, this.#failures);
+    }
+    /** Records an error that another server may not have, and throws all others. */
+    #onFailure(attempt, error) {
+        this.#options.signal?.throwIfAborted();
+        if (!(error instanceof ChinwagError))
+            throw error;
+        this.#mayTakeEffect = attempt.mayTakeEffect;
+        if (error.code === "declined")
+            this.#onAnswer(attempt.server);
+        if (error.code === "session_lost" && !this.#options.keepsSession) {
+            this.#session.end(attempt.server, error);
+        }
+        if (this.#session.loss || !maySucceedElsewhere(error))
+            throw this.#finalError(error);
+        if (!isConnectionFailure(error))
+            this.#reachedAt = Math.max(this.#reachedAt, attempt.retryAt ?? now());
+        this.#failures.add(attempt, error);
+    }
+    /** Throws if the failures of all servers together show that none will complete the request. */
+    async #throwIfHopeless() {
+        const session = this.#session;
+        const witness = this.#failures.witnessOfLoss();
+        if (witness && !session.waitsForLostUpdates) {
+            const { server, error } = witness;
+            session.moveTo(server, this.#failures);
+            if (!this.#options.keepsSession) {
+                if (this.#mayTakeEffect)
+                    await endSessionIfRefused(session, server, { deadline: this.#deadline });
+                else
+                    session.end(server, error);
+            }
+            throw this.#finalError(error);
+        }
+        const refusal = this.#failures.finalRefusal(this.#mayTakeEffect);
+        if (refusal)
+            throw this.#finalError(refusal);
+    }
+    #isWorthAnotherRound() {
+        const areAllGone = this.#rounds > 1 && now() > this.#reachedAt + RESTART_MS;
+        if (areAllGone && !this.#mayTakeEffect)
+            return false;
+        return this.#session.cluster.servers.some((server) => this.#failures.retryAt(server) < this.#deadline);
+    }
+    #pause() {
+        const pauseMs = Math.min(RETRY_PAUSE_MS * this.#rounds, ROUND_PAUSE_MS_MAX, this.#deadline - now());
+        return sleep(pauseMs, this.#options.signal);
+    }
+    #finalError(problem) {
+        return errorOf(this.#session.loss ?? problem, this.#mayTakeEffect);
+    }
+}
+/** Runs a request at one server, and repeats it at once after errors that say nothing about this server. */
+async function runAttempt(attempt, purpose, request) {
+    try {
+        await attempt.reserveConnection(purpose);
+        for (let tries = 1;; tries++) {
+            try {
+                return await request(attempt);
+            }
+            catch (error) {
+                if (!(error instanceof ChinwagError) || tries === STALE_CONNECTIONS_MAX)
+                    throw error;
+                const needsNewToken = error.code === "token_expired" && !attempt.mayTakeEffect;
+                const mayBeStale = isConnectionFailure(error) && !attempt.couldNotConnect;
+                if (!needsNewToken && !mayBeStale)
+                    throw error;
+            }
+        }
+    }
+    finally {
+        attempt.scope.close();
+    }
+}

@@ -1,0 +1,51 @@
+// Writes and reads the JSON of the API.
+import { checkText, invalid, isPlainObject } from "./arguments.js";
+/** The deepest nesting in a request, which is also the server's limit. An object with a cycle exceeds it. */
+const DEPTH_MAX = 128;
+/**
+ * Returns JSON, and refuses everything that `JSON.stringify` would drop or change. A BigInt becomes a number,
+ * and a Uint8Array in the property `bytes` becomes Base64.
+ */
+export function toJson(request) {
+    return encode(request, "", 0);
+}
+/** Returns the parsed text without checking its type, or null if it is not JSON. */
+export function parseJson(text) {
+    try {
+        return JSON.parse(text);
+    }
+    catch {
+        return null;
+    }
+}
+export function fromBase64(text) {
+    return Uint8Array.from(atob(text), (char) => char.charCodeAt(0));
+}
+function toBase64(bytes) {
+    return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+}
+function encode(value, property, depth) {
+    const place = property ? `the property ${property}` : "the request";
+    if (depth > DEPTH_MAX)
+        throw new TypeError(`${place} must be nested at most ${DEPTH_MAX} levels deep`);
+    if (typeof value === "string")
+        return JSON.stringify(checkText(value, place));
+    if (typeof value === "number" && Math.abs(value) <= Number.MAX_SAFE_INTEGER)
+        return String(value);
+    if (typeof value === "bigint" || typeof value === "boolean" || value === null)
+        return String(value);
+    if (value instanceof Uint8Array && property === "bytes")
+        return `"${toBase64(value)}"`;
+    if (Array.isArray(value)) {
+        const elements = Array.from(value, (element, index) => encode(element, String(index), depth + 1));
+        return `[${elements.join(",")}]`;
+    }
+    if (isPlainObject(value)) {
+        const members = Object.keys(value).map((name) => {
+            checkText(name, "the name of a property");
+            return `${JSON.stringify(name)}:${encode(value[name], name, depth + 1)}`;
+        });
+        return `{${members.join(",")}}`;
+    }
+    throw invalid(place, value, "JSON, a BigInt for a number from 2^53, or { bytes } for a Uint8Array");
+}

@@ -1,0 +1,274 @@
+// A place in the queue of a lock, and then its lease.
+import { checkArray, checkOptions, checkText } from "./arguments.js";
+import { VOTE_TIMEOUT_MS } from "./attempt.js";
+import { ChinwagError, DeclinedError, LockHeldError, LockLostError, ReleaseUnconfirmedError, UnavailableError, } from "./errors.js";
+import { RETRY_PAUSE_MS } from "./failover.js";
+import { randomName } from "./idempotency.js";
+import { toJson } from "./json.js";
+import { isTransient, nullIfDeclined } from "./problems.js";
+import { sendQuery } from "./query.js";
+import { conditionsOf, putOf } from "./store.js";
+import { closable, follow } from "./subscription.js";
+import { now, sleep, within } from "./time.js";
+import { sendUpdate } from "./update.js";
+/** The longest time to live of a place in the queue, because a dead waiter blocks all behind it. */
+const WAITER_TTL_MS_MAX = 10_000;
+/** The longest delay of a waiter's error while it leaves the queue. A place that stays expires by itself. */
+const LEAVE_WAIT_MS = 500;
+export class Lease {
+    holder = `${globalThis.location?.host ?? `pid ${globalThis.process?.pid}`} ${randomName()}`;
+    fence = 0;
+    #writer;
+    #session;
+    #key;
+    /** Names the lock in messages. */
+    #name;
+    #holderTtlMs;
+    #end = new AbortController();
+    /** The session of the renewals. The holder's updates begin at its server, which had a majority last. */
+    #renewer;
+    /** The time to live in the last confirmed update of the lock. The holder's first renewal raises it. */
+    #ttlMs;
+    /** When the last confirmed update of the lock was sent. The lease lasts at least `ttlMs` from here. */
+    #sentAt = -Infinity;
+    /** How often an update to join or renew was sent. */
+    #requests = 0;
+    #isFenceCertain = false;
+    #wasConfirmedLate = false;
+    #release;
+    constructor(writer, session, key, ttlMs) {
+        this.#writer = writer;
+        this.#session = session;
+        this.#renewer = session;
+        this.#key = key;
+        this.#name = `the lock ${toJson(key)}`;
+        this.#holderTtlMs = ttlMs;
+        this.#ttlMs = Math.min(ttlMs, WAITER_TTL_MS_MAX);
+    }
+    get signal() {
+        return this.#end.signal;
+    }
+    get lost() {
+        if (this.#remainingMs() <= 0)
+            this.#lose();
+        return this.signal.aborted;
+    }
+    check() {
+        if (this.lost)
+            throw this.signal.reason;
+    }
+    put = async (key, value, options = {}) => {
+        checkOptions(options, "ttlMs", "ifVersion", "ifAbsent");
+        return this.batch([putOf(key, value, options)], { conditions: conditionsOf(key, options) });
+    };
+    delete = async (key, options = {}) => {
+        checkOptions(options, "ifVersion");
+        return this.batch([{ delete: checkText(key, "key") }], { conditions: conditionsOf(key, options) });
+    };
+    batch = async (changes, options = {}) => {
+        const { conditions = [] } = checkOptions(options, "conditions");
+        this.check();
+        const guard = { holder: { key: this.#key, holder: this.holder } };
+        const batch = { conditions: [guard, ...conditions], changes: checkArray(changes, "changes") };
+        try {
+            return await this.#writer.write(this.#session, { batch }, this.#renewer.server);
+        }
+        catch (error) {
+            if (!(error instanceof DeclinedError))
+                throw error;
+            // The false condition can be one of the caller's, and not the guard.
+            if (conditions.length && (await this.#place({ purpose: "causal requests" })) === 0)
+                throw error;
+            this.#lose();
+            throw this.signal.reason;
+        }
+    };
+    release() {
+        this.#release ??= this.#releaseOnce();
+        return this.#release;
+    }
+    /** Returns when this object holds the lock, and renews the lease from then on. */
+    async acquire(deadline, signal) {
+        signal?.throwIfAborted();
+        try {
+            await this.#waitForTurn(deadline, signal);
+            this.#session.throwIfLost();
+        }
+        catch (error) {
+            const leaving = this.#unlock({ purpose: "ordered requests", timeoutMs: VOTE_TIMEOUT_MS });
+            await within(LEAVE_WAIT_MS, leaving).catch(() => { });
+            throw error;
+        }
+        // In their own session, renewals do not depend on writes that only an isolated replica has.
+        this.#renewer = this.#session.fork();
+        const stopListening = this.#session.onLoss(() => this.#lose());
+        void this.#keepRenewing().then(stopListening);
+    }
+    async #waitForTurn(deadline, signal) {
+        // The events only wake the waiter, because an event can be older than the last update of the lock.
+        const selection = { key: this.#key };
+        const events = closable((closed) => follow(this.#session, selection, "lock waiters", closed), signal);
+        let nextEvent;
+        try {
+            while (true) {
+                try {
+                    if (await this.#tryToAcquire(deadline, signal))
+                        return;
+                }
+                catch (error) {
+                    this.#throwIfFinal(error, deadline);
+                    this.#sentAt = -Infinity;
+                    await sleep(RETRY_PAUSE_MS * (1 + Math.random()), signal);
+                }
+                if (now() >= deadline)
+                    throw new LockHeldError("lock_held", `${this.#name} is taken: wait longer`);
+                nextEvent ??= events.next();
+                const event = await within(Math.min(deadline, this.#renewalAt()) - now(), nextEvent, signal);
+                if (event)
+                    nextEvent = undefined;
+                signal?.throwIfAborted();
+            }
+        }
+        finally {
+            events.close();
+        }
+    }
+    /** Joins the queue or keeps the place in it, and returns whether this object now holds the lock. */
+    async #tryToAcquire(deadline, signal) {
+        const options = () => ({
+            purpose: "ordered requests",
+            timeoutMs: this.#voteTimeoutMs(deadline - now()),
+            signal,
+        });
+        if (now() >= this.#renewalAt())
+            await this.#join(options());
+        const place = await this.#place(options());
+        if (place > 0)
+            return false;
+        if (place === 0) {
+            if (this.#remainingMs() < this.#ttlMs / 2 && !this.#wasConfirmedLate) {
+                // The lease could end before its first renewal, so renew it before the caller relies on it.
+                this.#wasConfirmedLate = true;
+                return this.#tryToAcquire(deadline, signal);
+            }
+            const hasFence = this.#isFenceCertain || (await this.#confirmFence(options()));
+            if (hasFence && this.#remainingMs() > 0)
+                return true;
+        }
+        this.#sentAt = -Infinity;
+        return false;
+    }
+    /** Throws unless a waiter should try again after this error. */
+    #throwIfFinal(error, deadline) {
+        if (!(error instanceof ChinwagError))
+            throw error;
+        if (error.code === "declined")
+            return;
+        if (!isTransient(error))
+            throw error;
+        if (error.code === "no_answer")
+            throw new UnavailableError(error.code, error.message);
+        if (now() >= deadline) {
+            throw new UnavailableError("no_majority", `no majority confirmed ${this.#name}: ${error.message}`);
+        }
+    }
+    /** Joins the queue, or renews the place in it. */
+    async #join(options) {
+        const sentAt = now();
+        const { outcome, position } = await this.#sendLock(null, this.#ttlMs, options);
+        this.fence = Number(outcome?.lock?.fence ?? position);
+        this.#isFenceCertain = Boolean(outcome) || this.#requests === 1;
+        this.#sentAt = sentAt;
+    }
+    /**
+     * Checks a fencing number that is the position of an update, and leaves the queue if it is wrong.
+     *
+     * Only the update that has joined has the right position. A server of an older version also omits the
+     * outcome of a renewal, whose position exceeds the numbers of the waiters behind this one.
+     */
+    async #confirmFence(options) {
+        const sentAt = now();
+        const receipt = await this.#sendLock(String(this.fence), this.#ttlMs, options).catch(nullIfDeclined);
+        if (receipt)
+            this.#sentAt = sentAt;
+        else
+            await this.#unlock(options).catch(nullIfDeclined);
+        return receipt !== null;
+    }
+    async #keepRenewing() {
+        let pauseMs = 0;
+        while (!this.lost) {
+            try {
+                const dueInMs = this.#ttlMs < this.#holderTtlMs ? 0 : this.#renewalAt() - now();
+                await sleep(Math.max(dueInMs, pauseMs), this.signal);
+                if (!this.lost)
+                    await this.#renew();
+            }
+            catch (error) {
+                if (error instanceof DeclinedError)
+                    this.#lose();
+            }
+            pauseMs = Math.min(RETRY_PAUSE_MS, this.#ttlMs / 10);
+        }
+    }
+    async #renew() {
+        const sentAt = now();
+        const timeoutMs = Math.min(this.#remainingMs(), this.#session.timeoutMs);
+        const options = { purpose: "leases", timeoutMs, signal: this.signal };
+        await this.#sendLock(String(this.fence), this.#holderTtlMs, options);
+        if (this.lost)
+            return;
+        this.#sentAt = sentAt;
+        this.#ttlMs = this.#holderTtlMs;
+    }
+    async #releaseOnce() {
+        const wasLost = this.lost;
+        this.#end.abort(new LockLostError("lock_lost", `${this.#name} was released: take it again`));
+        try {
+            await this.#unlock({ purpose: "leases", timeoutMs: this.#voteTimeoutMs(this.#remainingMs()) });
+        }
+        catch (error) {
+            if (wasLost || error instanceof DeclinedError)
+                throw this.#lossError();
+            const cause = error.message;
+            const risk = "the next holder can miss the writes that were not guarded";
+            const message = `the release of ${this.#name} is not confirmed, so ${risk}: ${cause}`;
+            throw new ReleaseUnconfirmedError("release_unconfirmed", message, { mayTakeEffect: true });
+        }
+        if (wasLost)
+            throw this.#lossError();
+    }
+    #sendLock(fence, ttlMs, options) {
+        const body = toJson({ lock: { key: this.#key, holder: this.holder, ttl_ms: ttlMs, fence } });
+        const onSend = () => this.#requests++;
+        return sendUpdate(this.#renewer, body, { ...options, isIdempotent: true, onSend });
+    }
+    /** Leaves the queue in the client's session, so that the next holder sees its writes. */
+    #unlock({ purpose, timeoutMs }) {
+        const body = toJson({ unlock: { key: this.#key, holder: this.holder } });
+        const { server } = this.#renewer;
+        return sendUpdate(this.#session.latest(), body, { purpose, timeoutMs, server, keepsSession: true });
+    }
+    /** Returns the index of this holder in the queue, or -1. */
+    async #place(options) {
+        const query = { lookup: this.#key };
+        const { answer } = await sendQuery(this.#session, query, options);
+        return answer.values.findIndex((value) => value.text === this.holder);
+    }
+    /** Returns a timeout that allows a vote, even if the wait for the lock or its lease ends earlier. */
+    #voteTimeoutMs(remainingMs) {
+        return Math.min(Math.max(remainingMs, VOTE_TIMEOUT_MS), this.#session.timeoutMs);
+    }
+    #remainingMs() {
+        return this.#sentAt + this.#ttlMs - now();
+    }
+    #renewalAt() {
+        return this.#sentAt + this.#ttlMs / 3;
+    }
+    #lossError() {
+        return new LockLostError("lock_lost", `the lease of ${this.#name} is lost: take the lock again`);
+    }
+    #lose() {
+        this.#end.abort(this.#lossError());
+    }
+}

@@ -1,0 +1,58 @@
+// Limits the connections that a client uses at one server. The transport opens and reuses them.
+/**
+ * Each purpose has its own pool, so that requests that are slow or many cannot starve the others. Pings need
+ * none, because a server gets one at a time.
+ */
+const CONNECTIONS_MAX = {
+    /** Requests that one replica can answer alone. */
+    "causal requests": 64,
+    /** Requests that wait for other replicas, including those that keep a place in the queue of a lock. */
+    "ordered requests": 64,
+    /** Renewals and releases of held locks. */
+    leases: 64,
+    watches: 512,
+    /** Watches that wake the waiters of locks. Without one, a waiter sees its turn at its next renewal. */
+    "lock waiters": 128,
+};
+/** A semaphore whose permits belong to scopes, and which serves its queue in order. */
+export class Pool {
+    description;
+    /** Positive only while the queue is empty. */
+    #free;
+    #queue = new Set();
+    constructor(purpose) {
+        this.description = `${CONNECTIONS_MAX[purpose]} connections for ${purpose}`;
+        this.#free = CONNECTIONS_MAX[purpose];
+    }
+    /** Reserves a connection until the scope closes, or returns false if all are busy. */
+    tryReserve(scope) {
+        if (this.#free === 0)
+            return false;
+        this.#free--;
+        scope.onClose(() => this.#release());
+        return true;
+    }
+    /** Waits after a failed `tryReserve`, until the scope has a reservation or is closed. */
+    wait(scope) {
+        return new Promise((resume) => {
+            this.#queue.add(resume);
+            scope.onClose(() => {
+                const wasWaiting = this.#queue.delete(resume);
+                if (wasWaiting)
+                    resume();
+                else
+                    this.#release();
+            });
+        });
+    }
+    #release() {
+        const [resumeNext] = this.#queue;
+        if (resumeNext) {
+            this.#queue.delete(resumeNext);
+            resumeNext();
+        }
+        else {
+            this.#free++;
+        }
+    }
+}

@@ -1,0 +1,22 @@
+import { ChinwagError } from "./errors.js";
+/** Errors of a server that may only need more time. */
+export declare const BUSY_CODES: string[];
+/** Errors that another server may not have, but that this one has until an operator acts. */
+export declare const LOCAL_CODES: string[];
+/** An error in the JSON of the API. */
+export interface Problem {
+    code: string;
+    message: string;
+    status?: number;
+    may_take_effect?: boolean;
+}
+/** Returns an error of the class that tells a caller how to continue. */
+export declare function errorOf({ code, message, status }: Problem, mayTakeEffect: boolean): ChinwagError;
+/** Describes a response that does not come from the API, such as the error page of a proxy. */
+export declare function foreignProblem(url: string, status: number): Problem;
+export declare function hasCode(error: unknown, ...codes: string[]): error is ChinwagError;
+export declare function isTransient(error: unknown): boolean;
+export declare function maySucceedElsewhere(error: ChinwagError): boolean;
+/** Returns whether a connection was refused or has ended. */
+export declare function isConnectionFailure(error: ChinwagError): boolean;
+export declare function nullIfDeclined(error: unknown): null;

@@ -1,0 +1,9 @@
+import { type CallOptions } from "./failover.js";
+import type { Session } from "./session.js";
+import type { ReadOptions, ReplicaState } from "./types.js";
+export interface QueryResult<Answer> {
+    answer: Answer;
+    context: string;
+}
+export declare function sendQuery<Answer>(session: Session, query: unknown, options: CallOptions & ReadOptions): Promise<QueryResult<Answer>>;
+export declare function askReplicas(session: Session): Promise<ReplicaState[]>;

@@ -1,0 +1,25 @@
+// Sends the requests that change nothing, and so can be repeated freely.
+import { sessionHeaders } from "./attempt.js";
+import { withFailover } from "./failover.js";
+import { toJson } from "./json.js";
+export function sendQuery(session, query, options) {
+    const body = toJson(query);
+    return withFailover(session, options, async (attempt) => {
+        const tokens = await session.tokensFor(attempt);
+        const headers = sessionHeaders(tokens);
+        if (options.fresh)
+            headers["Chinwag-Fresh"] = "true";
+        const reply = await attempt.send({ method: "POST", path: "/v1/query", headers, body });
+        const result = attempt.accept(reply, tokens);
+        if (reply.token)
+            session.onSuccess(attempt.server);
+        return result;
+    });
+}
+export function askReplicas(session) {
+    return withFailover(session, { purpose: "ordered requests" }, async (attempt) => {
+        const tokens = await session.tokensFor(attempt);
+        const reply = await attempt.get("/v1/replicas", tokens);
+        return attempt.accept(reply, tokens).replicas;
+    });
+}

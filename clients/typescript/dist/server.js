@@ -1,0 +1,96 @@
+// One URL of the API, with its connections and its signs of life.
+import { Pool } from "./pool.js";
+import { now, Scope } from "./time.js";
+import { FetchTransport } from "./transport-fetch.js";
+import { NodeTransport } from "./transport-node.js";
+/** After this time without any response, a server gets a ping. It has the same time to answer that. */
+export const PATIENCE_MS = 400;
+/** The longest silence of a working server, which sends something on each watch every 15 seconds. */
+export const SILENCE_MS_MAX = 25_000;
+/** A server that refuses connections for less than this time may only be restarting. */
+export const RESTART_MS = 5_000;
+/** The time in which a server must show that it can serve a session, or tell its timeline. */
+export const CHECK_TIMEOUT_MS = 2_000;
+const PING_TIMEOUT_MS = 4_000;
+/** A server must be unreachable for this time before a session gives up the updates that only it has. */
+const GONE_AFTER_MS = 3_000;
+export class Server {
+    url;
+    /** False if the transport cannot name its socket, or if the server has noticed a proxy in between. */
+    acceptsCheckedUpdates;
+    #transport;
+    #pools = {};
+    #isClientBusy;
+    #heardAt = -Infinity;
+    #failedAt = -Infinity;
+    /** The first failure since the last response. */
+    #failingSince = Infinity;
+    /** The first ping since the last response. */
+    #pingedSince = Infinity;
+    #pendingPing;
+    constructor(url, commonHeaders, isClientBusy) {
+        this.url = url;
+        this.#transport = NodeTransport.isAvailable()
+            ? new NodeTransport(url, commonHeaders)
+            : new FetchTransport(url, commonHeaders);
+        this.acceptsCheckedUpdates = this.#transport.knowsAddresses;
+        this.#isClientBusy = isClientBusy;
+    }
+    /** The time of the last response. */
+    get heardAt() {
+        return this.#heardAt;
+    }
+    get hasJustAnswered() {
+        return this.#heardAt > now() - 2 * PATIENCE_MS;
+    }
+    /** Whether a request would probably wait in vain. A refused connection costs no time. */
+    get isSilent() {
+        return now() >= this.#pingedSince + PATIENCE_MS;
+    }
+    /** Whether the server has been unreachable for longer than a short pause or restart. */
+    get isGone() {
+        const until = this.#pendingPing ? now() : this.#failedAt;
+        return until >= Math.min(this.#failingSince, this.#pingedSince) + GONE_AFTER_MS;
+    }
+    pool(purpose) {
+        this.#pools[purpose] ??= new Pool(purpose);
+        return this.#pools[purpose];
+    }
+    async send(request, scope) {
+        const response = await this.#transport.send(request, scope);
+        // The error page of a proxy is no sign of the server behind it.
+        if (response.status < 500 || "chinwag-service-version" in response.headers) {
+            this.#heardAt = now();
+            this.#failingSince = Infinity;
+            this.#pingedSince = Infinity;
+        }
+        return response;
+    }
+    onFailure() {
+        this.#failedAt = now();
+        this.#failingSince = Math.min(this.#failingSince, this.#pingedSince, this.#failedAt);
+    }
+    /** Sends a request that waits for no replica, to tell a silent server from a slow request. */
+    ping() {
+        this.#pendingPing ??= this.#ping();
+        return this.#pendingPing;
+    }
+    async #ping() {
+        const began = now();
+        this.#pingedSince = Math.min(this.#pingedSince, began);
+        const scope = new Scope().closeAfter(PING_TIMEOUT_MS);
+        // A ping must not keep a finished program running.
+        const idleCheck = setInterval(() => {
+            if (!this.#isClientBusy())
+                scope.close();
+        }, 2 * PATIENCE_MS);
+        await this.send({ method: "HEAD", path: "/v1/openapi.json" }, scope).catch(() => { });
+        clearInterval(idleCheck);
+        scope.close();
+        this.#pendingPing = undefined;
+        if (this.#heardAt < began)
+            this.onFailure();
+        if (now() < began + PATIENCE_MS)
+            this.#pingedSince = Infinity;
+    }
+}

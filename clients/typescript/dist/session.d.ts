@@ -1,0 +1,52 @@
+import { Attempt } from "./attempt.js";
+import type { Cluster } from "./cluster.js";
+import { type ChinwagError } from "./errors.js";
+import type { Failures } from "./failures.js";
+import type { Server } from "./server.js";
+interface Settings {
+    timeoutMs: number;
+    /** Makes the session a named one, which never ends. */
+    token?: string;
+    failFast?: boolean;
+    server?: Server;
+}
+/** A session never forgets a token. If it is lost, it fails for good, and a successor takes its place. */
+export declare class Session {
+    #private;
+    readonly cluster: Cluster;
+    readonly timeoutMs: number;
+    readonly isNamed: boolean;
+    /** Whether a request waits until its timeout for updates that no reachable server can get. */
+    readonly waitsForLostUpdates: boolean;
+    constructor(cluster: Cluster, { timeoutMs, token, failFast, server }: Settings);
+    get seen(): ReadonlySet<string>;
+    /** All tokens as one text. */
+    get token(): string;
+    /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
+    get server(): Server;
+    /** The reason for which the session has ended, if it has. */
+    get loss(): ChinwagError | undefined;
+    get timeoutPerServerMs(): number;
+    /** Returns a named session that continues from here on its own. */
+    fork(): Session;
+    /** Returns the tokens for a request. If they are too many, the server first merges them. */
+    tokensFor(attempt: Attempt): Promise<string[]>;
+    /** Adds a token, if there is one, in place of those that it covers. */
+    adopt(token: string | undefined, covered: string[]): void;
+    /** Notes that the session has just adopted the token of a successful query or update. */
+    onSuccess(server: Server): void;
+    /** Returns the time since the last successful query or update, or infinity if another server had it. */
+    tokenAgeMs(server: Server): number;
+    /** Returns this session, or the one that has replaced it. */
+    latest(): Session;
+    throwIfLost(): void;
+    /** Calls `listener` when the session ends, or at once if it has. Returns a function that removes it. */
+    onLoss(listener: () => void): () => void;
+    /** Ends a session that is not named, and tells all its users. The next one begins at `witness`. */
+    end(witness: Server, { message, status }: ChinwagError): void;
+    /** Makes later requests begin at another server, after these failures. */
+    moveTo(server: Server, failures: Failures): void;
+    /** Tries in the background to return to the preferred server. An idle client sends no probes. */
+    probeIfDue(): void;
+}
+export {};

@@ -1,0 +1,172 @@
+// The tokens of a session, its server, and its end. query.ts and update.ts send its requests.
+import { Attempt, sessionHeaders } from "./attempt.js";
+import { SessionLostError } from "./errors.js";
+import { errorOf, hasCode } from "./problems.js";
+import { now } from "./time.js";
+/** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
+const TOKENS_MAX = 32;
+/** The timeout of a probe of the preferred server, and the shortest pause between two probes. */
+const PROBE_MS = 1_000;
+/** The pause between two probes doubles up to this time, if the preferred server hangs again and again. */
+const PROBE_PAUSE_MS_MAX = 60_000;
+/** A query that a server answers only when it has everything that the session has seen. */
+const EMPTY_READ = '{"read":[]}';
+/** A session never forgets a token. If it is lost, it fails for good, and a successor takes its place. */
+export class Session {
+    cluster;
+    timeoutMs;
+    isNamed;
+    /** Whether a request waits until its timeout for updates that no reachable server can get. */
+    waitsForLostUpdates;
+    /** Concurrent requests get different tokens. Each response replaces the tokens of its request. */
+    #seen;
+    #merges = new Map();
+    #lastSuccess;
+    #loss;
+    #successor;
+    #lossListeners = new Set();
+    #server;
+    #probePauseMs = PROBE_MS;
+    #probeAt = now() + PROBE_MS;
+    #returnedAt = -Infinity;
+    constructor(cluster, { timeoutMs, token, failFast, server }) {
+        this.cluster = cluster;
+        this.timeoutMs = timeoutMs;
+        this.isNamed = token !== undefined;
+        this.waitsForLostUpdates = this.isNamed && !failFast;
+        this.#seen = new Set(token?.split(",").filter(Boolean));
+        this.#server = server ?? cluster.firstResponsive();
+    }
+    get seen() {
+        return this.#seen;
+    }
+    /** All tokens as one text. */
+    get token() {
+        return [...this.#seen].join(",");
+    }
+    /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
+    get server() {
+        return this.#server;
+    }
+    /** The reason for which the session has ended, if it has. */
+    get loss() {
+        return this.#loss;
+    }
+    get timeoutPerServerMs() {
+        return this.timeoutMs / this.cluster.servers.length;
+    }
+    /** Returns a named session that continues from here on its own. */
+    fork() {
+        return new Session(this.cluster, { timeoutMs: this.timeoutMs, token: this.token, server: this.#server });
+    }
+    /** Returns the tokens for a request. If they are too many, the server first merges them. */
+    async tokensFor(attempt) {
+        const { server, scope } = attempt;
+        while (this.#seen.size > TOKENS_MAX) {
+            if (!this.#merges.has(server))
+                this.#merges.set(server, this.#mergeTokens(server));
+            await Promise.race([this.#merges.get(server), scope.closed()]);
+            if (scope.isClosed)
+                throw attempt.timeoutError();
+        }
+        return [...this.#seen];
+    }
+    /** Adds a token, if there is one, in place of those that it covers. */
+    adopt(token, covered) {
+        if (!token)
+            return;
+        for (const old of covered)
+            this.#seen.delete(old);
+        this.#seen.add(token);
+    }
+    /** Notes that the session has just adopted the token of a successful query or update. */
+    onSuccess(server) {
+        this.#lastSuccess = { server, at: now() };
+    }
+    /** Returns the time since the last successful query or update, or infinity if another server had it. */
+    tokenAgeMs(server) {
+        return this.#lastSuccess?.server === server ? now() - this.#lastSuccess.at : Infinity;
+    }
+    /** Returns this session, or the one that has replaced it. */
+    latest() {
+        return this.#successor?.latest() ?? this;
+    }
+    throwIfLost() {
+        if (this.#loss)
+            throw errorOf(this.#loss, false);
+    }
+    /** Calls `listener` when the session ends, or at once if it has. Returns a function that removes it. */
+    onLoss(listener) {
+        if (this.#loss)
+            listener();
+        else
+            this.#lossListeners.add(listener);
+        return () => this.#lossListeners.delete(listener);
+    }
+    /** Ends a session that is not named, and tells all its users. The next one begins at `witness`. */
+    end(witness, { message, status }) {
+        if (this.isNamed || this.#loss)
+            return;
+        const news = "the session has ended, and the next request begins a new one";
+        this.#loss = new SessionLostError("session_lost", `${news}. ${witness.url} says: ${message}`, { status });
+        this.#successor = new Session(this.cluster, { timeoutMs: this.timeoutMs, server: witness });
+        for (const listener of [...this.#lossListeners])
+            listener();
+    }
+    /** Makes later requests begin at another server, after these failures. */
+    moveTo(server, failures) {
+        const old = this.#server;
+        this.#server = server;
+        if (old !== this.cluster.preferred || old === server)
+            return;
+        // An early return is costly only if the server answers probes, but lets requests wait.
+        const hasHung = hasCode(failures.lastError(old), "timeout", "outcome_unknown") && !old.isSilent;
+        const hasRelapsed = hasHung && now() < this.#returnedAt + PROBE_PAUSE_MS_MAX;
+        this.#probePauseMs = hasRelapsed ? Math.min(2 * this.#probePauseMs, PROBE_PAUSE_MS_MAX) : PROBE_MS;
+        this.#probeAt = now() + this.#probePauseMs;
+    }
+    /** Tries in the background to return to the preferred server. An idle client sends no probes. */
+    probeIfDue() {
+        if (this.#server === this.cluster.preferred || now() < this.#probeAt)
+            return;
+        this.#probeAt = now() + this.#probePauseMs;
+        void this.#probe(this.cluster.preferred);
+    }
+    async #probe(server) {
+        const copy = this.fork();
+        const attempt = new Attempt(copy, server, { timeoutMs: PROBE_MS });
+        try {
+            await attempt.reserveConnection("causal requests");
+            const tokens = await copy.tokensFor(attempt);
+            const headers = sessionHeaders(tokens);
+            const reply = await attempt.send({ method: "POST", path: "/v1/query", headers, body: EMPTY_READ });
+            attempt.accept(reply, tokens);
+        }
+        catch (error) {
+            // Only the store knows this query, but the refusal of another service shows that its server runs.
+            if (!hasCode(error, "invalid_request"))
+                return;
+        }
+        finally {
+            attempt.scope.close();
+        }
+        this.#server = server;
+        this.#returnedAt = now();
+    }
+    /** Reserves no connections, because the attempts that wait for the merge can hold all of them. */
+    async #mergeTokens(server) {
+        const attempt = new Attempt(this, server, { timeoutMs: this.timeoutPerServerMs });
+        const merge = async (tokens) => attempt.accept(await attempt.get("/v1/session", tokens), tokens);
+        const remaining = [...this.#seen];
+        const merges = [];
+        while (remaining.length)
+            merges.push(merge(remaining.splice(0, TOKENS_MAX)));
+        try {
+            await Promise.all(merges);
+        }
+        finally {
+            attempt.scope.close();
+            this.#merges.delete(server);
+        }
+    }
+}

@@ -1,0 +1,39 @@
+import type { Change, Condition, ExpiryOptions, Item, PutOptions, Value } from "./types.js";
+/** A value in the JSON of the API. */
+export type RawValue = Omit<Value, "bytes"> & {
+    bytes?: string;
+};
+/** An item in the JSON of the API. */
+export type RawItem = {
+    key: string;
+    values: RawValue[];
+    version: string;
+    ttl_ms: string | null;
+};
+/** A part of a key that an operation changes. */
+export interface Target {
+    key: string;
+    /** An element or a field. Null is the whole key. */
+    part: unknown;
+}
+/** The properties of an operation that decide when and how it is sent. */
+export interface Summary {
+    targets: Target[];
+    deletedPrefixes: string[];
+    /** Whether the operation is known to need no majority. */
+    isCausal: boolean;
+    /** Whether the operation is a write without time to live, condition, lock or context. */
+    isCheckable: boolean;
+}
+/** Summarises any JSON, because only the server decides whether an operation is valid. */
+export declare function summarise(operation: unknown): Summary;
+export declare function putOf(key: string, value: string | Uint8Array, options: ExpiryOptions): Change;
+export declare function withExpiry<Fields extends object>(fields: Fields, { ttlMs }: ExpiryOptions): Fields;
+export declare function blobOf(value: string | Uint8Array): {
+    text: string;
+} | {
+    bytes: Uint8Array;
+};
+export declare function conditionsOf(key: string, { ifAbsent, ifVersion }: PutOptions): Condition[];
+export declare function decodeItem({ key, values, version, ttl_ms }: RawItem): Item;
+export declare function decodeValue(value: RawValue): Value;

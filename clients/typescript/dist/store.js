@@ -1,0 +1,80 @@
+// Builds and inspects the operations of the store, and decodes its answers.
+import { checkText, checkTexts, invalid, isPlainObject } from "./arguments.js";
+import { fromBase64 } from "./json.js";
+/** The changes that one replica can accept alone. */
+const CAUSAL_KINDS = new Set([
+    "add",
+    "delete",
+    "delete_all",
+    "delete_field",
+    "delete_prefix",
+    "insert",
+    "pull",
+    "push",
+    "push_between",
+    "put",
+    "remove",
+    "set_field",
+    "write",
+]);
+/** Summarises any JSON, because only the server decides whether an operation is valid. */
+export function summarise(operation) {
+    const outer = variantOf(operation);
+    const { changes, conditions } = outer.fields;
+    const isGroup = outer.kind === "batch" || outer.kind === "with_context";
+    const variants = isGroup && Array.isArray(changes) ? changes.map(variantOf) : [outer];
+    const targets = [];
+    const deletedPrefixes = [];
+    for (const { kind, content, fields } of variants) {
+        if (kind === "delete_all")
+            deletedPrefixes.push("");
+        if (kind === "delete_prefix" && typeof content === "string")
+            deletedPrefixes.push(content);
+        const key = kind === "delete" ? content : fields.key;
+        // Additions commute, so each one is a part of its own.
+        const part = kind === "add" ? Symbol() : (fields.element ?? fields.field ?? null);
+        if (typeof key === "string")
+            targets.push({ key, part });
+    }
+    const hasConditions = Array.isArray(conditions) && conditions.length > 0;
+    const expires = variants.some(({ fields }) => (fields.ttl_ms ?? null) !== null);
+    const isCausal = !hasConditions && variants.every(({ kind }) => CAUSAL_KINDS.has(kind));
+    const isCheckable = isCausal && !expires && outer.kind !== "with_context";
+    return { targets, deletedPrefixes, isCausal, isCheckable };
+}
+export function putOf(key, value, options) {
+    if (typeof value === "string" && !options.ttlMs)
+        return { put: checkTexts({ key, value }) };
+    return { write: withExpiry({ key: checkText(key, "key"), value: blobOf(value) }, options) };
+}
+export function withExpiry(fields, { ttlMs }) {
+    return ttlMs ? { ...fields, ttl_ms: ttlMs } : fields;
+}
+export function blobOf(value) {
+    if (value instanceof Uint8Array)
+        return { bytes: value };
+    if (typeof value === "string")
+        return { text: value };
+    throw invalid("value", value, "a text or a Uint8Array, such as JSON.stringify(data)");
+}
+export function conditionsOf(key, { ifAbsent, ifVersion }) {
+    if (ifVersion === undefined)
+        return ifAbsent ? [{ absent: key }] : [];
+    if (ifAbsent)
+        throw invalid("ifVersion", ifVersion, "left out beside ifAbsent");
+    return [{ version: { key, any_of: [ifVersion] } }];
+}
+export function decodeItem({ key, values, version, ttl_ms }) {
+    return { key, values: values.map(decodeValue), version, ttlMs: ttl_ms ? Number(ttl_ms) : null };
+}
+export function decodeValue(value) {
+    return value.bytes === undefined ? value : { bytes: fromBase64(value.bytes) };
+}
+/** Takes apart the JSON of an enum, which is `"kind"` or `{ kind: content }`. */
+function variantOf(json) {
+    if (!isPlainObject(json))
+        return { kind: typeof json === "string" ? json : "", fields: {} };
+    const [kind = ""] = Object.keys(json);
+    const content = json[kind];
+    return { kind, content, fields: isPlainObject(content) ? content : {} };
+}

@@ -1,0 +1,194 @@
+// Follows `/v1/watch` from one server to the next, without gaps. watch.ts interprets the messages.
+import { Attempt } from "./attempt.js";
+import { ChinwagError, UnavailableError } from "./errors.js";
+import { eventsOf } from "./event-stream.js";
+import { endSessionIfRefused, RETRY_PAUSE_MS } from "./failover.js";
+import { Failures } from "./failures.js";
+import { errorOf, maySucceedElsewhere } from "./problems.js";
+import { SILENCE_MS_MAX } from "./server.js";
+import { now, Scope, sleep } from "./time.js";
+/** After this time without any response, an open watch with several servers pings its own. */
+const WATCH_PATIENCE_MS = 2_000;
+/** The longest pause between two connections. */
+const RECONNECT_PAUSE_MS_MAX = 2_000;
+/** A watch stays at an isolated server for this time, after it has found no better one. */
+const ISOLATED_STAY_MS = 10_000;
+/** Yields the messages of a selection and each change of the contact, until the signal aborts. */
+export function follow(session, selection, purpose, signal) {
+    return new Subscription(session, selection, purpose, signal).run();
+}
+/** Returns events with a method `close`, which also ends a wait for the next event. */
+export function closable(start, signal) {
+    const controller = new AbortController();
+    const scope = new Scope(signal);
+    scope.onClose(() => controller.abort());
+    async function* events() {
+        try {
+            for await (const event of start(controller.signal)) {
+                if (scope.isClosed)
+                    return;
+                yield event;
+            }
+        }
+        finally {
+            scope.close();
+        }
+    }
+    return Object.assign(events(), { close: scope.close });
+}
+class Subscription {
+    #session;
+    #selection;
+    #purpose;
+    #signal;
+    /** The time in which a server must respond, and then send its first message. */
+    #timeoutMs;
+    /** The servers that the subscription has left because they were isolated. */
+    #isolated = new Set();
+    #position;
+    /** The token in the last position, which the next one replaces in the session. */
+    #token = "";
+    /** The state of the contact, as the reader knows it. */
+    #isConnected = true;
+    /** The failures since the last message. */
+    #failures;
+    /** The changes of the server since the last message. */
+    #moves = 0;
+    constructor(session, { since, ...selection }, purpose, signal) {
+        this.#session = session;
+        this.#selection = selection;
+        this.#purpose = purpose;
+        this.#signal = signal;
+        this.#timeoutMs = Math.min(session.timeoutPerServerMs, SILENCE_MS_MAX);
+        this.#position = since ?? null;
+        this.#failures = new Failures(session.cluster.servers);
+    }
+    async *run() {
+        const signal = this.#signal;
+        let server = this.#session.server;
+        while (!signal.aborted) {
+            const attempt = new Attempt(this.#session, server, { timeoutMs: this.#timeoutMs, signal });
+            try {
+                yield* this.#readUntilIsolated(attempt);
+                this.#isolated.add(server);
+            }
+            catch (error) {
+                if (signal.aborted)
+                    return;
+                if (!(error instanceof ChinwagError))
+                    throw error;
+                await this.#onFailure(attempt, error);
+                yield* this.#report({ kind: "disconnected", reason: error.message });
+            }
+            server = await this.#nextServer(server);
+        }
+    }
+    async *#readUntilIsolated(attempt) {
+        const { server } = attempt;
+        const stayMs = this.#isolated.has(server) ? ISOLATED_STAY_MS : 0;
+        const mayLeaveAt = this.#session.cluster.servers.length === 1 ? Infinity : now() + stayMs;
+        for await (const { name, data } of this.#connect(attempt)) {
+            this.#session.throwIfLost();
+            this.#failures.forget(server);
+            if (name === "message") {
+                yield await this.#onMessage(attempt, data);
+            }
+            else if (name === "connected") {
+                yield* this.#report({ kind: "connected" });
+            }
+            else if (name === "isolated") {
+                yield* this.#report({ kind: "disconnected", reason: `${server.url} has no contact with a majority` });
+            }
+            else if (name === "failed") {
+                const problem = data;
+                if (problem.code === "session_lost")
+                    await attempt.checkTimeline(undefined);
+                throw errorOf(problem, false);
+            }
+            if (!this.#isConnected && now() >= mayLeaveAt)
+                return;
+        }
+    }
+    /** Yields `connected` and then the events of one connection, and throws when that ends. */
+    async *#connect(attempt) {
+        const { server, scope } = attempt;
+        const { cluster } = this.#session;
+        const since = this.#position;
+        // The reader of a closed watch may never resume this generator, so the scope does all cleaning up.
+        cluster.activeCalls++;
+        scope.onClose(() => cluster.activeCalls--);
+        try {
+            const stopMonitoring = cluster.closeOnSilence(server, this.#failures.patienceMs(server), scope);
+            await attempt.reserveConnection(this.#purpose);
+            // A position takes the place of the session.
+            const tokens = since ? [] : await this.#session.tokensFor(attempt);
+            const parameters = new URLSearchParams(since ? { ...this.#selection, since } : this.#selection);
+            const { response } = await attempt.get(`/v1/watch?${parameters}`, tokens, { isStreamed: true });
+            scope.closeAfter(Infinity);
+            stopMonitoring();
+            cluster.closeOnSilence(server, WATCH_PATIENCE_MS, scope);
+            yield { name: "connected" };
+            // A replica that lacks updates of the session sends only comments, and never the first message.
+            let firstMessageBy = since ? Infinity : now() + this.#timeoutMs;
+            for await (const event of eventsOf(response, attempt)) {
+                if (event.name === "comment" && now() > firstMessageBy)
+                    break;
+                if (event.name === "message")
+                    firstMessageBy = Infinity;
+                yield event;
+            }
+            throw new UnavailableError("no_answer", `${server.url} does not serve the watch any more`);
+        }
+        finally {
+            scope.close();
+        }
+    }
+    async #onMessage(attempt, message) {
+        const { position } = message;
+        if (position)
+            await attempt.checkTimeline(position);
+        // The session will depend on this message, which the previous server may never get.
+        if (this.#moves > 0)
+            this.#session.moveTo(attempt.server, this.#failures);
+        this.#moves = 0;
+        this.#failures = new Failures(this.#session.cluster.servers);
+        this.#position = position;
+        if (position) {
+            const [token] = position.split("-");
+            this.#session.adopt(token, [this.#token]);
+            this.#token = token;
+        }
+        return message;
+    }
+    /** Records an error, and throws if no server can continue the subscription. */
+    async #onFailure(attempt, error) {
+        this.#failures.add(attempt, error);
+        const witness = error.code === "session_lost" ? attempt.server : this.#failures.witnessOfLoss()?.server;
+        if (witness)
+            await endSessionIfRefused(this.#session, witness, { signal: this.#signal });
+        this.#session.throwIfLost();
+        const refusal = maySucceedElsewhere(error) ? this.#failures.finalRefusal() : error;
+        if (refusal)
+            throw refusal;
+    }
+    /** Yields the state of the contact if it has changed. */
+    *#report(contact) {
+        const wasConnected = this.#isConnected;
+        this.#isConnected = contact.kind === "connected";
+        if (this.#isConnected !== wasConnected)
+            yield contact;
+    }
+    /** Pauses, and returns the next server that has not asked for a longer pause. */
+    async #nextServer(last) {
+        const { cluster } = this.#session;
+        let server = last;
+        do {
+            const rounds = this.#moves / cluster.servers.length;
+            const pauseMs = Math.min(RETRY_PAUSE_MS * (1 + rounds), RECONNECT_PAUSE_MS_MAX);
+            await sleep(pauseMs * (0.5 + Math.random() / 2), this.#signal).catch(() => { });
+            server = cluster.after(server);
+            this.#moves++;
+        } while (now() < this.#failures.retryAt(server) && !this.#signal.aborted && !this.#session.loss);
+        return server;
+    }
+}

@@ -1,0 +1,22 @@
+export type Timer = ReturnType<typeof setTimeout>;
+/**
+ * The lifetime of some work. It ends by a timeout, by a signal, or when the work is done, and then frees
+ * whatever the work holds. Each request has one, because an `AbortController` costs far more in Node.js.
+ */
+export declare class Scope {
+    #private;
+    constructor(signal?: AbortSignal);
+    get isClosed(): boolean;
+    /** Sets the timeout, and replaces an earlier one. */
+    closeAfter(ms: number): this;
+    /** Calls `cleanup` when the scope closes, or at once if it is closed. */
+    onClose(cleanup: () => void): void;
+    closed(): Promise<void>;
+    readonly close: () => void;
+}
+/** Reads the monotonic clock. */
+export declare function now(): number;
+/** Waits for a time, and rejects if the signal aborts before. */
+export declare function sleep(ms: number, signal?: AbortSignal): Promise<void>;
+/** Waits for a promise, but returns `undefined` after a time or when the signal aborts. */
+export declare function within<T>(ms: number, promise: Promise<T>, signal?: AbortSignal): Promise<T | undefined>;

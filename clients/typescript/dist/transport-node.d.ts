@@ -1,0 +1,9 @@
+import type { Scope } from "./time.js";
+import { type HttpRequest, type HttpResponse, type Transport } from "./transport.js";
+export declare class NodeTransport implements Transport {
+    #private;
+    readonly knowsAddresses = true;
+    static isAvailable(): boolean;
+    constructor(url: string, commonHeaders: Record<string, string>);
+    send(request: HttpRequest, scope: Scope): Promise<HttpResponse>;
+}

@@ -1,0 +1,2 @@
+// The public types of arguments and results.
+export {};

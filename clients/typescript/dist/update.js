@@ -1,0 +1,109 @@
+// Sends an update so that it takes effect at most once.
+//
+// A write replaces the values that its token covers, so the client normally asks for a current token first.
+// A checked update saves this round trip: it has the session's tokens, and the server refuses it if they
+// are out of date.
+import { sessionHeaders } from "./attempt.js";
+import { DeclinedError } from "./errors.js";
+import { withFailover } from "./failover.js";
+import { hasCode } from "./problems.js";
+/**
+ * A checked update needs a token younger than this. Its repetition is not checked, so it can leave the values
+ * that others have written since that token.
+ */
+const TOKEN_AGE_MS_MAX = 100;
+/** The refusals of a checked update. They have no effect, and bring a token for a new update. */
+const REFUSAL_CODES = ["indirect_connection", "session_required", "token_outdated"];
+export async function sendUpdate(session, body, options) {
+    const update = new Update(session, body, options);
+    try {
+        const receipt = await withFailover(session, options, (attempt) => update.send(attempt));
+        update.onKnownOutcome();
+        return "position" in receipt ? { ...receipt, position: Number(receipt.position) } : receipt;
+    }
+    catch (error) {
+        if (error instanceof DeclinedError)
+            update.onKnownOutcome();
+        throw error;
+    }
+}
+class Update {
+    #session;
+    #body;
+    #options;
+    #series;
+    #isFirstTry = true;
+    /** The tokens of the session that the update depends on. */
+    #tokens = [];
+    /** With other headers, a request is a second update. So they change only if the first has no effect. */
+    #identity = {};
+    constructor(session, body, options) {
+        this.#session = session;
+        this.#body = body;
+        this.#options = options;
+    }
+    async send(attempt) {
+        const { isIdempotent } = this.#options;
+        const mustRepeat = attempt.mayTakeEffect && !isIdempotent;
+        const reply = await (mustRepeat ? this.#repeat(attempt) : this.#sendNew(attempt));
+        // With the token of this error, the next attempt would depend on a server that may be cut off.
+        if (reply.error && isIdempotent)
+            throw reply.error;
+        const receipt = attempt.accept(reply, this.#tokens);
+        if (reply.token)
+            this.#session.onSuccess(attempt.server);
+        return receipt;
+    }
+    onKnownOutcome() {
+        if (this.#series)
+            this.#session.cluster.keys.giveBack(this.#series);
+    }
+    async #sendNew(attempt) {
+        const mayBeChecked = this.#options.isCheckable && this.#isFirstTry;
+        this.#isFirstTry = false;
+        this.#tokens = await this.#session.tokensFor(attempt);
+        const ageMs = this.#session.tokenAgeMs(attempt.server);
+        if (mayBeChecked && attempt.server.acceptsCheckedUpdates && ageMs < TOKEN_AGE_MS_MAX) {
+            return await this.#sendChecked(attempt, ageMs);
+        }
+        return await this.#sendWithTokenOf(attempt, await attempt.get("/v1/session", this.#tokens));
+    }
+    /**
+     * The server records a checked update only if it sees the socket's addresses too. Otherwise a proxy could
+     * send two copies, and pass on the refusal of one although the other has taken effect.
+     */
+    async #sendChecked(attempt, ageMs) {
+        this.#renewIdentity(this.#tokens);
+        this.#identity["Chinwag-Token-Age"] = String(Math.ceil(ageMs));
+        const reply = await this.#post(attempt, "Chinwag-Checked");
+        if (attempt.mayTakeEffect || !hasCode(reply.error, ...REFUSAL_CODES))
+            return reply;
+        if (reply.error.code === "indirect_connection")
+            attempt.server.acceptsCheckedUpdates = false;
+        return await this.#sendWithTokenOf(attempt, reply);
+    }
+    /** The token stays out of the session, which would otherwise depend on each server that was tried. */
+    #sendWithTokenOf(attempt, { token, response }) {
+        if (!token)
+            throw attempt.foreignResponseError(response);
+        attempt.allowTimeForVote();
+        this.#renewIdentity([token]);
+        return this.#post(attempt);
+    }
+    /** A repetition is never checked, because its refusal would say nothing about the earlier attempts. */
+    async #repeat(attempt) {
+        // This fails at a server of another timeline, which the update must not reach.
+        await attempt.get("/v1/session", this.#tokens);
+        return await this.#post(attempt);
+    }
+    #renewIdentity(tokens) {
+        this.#series ??= this.#session.cluster.keys.take();
+        this.#identity = sessionHeaders(tokens);
+        this.#identity["Idempotency-Key"] = this.#series.next();
+    }
+    #post(attempt, addressHeader) {
+        this.#options.onSend?.();
+        const headers = this.#identity;
+        return attempt.send({ method: "POST", path: "/v1/update", headers, body: this.#body, addressHeader });
+    }
+}

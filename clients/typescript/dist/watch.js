@@ -1,0 +1,80 @@
+// Keeps a copy of some keys of the store, from the messages of a subscription.
+import { checkArray, checkText, invalid, isPlainObject } from "./arguments.js";
+import { toJson } from "./json.js";
+import { decodeItem } from "./store.js";
+import { closable, follow } from "./subscription.js";
+export function startWatch(session, what, signal) {
+    const selection = selectionOf(what);
+    const copy = new Copy(selection.prefix);
+    const events = closable((closed) => copy.track(follow(session, selection, "watches", closed)), signal);
+    return Object.assign(events, { items: copy.items });
+}
+function selectionOf(what) {
+    if (isPlainObject(what) && Object.keys(what).length === 1) {
+        if ("prefix" in what)
+            return { prefix: checkText(what.prefix, "prefix") };
+        if ("key" in what)
+            return { query: toJson({ read: [checkText(what.key, "key")] }) };
+        if ("keys" in what) {
+            const keys = checkArray(what.keys, "keys").map((key) => checkText(key, "keys"));
+            return { query: toJson({ read: keys }) };
+        }
+    }
+    throw invalid("the selection", what, "one of { prefix }, { key } and { keys }");
+}
+/** Collects pages until the state is complete, so that a reload reports only the differences. */
+class Copy {
+    items = new Map();
+    #prefix;
+    /** The next state of each key that may differ. Null is an absent key. */
+    #staged = new Map();
+    #isLoading = true;
+    constructor(prefix) {
+        this.#prefix = prefix;
+    }
+    async *track(messages) {
+        for await (const message of messages) {
+            if (!("position" in message)) {
+                yield message;
+                continue;
+            }
+            const page = "cleared" in message ? message : { cleared: [""], absent: [], items: message.answer?.items };
+            if (!page.items)
+                continue;
+            this.#stage(page);
+            if (message.position)
+                yield* this.#commit();
+        }
+    }
+    #stage({ cleared, absent, items = [] }) {
+        for (const prefix of cleared) {
+            if (this.#prefix?.startsWith(prefix))
+                this.#isLoading = true;
+            for (const key of [...this.items.keys(), ...this.#staged.keys()]) {
+                if (key.startsWith(prefix))
+                    this.#staged.set(key, null);
+            }
+        }
+        for (const key of absent)
+            this.#staged.set(key, null);
+        for (const item of items)
+            this.#staged.set(item.key, decodeItem(item));
+    }
+    #commit() {
+        const events = [];
+        for (const [key, item] of this.#staged) {
+            if (item?.version === this.items.get(key)?.version)
+                continue;
+            if (item)
+                this.items.set(key, item);
+            else
+                this.items.delete(key);
+            events.push(item ? { kind: "changed", ...item } : { kind: "absent", key });
+        }
+        this.#staged.clear();
+        if (this.#isLoading)
+            events.push({ kind: "complete" });
+        this.#isLoading = false;
+        return events;
+    }
+}

@@ -1,0 +1,79 @@
+// Sends the writes of one client, and keeps those of the same key in the order of their calls.
+import { toJson } from "./json.js";
+import { isTransient } from "./problems.js";
+import { summarise } from "./store.js";
+import { now } from "./time.js";
+import { sendUpdate } from "./update.js";
+export class Writer {
+    /** The last unfinished write of each part of each key. The part `null` is the whole key. */
+    #keys = new Map();
+    /** The unfinished deletions by prefix. */
+    #deletions = new Map();
+    /** Sends an operation after the earlier ones that change the same key, element or field. */
+    write(session, operation, server) {
+        const body = toJson(operation);
+        const summary = summarise(operation);
+        const purpose = summary.isCausal ? "causal requests" : "ordered requests";
+        const isCheckable = summary.isCheckable && session.cluster.isStore;
+        const calledAt = now();
+        const result = Promise.all(this.#predecessors(summary)).then((outages) => {
+            // The wait counts towards the timeout only behind a failure. So a long queue ends soon in an outage.
+            const began = outages.includes(true) ? calledAt : now();
+            return sendUpdate(session, body, { purpose, began, server, isCheckable });
+        });
+        const pending = result.then(() => false, isTransient);
+        this.#remember(pending, summary);
+        void pending.then(() => this.#forget(pending, summary));
+        return result;
+    }
+    #predecessors({ targets, deletedPrefixes }) {
+        const earlier = new Set();
+        const addWritesOf = (key, part) => {
+            const writes = this.#keys.get(key);
+            if (!writes)
+                return;
+            const overlapping = part === null ? writes.values() : [writes.get(part), writes.get(null)];
+            for (const write of overlapping) {
+                if (write !== undefined)
+                    earlier.add(write);
+            }
+        };
+        for (const { key, part } of targets) {
+            addWritesOf(key, part);
+            for (const [deletion, prefixes] of this.#deletions) {
+                if (prefixes.some((prefix) => key.startsWith(prefix)))
+                    earlier.add(deletion);
+            }
+        }
+        for (const prefix of deletedPrefixes) {
+            for (const key of this.#keys.keys()) {
+                if (key.startsWith(prefix))
+                    addWritesOf(key, null);
+            }
+        }
+        return [...earlier];
+    }
+    #remember(write, { targets, deletedPrefixes }) {
+        for (const { key, part } of targets) {
+            const writes = this.#keys.get(key) ?? new Map();
+            // A write of the whole key follows those of all parts, so later writes need to wait only for it.
+            if (part === null)
+                writes.clear();
+            writes.set(part, write);
+            this.#keys.set(key, writes);
+        }
+        if (deletedPrefixes.length)
+            this.#deletions.set(write, deletedPrefixes);
+    }
+    #forget(write, { targets }) {
+        for (const { key, part } of targets) {
+            const writes = this.#keys.get(key);
+            if (writes?.get(part) !== write)
+                continue;
+            writes.delete(part);
+            if (!writes.size)
+                this.#keys.delete(key);
+        }
+        this.#deletions.delete(write);
+    }
+}

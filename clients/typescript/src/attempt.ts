@@ -1,0 +1,177 @@
+// The requests of one call at one server, and whether they can have an effect. failover.ts picks the server.
+
+import type { ChinwagError } from "./errors.js";
+import { parseJson } from "./json.js";
+import type { Pool, Purpose } from "./pool.js";
+import { errorOf, foreignProblem, type Problem } from "./problems.js";
+import type { Server } from "./server.js";
+import type { Session } from "./session.js";
+import { now, Scope } from "./time.js";
+import { type HttpRequest, type HttpResponse, isSuccess, NotSentError } from "./transport.js";
+
+/** A running server gets this time for a vote, even if its share of the timeout is less. */
+export const VOTE_TIMEOUT_MS = 2_000;
+
+/** The response of a server. It has an `error` unless its status is a success. */
+export interface Reply {
+  response: HttpResponse;
+  token: string | undefined;
+  error?: ChinwagError;
+}
+
+interface Limits {
+  timeoutMs: number;
+  /** The end of the whole call, which no extension of the timeout passes. */
+  deadline?: number;
+  signal?: AbortSignal;
+}
+
+export class Attempt {
+  readonly session: Session;
+  readonly server: Server;
+  /** Closes at the timeout, and when the session is lost. The creator of the attempt closes it at the end. */
+  readonly scope: Scope;
+  /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
+  mayTakeEffect = false;
+  /** Whether a request has failed before it had a connection. */
+  couldNotConnect = false;
+  /** The time before which the server wants no retry. */
+  retryAt: number | undefined;
+
+  readonly #timeoutMs: number;
+  readonly #deadline: number;
+  /** The pool in whose queue this attempt has spent some of its time. */
+  #fullPool: Pool | undefined;
+
+  constructor(session: Session, server: Server, { timeoutMs, deadline = Infinity, signal }: Limits) {
+    this.session = session;
+    this.server = server;
+    this.scope = new Scope(signal);
+    this.#timeoutMs = timeoutMs;
+    this.#deadline = deadline;
+
+    this.#restartTimeout(timeoutMs);
+    this.scope.onClose(session.onLoss(this.scope.close));
+  }
+
+  /** Reserves a connection for the whole attempt, so that no token grows old in the queue. */
+  async reserveConnection(purpose: Purpose): Promise<void> {
+    const pool = this.server.pool(purpose);
+    if (pool.tryReserve(this.scope)) return;
+
+    this.#fullPool = pool;
+    await pool.wait(this.scope);
+    if (this.scope.isClosed) throw this.timeoutError();
+    this.#restartTimeout(this.#timeoutMs);
+  }
+
+  /** Extends the timeout, after the server has shown that it runs. */
+  allowTimeForVote(): void {
+    this.#restartTimeout(Math.max(this.#timeoutMs, VOTE_TIMEOUT_MS));
+  }
+
+  /** Sends a GET request with these tokens, and leaves the token of a success out of the session. */
+  async get(path: string, tokens: string[], options?: { isStreamed: boolean }): Promise<Reply> {
+    const headers = sessionHeaders(tokens);
+    const reply = await this.send({ method: "GET", path, headers, isStreamed: options?.isStreamed });
+    this.#throwIfFailed(reply, tokens);
+    return reply;
+  }
+
+  /** Sends a request once. Rejects if there is no response, or if it comes from another timeline. */
+  async send(request: HttpRequest): Promise<Reply> {
+    const isUpdate = request.path === "/v1/update";
+    const wasInDoubt = this.mayTakeEffect;
+    this.mayTakeEffect ||= isUpdate;
+
+    let response: HttpResponse;
+    try {
+      response = await this.server.send(request, this.scope);
+    } catch (error) {
+      this.couldNotConnect = error instanceof NotSentError;
+      if (this.couldNotConnect) this.mayTakeEffect = wasInDoubt;
+      throw this.connectionError(error);
+    }
+
+    const { status, headers } = response;
+    const token = headers["chinwag-session"];
+    if (token || status === 410) await this.checkTimeline(token);
+    if (isSuccess(status)) return { response, token };
+
+    const delay = headers["retry-after"] ?? "";
+    if (/^\d+$/.test(delay)) this.retryAt = now() + 1000 * Number(delay);
+
+    let problem = parseJson<Problem>(response.body);
+    if (typeof problem?.may_take_effect !== "boolean") {
+      problem = { ...foreignProblem(this.server.url, status), may_take_effect: isUpdate && status >= 500 };
+    }
+    // All attempts of an ordered update have one outcome, so a false condition also decides the earlier ones.
+    this.mayTakeEffect = problem.may_take_effect || (wasInDoubt && problem.code !== "declined");
+    return { response, token, error: errorOf({ ...problem, status }, this.mayTakeEffect) };
+  }
+
+  /** Returns the JSON of a reply or throws its error. Its token replaces the session's tokens `sent`. */
+  accept<T>(reply: Reply, sent: string[]): T {
+    this.#throwIfFailed(reply, sent);
+
+    const result = parseJson<T>(reply.response.body);
+    if (!result) throw this.foreignResponseError(reply.response);
+    this.session.adopt(reply.token, sent);
+    return result;
+  }
+
+  /** Refuses a server that runs beside the cluster of the session. Without a token, this asks for one. */
+  async checkTimeline(token: string | undefined): Promise<void> {
+    const { cluster, seen, timeoutPerServerMs } = this.session;
+    if (cluster.servers.length === 1) return;
+    if (await cluster.timelines.mayUse(this.server, token, seen, timeoutPerServerMs)) return;
+
+    const remedy = "run `chinwag doctor`, and make a new client if the restore was intended";
+    throw this.#error("other_timeline", `serves another timeline than this session: ${remedy}`, 503);
+  }
+
+  /** Explains an error of the transport. */
+  connectionError(error: unknown): ChinwagError {
+    if (this.scope.isClosed) return this.timeoutError();
+
+    const cause = (error as Error).cause ?? error;
+    const { message, code = "" } = cause as Error & { code?: string };
+    const remedy = /CERT|UNABLE_TO_VERIFY/.test(code)
+      ? "for a private CA, name its file in the environment variable NODE_EXTRA_CA_CERTS"
+      : "check the URL, that the server runs, and for a web page that the server allows its origin";
+    return this.#error("no_answer", `does not answer (${message || code}): ${remedy}`);
+  }
+
+  foreignResponseError({ status }: HttpResponse): ChinwagError {
+    return errorOf(foreignProblem(this.server.url, status), this.mayTakeEffect);
+  }
+
+  timeoutError(): ChinwagError {
+    const late = "has not completed the request in time";
+    if (this.#fullPool) {
+      const cause = `this client's ${this.#fullPool.description} were all busy`;
+      return this.#error("overloaded", `${late}, and ${cause}: start fewer at once`);
+    }
+    return this.#error("timeout", `${late}: it may hang, or lack a majority or the updates of this session`);
+  }
+
+  #error(code: string, complaint: string, status = 0): ChinwagError {
+    return errorOf({ code, message: `${this.server.url} ${complaint}`, status }, this.mayTakeEffect);
+  }
+
+  #throwIfFailed({ error, token }: Reply, sent: string[]): void {
+    if (!error) return;
+
+    // An error can reveal updates too, such as the one that has made a condition false.
+    this.session.adopt(token, sent);
+    throw error;
+  }
+
+  #restartTimeout(ms: number): void {
+    this.scope.closeAfter(Math.min(ms, this.#deadline - now()));
+  }
+}
+
+export function sessionHeaders(tokens: string[]): Record<string, string> {
+  return { "Chinwag-Session": tokens.join(",") };
+}

@@ -1,0 +1,104 @@
+// The servers of a client, and all else that its sessions share.
+
+import { IdempotencyKeys } from "./idempotency.js";
+import { PATIENCE_MS, Server } from "./server.js";
+import { now, type Scope, type Timer } from "./time.js";
+import { Timelines } from "./timelines.js";
+
+/** A timer can fire a little early. */
+const TIMER_SLACK_MS = 5;
+
+export class Cluster {
+  /** At least one server, in the order of preference. */
+  readonly servers: readonly Server[];
+  readonly isStore: boolean;
+  readonly timelines: Timelines;
+  readonly keys = new IdempotencyKeys();
+  /** The number of requests and watches in progress. */
+  activeCalls = 0;
+
+  constructor(urls: string[], secret: string | undefined, serviceVersion: number | undefined) {
+    // The version never comes from a server, because an upgraded one would give requests a new meaning.
+    const headers: Record<string, string> = { "Chinwag-Service-Version": String(serviceVersion ?? "kv") };
+    if (secret) headers.Authorization = `Bearer ${secret}`;
+
+    this.servers = [...new Set(urls)].map((url) => new Server(url, headers, () => this.activeCalls > 0));
+    this.isStore = serviceVersion === undefined;
+    this.timelines = new Timelines(this.servers);
+  }
+
+  get preferred(): Server {
+    return this.servers[0];
+  }
+
+  /** Returns the server at which a new session begins. */
+  firstResponsive(): Server {
+    return this.servers.find((server) => !server.isSilent) ?? this.preferred;
+  }
+
+  after(server: Server): Server {
+    return this.servers[(this.servers.indexOf(server) + 1) % this.servers.length];
+  }
+
+  /** Pings the silent servers that rank above this one, so that new sessions learn of their return. */
+  pingSilentBefore(current: Server): void {
+    for (const server of this.servers) {
+      if (server === current) return;
+      if (server.isSilent) void server.ping();
+    }
+  }
+
+  /**
+   * Closes the scope when a server answers nothing although another one does. If none answers, the cause can
+   * be the client's own machine or network, and leaving would gain nothing. Returns a function that stops
+   * the monitoring early.
+   */
+  closeOnSilence(server: Server, patienceMs: number, scope: Scope): () => void {
+    if (this.servers.length === 1) return () => {};
+
+    let since = now();
+    let isStopped = false;
+    let timer: Timer | undefined;
+
+    const pingIfQuiet = () => {
+      const remainingMs = Math.max(since, server.heardAt) + patienceMs - now();
+      if (remainingMs > 0 && !server.isSilent) {
+        timer = setTimeout(pingIfQuiet, remainingMs);
+        return;
+      }
+
+      timer = setTimeout(judge, (server.isSilent ? PATIENCE_MS : patienceMs) + TIMER_SLACK_MS);
+      since = now();
+      void server.ping();
+    };
+
+    const judge = async () => {
+      const hasAlternative = server.heardAt < since && (await this.#anotherAnswers(server));
+      if (isStopped) return;
+
+      if (hasAlternative && server.heardAt < since) scope.close();
+      else pingIfQuiet();
+    };
+
+    const stop = () => {
+      isStopped = true;
+      clearTimeout(timer);
+    };
+
+    pingIfQuiet();
+    scope.onClose(stop);
+    return stop;
+  }
+
+  async #anotherAnswers(silent: Server): Promise<boolean> {
+    const others = this.servers.filter((server) => server !== silent);
+    if (others.some((server) => server.hasJustAnswered)) return true;
+
+    const pings = others.map(async (server) => {
+      await server.ping();
+      if (!server.hasJustAnswered) throw new Error(`${server.url} does not answer`);
+    });
+    await Promise.any(pings).catch(() => {});
+    return others.some((server) => server.hasJustAnswered);
+  }
+}

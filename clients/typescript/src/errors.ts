@@ -1,0 +1,48 @@
+// The public error classes. problems.ts chooses among them.
+
+/** A request failed. An invalid argument is a `TypeError` instead, and nothing is sent. */
+export class ChinwagError extends Error {
+  /** The kind of the error, such as `forbidden`. */
+  code: string;
+  /** The HTTP status, or 0 if the error is not the response of a server. */
+  status: number;
+  /** Whether the update of this request can be in effect, now or later. */
+  mayTakeEffect: boolean;
+
+  constructor(code: string, message: string, details: { status?: number; mayTakeEffect?: boolean } = {}) {
+    super(message);
+    this.name = new.target.name;
+    this.code = code;
+    this.status = details.status ?? 0;
+    this.mayTakeEffect = details.mayTakeEffect ?? false;
+  }
+}
+
+/** A condition was false, so the update has no effect. */
+export class DeclinedError extends ChinwagError {}
+
+/** No server could complete the request, and the request has no effect. */
+export class UnavailableError extends ChinwagError {}
+
+/** The update may or may not take effect. */
+export class OutcomeUnknownError extends ChinwagError {}
+
+/**
+ * The session depends on updates that are lost, or that no reachable replica can get. The next request begins
+ * a new session, which can read older data. A named session never begins again.
+ */
+export class SessionLostError extends ChinwagError {
+  /** Includes the `OutcomeUnknownError` of an update during which the session has ended. */
+  static override [Symbol.hasInstance](error: unknown): boolean {
+    return error instanceof ChinwagError && error.code === "session_lost";
+  }
+}
+
+/** Another client still held the lock at the end of the wait. */
+export class LockHeldError extends ChinwagError {}
+
+/** The object holds its lock no more, so another client can hold it. */
+export class LockLostError extends ChinwagError {}
+
+/** No majority confirmed the release of a lock, so the next holder can miss writes without a guard. */
+export class ReleaseUnconfirmedError extends ChinwagError {}

@@ -1,0 +1,94 @@
+// Collects the failures of one request or watch at all servers, and decides when to give up.
+
+import type { Attempt } from "./attempt.js";
+import type { ChinwagError } from "./errors.js";
+import { BUSY_CODES, LOCAL_CODES } from "./problems.js";
+import { PATIENCE_MS, type Server, SILENCE_MS_MAX } from "./server.js";
+
+export interface Failure {
+  server: Server;
+  error: ChinwagError;
+  retryAt: number;
+  /** How long the next attempt at this server tolerates silence. */
+  patienceMs: number;
+}
+
+export class Failures {
+  readonly #servers: readonly Server[];
+  readonly #last = new Map<Server, Failure>();
+  #mostInformative: ChinwagError | undefined;
+
+  constructor(servers: readonly Server[]) {
+    this.#servers = servers;
+  }
+
+  get mostInformative(): ChinwagError | undefined {
+    return this.#mostInformative;
+  }
+
+  add({ server, retryAt = 0 }: Attempt, error: ChinwagError): void {
+    // If a silent server turns out to be only slow, a later attempt must get enough time.
+    const patienceMs = Math.min(this.patienceMs(server) * (server.isSilent ? 2 : 1), SILENCE_MS_MAX);
+    this.#last.set(server, { server, error, retryAt, patienceMs });
+
+    if (!this.#mostInformative || rankOf(error) >= rankOf(this.#mostInformative)) {
+      this.#mostInformative = error;
+    }
+    if (error.code === "no_answer" || server.isSilent) server.onFailure();
+  }
+
+  forget(server: Server): void {
+    this.#last.delete(server);
+  }
+
+  lastError(server: Server): ChinwagError | undefined {
+    return this.#last.get(server)?.error;
+  }
+
+  patienceMs(server: Server): number {
+    return this.#last.get(server)?.patienceMs ?? PATIENCE_MS;
+  }
+
+  retryAt(server: Server): number {
+    return this.#last.get(server)?.retryAt ?? 0;
+  }
+
+  /** Returns the failure of a server that cannot get the request's dependencies, if no other one can help. */
+  witnessOfLoss(): Failure | undefined {
+    return this.#unanimous(["dependency_unreachable"]);
+  }
+
+  /** Returns an error if all servers were tried, and waiting would only hold up the caller. */
+  finalRefusal(isInDoubt = false): ChinwagError | undefined {
+    const failures = this.#ofAllServers();
+
+    // A busy server may have a majority. An unknown outcome is worth a longer wait than a refusal.
+    const present = failures.filter(({ server }) => (isInDoubt ? !server.isGone : !server.isSilent));
+    if (present.some(({ error }) => BUSY_CODES.includes(error.code))) return undefined;
+
+    const refusal =
+      failures.find(({ error }) => error.code === "no_majority") ?? this.#unanimous(LOCAL_CODES);
+    return refusal?.error;
+  }
+
+  /** Returns the failure of the first reachable server, if all of them have answered with such a code. */
+  #unanimous(codes: string[]): Failure | undefined {
+    const usable = this.#ofAllServers().filter(
+      ({ server, error }) => !server.isGone && error.code !== "other_timeline",
+    );
+    return usable.every(({ error }) => codes.includes(error.code)) ? usable.at(0) : undefined;
+  }
+
+  /** Returns the last failure of each server in the order of preference, or none until all have failed. */
+  #ofAllServers(): Failure[] {
+    if (this.#last.size < this.#servers.length) return [];
+    return this.#servers.flatMap((server) => this.#last.get(server) ?? []);
+  }
+}
+
+/** The words of a server tell more than those of a proxy, a timeout, and at last a broken connection. */
+function rankOf({ code, status }: ChinwagError): number {
+  if (code === "dependency_unreachable") return 4;
+  if (status) return code === "no_answer" ? 2 : 3;
+  return code === "no_answer" ? 0 : 1;
+}

@@ -1,0 +1,65 @@
+// Limits the connections that a client uses at one server. The transport opens and reuses them.
+
+import type { Scope } from "./time.js";
+
+/**
+ * Each purpose has its own pool, so that requests that are slow or many cannot starve the others. Pings need
+ * none, because a server gets one at a time.
+ */
+const CONNECTIONS_MAX = {
+  /** Requests that one replica can answer alone. */
+  "causal requests": 64,
+  /** Requests that wait for other replicas, including those that keep a place in the queue of a lock. */
+  "ordered requests": 64,
+  /** Renewals and releases of held locks. */
+  leases: 64,
+  watches: 512,
+  /** Watches that wake the waiters of locks. Without one, a waiter sees its turn at its next renewal. */
+  "lock waiters": 128,
+};
+
+export type Purpose = keyof typeof CONNECTIONS_MAX;
+
+/** A semaphore whose permits belong to scopes, and which serves its queue in order. */
+export class Pool {
+  readonly description: string;
+  /** Positive only while the queue is empty. */
+  #free: number;
+  readonly #queue = new Set<() => void>();
+
+  constructor(purpose: Purpose) {
+    this.description = `${CONNECTIONS_MAX[purpose]} connections for ${purpose}`;
+    this.#free = CONNECTIONS_MAX[purpose];
+  }
+
+  /** Reserves a connection until the scope closes, or returns false if all are busy. */
+  tryReserve(scope: Scope): boolean {
+    if (this.#free === 0) return false;
+
+    this.#free--;
+    scope.onClose(() => this.#release());
+    return true;
+  }
+
+  /** Waits after a failed `tryReserve`, until the scope has a reservation or is closed. */
+  wait(scope: Scope): Promise<void> {
+    return new Promise((resume) => {
+      this.#queue.add(resume);
+      scope.onClose(() => {
+        const wasWaiting = this.#queue.delete(resume);
+        if (wasWaiting) resume();
+        else this.#release();
+      });
+    });
+  }
+
+  #release(): void {
+    const [resumeNext] = this.#queue;
+    if (resumeNext) {
+      this.#queue.delete(resumeNext);
+      resumeNext();
+    } else {
+      this.#free++;
+    }
+  }
+}

@@ -1,0 +1,83 @@
+// Turns the error responses of the API into errors, and tells which of them are worth a retry.
+
+import {
+  ChinwagError,
+  DeclinedError,
+  OutcomeUnknownError,
+  SessionLostError,
+  UnavailableError,
+} from "./errors.js";
+
+/** Errors of a server that may only need more time. */
+export const BUSY_CODES = ["outcome_unknown", "overloaded", "timeout"];
+
+/** Errors that another server may not have, but that this one has until an operator acts. */
+export const LOCAL_CODES = ["damaged", "dependency_failed", "disk_full", "other_version"];
+
+/** Errors that another server, or the same one later, may not have. */
+const TRANSIENT_CODES = [
+  ...BUSY_CODES,
+  "dependency_unavailable",
+  "dependency_unreachable",
+  "no_address",
+  "no_answer",
+  "no_cluster",
+  "no_majority",
+  "other_timeline",
+  "read_only",
+];
+
+/** An error in the JSON of the API. */
+export interface Problem {
+  code: string;
+  message: string;
+  status?: number;
+  may_take_effect?: boolean;
+}
+
+/** Returns an error of the class that tells a caller how to continue. */
+export function errorOf({ code, message, status }: Problem, mayTakeEffect: boolean): ChinwagError {
+  const details = { status, mayTakeEffect };
+
+  if (mayTakeEffect) {
+    // A server that refuses one attempt knows nothing of the others.
+    const corrected = message.replace(/, (without effect|and the request has no effect)/, "");
+    return new OutcomeUnknownError(code, corrected, details);
+  }
+  if (code === "declined") return new DeclinedError(code, message, details);
+  if (code === "session_lost") return new SessionLostError(code, message, details);
+  if (TRANSIENT_CODES.includes(code)) return new UnavailableError(code, message, details);
+  return new ChinwagError(code, message, details);
+}
+
+/** Describes a response that does not come from the API, such as the error page of a proxy. */
+export function foreignProblem(url: string, status: number): Problem {
+  let code = "unexpected_response";
+  if (status === 413) code = "request_too_large";
+  if (status >= 500 || status === 408 || status === 429) code = "no_answer";
+
+  const message = `${url} answers with status ${status}, unlike chinwag: check the URL and the proxy`;
+  return { code, message, status };
+}
+
+export function hasCode(error: unknown, ...codes: string[]): error is ChinwagError {
+  return error instanceof ChinwagError && codes.includes(error.code);
+}
+
+export function isTransient(error: unknown): boolean {
+  return hasCode(error, ...TRANSIENT_CODES);
+}
+
+export function maySucceedElsewhere(error: ChinwagError): boolean {
+  return isTransient(error) || LOCAL_CODES.includes(error.code);
+}
+
+/** Returns whether a connection was refused or has ended. */
+export function isConnectionFailure(error: ChinwagError): boolean {
+  return error.code === "no_answer" && !error.status;
+}
+
+export function nullIfDeclined(error: unknown): null {
+  if (error instanceof DeclinedError) return null;
+  throw error;
+}

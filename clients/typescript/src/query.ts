@@ -1,0 +1,39 @@
+// Sends the requests that change nothing, and so can be repeated freely.
+
+import { sessionHeaders } from "./attempt.js";
+import { type CallOptions, withFailover } from "./failover.js";
+import { toJson } from "./json.js";
+import type { Session } from "./session.js";
+import type { ReadOptions, ReplicaState } from "./types.js";
+
+export interface QueryResult<Answer> {
+  answer: Answer;
+  context: string;
+}
+
+export function sendQuery<Answer>(
+  session: Session,
+  query: unknown,
+  options: CallOptions & ReadOptions,
+): Promise<QueryResult<Answer>> {
+  const body = toJson(query);
+
+  return withFailover(session, options, async (attempt) => {
+    const tokens = await session.tokensFor(attempt);
+    const headers = sessionHeaders(tokens);
+    if (options.fresh) headers["Chinwag-Fresh"] = "true";
+
+    const reply = await attempt.send({ method: "POST", path: "/v1/query", headers, body });
+    const result = attempt.accept<QueryResult<Answer>>(reply, tokens);
+    if (reply.token) session.onSuccess(attempt.server);
+    return result;
+  });
+}
+
+export function askReplicas(session: Session): Promise<ReplicaState[]> {
+  return withFailover(session, { purpose: "ordered requests" }, async (attempt) => {
+    const tokens = await session.tokensFor(attempt);
+    const reply = await attempt.get("/v1/replicas", tokens);
+    return attempt.accept<{ replicas: ReplicaState[] }>(reply, tokens).replicas;
+  });
+}

@@ -1,0 +1,109 @@
+// Builds and inspects the operations of the store, and decodes its answers.
+
+import { checkText, checkTexts, invalid, isPlainObject } from "./arguments.js";
+import { fromBase64 } from "./json.js";
+import type { Change, Condition, ExpiryOptions, Item, PutOptions, Value } from "./types.js";
+
+/** The changes that one replica can accept alone. */
+const CAUSAL_KINDS = new Set([
+  "add",
+  "delete",
+  "delete_all",
+  "delete_field",
+  "delete_prefix",
+  "insert",
+  "pull",
+  "push",
+  "push_between",
+  "put",
+  "remove",
+  "set_field",
+  "write",
+]);
+
+/** A value in the JSON of the API. */
+export type RawValue = Omit<Value, "bytes"> & { bytes?: string };
+
+/** An item in the JSON of the API. */
+export type RawItem = { key: string; values: RawValue[]; version: string; ttl_ms: string | null };
+
+/** A part of a key that an operation changes. */
+export interface Target {
+  key: string;
+  /** An element or a field. Null is the whole key. */
+  part: unknown;
+}
+
+/** The properties of an operation that decide when and how it is sent. */
+export interface Summary {
+  targets: Target[];
+  deletedPrefixes: string[];
+  /** Whether the operation is known to need no majority. */
+  isCausal: boolean;
+  /** Whether the operation is a write without time to live, condition, lock or context. */
+  isCheckable: boolean;
+}
+
+/** Summarises any JSON, because only the server decides whether an operation is valid. */
+export function summarise(operation: unknown): Summary {
+  const outer = variantOf(operation);
+  const { changes, conditions } = outer.fields;
+  const isGroup = outer.kind === "batch" || outer.kind === "with_context";
+  const variants = isGroup && Array.isArray(changes) ? changes.map(variantOf) : [outer];
+
+  const targets: Target[] = [];
+  const deletedPrefixes: string[] = [];
+  for (const { kind, content, fields } of variants) {
+    if (kind === "delete_all") deletedPrefixes.push("");
+    if (kind === "delete_prefix" && typeof content === "string") deletedPrefixes.push(content);
+
+    const key = kind === "delete" ? content : fields.key;
+    // Additions commute, so each one is a part of its own.
+    const part = kind === "add" ? Symbol() : (fields.element ?? fields.field ?? null);
+    if (typeof key === "string") targets.push({ key, part });
+  }
+
+  const hasConditions = Array.isArray(conditions) && conditions.length > 0;
+  const expires = variants.some(({ fields }) => (fields.ttl_ms ?? null) !== null);
+  const isCausal = !hasConditions && variants.every(({ kind }) => CAUSAL_KINDS.has(kind));
+  const isCheckable = isCausal && !expires && outer.kind !== "with_context";
+  return { targets, deletedPrefixes, isCausal, isCheckable };
+}
+
+export function putOf(key: string, value: string | Uint8Array, options: ExpiryOptions): Change {
+  if (typeof value === "string" && !options.ttlMs) return { put: checkTexts({ key, value }) };
+  return { write: withExpiry({ key: checkText(key, "key"), value: blobOf(value) }, options) };
+}
+
+export function withExpiry<Fields extends object>(fields: Fields, { ttlMs }: ExpiryOptions): Fields {
+  return ttlMs ? { ...fields, ttl_ms: ttlMs } : fields;
+}
+
+export function blobOf(value: string | Uint8Array): { text: string } | { bytes: Uint8Array } {
+  if (value instanceof Uint8Array) return { bytes: value };
+  if (typeof value === "string") return { text: value };
+  throw invalid("value", value, "a text or a Uint8Array, such as JSON.stringify(data)");
+}
+
+export function conditionsOf(key: string, { ifAbsent, ifVersion }: PutOptions): Condition[] {
+  if (ifVersion === undefined) return ifAbsent ? [{ absent: key }] : [];
+  if (ifAbsent) throw invalid("ifVersion", ifVersion, "left out beside ifAbsent");
+  return [{ version: { key, any_of: [ifVersion] } }];
+}
+
+export function decodeItem({ key, values, version, ttl_ms }: RawItem): Item {
+  return { key, values: values.map(decodeValue), version, ttlMs: ttl_ms ? Number(ttl_ms) : null };
+}
+
+export function decodeValue(value: RawValue): Value {
+  return value.bytes === undefined ? (value as Value) : { bytes: fromBase64(value.bytes) };
+}
+
+/** Takes apart the JSON of an enum, which is `"kind"` or `{ kind: content }`. */
+function variantOf(json: unknown): { kind: string; content?: unknown; fields: Record<string, unknown> } {
+  if (!isPlainObject(json)) return { kind: typeof json === "string" ? json : "", fields: {} };
+
+  const [kind = ""] = Object.keys(json);
+  const content = json[kind];
+  return { kind, content, fields: isPlainObject(content) ? content : {} };
+}

@@ -1,0 +1,92 @@
+// Lets a client follow a restore of its cluster, but not a machine that was restored beside the cluster.
+
+import { CHECK_TIMEOUT_MS, RESTART_MS, type Server } from "./server.js";
+import { now, Scope } from "./time.js";
+import { isSuccess } from "./transport.js";
+
+/** The number of a timeline, or null if it is unknown. */
+type Timeline = bigint | null;
+
+export class Timelines {
+  readonly #servers: readonly Server[];
+  /** The timeline in which new sessions begin. */
+  #current: Timeline = null;
+  /** A later timeline that has run beside the current one, and so is not its replacement. */
+  #rival: Timeline = null;
+  /** Since when only servers of other timelines answer. */
+  #missedSince = Infinity;
+
+  constructor(servers: readonly Server[]) {
+    this.#servers = servers;
+  }
+
+  /** Decides whether a session with the tokens `seen` may use a server that has answered with `token`. */
+  async mayUse(
+    server: Server,
+    token: string | undefined,
+    seen: ReadonlySet<string>,
+    timeoutMs: number,
+  ): Promise<boolean> {
+    const found = token ? timelineOf(token) : await askTimeline(server, timeoutMs);
+    if (this.#isCurrent(found)) this.#missedSince = Infinity;
+
+    const own = seen.size ? [...seen].map(timelineOf) : [this.#current ?? found];
+    if (own.includes(found)) {
+      this.#current ??= found;
+      return true;
+    }
+
+    const otherServers = this.#servers.filter((other) => other !== server);
+    const others = await Promise.all(otherServers.map((other) => askTimeline(other, timeoutMs / 3)));
+    return this.#maySwitch(own, found, others);
+  }
+
+  /** Decides whether a session may leave its `own` timelines, given those of the other servers. */
+  #maySwitch(own: Timeline[], found: Timeline, others: Timeline[]): boolean {
+    const known = others.filter((timeline) => timeline !== null);
+    const stillServed = known.filter((timeline) => own.includes(timeline));
+    if (stillServed.length) {
+      if (found !== null && stillServed.every((timeline) => found > timeline)) this.#rival = found;
+      return false;
+    }
+
+    if (others.includes(null) && !this.#isCurrent(found)) {
+      // The servers of the session's timeline may only be restarting.
+      this.#missedSince = Math.min(this.#missedSince, now());
+      const isRival = found === this.#rival && !others.includes(found);
+      if (found === null || isRival || now() < this.#missedSince + RESTART_MS) return false;
+    }
+
+    if (found !== null && (this.#current === null || own.includes(this.#current))) this.#current = found;
+    return true;
+  }
+
+  #isCurrent(timeline: Timeline): boolean {
+    return timeline !== null && timeline === this.#current;
+  }
+}
+
+async function askTimeline(server: Server, timeoutMs: number): Promise<Timeline> {
+  const scope = new Scope().closeAfter(Math.min(timeoutMs, CHECK_TIMEOUT_MS));
+  try {
+    const { status, headers } = await server.send({ method: "GET", path: "/v1/session" }, scope);
+    const token = headers["chinwag-session"];
+    return isSuccess(status) && token ? timelineOf(token) : null;
+  } catch {
+    return null;
+  } finally {
+    scope.close();
+  }
+}
+
+/** Returns the varint that follows the signature of a token. The first timeline has none. */
+function timelineOf(token: string): bigint {
+  const digits = /^cw[13579bdf].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])/.exec(token)?.[1] ?? "";
+
+  let timeline = 0n;
+  for (let end = digits.length; end > 0; end -= 2) {
+    const byte = BigInt(`0x${digits.slice(end - 2, end)}`);
+    timeline = (timeline << 7n) | (byte & 0x7fn);
+  }
+  return timeline;
+}

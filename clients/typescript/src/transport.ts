@@ -1,0 +1,42 @@
+// The interface to HTTP, which transport-node.ts and transport-fetch.ts implement.
+
+import type { Scope } from "./time.js";
+
+/** Sends requests to one base URL. It follows no redirects, and leaves all retries to its caller. */
+export interface Transport {
+  /** Whether a request can have an `addressHeader`. */
+  readonly knowsAddresses: boolean;
+
+  /** Sends a request, and aborts it when the scope closes. Rejects with `NotSentError` if that is certain. */
+  send(request: HttpRequest, scope: Scope): Promise<HttpResponse>;
+}
+
+export interface HttpRequest {
+  method: "GET" | "HEAD" | "POST";
+  path: string;
+  headers?: Record<string, string>;
+  body?: string;
+  /** The name of a header that gets the local and the remote address of this request's socket. */
+  addressHeader?: string;
+  /** Whether a successful response has a `stream` in place of its `body`. */
+  isStreamed?: boolean;
+}
+
+export interface HttpResponse {
+  status: number;
+  /** The names are in lower case. */
+  headers: Record<string, string | undefined>;
+  body: string;
+  stream?: AsyncIterable<string>;
+}
+
+/** A request failed before any of it was written, so it has no effect. */
+export class NotSentError extends Error {
+  constructor(cause?: unknown) {
+    super("the request was not sent", { cause });
+  }
+}
+
+export function isSuccess(status: number): boolean {
+  return status >= 200 && status < 300;
+}

@@ -1,0 +1,164 @@
+// The public types of arguments and results.
+
+export type ClientOptions = {
+  /** The secret of this client, if the server wants one. */
+  token?: string;
+  /** Continues another session, as `withSession` does. */
+  session?: string;
+  /** The time after which a request fails. The default is 30,000. */
+  timeoutMs?: number;
+  /** The `Service::VERSION` for which this program was written. Every service but the store needs it. */
+  serviceVersion?: number;
+};
+
+export type SessionOptions = {
+  /** The time after which a request fails. The default is that of the parent client. */
+  timeoutMs?: number;
+  /**
+   * Makes a read or write fail as soon as no reachable server can get the updates of the session, with the
+   * code `dependency_unreachable`.
+   */
+  failFast?: boolean;
+};
+
+/** A value of the store. It has one property, which names its type. */
+export type Value = {
+  text?: string;
+  bytes?: Uint8Array;
+  /** The sum, as text because it can exceed 2^53. */
+  counter?: string;
+  set?: string[];
+  map?: Record<string, string>;
+  list?: [place: string, value: string][];
+  /** The bytes of a collection, or of earlier values, that exceed one answer. */
+  too_large?: string;
+};
+
+/** A key of the store. `ttlMs` is the written time to live, not the remaining time. */
+export type Item = { key: string; values: Value[]; version: string; ttlMs: number | null };
+
+/** A key with the context of its read. An absent key has no values and no version. */
+export type Entry = Omit<Item, "version"> & { version: string | null; context: string };
+
+/** The acknowledgement of an update. An ordered update has its `position` among all ordered ones. */
+export type Receipt = { id: string; position?: number; outcome?: unknown };
+
+/** Tells whether a replica answers, and whether it has everything that a session has seen. */
+export type ReplicaState = { replica: number; answers: boolean; has_session: boolean };
+
+/** A change in a batch. */
+export type Change =
+  | { put: { key: string; value: string } }
+  | { write: { key: string; value: { text: string } | { bytes: Uint8Array }; ttl_ms?: number } }
+  | { delete: string }
+  | { delete_prefix: string }
+  | { add: { key: string; amount: number | bigint; ttl_ms?: number } }
+  | { insert: { key: string; element: string; ttl_ms?: number } }
+  | { remove: { key: string; element: string } }
+  | { set_field: { key: string; field: string; value: string; ttl_ms?: number } }
+  | { delete_field: { key: string; field: string } }
+  | { push: { key: string; value: string; ttl_ms?: number } }
+  | {
+      push_between: {
+        key: string;
+        value: string;
+        after: string | null;
+        before: string | null;
+        ttl_ms?: number;
+      };
+    }
+  | { pull: { key: string; place: string } };
+
+/** A condition of a batch. */
+export type Condition =
+  | { absent: string }
+  | { present: string }
+  | { equals: { key: string; value: string } }
+  | { version: { key: string; any_of: string[] } }
+  | { not_version: { key: string; any_of: string[] } }
+  | { holder: { key: string; holder: string } };
+
+export type ReadOptions = {
+  /**
+   * Makes the read reflect all updates of the reachable replicas, and every ordered update that was
+   * acknowledged before. This needs a majority.
+   */
+  fresh?: boolean;
+};
+
+export type WriteOptions = {
+  /**
+   * With the context of a read, a write replaces only the values that this read has seen. Without one, it
+   * replaces all values that the answering replica has.
+   */
+  context?: string;
+};
+
+export type ExpiryOptions = {
+  /** The time after which this write expires. */
+  ttlMs?: number;
+};
+
+/** A write with `ifVersion` or `ifAbsent` is ordered, and needs a majority. */
+export type PutOptions = ExpiryOptions & { ifVersion?: string; ifAbsent?: boolean };
+
+export type LockOptions = {
+  /** The time after a crash of the holder at which the lock expires. The default is 10,000. */
+  ttlMs?: number;
+  /** The longest wait for the lock. By default, there is no limit. */
+  waitMs?: number;
+  /** Ends the wait for the lock. */
+  signal?: AbortSignal;
+};
+
+/**
+ * A held lock. Its lease is renewed until `release`. The guarded writes `put`, `delete` and `batch` take
+ * effect only while this object holds the lock, and otherwise reject with `LockLostError`.
+ */
+export type Lock = {
+  /** The first value of the lock's key while this object holds the lock. */
+  readonly holder: string;
+  /** The fencing number. It is greater than that of every earlier holder. */
+  readonly fence: number;
+  /** Whether this object no longer holds the lock, after a loss or a release. */
+  readonly lost: boolean;
+  /** Aborts when this object no longer holds the lock. */
+  readonly signal: AbortSignal;
+  /** Throws `LockLostError` unless this object holds the lock. */
+  check(): void;
+  put(key: string, value: string | Uint8Array, options?: PutOptions): Promise<Receipt>;
+  delete(key: string, options?: { ifVersion?: string }): Promise<Receipt>;
+  batch(changes: Change[], options?: { conditions?: Condition[] }): Promise<Receipt>;
+  /**
+   * Frees the lock. Rejects with `LockLostError` or `ReleaseUnconfirmedError`, unless the next holder is sure
+   * to see the session's writes.
+   */
+  release(): Promise<void>;
+};
+
+/**
+ * After `disconnected`, the data can be out of date, because the server is gone or has no contact with a
+ * majority. The client connects again by itself.
+ */
+export type Contact = { kind: "disconnected"; reason: string } | { kind: "connected" };
+
+/** The keys that a watch follows. */
+export type WatchSelection = { prefix: string } | { key: string } | { keys: string[] };
+
+/** An event of `watch`. `complete` follows the events of the first load of all keys, and of each reload. */
+export type WatchEvent =
+  ({ kind: "changed" } & Item) | { kind: "absent"; key: string } | { kind: "complete" } | Contact;
+
+/** The events of a watch, and its copy of the keys. */
+export type Watch = Events<WatchEvent> & { items: ReadonlyMap<string, Item> };
+
+/** The answer to a query, with the updates that have changed it. */
+export type Notification = {
+  kind: "started" | "changed" | "too_old" | "progress";
+  updates: { id: string; op: unknown }[];
+  answer: unknown;
+  position: string;
+};
+
+/** A stream of events. It runs while it is read, until `close` or the end of a loop over it. */
+export type Events<T> = AsyncGenerator<T, void> & { close(): void };

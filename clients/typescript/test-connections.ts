@@ -1,0 +1,167 @@
+// Tests the client's use of connections, with servers that answer only when a test says so.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { EventEmitter, once } from "node:events";
+import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { text } from "node:stream/consumers";
+import { type TestContext, test } from "node:test";
+import { promisify } from "node:util";
+import { Client } from "chinwag";
+
+const POOL_SIZE = 64;
+const LONG_MS = 600_000;
+const LIMIT = { timeout: 60_000 };
+
+/** Grants each lock, and holds back watches and all requests for the key `slow`. */
+class FakeServer {
+  url = "";
+  connections = 0;
+  pings = 0;
+  isSilent = false;
+  readonly updates: string[] = [];
+  readonly held: (() => void)[] = [];
+  readonly watches: ServerResponse[] = [];
+  readonly #events = new EventEmitter();
+  #isHolding = true;
+  #holder = "";
+
+  static async start(context: TestContext): Promise<FakeServer> {
+    const fake = new FakeServer();
+    const server = createServer(async (request, response) => {
+      const body = await text(request);
+      if (!fake.isSilent) fake.#respond(request, body, response);
+      fake.#events.emit("request");
+    });
+    server.on("connection", () => fake.connections++);
+    context.after(() => server.close().closeAllConnections());
+
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    fake.url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+    return fake;
+  }
+
+  async until(isTrue: () => boolean): Promise<void> {
+    while (!isTrue()) await once(this.#events, "request");
+  }
+
+  resume(): void {
+    this.#isHolding = false;
+    for (const answer of this.held) answer();
+  }
+
+  #respond({ method, url = "" }: IncomingMessage, body: string, response: ServerResponse): void {
+    if (method === "HEAD") this.pings++;
+    if (url === "/v1/update") this.updates.push(body);
+    if (body.startsWith('{"lock"')) this.#holder = JSON.parse(body).lock.holder;
+
+    const result = { position: "1", answer: { value: null, values: [{ text: this.#holder }] } };
+    const answer = () => response.setHeader("Chinwag-Session", "token").end(JSON.stringify(result));
+    if (url.startsWith("/v1/watch")) this.watches.push(response);
+    else if (body.includes("slow") && this.#isHolding) this.held.push(answer);
+    else answer();
+  }
+}
+
+function times<T>(count: number, start: () => Promise<T>): Promise<T[]> {
+  return Promise.all(Array.from({ length: count }, start));
+}
+
+test("a burst shares a bounded number of connections", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+
+  await times(5 * POOL_SIZE, () => client.withSession("").get("key"));
+
+  assert.equal(server.connections, POOL_SIZE);
+});
+
+test("a write that times out in the queue has no effect", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+  const reads = times(POOL_SIZE, () => client.get("slow"));
+
+  await times(POOL_SIZE, () => {
+    const write = client.withSession("", { timeoutMs: 200 }).put("key", "value");
+    return assert.rejects(write, { name: "UnavailableError", mayTakeEffect: false });
+  });
+  server.resume();
+  await reads;
+
+  // The abandoned places in the queue must not keep connections.
+  await client.get("key");
+  assert.deepEqual(server.updates, []);
+});
+
+test("full pools and watches starve no lease", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url, { timeoutMs: LONG_MS });
+  const lock = await client.lock("lock", { ttlMs: 9_000 });
+
+  const watches = Array.from({ length: POOL_SIZE }, () => client.watch({ key: "key" }));
+  const load = Promise.all([
+    ...watches.map((watch) => watch.next()),
+    times(2 * POOL_SIZE, () => client.get("slow")),
+    times(2 * POOL_SIZE, () => client.get("slow", { fresh: true })),
+  ]);
+  await server.until(() => server.held.length === 2 * POOL_SIZE && server.watches.length === POOL_SIZE);
+
+  const updates = server.updates.length;
+  await server.until(() => server.updates.length > updates);
+  await lock.release();
+
+  server.resume();
+  for (const watch of watches) watch.close();
+  await load;
+});
+
+test("queued requests leave only a silent server", LIMIT, async (context) => {
+  const [first, second] = [await FakeServer.start(context), await FakeServer.start(context)];
+  const client = new Client([first.url, second.url], { timeoutMs: LONG_MS });
+  const reads = times(2 * POOL_SIZE, () => client.get("slow"));
+
+  await first.until(() => first.pings >= 4);
+  assert.deepEqual([first.held.length, second.held.length], [POOL_SIZE, 0]);
+
+  first.isSilent = true;
+  second.resume();
+  await reads;
+});
+
+test("an idle client keeps no program running", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const program = `
+    import { Client } from "chinwag";
+    await new Client(["${server.url}", "${server.url}/other"]).put("key", "value");
+    console.log(process.getActiveResourcesInfo().filter((name) => /TCP|Timeout/.test(name)));`;
+
+  const options = { cwd: import.meta.dirname };
+  const { stdout } = await promisify(execFile)("node", ["--input-type=module", "--eval", program], options);
+
+  assert.equal(stdout, "[]\n");
+});
+
+test("an interrupted reload reports only the differences", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const story: string[] = [];
+  const read = async () => {
+    for await (const event of new Client(server.url).watch({ prefix: "" })) {
+      story.push("key" in event ? `${event.kind} ${event.key}` : event.kind);
+      if (story.length === 8) return;
+    }
+  };
+  const page = (position: string | null, cleared: string[], ...keys: string[]) => {
+    const items = keys.map((key) => ({ key, version: "1", values: [], ttl_ms: null }));
+    return `data: ${JSON.stringify({ cleared, absent: [], items, position })}\n\n`;
+  };
+
+  const reading = read();
+  await server.until(() => server.watches.length === 1);
+  server.watches[0].end(page("t-1", [""], "a", "b", "c") + page(null, [""], "x"));
+  await server.until(() => server.watches.length === 2);
+  server.watches[1].end(page(null, [""], "a") + page("t-2", [], "c"));
+  await reading;
+
+  assert.deepEqual(story.slice(3), ["complete", "disconnected", "connected", "absent b", "complete"]);
+});
