@@ -17,7 +17,7 @@ import tempfile
 import time
 import traceback
 from asyncio.subprocess import DEVNULL, PIPE
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -76,6 +76,12 @@ class Door:
         self.state, self.requests = "dead", 0
         #: If set, the door awaits this function before it passes on a reply.
         self.before_reply = None
+        #: If set, the door awaits this function with each whole HTTP update before it passes that on.
+        self.before_update = None
+        #: Whether the server can tell the door from the client. Otherwise the door stands for the network.
+        self.is_proxy = False
+        #: The number of updates with the header `Chinwag-Checked`.
+        self.checked_updates = 0
         #: For each path, the statuses, bodies and headers with which the door answers the next requests.
         self.responses = {}
         #: Seconds by which the door delays each datagram, in both directions.
@@ -117,12 +123,28 @@ class Door:
                             writer.write("\r\n".join([head, *headers, "", body]).encode())
                             await source.read()
                         elif await self._passes(is_reply=target is writer, is_ping=data.startswith(b"HEAD ")):
+                            if data.startswith(b"POST /v1/update"):
+                                data = await self._on_update(data, source, writer, back)
                             target.write(data)
                         elif self.state == "dead":
                             break
                 writer.close(), back.close()
 
             await asyncio.gather(copy(reader, back), copy(back_reader, writer))
+
+    async def _on_update(self, request, reader, front, back):
+        """Takes the first bytes of an update, and returns those for the server."""
+        if self.before_update:
+            while not is_whole(request) and (more := await reader.read(1 << 16)):
+                request += more
+            await self.before_update(request)
+
+        self.checked_updates += is_checked(request)
+        if self.is_proxy:
+            return request
+        # Wrong addresses stay wrong, so that the server refuses them.
+        seen_here = addresses_of(front, "peername", "sockname")
+        return request.replace(seen_here, addresses_of(back, "sockname", "peername"), 1)
 
     async def on_datagram(self, data, client):
         async def reply(data, _):
@@ -148,6 +170,19 @@ class Door:
         if is_reply and self.before_reply and self.state == "open":
             await self.before_reply()
         return self.state == "open"
+
+
+def addresses_of(writer, *ends):
+    return " ".join(f"{host}:{port}" for host, port in map(writer.get_extra_info, ends)).encode()
+
+
+def is_checked(request):
+    return b"\r\nchinwag-checked:" in request.lower()
+
+
+def is_whole(request):
+    head, blank_line, body = request.partition(b"\r\n\r\n")
+    return blank_line and len(body) >= int(re.search(rb"(?i)content-length: *(\d+)", head)[1])
 
 
 def udp_socket(stack, handle):
@@ -446,6 +481,13 @@ class Site:
         async with self._http.post(url, json=body) as response:
             assert response.ok, await response.text()
             return await response.json()
+
+    async def replay(self, replica, request):
+        """Sends the bytes of an HTTP request to a replica, and returns the status."""
+        reader, writer = await asyncio.open_connection(HOST, self._replicas[replica]["api_port"])
+        with closing(writer):
+            writer.write(request)
+            return int((await reader.readline()).split()[1])
 
     async def values(self, replica, key):
         return plain((await self.send(replica, "query", {"lookup": key}))["answer"]["values"])

@@ -8,7 +8,7 @@ import asyncio
 import json
 import sys
 
-from rig import fails, main, until
+from rig import fails, is_checked, main, until
 
 SCENARIOS = []
 
@@ -557,6 +557,96 @@ async def subscription_continues_at_another_server(site, key):
 
     news = await (await bob.subscribe({"get": key}, since=position)).notification()
     assert [update["op"] for update in news["updates"]] == [{"put": {"key": key, "value": "missed"}}]
+
+
+# ---- checked writes ----
+
+
+async def write_until_checked(client, write):
+    """Returns the number of writes. Only one that closely follows a response is checked."""
+    door, writes = client.doors[0], 0
+    before = door.checked_updates
+    while door.checked_updates == before:
+        await client.get("none")
+        await write()
+        writes += 1
+    return writes
+
+
+@http_scenario
+async def busy_session_writes_in_one_round_trip(site, key):
+    client = await site.client(0)
+    door, updates = client.doors[0], []
+
+    async def record(request):
+        updates.append(request)
+
+    door.before_update = record
+    writes = await write_until_checked(client, lambda: client.put(key, "checked"))
+    assert len(updates) == writes
+
+    await client.put(key, "expires", ttl=LONG)
+    await client.put(key, "conditional", if_version=(await client.lookup(key))["version"])
+    await client.put(key, "with a context", context="0")
+    assert door.checked_updates == 1
+
+
+@http_scenario
+async def checked_write_replaces_the_value_of_another_client(site, key):
+    ann, bob = await site.client(0), await site.client(0)
+    door = ann.doors[0]
+
+    async def overtake(request):
+        if is_checked(request):
+            await bob.put(key, "bob")
+            # The refusal has a token, so the client needs no third round trip.
+            door.responses["session"] = [problem(403, "forbidden")]
+
+    door.before_update = overtake
+    await write_until_checked(ann, lambda: ann.put(key, "ann"))
+
+    assert await ann.values(key) == ["ann"]
+
+
+@http_scenario
+async def checked_write_without_a_response_is_applied_once(site, key):
+    async def lose_a_response(key, *replicas):
+        client = await site.client(*replicas)
+        door = client.doors[0]
+
+        async def break_the_connection(request):
+            if is_checked(request) and len(replicas) == 1:
+                door.forget_connections()
+            elif is_checked(request):
+                door.before_reply = lambda: door.become("dead")
+
+        door.before_update = break_the_connection
+        writes = await write_until_checked(client, lambda: client.add(key, 1))
+
+        assert await client.values(key, fresh=True) == [writes] and door.checked_updates == 1
+
+    await lose_a_response(key + "same server", 0)
+    await lose_a_response(key + "next server", 0, 1)
+
+
+@http_scenario
+async def proxy_that_repeats_requests_applies_no_write_twice(site, key):
+    """If one replica recorded a checked write and the other refused it, the client would write again."""
+    client = await site.client(0)
+    door, statuses = client.doors[0], []
+
+    async def send_to_another_replica_first(request):
+        status = await site.replay(1, request)
+        if is_checked(request):
+            statuses.append(status)
+            await site.send(0, "update", {"add": {"key": key, "amount": 1000}})
+
+    door.is_proxy, door.before_update = True, send_to_another_replica_first
+    writes = await write_until_checked(client, lambda: client.add(key, 1))
+    await client.add(key, 1)
+
+    assert await client.values(key, fresh=True) == [1000 + writes + 1]
+    assert statuses == [428]
 
 
 # ---- locks ----
