@@ -425,7 +425,7 @@ class Site:
         self._http = await stack.enter_async_context(aiohttp.ClientSession())
         for number, replica in enumerate(self._replicas):
             replica["front"] = udp_socket(stack, partial(self._on_datagram, number))
-        addresses = ["%s:%d" % replica["front"].getsockname() for replica in self._replicas]
+        addresses = [f"{HOST}:{replica['front'].getsockname()[1]}" for replica in self._replicas]
         self.config = self.directory / "cluster.toml"
         settings = f"cluster = 'scenarios'\nservice = 'kv'\nvalue_bytes_max = {VALUE_BYTES_MAX}\n"
         self.config.write_text(f"{settings}replicas = {addresses}\n")

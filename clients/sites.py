@@ -18,6 +18,7 @@ from statistics import median_low
 from time import monotonic
 
 import aiohttp
+
 from example.start import start_shop
 from rig import HOST, PATIENCE, Door, Site, until
 

@@ -13,9 +13,9 @@ export PYTHONDONTWRITEBYTECODE=1
 python3 -c 'import ensurepip' 2>/dev/null || ../scripts/install.sh ensurepip=python3-venv
 
 work=$(mktemp -d)
-cluster= shop= sites=
+concurrent= cluster= shop= sites=
 end() {
-  for process in $cluster $shop $sites; do
+  for process in $concurrent $cluster $shop $sites; do
     { kill "$process" && wait "$process"; } 2>/dev/null || true
   done
   rm -rf "$work"
@@ -47,8 +47,8 @@ if [[ -z ${CHINWAG:-} || -z ${DRIVER:-} ]]; then
 fi
 django=django==5.2.20
 python3 -m venv "$work/venv"
-"$work/venv/bin/pip" install --quiet --disable-pip-version-check ./python mypy "$django" \
-  django-stubs==6.1.4 gunicorn
+"$work/venv/bin/pip" install --quiet --disable-pip-version-check './python[async]' "$django" gunicorn \
+  gevent==26.9.0 ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.4
 npm install --prefix "$work/js" --silent --no-audit --no-fund ./typescript
 "$work/venv/bin/python" scenarios.py "$CHINWAG" "$DRIVER"
 
@@ -77,11 +77,21 @@ example() {
 }
 
 # The copies find the installed packages, and not the sources beside the originals.
-cp python/test.py python/test_django.py "$work/"
+cp python/test.py python/test_concurrency.py python/test_django.py "$work/"
 example python >"$work/example.py"
+for callers in threads gevent asyncio; do
+  "$work/venv/bin/python" "$work/test_concurrency.py" "$url" "$callers" &
+  concurrent+=" $!"
+done
+"$work/venv/bin/ruff" check --no-cache .
+"$work/venv/bin/ruff" format --no-cache --check .
 (cd python && "$work/venv/bin/mypy" --strict --cache-dir "$work/mypy" chinwag test.py "$work/example.py")
 "$work/venv/bin/python" "$work/test.py" "$url"
 "$work/venv/bin/python" "$work/example.py" | grep complete
+for process in $concurrent; do
+  wait "$process"
+done
+concurrent=
 
 cp typescript/test.ts typescript/test-express.ts "$work/js/"
 example typescript >"$work/js/example.js"

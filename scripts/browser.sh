@@ -6,7 +6,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 scripts/install.sh python3=python3 chromium=chromium,fonts-dejavu-core,fonts-noto-color-emoji nginx=nginx
-source scripts/aiohttp.sh
 cargo build --locked --quiet --workspace
 programs="$(cargo metadata --locked --format-version 1 --no-deps | python3 -c '
 import json, sys

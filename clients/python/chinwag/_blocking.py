@@ -1,4 +1,7 @@
-"""The client and the lock for threads. Each method runs that of the asynchronous class to its end."""
+"""The client and the lock for threads and greenlets.
+
+Each method runs the coroutine of the asynchronous class with the blocking transport, in the caller's thread.
+"""
 
 import copy
 import os
@@ -8,8 +11,8 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from ._client import AsyncClient
 from ._lock import AsyncLock
-from ._loop import finish
-from ._watch import pull
+from ._sockets import sockets
+from ._transport import Transport, finish
 from ._writes import AsyncWrites
 
 P = ParamSpec("P")
@@ -34,7 +37,19 @@ def _blocking(method: Method[P, Coroutine[Any, Any, T]]) -> Method[P, T]:
 
 
 def _iterating(method: Method[P, AsyncIterator[T]]) -> Method[P, Iterator[T]]:
-    return _forward(method, lambda source: iter(lambda: finish(pull(source)), None))
+    return _forward(method, lambda source: iter(lambda: finish(_next(source)), None))
+
+
+async def _next(source: AsyncIterator[T]) -> T | None:
+    return await anext(source, None)
+
+
+class _Core(AsyncClient):
+    """A client whose coroutines block, and never suspend."""
+
+    @staticmethod
+    def _choose_transport() -> Callable[[], Transport]:
+        return sockets
 
 
 class _Writes:
@@ -90,10 +105,9 @@ class Client(_Writes):
         ca: str | os.PathLike[str] | None = None,
         service_version: int | None = None,
     ) -> None:
-        self._inner = AsyncClient(
+        self._inner = _Core(
             urls, token=token, session=session, timeout=timeout, ca=ca, service_version=service_version
         )
-        self._inner._session.is_blocking = True
 
     update = _blocking(AsyncClient.update)
     query = _blocking(AsyncClient.query)

@@ -1,21 +1,34 @@
-"""The methods of a client. `_blocking` offers them to threads, and `_session` sends their requests."""
+"""The methods of a client. `_blocking` offers them to threads, and `_requests` sends their requests."""
 
-import asyncio
 import copy
 import os
 import random
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from time import monotonic
 from typing import Any, Self, TypeVar
 
 from ._errors import Declined, Error
 from ._lock import AsyncLock
+from ._requests import PAUSE, Requests
 from ._servers import Servers
-from ._session import PAUSE, Session
-from ._types import Entry, Item, Receipt, Replica, TooLarge
-from ._types import checked, item_of, list_of, texts, to_json, values_of
+from ._session import Session
+from ._transport import Transport
+from ._types import (
+    Entry,
+    Item,
+    Receipt,
+    Replica,
+    TooLarge,
+    checked,
+    item_of,
+    list_of,
+    texts,
+    to_json,
+    values_of,
+)
+from ._update import Update
 from ._watch import Subscription, Watch
-from ._writes import UNSET, AsyncWrites, operation
+from ._writes import UNSET, AsyncWrites, has_ttl, operation
 
 V = TypeVar("V", bound=str | bytes)
 
@@ -45,6 +58,16 @@ class AsyncClient(AsyncWrites):
         needs `service_version`: the `Service::VERSION` for which this program was written.
         """
         self._last_session = Session(Servers(urls, token, ca, service_version), session, timeout)
+        self._transport = self._choose_transport()
+
+    @staticmethod
+    def _choose_transport() -> Callable[[], Transport]:
+        from ._aiohttp import of_running_loop
+
+        return of_running_loop
+
+    def _requests(self) -> Requests:
+        return Requests(self._session, self._transport())
 
     @property
     def _session(self) -> Session:
@@ -71,7 +94,7 @@ class AsyncClient(AsyncWrites):
 
     async def update(self, operation: Any) -> Receipt:
         """Sends an update of any service in its JSON form, and returns when it is on disk."""
-        return await self._session.run(self._session.update(to_json(operation)))
+        return await Update(self._requests(), to_json(operation)).apply()
 
     async def query(self, query: Any, *, fresh: bool = False) -> Any:
         """Returns the answer to a query of any service. Integers of 64 bits and more are text.
@@ -91,7 +114,7 @@ class AsyncClient(AsyncWrites):
 
     async def replicas(self) -> list[Replica]:
         """Tells which replicas have everything that this session has seen."""
-        replicas = (await self._session.run(self._session.replicas()))["replicas"]
+        replicas = (await self._requests().replicas())["replicas"]
         return [Replica(one["replica"], one["answers"], one["has_session"]) for one in replicas]
 
     async def get(self, key: str, *, fresh: bool = False) -> Any:
@@ -201,7 +224,7 @@ class AsyncClient(AsyncWrites):
             except Declined:
                 if monotonic() >= end:
                     raise
-            await self._session.run(asyncio.sleep(random.uniform(0, PAUSE)))
+            await self._transport().sleep(random.uniform(0, PAUSE))
 
     def lock(
         self,
@@ -216,7 +239,7 @@ class AsyncClient(AsyncWrites):
         After `wait`, this raises `LockHeld`, or `Unavailable` without a majority. Another thread calls
         `on_lost` if the lease is lost before its release.
         """
-        return AsyncLock(self._session, key, ttl, wait, on_lost)
+        return AsyncLock(self._session, self._transport, key, ttl, wait, on_lost)
 
     def watch(
         self,
@@ -238,7 +261,7 @@ class AsyncClient(AsyncWrites):
         return Watch(self._session, {"query": to_json(query).decode()}, on_isolated)
 
     async def close(self) -> None:
-        """Does nothing, because idle connections belong to the process and expire by themselves."""
+        """Does nothing, because all clients of a process or event loop share their connections."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -247,12 +270,14 @@ class AsyncClient(AsyncWrites):
         await self.close()
 
     async def _write(
-        self, changes: list[Any], conditions: list[Any] = [], context: str = UNSET, is_batch: bool = False
+        self, changes: list[Any], conditions: Sequence[Any] = (), context: str = UNSET, is_batch: bool = False
     ) -> Receipt:
-        return await self.update(operation(changes, conditions, context, is_batch))
+        body = to_json(operation(changes, conditions, context, is_batch))
+        is_plain = not conditions and context is UNSET and not has_ttl(changes)
+        return await Update(self._requests(), body, may_be_checked=is_plain).apply()
 
     async def _query(self, query: Any, fresh: bool) -> Any:
-        return await self._session.run(self._session.query(to_json(query), checked("fresh", fresh, bool)))
+        return await self._requests().query(to_json(query), checked("fresh", fresh, bool))
 
     async def _whole(self, key: str) -> Entry:
         """Looks up a key for a write that replaces its values, which must not discard unread ones."""

@@ -1,6 +1,8 @@
 """The errors of requests. A wrong argument raises `TypeError` or `ValueError` instead."""
 
+import json
 import re
+from contextlib import suppress
 from typing import Any
 
 #: Errors of a server that may only need more time.
@@ -70,6 +72,29 @@ class ReleaseUnconfirmed(Error):
 
 class NotSent(Error):
     """The server has accepted no connection."""
+
+
+def failure(url: str, status: int, content: bytes) -> Error:
+    """Returns the error in a response of the API, or of a proxy before it."""
+    with suppress(ValueError, AttributeError, KeyError):
+        problem = json.loads(content)
+        status = problem.get("status", status)
+        return Error(problem["code"], problem["message"], status, problem["may_take_effect"])
+    message = f"{url} answers with status {status}, but not as chinwag does: check the URL and the proxy"
+    if status >= 500 or status in (408, 429):
+        return Error("no_answer", message, status, True)
+    return Error("request_too_large" if status == 413 else "unexpected_response", message, status)
+
+
+def from_json(url: str, content: bytes) -> Any:
+    try:
+        return json.loads(content.decode())
+    except ValueError as problem:
+        raise incomplete(url, problem) from None
+
+
+def incomplete(url: str, problem: Exception) -> Error:
+    return Error("no_answer", f"{url} has sent no complete answer: {problem}", 0, True)
 
 
 def classified(error: Error, may_take_effect: bool) -> Error:

@@ -1,21 +1,24 @@
 """Locks. The values of a lock's key are its queue, and the first one names the holder."""
 
-import asyncio
 import math
 import os
 import socket
-import threading
 import uuid
-from collections.abc import Callable, Generator
-from concurrent.futures import Future
-from contextlib import suppress
+from collections.abc import Callable, Generator, Sequence
+from contextlib import closing, suppress
 from time import monotonic
 from typing import Any, Self
 
 from ._errors import PASSING, Declined, Error, LockHeld, LockLost, ReleaseUnconfirmed, Unavailable
-from ._loop import loop
-from ._session import PAUSE, Session
+from ._follower import Follower
+from ._process import process
+from ._requests import PAUSE, Cancelled, Requests
+from ._servers import LOCK_QUEUES, RENEWALS
+from ._session import Session
+from ._sockets import sockets
+from ._transport import Flag, Job, Transport, finish
 from ._types import Receipt, checked, seconds, to_json, ttl_ms, values_of
+from ._update import Update
 from ._writes import UNSET, AsyncWrites, operation
 
 #: Seconds that a request gets even if the wait or the lease ends earlier.
@@ -23,6 +26,12 @@ _ATTEMPT = 2.0
 
 #: The longest time to live of a place in the queue, in seconds, because a dead waiter blocks all behind it.
 _WAITER_TTL_MAX = 10.0
+
+#: The number of waiters of one transport that watch their queue, each with a connection. The others poll.
+_WATCHERS_MAX = 32
+
+#: A waiter with more places than this before it polls too, because most changes do not concern it.
+_WATCHED_PLACES = 8
 
 
 class AsyncLock(AsyncWrites):
@@ -32,7 +41,13 @@ class AsyncLock(AsyncWrites):
     """
 
     def __init__(
-        self, session: Session, key: str, ttl: float, wait: float | None, on_lost: Callable[[], object] | None
+        self,
+        session: Session,
+        transport: Callable[[], Transport],
+        key: str,
+        ttl: float,
+        wait: float | None,
+        on_lost: Callable[[], object] | None,
     ) -> None:
         self.key = checked("key", key, str)
         #: The text of this object in the queue.
@@ -40,6 +55,7 @@ class AsyncLock(AsyncWrites):
         #: The fencing number. It is greater than that of every earlier holder.
         self.fence = 0
         self._session = session
+        self._transport = transport
         #: The session of the renewals: a fork, so that they depend on no writes that only an isolated
         #: replica has. The holder's updates begin at its server, which had a majority last.
         self._renewer = session
@@ -49,19 +65,22 @@ class AsyncLock(AsyncWrites):
         self._wait = math.inf if wait is None else seconds("wait", wait, may_be_zero=True)
         self._on_lost = on_lost if on_lost is None else checked("on_lost", on_lost, Callable)  # type: ignore
         self._place = {"key": key, "holder": self.holder}
-        self._loop = loop()
+        self._process = process()
         #: When the last confirmed request was sent. The cluster starts the lease later than that.
         self._sent_at = -math.inf
         self._is_used = self._is_acquired = self._is_entered = self._is_lost = False
         #: How often a request to join or renew was sent.
-        self._requests = 0
-        self._renewal: Future[None] | None = None
-        self._release: Future[None] | None = None
+        self._copies = 0
+        self._renewals: Requests | None = None
+        #: Wakes the thread of the renewals after a release or a loss.
+        self._has_ended = Flag()
+        self._release: Job[None] | None = None
 
     @property
     def lost(self) -> bool:
         """Whether this object does not hold the lock: after a loss or a release, or in a forked child."""
-        if self._is_acquired and (self._remaining() <= 0 or self._session.loss or self._loop is not loop()):
+        is_forked = self._process is not process()
+        if self._is_acquired and (self._remaining() <= 0 or self._session.loss or is_forked):
             self._is_lost = True
         return self._is_lost or not self._is_acquired or self._release is not None
 
@@ -72,12 +91,16 @@ class AsyncLock(AsyncWrites):
 
     async def release(self) -> None:
         """Frees the lock. Raises `LockLost` if the lease was lost before, or `ReleaseUnconfirmed`."""
-        if not self._renewal or self._loop is not loop():
+        if not self._is_acquired or self._process is not process():
             raise self._loss()
-        if not self._release:
-            self._release = self._session.start(self._unlock(self.lost))
-            self._renewal.cancel()
-        await self._session.wait(self._release)
+
+        # In the background, so that a cancelled or interrupted caller still frees the lock.
+        with self._process.mutex:
+            was_lost = self.lost
+            self._release = self._release or Job(lambda: self._unlock(was_lost))
+        self._end_renewals()
+        self._release.start()
+        await self._release.result(self._transport())
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self._acquire().__await__()
@@ -100,41 +123,51 @@ class AsyncLock(AsyncWrites):
                 raise
 
     async def _write(
-        self, changes: list[Any], conditions: list[Any] = [], context: str = UNSET, is_batch: bool = False
+        self, changes: list[Any], conditions: Sequence[Any] = (), context: str = UNSET, is_batch: bool = False
     ) -> Receipt:
         body = to_json(operation(changes, [{"holder": self._place}, *conditions], context, is_batch))
         self.check()
+        requests = Requests(self._session, self._transport())
         try:
-            return await self._session.run(self._session.update(body, near=self._renewer))
+            return await Update(requests, body).apply(near=self._renewer)
         except Declined:
-            if conditions and (await self._session.run(self._queue()))[:1] == [self.holder]:
+            if conditions and (await self._queue(requests))[:1] == [self.holder]:
                 raise
             self._is_lost = True
+            self._end_renewals()
             raise self._loss() from None
 
     async def _acquire(self) -> Self:
-        if self._is_used or self._loop is not loop():
+        if self._is_used or self._process is not process():
             raise self._loss()
         self._is_used = True
+
+        requests = Requests(self._session, self._transport(), LOCK_QUEUES)
         try:
-            await self._session.run(self._wait_for_turn(monotonic() + self._wait))
+            await self._wait_for_turn(requests, monotonic() + self._wait)
+            self._renewer = self._session.fork()
+            self._renewals = renewals = Requests(self._renewer, sockets(), RENEWALS)
+            self._is_acquired = True
+            # Also for asyncio, because a holder that computes blocks its event loop.
+            self._process.start_thread(lambda: self._hold(renewals))
+        except GeneratorExit:
+            raise  # The garbage collector ends an abandoned task, perhaps while Python exits.
         except BaseException as error:
+            self._is_acquired = False
+            self._end_renewals()
+
             # If this fails, the place expires. Only a cluster that has just answered is worth waiting for.
-            leaving = self._session.start(self._leave(_ATTEMPT))
+            leaving = Job(lambda: self._leave(sockets(), _ATTEMPT))
+            leaving.start()
             if isinstance(error, LockHeld):
-                with suppress(Error):
-                    await self._session.wait(leaving)
+                await requests.transport.wait(leaving.done)
             raise
-        # The first renewal can begin on the thread of the loop before `start` returns.
-        self._is_acquired = True
-        self._renewer = self._session.fork()
-        self._renewal = self._renewer.start(self._hold())
         return self
 
-    async def _wait_for_turn(self, end: float) -> None:
+    async def _wait_for_turn(self, requests: Requests, end: float) -> None:
         while True:
             try:
-                if await self._join_and_wait(end):
+                if await self._join_and_wait(requests, end):
                     return
                 reason = "the lease ended before the reply"
             except Error as error:
@@ -146,53 +179,38 @@ class AsyncLock(AsyncWrites):
                 reason = str(error)
             if monotonic() >= end:
                 raise Unavailable("no_majority", f"no majority confirmed the lock {self.key!r}: {reason}")
-            await asyncio.sleep(PAUSE)
+            await requests.sleep(PAUSE)
 
-    async def _join_and_wait(self, end: float) -> bool:
+    async def _join_and_wait(self, requests: Requests, end: float) -> bool:
         """Returns `True` when this object is first in the queue, and `False` if it has lost its place."""
-        has_changed = asyncio.Event()
-
-        async def watch() -> None:
-            with suppress(Error):  # The next renewal reports it.
-                async for _ in self._session.follow({"key": self.key}, None):
-                    has_changed.set()
-
-        watcher = None
         renew_at = -math.inf
         has_refreshed = False
-        self._session.on_loss.add(has_changed.set)
-        try:
+        with closing(_QueueWatch(requests, self.key)) as watch:
             while True:
                 timeout = max(min(end - monotonic(), self._ttl), _ATTEMPT)
                 if (now := monotonic()) >= renew_at:
-                    joined = await self._lock(None, timeout)
+                    joined = await self._lock(requests, None, timeout)
                     fence: Any = joined.outcome["lock"]["fence"] if joined.outcome else joined.position
                     self.fence = int(fence)
                     self._sent_at, renew_at = now, now + self._ttl / 3
+
                 # An event can be older than the last renewal, so only a read decides.
-                has_changed.clear()
-                queue = await self._queue(timeout)
+                queue = await self._queue(requests, timeout)
                 if self.holder not in queue or self._remaining() <= 0:
                     return False
                 if queue[0] == self.holder:
                     if self._remaining() >= self._ttl / 2 or has_refreshed:
-                        is_certain = bool(joined.outcome) or self._requests == 1
-                        return is_certain or await self._confirm_fence(timeout)
+                        is_certain = bool(joined.outcome) or self._copies == 1
+                        return is_certain or await self._confirm_fence(requests, timeout)
                     # The confirmation was late, so the lease could end before its first renewal.
                     has_refreshed = True
                     continue
+
                 if monotonic() >= end:
                     raise LockHeld("lock_held", f"{queue[0]} holds the lock {self.key!r}: wait longer")
-                watcher = watcher or asyncio.create_task(watch())
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(min(renew_at, end) - monotonic()):
-                        await has_changed.wait()
-        finally:
-            self._session.on_loss.discard(has_changed.set)
-            if watcher:
-                watcher.cancel()
+                await watch.wait(queue.index(self.holder), min(renew_at, end))
 
-    async def _confirm_fence(self, timeout: float) -> bool:
+    async def _confirm_fence(self, requests: Requests, timeout: float) -> bool:
         """Checks a fencing number that is the position of a request, and leaves the queue if it is wrong.
 
         Only the request that has joined has the right position. A server of an older version also omits the
@@ -200,46 +218,50 @@ class AsyncLock(AsyncWrites):
         """
         sent_at = monotonic()
         try:
-            await self._lock(str(self.fence), timeout)
+            await self._lock(requests, str(self.fence), timeout)
         except Declined:
             with suppress(Declined):
-                await self._leave(timeout)
+                await self._leave(requests.transport, timeout)
             return False
         self._sent_at = sent_at
         return self._remaining() > 0
 
-    async def _hold(self) -> None:
+    def _hold(self, renewals: Requests) -> None:
         """Renews the lease until it or the holder's session is lost, and then reports the loss."""
-        renewals = asyncio.create_task(self._renew())
-        self._session.on_loss.add(renewals.cancel)
-        try:
-            await asyncio.wait([renewals])
-        finally:
-            self._session.on_loss.discard(renewals.cancel)
-            renewals.cancel()
-        if self._on_lost and not self._release:
-            threading.Thread(target=self._on_lost, name=f"loss of {self.key}", daemon=True).start()
+        self._session.on_loss.add(self._end_renewals)
+        with suppress(Cancelled):
+            finish(self._renew(renewals))
+        self._session.on_loss.discard(self._end_renewals)
 
-    async def _renew(self) -> None:
+        if self._on_lost and self._is_acquired and not self._release:
+            self._on_lost()
+
+    def _end_renewals(self) -> None:
+        if self._renewals and self._process is process():
+            self._renewals.until = -math.inf
+            self._has_ended.set()
+
+    async def _renew(self, requests: Requests) -> None:
         while not self.lost:
             if self._ttl == self._holder_ttl:
-                await asyncio.sleep(self._remaining() - self._ttl * 2 / 3)
+                await requests.transport.wait(self._has_ended, self._remaining() - self._ttl * 2 / 3)
             if self.lost:
                 break
             sent_at = monotonic()
             try:
-                await self._lock(str(self.fence), self._remaining())
+                await self._lock(requests, str(self.fence), self._remaining())
                 if not self.lost:
                     self._sent_at, self._ttl = sent_at, self._holder_ttl
             except Error as error:
-                self._is_lost |= error.code == "declined"
-                await asyncio.sleep(min(PAUSE, self._remaining()))
+                if error.code == "declined":
+                    self._is_lost = True
+                await requests.sleep(min(PAUSE, self._remaining()))
 
     async def _unlock(self, was_lost: bool) -> None:
         was_lost |= self._session.loss is not None
         try:
             # In the holder's session, so that the next holder sees the writes of this one.
-            await self._leave(max(self._remaining(), _ATTEMPT))
+            await self._leave(sockets(), max(self._remaining(), _ATTEMPT))
         except Error as error:
             if not was_lost and not isinstance(error, Declined):
                 message = f"the release of the lock {self.key!r} is not confirmed, so the next holder"
@@ -249,21 +271,23 @@ class AsyncLock(AsyncWrites):
         if was_lost:
             raise self._loss()
 
-    async def _lock(self, fence: str | None, timeout: float) -> Receipt:
+    async def _lock(self, requests: Requests, fence: str | None, timeout: float) -> Receipt:
         """Joins the queue or renews a waiter's place. With a `fence`, it renews the holder's lease."""
         lasts_ms = ttl_ms(self._ttl) if fence is None else self._holder_ttl_ms
         body = to_json({"lock": {**self._place, "ttl_ms": lasts_ms, "fence": fence}})
-        return await self._renewer.update(body, timeout, is_idempotent=True, on_send=self._count_request)
+        update = Update(requests, body, is_idempotent=True)
+        try:
+            return await update.apply(timeout)
+        finally:
+            self._copies += update.copies
 
-    def _count_request(self) -> None:
-        self._requests += 1
+    async def _leave(self, transport: Transport, timeout: float) -> Receipt:
+        requests = Requests(self._session.latest(), transport, LOCK_QUEUES)
+        update = Update(requests, to_json({"unlock": self._place}))
+        return await update.apply(timeout, near=self._renewer, may_end=False)
 
-    async def _leave(self, timeout: float) -> Receipt:
-        body = to_json({"unlock": self._place})
-        return await self._session.latest().update(body, timeout, near=self._renewer, may_end=False)
-
-    async def _queue(self, timeout: float = math.inf) -> list[Any]:
-        reply = await self._session.query(to_json({"lookup": self.key}), timeout=timeout)
+    async def _queue(self, requests: Requests, timeout: float = math.inf) -> list[Any]:
+        reply = await requests.query(to_json({"lookup": self.key}), timeout=timeout)
         return values_of(reply["answer"]["values"])
 
     def _remaining(self) -> float:
@@ -272,3 +296,36 @@ class AsyncLock(AsyncWrites):
     def _loss(self) -> LockLost:
         causes = "its lease or session is lost, it was released, or this process is a fork. Call `lock` again"
         return LockLost("lock_lost", f"this object does not hold the lock {self.key!r}: {causes}")
+
+
+class _QueueWatch:
+    """Tells a waiter when it should read its queue again."""
+
+    def __init__(self, requests: Requests, key: str) -> None:
+        self._requests = Requests(requests.session, requests.transport, LOCK_QUEUES)
+        self._key = key
+        self._slots = requests.transport.slots("watches of queues", _WATCHERS_MAX)
+        self._follower: Follower | None = None
+
+    async def wait(self, place: int, until: float) -> None:
+        self._requests.until = until
+        try:
+            if place <= _WATCHED_PLACES and self._slots.try_acquire(self):
+                await self._watch()
+            else:
+                await self._requests.sleep(PAUSE * (1 + place / _WATCHED_PLACES))
+        except Cancelled:
+            self.close()
+
+    def close(self) -> None:
+        if self._follower:
+            self._follower.disconnect()
+            self._follower = None
+        self._slots.release(self)
+
+    async def _watch(self) -> None:
+        self._follower = self._follower or Follower(self._requests, {"key": self._key})
+        try:
+            await self._follower.next()
+        except Error:
+            await self._requests.sleep(math.inf)  # The next renewal reports a lasting problem.

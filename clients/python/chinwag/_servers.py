@@ -1,23 +1,25 @@
 """The servers of a client: which of them answer, and which timeline they serve.
 
-All sessions of a client share this knowledge. `_session` sends their requests.
+All sessions of a client share this knowledge. `_requests` sends their requests.
 """
 
-import asyncio
+import functools
 import math
 import os
 import re
 import ssl
+import uuid
 from collections.abc import Iterable
 from contextlib import suppress
+from pathlib import Path
 from time import monotonic
-from typing import Any
-from urllib.parse import urlsplit
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlsplit
 
-import aiohttp
-
-from ._errors import BUSY, LOCAL, Error, NotSent
-from ._loop import Loop, loop
+from ._errors import BUSY, LOCAL, Error, NotSent, incomplete
+from ._process import process
+from ._sockets import sockets
+from ._transport import Expired, Job, Limit, Origin, Request, Response, SharedJob, Slots, Transport
 from ._types import checked, list_of
 
 #: Seconds after which a request fails if no server accepts a connection. A restart takes less.
@@ -32,16 +34,51 @@ _PING_TIMEOUT = 4.0
 #: Seconds for which a server must be unreachable before a session gives up the updates that only it has.
 _GONE_AFTER = 3.0
 
+#: Seconds in which a server must tell its timeline.
+_TIMELINE_TIMEOUT = 2.0
+
+#: The greatest number in an idempotency key.
+_KEY_NUMBER_MAX = 2**30 - 1
+
+_TIMELINE = re.compile("cw[1357].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])")
+
+
+class Pool(NamedTuple):
+    """The number of connections to one server that a transport uses for a purpose."""
+
+    purpose: str
+    size: int
+
+
+# The pools are separate, so that a burst of calls neither ends a lease nor makes a server look silent.
+CALLS = Pool("calls", 64)
+LOCK_QUEUES = Pool("joining and leaving the queues of locks", 16)
+RENEWALS = Pool("renewals of leases", 32)
+PROBES = Pool("probes of preferred servers", 4)
+_TIMELINES = Pool("questions for the timeline", 4)
+_PINGS = Pool("pings", 8)
+
 
 class Server:
     """One URL of the API, with its signs of life."""
 
-    def __init__(self, url: str, headers: dict[str, str], tls: ssl.SSLContext | bool) -> None:
-        self.url, self._headers, self._tls = url, headers, tls
+    def __init__(self, url: str, headers: dict[str, str], tls: ssl.SSLContext | None) -> None:
+        self.url = url
+        parts = urlsplit(url)
+        if parts.scheme == "https":
+            self._origin = Origin(parts.hostname or "", parts.port or 443, tls or _trusting_the_system())
+        else:
+            self._origin = Origin(parts.hostname or "", parts.port or 80, None)
+        self._prefix = quote(parts.path, safe="/%:@!$&'()*+,;=") + "/v1/"
+        self._headers = {"Host": parts.netloc.encode("idna").decode(), **headers}
+
+        #: False once the server has refused a checked write because of a proxy, a NAT or its version.
+        self.takes_checked = True
         self.heard_at = self._failed_at = -math.inf
         #: The first failure and the first ping since the last response.
         self._failing_since = self._pinged_since = math.inf
-        self.pending_ping: asyncio.Task[None] | None = None
+        self._pings: SharedJob[None] = SharedJob()
+        self._timelines: SharedJob[int | None] = SharedJob()
 
     @property
     def is_silent(self) -> bool:
@@ -51,54 +88,85 @@ class Server:
     @property
     def is_gone(self) -> bool:
         """Whether the server has been unreachable for longer than a short pause or restart."""
-        until = monotonic() if self.pending_ping else self._failed_at
+        until = monotonic() if self._pings.is_pending else self._failed_at
         return until >= min(self._failing_since, self._pinged_since) + _GONE_AFTER
 
     def on_response(self) -> None:
-        self.heard_at = monotonic()
-        self._failing_since = self._pinged_since = math.inf
+        with process().mutex:
+            self.heard_at = monotonic()
+            self._failing_since = self._pinged_since = math.inf
 
     def on_failure(self) -> None:
-        self._failed_at = monotonic()
-        self._failing_since = min(self._failing_since, self._pinged_since, self._failed_at)
+        with process().mutex:
+            self._failed_at = monotonic()
+            self._failing_since = min(self._failing_since, self._pinged_since, self._failed_at)
 
-    async def request(
-        self, method: str, path: str, body: Any = None, headers: dict[str, str] = {}
-    ) -> aiohttp.ClientResponse:
-        url, headers = f"{self.url}/v1/{path}", self._headers | headers
-        response = await loop().http.request(
-            method, url, data=body, headers=headers, ssl=self._tls, allow_redirects=False
-        )
+    def slots(self, transport: Transport, pool: Pool) -> Slots:
+        return transport.slots((self._origin, pool), pool.size)
+
+    def request(self, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> Request:
+        method = "GET" if body is None else "POST"
+        return Request(method, self._origin, self._prefix + path, self._headers | (headers or {}), body)
+
+    async def send(self, transport: Transport, request: Request, limit: Limit) -> Response:
+        try:
+            response = await transport.send(request, limit)
+        except (OSError, Expired) as problem:
+            raise self.explain(problem, request.is_sent) from None
+
         # The error page of a proxy is no sign of the server behind it.
-        if response.status < 500 or "Chinwag-Service-Version" in response.headers:
+        if response.status < 500 or "chinwag-service-version" in response.headers:
             self.on_response()
         return response
 
-    def ping(self) -> asyncio.Task[None]:
-        """Sends a request that waits for no replica, to tell a silent server from a slow request."""
-        self.pending_ping = self.pending_ping or asyncio.create_task(self._ping())
-        return self.pending_ping
+    def explain(self, problem: OSError | Expired, is_sent: bool) -> Exception:
+        """Turns the failure of a connection into an error of this package."""
+        if isinstance(problem, Expired):
+            causes = "it may hang, or lack a majority or the updates of this session"
+            return Error("timeout", f"{self.url} has not completed the request in time: {causes}", 0, is_sent)
+        if isinstance(problem, TimeoutError) and problem.errno is None:
+            return problem  # It comes from a signal handler of the caller, and not from the system.
+        if is_sent:
+            return incomplete(self.url, problem)
 
-    async def timeline(self, timeout: float) -> int | None:
+        remedy = "check `ca`" if isinstance(problem, ssl.CertificateError) else "check the URL and the server"
+        return NotSent("no_answer", f"cannot connect to {self.url}: {problem}: {remedy}")
+
+    def ping(self) -> Job[None]:
+        """Sends a request that waits for no replica, to tell a silent server from a slow request."""
+        with process().mutex:
+            if not self._pings.is_pending:
+                self._pinged_since = min(self._pinged_since, monotonic())
+        return self._pings.start(self._ping)
+
+    def ask_timeline(self) -> Job[int | None]:
         """Asks for the timeline that the server has now."""
-        with suppress(aiohttp.ClientError, OSError):
-            async with asyncio.timeout(timeout), await self.request("GET", "session") as response:
-                if response.status == 200 and "Chinwag-Session" in response.headers:
-                    return timeline_of(response.headers["Chinwag-Session"])
-        return None
+        return self._timelines.start(self._timeline)
 
     async def _ping(self) -> None:
         began = monotonic()
-        self._pinged_since = min(self._pinged_since, began)
-        with suppress(aiohttp.ClientError, OSError):
-            async with asyncio.timeout(_PING_TIMEOUT):
-                (await self.request("HEAD", "openapi.json")).release()
+        request = self.request("openapi.json")
+        request.method = "HEAD"
+        await self._send_in_background(request, _PINGS, _PING_TIMEOUT)
 
-        self.pending_ping = None
         if self.heard_at < began:
             self.on_failure()
         if monotonic() < began + _PATIENCE:
             self._pinged_since = math.inf
+
+    async def _timeline(self) -> int | None:
+        response = await self._send_in_background(self.request("session"), _TIMELINES, _TIMELINE_TIMEOUT)
+        return timeline_of(response.token) if response and response.status == 200 and response.token else None
+
+    async def _send_in_background(self, request: Request, pool: Pool, timeout: float) -> Response | None:
+        limit, slots = Limit(timeout), self.slots(sockets(), pool)
+        try:
+            with suppress(Error):
+                if await slots.acquire(limit, limit.end):
+                    return await self.send(sockets(), request, limit)
+            return None
+        finally:
+            slots.release(limit)
 
 
 class Servers:
@@ -117,26 +185,32 @@ class Servers:
         # The version never comes from a server, because an upgraded one would give requests a new meaning.
         version = "kv" if service_version is None else checked("service_version", service_version, int)
         headers["Chinwag-Service-Version"] = str(version)
-        tls = True if ca is None else _trusting(os.fspath(ca))
+        tls = None if ca is None else _trusting(os.fspath(ca))
         self.all = [Server(url, headers, tls) for url in dict.fromkeys(urls)]
 
         #: The name and the last number of each series of idempotency keys that no update uses now.
-        self.idle_series: list[tuple[str, int]] = []
+        self._idle_series: list[tuple[str, int]] = []
+        self._process = process()
         #: The timeline in which new sessions begin.
         self._timeline: int | None = None
         #: A later timeline that has run beside that one, and so is not its replacement.
         self._rival: int | None = None
         #: Since when only servers of other timelines answer.
         self._missed_since = math.inf
-        self._loop: Loop | None = None
 
-    def enter(self, own: Loop) -> None:
-        """Keeps the child of a fork from using the keys and the tasks of its parent."""
-        if self._loop is not own:
-            self.idle_series = []
-            for server in self.all:
-                server.pending_ping = None
-            self._loop = own
+    def take_series(self) -> tuple[str, int]:
+        """A key acknowledges the lower numbers of its series, so each update in progress needs its own."""
+        own = process()
+        with own.mutex:
+            if self._process is not own:  # The parent of a fork continues to use its keys.
+                self._idle_series, self._process = [], own
+            if self._idle_series:
+                return self._idle_series.pop()
+        return uuid.uuid4().hex, 0
+
+    def return_series(self, name: str, number: int) -> None:
+        if number < _KEY_NUMBER_MAX // 2:
+            self._idle_series.append((name, number))
 
     def first(self) -> Server:
         """Returns the server at which a new session begins."""
@@ -148,31 +222,16 @@ class Servers:
     def after(self, server: Server) -> Server:
         return self.all[(self.all.index(server) + 1) % len(self.all)]
 
-    async def silence(self, server: Server, patience: float) -> None:
-        """Returns when a server answers nothing although another one does. Otherwise, the cause can be the
-        client's own machine or network, and leaving would gain nothing."""
-        others = [other for other in self.all if other is not server]
-        began = monotonic()
-        while True:
-            wait = _PATIENCE if server.is_silent else patience
-            while not server.is_silent and (rest := max(began, server.heard_at) + wait - monotonic()) > 0:
-                await asyncio.sleep(rest)
+    def others(self, server: Server) -> list[Server]:
+        return [other for other in self.all if other is not server]
 
-            began = monotonic()
-            server.ping()
-            await asyncio.sleep(wait)
+    def has_other_than(self, server: Server) -> bool:
+        """Tells whether another server has answered just now."""
+        return any(other.heard_at > monotonic() - 2 * _PATIENCE for other in self.others(server))
 
-            pings = None
-            while server.heard_at < began:
-                if any(other.heard_at > monotonic() - 2 * _PATIENCE for other in others):
-                    return
-                if pings is None:
-                    pings = {other.ping() for other in others}
-                if not pings:
-                    break
-                _, pings = await asyncio.wait(pings, return_when=asyncio.FIRST_COMPLETED)
-
-    async def may_use(self, server: Server, found: int | None, seen: Iterable[str], timeout: float) -> bool:
+    async def may_use(
+        self, server: Server, found: int | None, seen: Iterable[str], transport: Transport, timeout: float
+    ) -> bool:
         """Decides whether a session with the tokens `seen` may use a server with the timeline `found`.
 
         It follows a restore of the cluster, but not a machine that was restored beside the cluster.
@@ -186,7 +245,12 @@ class Servers:
         if found in own:
             return True
 
-        others = await asyncio.gather(*(other.timeline(timeout) for other in self.all if other is not server))
+        end = monotonic() + timeout
+        others: list[int | None] = []
+        for question in [other.ask_timeline() for other in self.others(server)]:
+            await transport.wait(question.done, end - monotonic())
+            others.append(await question.result(transport) if question.done.is_set else None)
+
         if served := [timeline for timeline in others if timeline is not None and timeline in own]:
             if found is not None and found > max(served):
                 self._rival = found
@@ -201,6 +265,47 @@ class Servers:
         if found is not None and self._timeline in (None, *own):
             self._timeline = found
         return True
+
+
+class Watchdog:
+    """Finds out during a wait whether a server answers nothing although another one does. Otherwise, the
+    cause can be the client's own machine or network, and leaving would gain nothing."""
+
+    def __init__(self, servers: Servers, server: Server, patience: float) -> None:
+        self._servers = servers
+        self._server = server
+        self._patience = patience
+        #: The start of the wait, and later the time of the last ping.
+        self._since = monotonic()
+        self._pong_due_at: float | None = None
+        self._pings_of_others: list[Job[None]] = []
+
+    def should_leave(self) -> bool:
+        """Sends the pings that are due. Call this often during the wait."""
+        server, now = self._server, monotonic()
+        if len(self._servers.all) == 1 or self._patience == math.inf:
+            return False
+        if server.heard_at >= self._since:
+            self._pong_due_at = None
+
+        if self._pong_due_at is None:
+            if server.is_silent or now >= max(self._since, server.heard_at) + self._patience:
+                wait = _PATIENCE if server.is_silent else self._patience
+                self._since, self._pings_of_others = now, []
+                server.ping()
+                self._pong_due_at = monotonic() + wait
+            return False
+
+        if now < self._pong_due_at:
+            return False
+        if self._servers.has_other_than(server):
+            return True
+
+        if not self._pings_of_others:
+            self._pings_of_others = [other.ping() for other in self._servers.others(server)]
+        elif not any(ping.is_pending for ping in self._pings_of_others):
+            self._pong_due_at = None
+        return False
 
 
 class Failures:
@@ -264,7 +369,7 @@ def _weight(error: Error) -> tuple[bool, ...]:
 
 def timeline_of(token: str) -> int:
     """Returns the varint that follows the signature of a token. The first timeline has none."""
-    found = re.match("cw[1357].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])", token)
+    found = _TIMELINE.match(token)
     return sum((byte & 0x7F) << 7 * at for at, byte in enumerate(bytes.fromhex(found[1]))) if found else 0
 
 
@@ -279,8 +384,19 @@ def _base(url: str) -> str:
 
 def _trusting(path: str) -> ssl.SSLContext:
     try:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(path)
-        return context
+        return _context_for(path, Path(path).read_bytes())
     except OSError as problem:
         raise ValueError(f"`ca` must name a file with certificates in PEM: {path!r}: {problem}") from None
+
+
+@functools.lru_cache(maxsize=16)
+def _context_for(path: str, _content: bytes) -> ssl.SSLContext:
+    """Returns the same context until the file changes, so that its clients share their connections."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(path)
+    return context
+
+
+@functools.cache
+def _trusting_the_system() -> ssl.SSLContext:
+    return ssl.create_default_context()

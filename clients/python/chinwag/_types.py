@@ -149,6 +149,17 @@ class TooLarge:
     size: int
 
 
+_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+
+_DECODERS: dict[str, Callable[[Any], Any]] = {
+    "bytes": base64.b64decode,
+    "counter": int,
+    "set": set,
+    "list": lambda pairs: list(map(tuple, pairs)),
+    "too_large": lambda size: TooLarge(int(size)),
+}
+
+
 def item_of(item: dict[str, Any]) -> Item:
     ttl = None if item["ttl_ms"] is None else int(item["ttl_ms"]) / 1000
     return Item(item["key"], values_of(item["values"]), item["version"], ttl)
@@ -156,25 +167,27 @@ def item_of(item: dict[str, Any]) -> Item:
 
 def values_of(values: list[dict[str, Any]]) -> list[Any]:
     """Returns values as `str`, `bytes`, `int`, `set` and `dict`, and lists as pairs of place and text."""
-    convert: dict[str, Callable[[Any], Any]] = {
-        "bytes": base64.b64decode,
-        "counter": int,
-        "set": set,
-        "list": lambda pairs: list(map(tuple, pairs)),
-        "too_large": lambda size: TooLarge(int(size)),
-    }
-    return [convert.get(kind, lambda same: same)(value) for one in values for kind, value in one.items()]
+    return [
+        _DECODERS[kind](value) if kind in _DECODERS else value
+        for one in values
+        for kind, value in one.items()
+    ]
 
 
 def to_json(data: object) -> bytes:
-    return json.dumps(_encodable(data), ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    return _ENCODER.encode(_encodable(data)).encode()
 
 
 def _encodable(data: object, field: object = None) -> object:
+    if isinstance(data, str):
+        return data
     if isinstance(data, Mapping):
-        if any(not isinstance(name, str) and type(name) is not int for name in data):
-            raise TypeError(f"the names of fields must be `str`, and found {list(data)!r}")
-        return {name: _encodable(value, name) for name, value in data.items()}
+        fields = {}
+        for name, value in data.items():
+            if not isinstance(name, str) and type(name) is not int:
+                raise TypeError(f"the names of fields must be `str`, and found {list(data)!r}")
+            fields[name] = _encodable(value, name)
+        return fields
     if isinstance(data, list | tuple):
         return [_encodable(value) for value in data]
     if not isinstance(data, bytes | bytearray):

@@ -1,14 +1,20 @@
-"""Streams of events, for `for` and `async for`. `Session.follow` keeps their connections."""
+"""Streams of events, for `for` and `async for`. `_follower` keeps their connections."""
 
+import asyncio
+import math
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterator
-from concurrent.futures import CancelledError, Future
+from collections.abc import Callable, Iterator
 from copy import deepcopy
 from types import MappingProxyType
 from typing import Any, Generic, Self, TypeVar, cast
 
-from ._loop import Loop, finish, loop, result
+from ._errors import Error
+from ._follower import Follower
+from ._process import process
+from ._requests import Cancelled, Requests
 from ._session import Session
+from ._sockets import sockets
+from ._transport import Transport, finish
 from ._types import Changed, Event, Item, checked, item_of
 
 E = TypeVar("E")
@@ -24,39 +30,55 @@ class _Stream(Generic[E]):
     ) -> None:
         self._session = session
         self._selection = selection
+        #: The position after the events that were delivered, or are in `_ready`.
         self._since = since
         if on_isolated is not None:
             checked("on_isolated", on_isolated, Callable)  # type: ignore[arg-type]
         self._on_isolated = on_isolated
         self._ready: deque[E] = deque()
         self._is_closed = False
-        self._loop: Loop | None = None
-        self._source: AsyncGenerator[Any, None] | None = None
-        #: Outlasts an interrupted call, so that no event is lost.
-        self._next: Future[Any] | None = None
+        self._error: Error | None = None
+        self._requests = Requests(session, sockets())
+        self._follower = Follower(self._requests, selection, since)
+        #: The transport of the call that reads now.
+        self._reader: Transport | None = None
+        #: Outlasts a cancelled call, so that polling with a timeout keeps the connection.
+        self._task: asyncio.Task[None] | None = None
 
     def close(self) -> None:
         """Ends the iteration and the connection. Any thread can call this."""
-        self._is_closed = True
-        self._source = None  # The loop closes a generator without references.
-        if (pending := self._next) and self._loop is loop():
-            pending.cancel()
+        with process().mutex:
+            self._is_closed = True
+            self._requests.until = -math.inf
+            if not self._reader:
+                self._follower.disconnect()
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> E:
-        if (event := finish(self._take(is_blocking=True))) is None:
+        while self._must_read():
+            finish(self._read(sockets()))
+        if self._is_closed:
             raise StopIteration
-        return event
+        return self._deliver()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> E:
-        if (event := await self._take(is_blocking=False)) is None:
+        from ._aiohttp import of_running_loop
+
+        while self._must_read():
+            if not self._task or self._task.done() or self._task.get_loop() is not asyncio.get_running_loop():
+                self._task = asyncio.create_task(self._read(of_running_loop()))
+            task = self._task
+            await asyncio.wait([task])
+            if not task.cancelled():
+                task.result()
+        if self._is_closed:
             raise StopAsyncIteration
-        return event
+        return self._deliver()
 
     def __enter__(self) -> Self:
         return self
@@ -69,33 +91,53 @@ class _Stream(Generic[E]):
 
     async def __aexit__(self, *_: object) -> None:
         self.close()
+        if self._task and self._task.get_loop() is asyncio.get_running_loop():
+            self._task.cancel()
 
-    async def _take(self, is_blocking: bool) -> E | None:
-        if self._session.loss and not self._is_closed:
-            self._source = None
-            self._session.check()
-        while not self._ready and not self._is_closed:
-            if self._loop is not loop():  # At first, and after a fork.
-                self._loop, self._next = loop(), None
-                self._source = self._session.follow(self._selection, self._since)
-            self._next = self._next or self._session.start(pull(self._source))
-            if self._is_closed:
-                self.close()  # Another thread has closed the stream before `_next` was set.
-            try:
-                data = await result(self._next, is_blocking)
-            except CancelledError:
-                break
-            self._next = None
-            if data is None:
-                break
-            if "position" in data:
-                self._since = data["position"]
-                self._ready.extend(self._events(data))
-            else:
-                self._ready.append(data)
-                if self._on_isolated:
-                    self._on_isolated(data["kind"] == "disconnected")
-        return None if self._is_closed else self._ready.popleft()
+    def _must_read(self) -> bool:
+        if self._is_closed:
+            return False
+        if self._session.loss and not self._reader:
+            self._follower.disconnect()
+        self._session.check()
+        if self._error:
+            raise self._error
+        return not self._ready
+
+    def _deliver(self) -> E:
+        event = self._ready.popleft()
+        kind = cast(Any, event).get("kind")
+        if self._on_isolated and kind in ("disconnected", "connected"):
+            self._on_isolated(kind == "disconnected")
+        return event
+
+    async def _read(self, transport: Transport) -> None:
+        """Waits for the next news of the follower, and puts its events into `_ready`."""
+        with process().mutex:
+            if self._reader and self._reader.process is process():
+                raise RuntimeError("another thread already waits for this watch: give each one its own")
+            self._reader = transport
+
+        is_intact = False
+        try:
+            if self._requests.transport is not transport:  # After a fork, or in another event loop.
+                self._follower.disconnect()
+                self._requests.transport = transport
+
+            news = await self._follower.next()
+            self._ready.extend(self._events(news) if "position" in news else [news])
+            self._since, is_intact = self._follower.since, True
+        except Cancelled:
+            pass
+        except Error as error:
+            self._error = error
+        finally:
+            with process().mutex:
+                self._reader = None
+                # After Ctrl-C, a new connection repeats what the old one has left half read.
+                if self._is_closed or not is_intact:
+                    self._follower.disconnect()
+                    self._follower.since = self._since
 
     def _events(self, notification: Any) -> Iterator[E]:
         yield notification
@@ -142,8 +184,3 @@ class Watch(_Stream[Event]):
         if self._is_loading:
             self._is_loading = False
             yield {"kind": "complete"}
-
-
-async def pull(source: AsyncGenerator[E, None] | None) -> E | None:
-    """Returns the next element of a generator that runs in the thread of the loop, or `None` at its end."""
-    return await anext(source, None) if source else None

@@ -1,6 +1,6 @@
 """The writes of the store, which clients and locks share."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ._types import Change, Condition, Receipt, checked, list_of, texts, ttl_ms
@@ -86,12 +86,12 @@ class AsyncWrites:
         return await self._write(changes, list_of("conditions", conditions, Mapping), context, is_batch=True)
 
     async def _write(
-        self, changes: list[Any], conditions: list[Any] = [], context: str = UNSET, is_batch: bool = False
+        self, changes: list[Any], conditions: Sequence[Any] = (), context: str = UNSET, is_batch: bool = False
     ) -> Receipt:
         raise NotImplementedError
 
 
-def operation(changes: list[Any], conditions: list[Any], context: str, is_batch: bool) -> Any:
+def operation(changes: list[Any], conditions: Sequence[Any], context: str, is_batch: bool) -> Any:
     """Returns the update for the arguments of `_write`."""
     if context is UNSET:
         batch = {"conditions": conditions, "changes": changes}
@@ -99,6 +99,14 @@ def operation(changes: list[Any], conditions: list[Any], context: str, is_batch:
     if conditions:
         raise ValueError("a write with `context` can have no condition and no lock: leave out one of them")
     return {"with_context": {**texts(context=context), "changes": changes}}
+
+
+def has_ttl(changes: list[Any]) -> bool:
+    for change in changes:
+        for fields in change.values():
+            if isinstance(fields, Mapping) and fields.get("ttl_ms") is not None:
+                return True
+    return False
 
 
 def _expiry(ttl: float | None) -> dict[str, Any]:

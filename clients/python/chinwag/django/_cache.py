@@ -18,7 +18,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from .._blocking import Client
 from .._errors import Error, SessionLost
-from .._loop import finish
+from .._transport import finish
 from .._types import Change, ttl_ms, values_of
 
 T = TypeVar("T")

@@ -20,8 +20,11 @@ use std::{
 /// The clients divide their time limit among their servers, so they get only the last ones of the list.
 const URLS_MAX: usize = 4;
 
-pub const PYTHON: Language =
-    Language { interpreter: "python3", probe: ["-c", "import aiohttp"], driver: "driver.py" };
+pub const PYTHON: Language = Language {
+    interpreter: "python3",
+    probe: ["-c", "from typing import Self"],
+    driver: "driver.py",
+};
 
 pub const JAVASCRIPT: Language =
     Language { interpreter: "node", probe: ["-e", "fetch"], driver: "driver.mjs" };

@@ -1,0 +1,182 @@
+"""The transport for asyncio, in the caller's event loop. No other module needs aiohttp."""
+
+import asyncio
+import atexit
+import io
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Any, TypeVar
+
+from ._process import process
+from ._transport import IDLE_TIME, Flag, Limit, Request, Response, Transport
+
+try:
+    import aiohttp
+    import yarl
+except ModuleNotFoundError as missing:
+    message = "`AsyncClient` and `async for` need aiohttp: install `chinwag[async]`, or use `Client`"
+    raise ModuleNotFoundError(message, name=missing.name) from missing
+
+T = TypeVar("T")
+
+#: The request that the present task sends.
+_sending: ContextVar[Request] = ContextVar("sending")
+
+
+class Aiohttp(Transport):
+    """The connections of one event loop. The `Slots` of its callers limit their number."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__()
+        self._loop = loop
+        self.http = aiohttp.ClientSession(
+            connector=_Connector(limit=0, keepalive_timeout=IDLE_TIME),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            timeout=aiohttp.ClientTimeout(),
+        )
+        self._closer: AsyncIterator[None] | None = None
+
+    async def send(self, request: Request, limit: Limit) -> Response:
+        if not self._closer:
+            self._closer = self._close_with_loop()
+            await anext(self._closer)
+        return await self.within(limit, lambda: self._exchange(request))
+
+    async def wait(self, flag: Flag, timeout: float = math.inf) -> None:
+        event = asyncio.Event()
+
+        def wake() -> None:
+            self.call_soon(event.set)
+
+        timer = self._loop.call_later(timeout, event.set)
+        flag.wakers.append(wake)
+        try:
+            if not flag.is_set:
+                await event.wait()
+        finally:
+            flag.wakers.remove(wake)
+            timer.cancel()
+
+    def call_soon(self, call: Callable[[], object]) -> None:
+        """Passes a call from any thread to the loop, unless that has ended or belongs to the parent."""
+        if self.process is process():
+            with suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(call)
+
+    async def within(self, limit: Limit, call: Callable[[], Awaitable[T]]) -> T:
+        """Awaits a call of aiohttp for as long as the limit allows."""
+        reason: Exception | None = None
+        timer: asyncio.TimerHandle
+
+        def check() -> None:
+            nonlocal timer, reason
+            try:
+                timer = self._loop.call_later(limit.next_wait(), check)
+            except Exception as error:
+                reason = error
+                timeout.reschedule(0)
+
+        timer = self._loop.call_later(limit.next_wait(), check)
+        try:
+            async with asyncio.timeout(None) as timeout:
+                return await call()
+        except aiohttp.ClientConnectorCertificateError as problem:
+            raise problem.certificate_error from None
+        except aiohttp.ClientConnectorError as problem:
+            raise problem.os_error from None
+        except (aiohttp.ClientError, TimeoutError) as problem:
+            raise reason or ConnectionError(str(problem)) from None
+        finally:
+            timer.cancel()
+
+    async def _exchange(self, request: Request) -> Response:
+        tls = request.origin.tls
+        url = f"{'https' if tls else 'http'}://{request.headers['Host']}{request.target}"
+        body = None if request.body is None else io.BytesIO(request.body)  # aiohttp warns of long `bytes`.
+
+        earlier = _sending.set(request)
+        try:
+            reply = await self.http.request(
+                request.method,
+                yarl.URL(url, encoded=True),
+                data=body,
+                headers=request.headers,
+                ssl=tls or True,
+                allow_redirects=False,
+            )
+        finally:
+            with suppress(ValueError):  # The garbage collector ends an abandoned task in another context.
+                _sending.reset(earlier)
+
+        if request.is_watch and reply.status == 200:
+            return Response(reply.status, reply.headers, stream=_Stream(self, reply))
+        return Response(reply.status, reply.headers, await reply.read())
+
+    async def _close_with_loop(self) -> AsyncIterator[None]:
+        """A loop has no hook for its end, but `asyncio.run` closes the generators that it has started."""
+        try:
+            yield
+        finally:
+            if self.process is process():
+                _transports.pop(self._loop, None)
+                await self.http.close()
+
+
+#: The child of a fork keeps the entries of its parent, because closing them would affect the parent's loop.
+_transports: dict[asyncio.AbstractEventLoop, Aiohttp] = {}
+
+
+def of_running_loop() -> Aiohttp:
+    loop = asyncio.get_running_loop()
+    if loop not in _transports:
+        for other in list(_transports):
+            if other.is_closed() and (abandoned := _transports.pop(other, None)):
+                abandoned.http.detach()
+        _transports[loop] = Aiohttp(loop)
+    return _transports[loop]
+
+
+@atexit.register
+def _abandon_all() -> None:
+    """Keeps aiohttp from asking users to close sessions that they cannot reach."""
+    for transport in list(_transports.values()):
+        transport.http.detach()
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Tells each request on which socket it will be written."""
+
+    async def connect(self, req: Any, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
+        connection = await super().connect(req, *arguments, **options)
+        wire = connection.transport
+        addresses = [wire and wire.get_extra_info(end) for end in ("sockname", "peername")]
+        if not all(addresses):
+            connection.close()
+            raise aiohttp.ClientConnectionError("it has closed the connection")
+
+        req.headers.update(_sending.get().on_connection(*addresses))
+        return connection
+
+    def __del__(self, *_: Any) -> None:  # type: ignore[override, unused-ignore]
+        """Leaves the sockets of an abandoned loop to the garbage collector, without a complaint."""
+
+
+class _Stream:
+    def __init__(self, transport: Aiohttp, reply: aiohttp.ClientResponse) -> None:
+        self._transport = transport
+        self._reply = reply
+
+    async def read(self, limit: Limit) -> bytes:
+        return await self._transport.within(limit, self._reply.content.readany)
+
+    def close(self) -> None:
+        if self._transport.process is process():
+            self._transport.call_soon(self._reply.close)
+        else:
+            _inherited.append(self._reply)
+
+
+#: The responses that the child of a fork must not close, not even through the garbage collector.
+_inherited: list[aiohttp.ClientResponse] = []

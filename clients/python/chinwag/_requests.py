@@ -1,0 +1,327 @@
+"""The requests of a session: the choice of a server, and the repetition after a failure.
+
+`_update` adds the rules for updates, and `_follower` those for watches.
+"""
+
+import math
+import weakref
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from time import monotonic
+from typing import Any, TypeVar
+
+from ._errors import LOCAL, PASSING, Error, NotSent, classified, failure, from_json
+from ._process import process
+from ._servers import CALLS, PROBES, RESTART_TIME, Failures, Pool, Server, Watchdog, timeline_of
+from ._session import Session, Tokens
+from ._sockets import sockets
+from ._transport import Expired, Limit, Request, Response, Transport, finish
+
+T = TypeVar("T")
+
+#: Seconds between two attempts.
+PAUSE = 0.1
+
+#: Seconds in which a server must show that it can serve the session, or its timeline.
+CHECK_TIME = 2.0
+
+#: The greatest number of tokens in one request.
+TOKENS_MAX = 32
+
+#: A server gets this many tries in a row after broken connections, because each can be a stale one.
+_STALE_MAX = 16
+
+#: A query of the store that reads nothing, but needs everything that the session has seen.
+_EMPTY_QUERY = b'{"read":[]}'
+
+
+class Cancelled(Exception):
+    """The time `Requests.until` has passed."""
+
+
+class Requests:
+    """Sends requests of a session for one caller, with the caller's transport."""
+
+    def __init__(self, session: Session, transport: Transport, pool: Pool = CALLS) -> None:
+        self.session = session
+        self.transport = transport
+        #: The time at which the caller loses interest. Any thread can lower it.
+        self.until = math.inf
+        self._pool = pool
+
+    async def query(self, body: bytes, fresh: bool = False, timeout: float = math.inf) -> Any:
+        headers = {"Chinwag-Fresh": "true"} if fresh else {}
+        return await self.repeat(lambda attempt: attempt.ask("query", body, headers), timeout)
+
+    async def replicas(self) -> Any:
+        return await self.repeat(lambda attempt: attempt.ask("replicas"))
+
+    async def repeat(
+        self,
+        send: Callable[["Attempt"], Awaitable[T]],
+        timeout: float = math.inf,
+        is_in_doubt: Callable[[], bool] = lambda: False,
+        near: Session | None = None,
+        may_end: bool = True,
+    ) -> T:
+        """Tries the servers in turn, until one completes the request or waiting is of no use."""
+        session, servers = self.session, self.session.servers
+        timeout = min(timeout, session.timeout)
+        reached_at = monotonic()
+        end = reached_at + timeout
+        first = server = (near or session).current
+        failures = Failures(servers)
+        rounds = 0
+
+        for preferred in servers.before(first):
+            _probe_later(session)
+            if preferred.is_silent:
+                preferred.ping()
+
+        while True:
+            try:
+                if monotonic() >= failures.retry_at(server) or session.loss:
+                    # A server that hangs must leave time for the others.
+                    share = min(end - monotonic(), timeout / len(servers.all))
+                    reply = await self.attempt(send, server, share, failures.patience(server))
+                    self._move(first, server, failures)
+                    return reply
+            except Error as error:
+                if error.code == "session_lost" and may_end:
+                    session.end(server, error)
+                if session.loss or error.code not in PASSING | LOCAL:
+                    self._move(first, server, failures)
+                    raise classified(session.loss or error, is_in_doubt()) from None
+                if not isinstance(error, NotSent):
+                    reached_at = monotonic()
+                failures.add(server, error)
+
+            if not session.waits and (witness := failures.witness_of_loss()):
+                self._move(first, witness, failures)
+                if may_end and is_in_doubt():
+                    await self.end_if_refused(witness, min(end - monotonic(), CHECK_TIME))
+                elif may_end:
+                    session.end(witness, failures.last[witness])
+                raise classified(session.loss or failures.last[witness], is_in_doubt())
+            if refusal := failures.final_refusal(is_in_doubt()):
+                raise classified(refusal, is_in_doubt())
+
+            server = servers.after(server)
+            rounds += server is first
+            pause = PAUSE * min(rounds, 3) if server is first else 0
+            retry_times = [failures.retry_at(one) for one in servers.all]
+            is_too_late = max(monotonic() + pause, min(retry_times)) >= end
+            do_all_refuse = server is first and all(isinstance(e, NotSent) for e in failures.last.values())
+            are_all_gone = do_all_refuse and monotonic() > reached_at + RESTART_TIME
+            if failures.reported and (is_too_late or (are_all_gone and not is_in_doubt())):
+                raise classified(failures.reported, is_in_doubt())
+            await self.sleep(pause)
+
+    async def attempt(
+        self, send: Callable[["Attempt"], Awaitable[T]], server: Server, timeout: float, patience: float
+    ) -> T:
+        """Waits for a place in the pool, and sends a request. It sends it again if its connection breaks."""
+        attempt = Attempt(self, server, timeout, patience)
+        slots = server.slots(self.transport, self._pool)
+        try:
+            if not slots.try_acquire(attempt):
+                if not await slots.acquire(attempt, attempt.end):
+                    raise Error("overloaded", f"all of this client's connections to {server.url} are busy")
+                self.session.check()
+                # Otherwise each group of waiters would spend its own patience, one after the other.
+                if server.is_silent and self.session.servers.has_other_than(server):
+                    raise server.explain(Expired(), is_sent=False)
+
+            for _ in range(_STALE_MAX - 1):
+                try:
+                    return await send(attempt)
+                except Error as error:
+                    if error.code != "no_answer" or error.status or isinstance(error, NotSent):
+                        raise
+            return await send(attempt)
+        finally:
+            slots.release(attempt)
+
+    async def sleep(self, seconds: float) -> None:
+        """Pauses, but not beyond the end of the session."""
+        end = monotonic() + seconds
+        while (now := monotonic()) < end and not self.session.loss:
+            if now >= self.until:
+                raise Cancelled
+            await self.transport.sleep(min(end - now, self.until - now, 3 * PAUSE))
+
+    async def end_if_refused(self, witness: Server, timeout: float) -> None:
+        """Ends the session if a server also refuses its tokens. The position of a watch and the token of an
+        update can depend on more than the session does."""
+
+        async def present_tokens(attempt: Attempt) -> None:
+            await attempt.fetch_token(await attempt.tokens())
+
+        if self.session.is_named:
+            return
+        try:
+            await self.attempt(present_tokens, witness, timeout, timeout)
+        except Error as error:
+            if error.code in ("dependency_unreachable", "session_lost"):
+                self.session.end(witness, error)
+
+    async def keep_timeline(
+        self, server: Server, token: str | None = None, may_take_effect: bool = False
+    ) -> None:
+        """Refuses a server that runs beside the cluster of the session. `token` comes from that server."""
+        session, servers = self.session, self.session.servers
+        if len(servers.all) == 1:
+            return
+
+        found = timeline_of(token) if token else await server.ask_timeline().result(self.transport)
+        timeout = min(CHECK_TIME, session.timeout / len(servers.all) / 3)
+        if not await servers.may_use(server, found, session.seen, self.transport, timeout):
+            remedy = "run `chinwag doctor`, and make a new client if the restore was intended"
+            message = f"{server.url} serves another timeline than this session: {remedy}"
+            raise Error("other_timeline", message, 503, may_take_effect)
+
+    def _move(self, old: Server, new: Server, failures: Failures) -> None:
+        if old is not new:
+            self.session.move(old, new, failures)
+            _probe_later(self.session)
+
+
+class Attempt(Limit):
+    """The requests to one server. They end after a time, if the server is silent, or if the session ends."""
+
+    #: Seconds between two looks at the session and at the silence of the server.
+    interval = 0.05
+
+    def __init__(self, requests: Requests, server: Server, timeout: float, patience: float) -> None:
+        requests.session.check()
+        super().__init__(timeout)
+        self.server = server
+        self._requests = requests
+        self._session = requests.session
+        self._patience = patience
+        self._watchdog: Watchdog | None = None
+
+    def next_wait(self) -> float:
+        now, until = monotonic(), self._requests.until
+        if now >= until:
+            raise Cancelled
+        if now >= self.end or self._session.loss:
+            raise Expired
+
+        # The watchdog begins only now, because a wait for the pool says nothing about the server.
+        if not self._watchdog:
+            self._watchdog = Watchdog(self._session.servers, self.server, self._patience)
+        elif self._watchdog.should_leave():
+            raise Expired
+        return min(self.interval, self.end - now, until - now)
+
+    async def ask(self, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> Any:
+        sent = await self.tokens()
+        response = await self.send(self.server.request(path, body, headers), sent)
+        self.accept(response, sent)
+        if path == "query":
+            self.on_success(response)
+        return from_json(self.server.url, response.body)
+
+    async def tokens(self) -> Tokens:
+        """Returns few tokens that cover the session. The server merges them if there are too many."""
+        session = self._session
+        if len(seen := session.seen) <= TOKENS_MAX:
+            return seen
+
+        # One caller merges for all who wait.
+        turn = self._requests.transport.slots((id(session), self.server), 1)
+        try:
+            if not await turn.acquire(self, self.end):
+                raise self.server.explain(Expired(), is_sent=False)
+
+            tokens = list(session.seen)
+            while len(tokens) > TOKENS_MAX:
+                if self.server.is_silent and session.servers.has_other_than(self.server):
+                    self.server.ping()
+                    raise self.server.explain(Expired(), is_sent=False)
+                part = Tokens(tokens[:TOKENS_MAX])
+                merged = await self.fetch_token(part)
+                session.adopt(merged, part)
+                tokens = [*tokens[TOKENS_MAX:], merged]
+            return Tokens(tokens)
+        finally:
+            turn.release(self)
+
+    async def fetch_token(self, sent: Tokens) -> str:
+        """Returns a token for `sent` and for all values that this server has.
+
+        The session does not adopt it, because it would then depend on this server even if the update fails.
+        """
+        response = await self.send(self.server.request("session"), sent)
+        if response.status != 200 or not response.token:
+            raise self.error_in(response)
+        return response.token
+
+    async def send(self, request: Request, tokens: Tokens) -> Response:
+        """Returns a response with any status, if it belongs to the timeline of the session."""
+        request.headers["Chinwag-Session"] = ",".join(tokens)
+        response = await self.server.send(self._requests.transport, request, self)
+        try:
+            if response.token or response.status == 410:
+                await self._requests.keep_timeline(self.server, response.token, request.method == "POST")
+        except BaseException:
+            if response.stream:
+                response.stream.close()
+            raise
+        return response
+
+    def accept(self, response: Response, covered: Tokens) -> None:
+        """Adopts the token of a response, because even a refusal reveals data. Then raises its error."""
+        self._session.adopt(response.token, covered)
+        if response.status != 200:
+            raise self.error_in(response)
+
+    def on_success(self, response: Response) -> None:
+        """Notes that the session has just adopted the token of a successful query or update."""
+        if response.token:
+            self._session.last_success = self.server, response.arrived_at
+
+    def error_in(self, response: Response) -> Error:
+        error = failure(self.server.url, response.status, response.body)
+        if (delay := response.headers.get("retry-after", "")).isdecimal():
+            error.retry_after = float(delay)
+        return error
+
+
+def _probe_later(session: Session) -> None:
+    """Probes the preferred servers beside the requests, for as long as the session is in use."""
+    # Most named sessions serve one web request, and are not worth a thread.
+    if session.is_named and monotonic() < session.began_at + session.probe_pause:
+        return
+
+    own = process()
+    with own.mutex:
+        if session.probing_in is own or session.loss or not session.servers.before(session.current):
+            return
+        session.probing_in = own
+
+    alive, pause = weakref.ref(session), session.probe_pause
+    with suppress(RuntimeError):  # Python starts no threads while it exits.
+        own.start_thread(lambda: finish(_probe(alive, pause)))
+
+
+async def _probe(alive: weakref.ref[Session], pause: float) -> None:
+    await sockets().sleep(pause)
+    if not (session := alive()):
+        return
+
+    for server in session.servers.before(session.current):
+        try:
+            requests = Requests(session.fork(), sockets(), PROBES)
+            await requests.attempt(lambda one: one.ask("query", _EMPTY_QUERY), server, CHECK_TIME, math.inf)
+        except Error as error:
+            # Another service than the store refuses the query, which shows that its server answers.
+            if error.code != "invalid_request":
+                continue
+        session.return_to(server)
+        break
+
+    session.probing_in = None
+    if not session.is_named:  # There can be many named sessions, so only their requests cause probes.
+        _probe_later(session)

@@ -1,0 +1,245 @@
+"""The boundary between the logic of a client and its I/O.
+
+The logic consists of coroutines that await only a `Transport`. That of `_aiohttp` suspends them in the
+caller's event loop. That of `_sockets` blocks instead, so that `finish` can run them without any loop.
+"""
+
+import math
+import ssl
+import weakref
+from abc import ABC, abstractmethod
+from collections import OrderedDict
+from collections.abc import Callable, Coroutine, Hashable, Mapping
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+
+from ._process import process
+
+T = TypeVar("T")
+
+#: Seconds for which an idle connection can be used again. A server closes it after 30.
+IDLE_TIME = 15.0
+
+
+class Origin(NamedTuple):
+    """The other end of a connection. Clients with the same origin share their connections."""
+
+    host: str
+    port: int
+    tls: ssl.SSLContext | None
+
+
+@dataclass(slots=True)
+class Request:
+    method: str
+    origin: Origin
+    #: The path and the parameters, encoded.
+    target: str
+    headers: dict[str, str]
+    body: bytes | None = None
+    #: Whether a successful response has a `stream` in the place of a `body`.
+    is_watch: bool = False
+    is_checked: bool = False
+    #: Whether the server can have received the request.
+    is_sent: bool = False
+
+    def on_connection(self, local: Any, remote: Any) -> dict[str, str]:
+        """Takes the addresses of the socket just before the request is written. Returns further headers."""
+        self.is_sent = True
+        return {"Chinwag-Checked": f"{_address(*local)} {_address(*remote)}"} if self.is_checked else {}
+
+
+class Expired(Exception):
+    """A `Limit` has ended a wait."""
+
+
+class Limit:
+    """Decides how long a transport waits."""
+
+    def __init__(self, timeout: float) -> None:
+        self.end = monotonic() + timeout
+
+    def next_wait(self) -> float:
+        """Returns the seconds until the transport must ask again, or raises the reason to give up."""
+        rest = self.end - monotonic()
+        if rest <= 0:
+            raise Expired
+        return rest
+
+
+class Stream(Protocol):
+    async def read(self, limit: Limit) -> bytes:
+        """Returns the next bytes of a body, and none at its end."""
+
+    def close(self) -> None:
+        """Closes the connection. Any thread can call this, but not during `read`."""
+
+
+class Response:
+    def __init__(
+        self, status: int, headers: Mapping[str, str], body: bytes = b"", stream: Stream | None = None
+    ) -> None:
+        self.status = status
+        #: Look up the names in lower case.
+        self.headers = headers
+        self.body = body
+        self.stream = stream
+        self.token = headers.get("chinwag-session")
+        self.arrived_at = monotonic()
+
+
+class Transport(ABC):
+    """The I/O of all threads in a process, or of all tasks in an event loop."""
+
+    def __init__(self) -> None:
+        self.process = process()
+        # Not a `WeakValueDictionary`, because Python drops a Ctrl-C that arrives during its callback.
+        self._slots: dict[Hashable, weakref.ref[Slots]] = {}
+
+    @abstractmethod
+    async def send(self, request: Request, limit: Limit) -> Response:
+        """Raises `OSError` if the connection fails. It never sends a POST twice."""
+
+    @abstractmethod
+    async def wait(self, flag: "Flag", timeout: float = math.inf) -> None:
+        """Returns when the flag is set, or after the timeout."""
+
+    async def sleep(self, seconds: float) -> None:
+        await self.wait(Flag(), seconds)
+
+    def slots(self, purpose: Hashable, size: int) -> "Slots":
+        """Returns the semaphore for a purpose. It exists only while it is in use."""
+        with self.process.mutex:
+            if purpose not in self._slots:
+                self._slots = {other: alive for other, alive in self._slots.items() if alive()}
+            elif slots := self._slots[purpose]():
+                return slots
+
+            slots = Slots(self, size)
+            self._slots[purpose] = weakref.ref(slots)
+        return slots
+
+
+class Flag:
+    """An event that any thread can set, and for which each transport can wait."""
+
+    def __init__(self) -> None:
+        self.is_set = False
+        #: A waiter adds its function before it reads `is_set`, so that it cannot miss the event.
+        self.wakers: list[Callable[[], object]] = []
+
+    def set(self) -> None:
+        self.is_set = True
+        for wake in self.wakers.copy():
+            wake()
+
+
+class Slots:
+    """A fair semaphore. It knows its owners, so `release` is right wherever `acquire` was interrupted."""
+
+    def __init__(self, transport: Transport, size: int) -> None:
+        self._transport = transport
+        self._mutex = transport.process.mutex
+        self._size = size
+        self._owners: set[object] = set()
+        self._queue: OrderedDict[object, Flag] = OrderedDict()
+
+    def try_acquire(self, owner: object) -> bool:
+        with self._mutex:
+            if len(self._owners) < self._size:
+                self._owners.add(owner)
+            return owner in self._owners
+
+    async def acquire(self, owner: object, end: float) -> bool:
+        """Returns whether the owner has got a slot before the time `end`. Call `release` in any case."""
+        with self._mutex:
+            if self.try_acquire(owner):
+                return True
+            turn = self._queue[owner] = Flag()
+
+        await self._transport.wait(turn, end - monotonic())
+        return turn.is_set and monotonic() < end
+
+    def release(self, owner: object) -> None:
+        with self._mutex:
+            self._queue.pop(owner, None)
+            self._owners.discard(owner)
+            if not self._queue or len(self._owners) == self._size:
+                return
+            successor, turn = self._queue.popitem(last=False)
+            self._owners.add(successor)
+        turn.set()
+
+
+class Job(Generic[T]):
+    """Work with the blocking transport in a background thread. It continues if its caller is interrupted."""
+
+    def __init__(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        self.done = Flag()
+        self._work = work
+        self._process = process()
+        self._is_started = False
+        self._error: BaseException | None = None
+
+    def start(self) -> None:
+        """Begins the work, unless it has begun."""
+        if not self._is_started:
+            try:
+                self._process.start_thread(self._run)
+            except RuntimeError:
+                self._run()  # Python starts no threads while it exits.
+
+    @property
+    def is_pending(self) -> bool:
+        return not self.done.is_set and self._process is process()
+
+    async def result(self, transport: Transport) -> T:
+        await transport.wait(self.done)
+        if self._error:
+            raise self._error
+        return self._result
+
+    def _run(self) -> None:
+        with self._process.mutex:
+            if self._is_started:
+                return
+            self._is_started = True
+
+        try:
+            self._result = finish(self._work())
+        except BaseException as error:
+            self._error = error
+        self.done.set()
+
+
+class SharedJob(Generic[T]):
+    """Work that can be repeated. Concurrent callers share one `Job`, so that a burst starts one thread."""
+
+    def __init__(self) -> None:
+        self._job: Job[T] | None = None
+
+    @property
+    def is_pending(self) -> bool:
+        return self._job is not None and self._job.is_pending
+
+    def start(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Job[T]:
+        with process().mutex:
+            if not self._job or not self._job.is_pending:
+                self._job = Job(work)
+            job = self._job
+        job.start()
+        return job
+
+
+def finish(call: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine that uses the blocking transport, and so never suspends."""
+    try:
+        call.send(None)
+    except StopIteration as stop:
+        return stop.value  # type: ignore[no-any-return]
+    raise AssertionError("a blocking call was suspended")
+
+
+def _address(host: str, port: int, *_: int) -> str:
+    return f"[{host.partition('%')[0]}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,0 +1,210 @@
+"""Tests a client that many callers share: its pools, its leases, and its interruptions.
+
+The arguments are the URL of a store and the kind of the callers: `threads`, `gevent` or `asyncio`.
+"""
+
+import sys
+
+URL, KIND, *NAMES = sys.argv[1:]
+if KIND == "gevent":
+    from gevent import monkey
+
+    monkey.patch_all()
+if KIND != "asyncio":
+    sys.modules["aiohttp"] = None  # As if it were not installed.
+
+import asyncio
+import os
+import resource
+import select
+import signal
+import socket
+import socketserver
+import threading
+import time
+import unittest
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from unittest import mock
+from urllib.parse import urlsplit
+
+from chinwag import AsyncClient, Client, Unavailable
+from chinwag._servers import CALLS
+
+signal.alarm(300)  # A wait that never ends fails the test.
+resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512))
+
+if KIND == "asyncio":
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+threads = ThreadPoolExecutor(1000)
+connect = AsyncClient if KIND == "asyncio" else Client
+blocking_only = unittest.skipIf(KIND == "asyncio", "it concerns the blocking client")
+
+
+def start(call, *arguments, **options):
+    """Begins a call in its own thread, greenlet or task, and returns its future."""
+
+    async def run():
+        result = call(*arguments, **options)
+        return result and await result
+
+    if KIND == "asyncio":
+        return asyncio.run_coroutine_threadsafe(run(), loop)
+    return threads.submit(call, *arguments, **options)
+
+
+def until(is_true):
+    while not is_true():
+        time.sleep(0.02)
+
+
+class Relay(socketserver.ThreadingTCPServer):
+    """Passes requests on to the store. Those for the key `slow` wait until `resume` is set."""
+
+    daemon_threads, request_queue_size = True, 1024
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), None)
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.resume = threading.Event()
+        self.requests, self.connections = [], set()
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def count(self, part):
+        return sum(part in request for request in self.requests)
+
+    def finish_request(self, front, _):
+        self.connections.add(front)
+        with suppress(OSError), socket.create_connection(urlsplit(URL).netloc.split(":")) as back:
+            while data := (source := select.select([front, back], [], [])[0][0]).recv(1 << 16):
+                if source is front:
+                    self.requests.append(data)
+                    if b'"slow"' in data:
+                        self.resume.wait()
+                (back if source is front else front).sendall(data)
+        self.connections.discard(front)
+
+    def __exit__(self, *_):
+        self.resume.set()
+        for front in self.connections.copy():
+            with suppress(OSError):
+                front.shutdown(socket.SHUT_RDWR)
+
+
+class Tests(unittest.TestCase):
+    def setUp(self):
+        self.key = f"python/{uuid.uuid4().hex}"
+        self.relay = self.enterContext(Relay())
+
+    def test_burst_waits_for_the_pool_and_starves_no_lease(self):
+        relay = self.relay
+        client = connect([relay.url, "http://127.0.0.1:1"], timeout=600)
+        lock = start(client.lock, self.key, ttl=5).result()
+
+        # Half of the reads have a client of their own, like the connections of a web server.
+        readers = [client] * 300 + [connect(relay.url, timeout=600) for _ in range(300)]
+        reads = [start(reader.get, "slow") for reader in readers]
+        until(lambda: relay.count(b'"slow"') >= CALLS.size)
+        renewals, pings = relay.count(b'"fence"'), relay.count(b"HEAD ")
+        late = start(connect(relay.url, timeout=0.2).put, self.key + "late", "never sent")
+        until(lambda: lock.lost or relay.count(b'"fence"') > renewals and relay.count(b"HEAD ") > pings)
+
+        self.assertRaisesRegex(Unavailable, "connections", late.result)
+        self.assertEqual((relay.count(b'"slow"'), relay.count(b"never sent")), (CALLS.size, 0))
+        start(lock.release).result()
+        relay.resume.set()
+        self.assertEqual([read.result() for read in reads], [None] * 600)
+
+    def test_waiters_beyond_the_limit_of_watches_get_their_locks(self):
+        client, keys = connect(self.relay.url), [f"{self.key}/{number}" for number in range(4)]
+        holders = [start(client.lock, key, ttl=600).result() for key in keys]
+
+        with mock.patch("chinwag._lock._WATCHERS_MAX", 0):
+            waiters = [start(client.lock, key, ttl=600) for key in keys]
+            until(lambda: self.relay.count(b'"lookup"') >= 3 * len(keys))
+            for holder, waiter in zip(holders, waiters):
+                start(holder.release).result()
+                start(waiter.result().release).result()
+
+        self.assertEqual(self.relay.count(b"/v1/watch"), 0)
+
+    def test_concurrent_updates_count_once(self):
+        client = connect(URL)
+
+        for addition in [start(client.add, self.key) for _ in range(150)]:
+            addition.result()
+
+        self.assertEqual(start(client.get, self.key).result(), 150)
+
+    def test_lease_is_renewed_while_the_holder_computes(self):
+        lock = start(connect(URL).lock, self.key, ttl=3).result()
+
+        # Like a computation, this sleep lets no other greenlet or task run.
+        start(monkey.get_original("time", "sleep") if KIND == "gevent" else time.sleep, 3.5).result()
+
+        start(lock.release).result()
+
+    def test_silent_name_server_prevents_no_failover(self):
+        def resolve(host, port, family=0, type=0, proto=0, flags=0):
+            if host == "silent.invalid" and not flags & socket.AI_NUMERICHOST:
+                until(self.relay.resume.is_set)
+                raise socket.gaierror
+            return original(host, port, family, type, proto, flags)
+
+        original = socket.getaddrinfo
+        with mock.patch("socket.getaddrinfo", resolve):
+            client = connect(["http://silent.invalid", URL], timeout=3600)
+            self.assertIsNone(start(client.get, self.key).result())
+
+    @blocking_only
+    def test_calls_need_no_thread_and_no_event_loop(self):
+        client = Client(self.relay.url)
+
+        with mock.patch("chinwag._process.Process.start_thread") as start_thread:
+            with mock.patch("chinwag._requests._probe_later"), client.watch(key=self.key) as watch:
+                client.put(self.key, "here")
+                self.assertEqual([client.get(self.key)], next(watch)["values"])
+
+        start_thread.assert_not_called()
+        # Django refuses to use its database if it finds a loop.
+        self.assertRaises(RuntimeError, asyncio.get_running_loop)
+        self.assertRaisesRegex(ImportError, r"chinwag\[async\]", AsyncClient, URL)
+
+    @blocking_only
+    def test_child_of_a_fork_has_its_own_pool(self):
+        client = Client(URL, timeout=10)
+        lock = client.lock(self.key, ttl=600)
+        requests = client._inner._requests()
+        slots = requests.session.current.slots(requests.transport, CALLS)
+        for owner in range(CALLS.size):
+            slots.try_acquire(owner)
+            self.addCleanup(slots.release, owner)
+
+        if (child := os.fork()) == 0:
+            signal.alarm(60)
+            with suppress(Exception):
+                with client.lock(self.key + "child"):
+                    client.put(self.key + "written", "by the child")
+                os._exit(0)
+            os._exit(1)
+
+        self.assertEqual(os.waitpid(child, 0)[1], 0)
+        lock.release()
+
+    @blocking_only
+    def test_interrupted_watch_loses_no_event(self):
+        client = Client(URL)
+        watch = self.enterContext(client.watch(prefix=self.key))
+        next(watch)
+
+        with mock.patch.object(watch._follower._events.stream._connection, "_is_ready") as wait:
+            wait.side_effect = KeyboardInterrupt
+            self.assertRaises(KeyboardInterrupt, next, watch)
+        client.put(self.key, "meanwhile")
+
+        self.assertEqual(next(watch).get("values"), ["meanwhile"])
+
+
+unittest.main(argv=[sys.argv[0], *NAMES])
