@@ -451,7 +451,7 @@ async def no_session_leaves_for_a_machine_of_another_timeline(site, key):
     own, stranger, _ = client.doors
     await stranger.become("dead")
     await client.put(key, "true")
-    forged = 200, '{"id": "", "answer": {"value": {"text": "forged"}}}', f"Chinwag-Session: cw1{'0' * 65}07"
+    forged = 200, '{"id": "", "answer": {"value": {"text": "forged"}}}', f"Chinwag-Session: cwd{'0' * 65}07"
     stranger.responses = {path: [forged] * 999 for path in ("session", "query", "update")}
     await stranger.become("open")
 

@@ -40,7 +40,8 @@ _TIMELINE_TIMEOUT = 2.0
 #: The greatest number in an idempotency key.
 _KEY_NUMBER_MAX = 2**30 - 1
 
-_TIMELINE = re.compile("cw[1357].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])")
+#: The lowest bit of the first digit says that a token has a timeline.
+_TIMELINE = re.compile("cw[13579bdf].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])")
 
 
 class Pool(NamedTuple):
