@@ -3,7 +3,7 @@
 # Then tests the backends for Django and Express, and the example under faults.
 # Installs Python and Node.js if they are absent, on Debian.
 #
-#   clients/test.sh [--write]      --write generates clients/typescript/*.d.ts
+#   clients/test.sh [--write]      --write only formats clients/typescript, and compiles it into its dist/
 #
 # CHINWAG and DRIVER name the program and its example `driver`, if this script is not to build them.
 set -euo pipefail
@@ -22,22 +22,23 @@ end() {
 }
 trap end EXIT
 
-# The types of the client for TypeScript are generated from its comments.
-mkdir "$work/sources" "$work/types" "$work/js"
+# These tools are no devDependencies, because npm would install those for users of the directory too.
+mkdir "$work/js"
 cat >"$work/js/package.json" <<<'{"private": true, "type": "module"}'
-npm install --prefix "$work/js" --silent --no-audit --no-fund typescript@5.9 @types/node@22 \
-  express@5 express-session@1 @types/express@5 @types/express-session@1
+npm install --prefix "$work/js" --silent --no-audit --no-fund --save-exact typescript@5.9.3 \
+  @biomejs/biome@2.6.12 @types/node@20.19.43 express@5.3.0 express-session@1.19.0 @types/express@5.0.6 \
+  @types/express-session@1.19.0
 tsc=$work/js/node_modules/.bin/tsc
-cp typescript/*.js "$work/sources/" # Beside the originals, an import would find the old types.
-"$tsc" "$work"/sources/*.js --allowJs --checkJs --strict --declaration --emitDeclarationOnly --target es2022 \
-  --lib es2022,dom,dom.iterable --module preserve --typeRoots "$work/js/node_modules/@types" --types node \
-  --skipLibCheck --outDir "$work/types"
+(cd typescript && "$work/js/node_modules/.bin/biome" check --error-on-warnings "$@")
+
+# The compiled client is in the repository, so that it works from a clone without an install script.
+"$tsc" --project typescript --typeRoots "$work/js/node_modules/@types" --outDir "$work/dist"
 if [[ ${1:-} == --write ]]; then
-  cp "$work"/types/* typescript/
+  rm -rf typescript/dist
+  mv "$work/dist" typescript/
+  exit
 fi
-for types in index.d.ts express.d.ts; do
-  diff -u "typescript/$types" "$work/types/$types" || { echo "run clients/test.sh --write" >&2; exit 1; }
-done
+diff -ru typescript/dist "$work/dist" || { echo "run clients/test.sh --write" >&2; exit 1; }
 
 if [[ -z ${CHINWAG:-} || -z ${DRIVER:-} ]]; then
   cargo build --locked --quiet --workspace --profile test --bin chinwag --example driver
@@ -93,9 +94,11 @@ for process in $concurrent; do
 done
 concurrent=
 
-cp typescript/test.ts typescript/test-express.ts "$work/js/"
+cp typescript/test*.ts "$work/js/"
 example typescript >"$work/js/example.js"
-(cd "$work/js" && "$tsc" --strict --target es2022 --module nodenext --types node test.ts test-express.ts)
+(cd "$work/js" && "$tsc" --strict --target es2022 --module nodenext --types node test*.ts)
+node "$work/js/test-connections.js" &
+concurrent=$!
 node "$work/js/test.js" "$url"
 node "$work/js/example.js" | grep doors/front
 
@@ -106,6 +109,8 @@ tar -xf "$work"/django-*.tar.gz -C "$work" --strip-components 1 \
   --wildcards '*/tests/cache' '*/tests/sessions_tests'
 "$work/venv/bin/python" "$work/test_django.py" "$work/tests" "$CHINWAG" "$work/cluster" "$url" "$second_url"
 node "$work/js/test-express.js" "$CHINWAG" "$work/cluster" "$url" "$second_url"
+wait "$concurrent"
+concurrent=
 
 # Starts the example as the book does, and compares the output apart from the ports.
 console=$(sed -n '/^```console/,/^```$/p' ../docs/web.md)

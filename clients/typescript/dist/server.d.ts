@@ -12,7 +12,7 @@ export declare const CHECK_TIMEOUT_MS = 2000;
 export declare class Server {
     #private;
     readonly url: string;
-    /** False if the transport cannot name its socket, or if the server has noticed a proxy in between. */
+    /** False if the transport cannot name its socket, or if the server is too old or behind a proxy. */
     acceptsCheckedUpdates: boolean;
     constructor(url: string, commonHeaders: Record<string, string>, isClientBusy: () => boolean);
     /** The time of the last response. */

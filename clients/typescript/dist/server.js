@@ -16,7 +16,7 @@ const PING_TIMEOUT_MS = 4_000;
 const GONE_AFTER_MS = 3_000;
 export class Server {
     url;
-    /** False if the transport cannot name its socket, or if the server has noticed a proxy in between. */
+    /** False if the transport cannot name its socket, or if the server is too old or behind a proxy. */
     acceptsCheckedUpdates;
     #transport;
     #pools = {};

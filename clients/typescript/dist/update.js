@@ -6,7 +6,6 @@
 import { sessionHeaders } from "./attempt.js";
 import { DeclinedError } from "./errors.js";
 import { withFailover } from "./failover.js";
-import { hasCode } from "./problems.js";
 /**
  * A checked update needs a token younger than this. Its repetition is not checked, so it can leave the values
  * that others have written since that token.
@@ -76,7 +75,14 @@ class Update {
         this.#renewIdentity(this.#tokens);
         this.#identity["Chinwag-Token-Age"] = String(Math.ceil(ageMs));
         const reply = await this.#post(attempt, "Chinwag-Checked");
-        if (attempt.mayTakeEffect || !hasCode(reply.error, ...REFUSAL_CODES))
+        if (!reply.error || attempt.mayTakeEffect)
+            return reply;
+        // A server of an older version names the header that it does not know.
+        if (reply.error.code === "invalid_request" && /chinwag-(checked|token-age)/i.test(reply.error.message)) {
+            attempt.server.acceptsCheckedUpdates = false;
+            return await this.#sendNew(attempt);
+        }
+        if (!REFUSAL_CODES.includes(reply.error.code))
             return reply;
         if (reply.error.code === "indirect_connection")
             attempt.server.acceptsCheckedUpdates = false;

@@ -25,7 +25,7 @@ const GONE_AFTER_MS = 3_000;
 
 export class Server {
   readonly url: string;
-  /** False if the transport cannot name its socket, or if the server has noticed a proxy in between. */
+  /** False if the transport cannot name its socket, or if the server is too old or behind a proxy. */
   acceptsCheckedUpdates: boolean;
 
   readonly #transport: Transport;

@@ -8,7 +8,6 @@ import { type Attempt, type Reply, sessionHeaders } from "./attempt.js";
 import { DeclinedError } from "./errors.js";
 import { type CallOptions, withFailover } from "./failover.js";
 import type { KeySeries } from "./idempotency.js";
-import { hasCode } from "./problems.js";
 import type { Session } from "./session.js";
 import type { Receipt } from "./types.js";
 
@@ -98,8 +97,15 @@ class Update {
     this.#identity["Chinwag-Token-Age"] = String(Math.ceil(ageMs));
 
     const reply = await this.#post(attempt, "Chinwag-Checked");
-    if (attempt.mayTakeEffect || !hasCode(reply.error, ...REFUSAL_CODES)) return reply;
+    if (!reply.error || attempt.mayTakeEffect) return reply;
 
+    // A server of an older version names the header that it does not know.
+    if (reply.error.code === "invalid_request" && /chinwag-(checked|token-age)/i.test(reply.error.message)) {
+      attempt.server.acceptsCheckedUpdates = false;
+      return await this.#sendNew(attempt);
+    }
+
+    if (!REFUSAL_CODES.includes(reply.error.code)) return reply;
     if (reply.error.code === "indirect_connection") attempt.server.acceptsCheckedUpdates = false;
     return await this.#sendWithTokenOf(attempt, reply);
   }
