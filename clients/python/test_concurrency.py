@@ -30,10 +30,10 @@ from unittest import mock
 from urllib.parse import urlsplit
 
 from chinwag import AsyncClient, Client, Unavailable
-from chinwag._servers import CALLS
+from chinwag._servers import CALLS, ORDERED
 
 signal.alarm(300)  # A wait that never ends fails the test.
-resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512))
+resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
 
 if KIND == "asyncio":
     loop = asyncio.new_event_loop()
@@ -116,6 +116,16 @@ class Tests(unittest.TestCase):
         start(lock.release).result()
         relay.resume.set()
         self.assertEqual([read.result() for read in reads], [None] * 600)
+
+    def test_calls_that_wait_for_a_majority_block_no_others(self):
+        client = connect(self.relay.url, timeout=600)
+        reads = [start(client.get, "slow", fresh=True) for _ in range(ORDERED.size)]
+        until(lambda: self.relay.count(b'"slow"') == ORDERED.size)
+
+        start(client.with_session("", timeout=20).put, self.key, "local").result()
+
+        self.relay.resume.set()
+        self.assertEqual({read.result() for read in reads}, {None})
 
     def test_waiters_beyond_the_limit_of_watches_get_their_locks(self):
         client, keys = connect(self.relay.url), [f"{self.key}/{number}" for number in range(4)]

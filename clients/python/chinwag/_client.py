@@ -10,7 +10,7 @@ from typing import Any, Self, TypeVar
 from ._errors import Declined, Error
 from ._lock import AsyncLock
 from ._requests import PAUSE, Requests
-from ._servers import Servers
+from ._servers import CALLS, ORDERED, Pool, Servers
 from ._session import Session
 from ._transport import Transport
 from ._types import (
@@ -66,8 +66,8 @@ class AsyncClient(AsyncWrites):
 
         return of_running_loop
 
-    def _requests(self) -> Requests:
-        return Requests(self._session, self._transport())
+    def _requests(self, pool: Pool = CALLS) -> Requests:
+        return Requests(self._session, self._transport(), pool)
 
     @property
     def _session(self) -> Session:
@@ -186,8 +186,9 @@ class AsyncClient(AsyncWrites):
         `None` as an argument stands for an absent key. The update is ordered, so it needs a majority.
         """
         given = {name: text for name, text in [("expected", expected), ("value", value)] if text is not None}
+        body = to_json({"compare_and_set": texts(key=key, **given)})
         try:
-            return await self.update({"compare_and_set": texts(key=key, **given)})
+            return await Update(self._requests(ORDERED), body).apply()
         except Declined:
             return None
 
@@ -274,10 +275,12 @@ class AsyncClient(AsyncWrites):
     ) -> Receipt:
         body = to_json(operation(changes, conditions, context, is_batch))
         is_plain = not conditions and context is UNSET and not has_ttl(changes)
-        return await Update(self._requests(), body, may_be_checked=is_plain).apply()
+        requests = self._requests(ORDERED if conditions else CALLS)
+        return await Update(requests, body, may_be_checked=is_plain).apply()
 
     async def _query(self, query: Any, fresh: bool) -> Any:
-        return await self._requests().query(to_json(query), checked("fresh", fresh, bool))
+        requests = self._requests(ORDERED if checked("fresh", fresh, bool) else CALLS)
+        return await requests.query(to_json(query), fresh)
 
     async def _whole(self, key: str) -> Entry:
         """Looks up a key for a write that replaces its values, which must not discard unread ones."""

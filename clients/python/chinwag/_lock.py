@@ -13,7 +13,7 @@ from ._errors import PASSING, Declined, Error, LockHeld, LockLost, ReleaseUnconf
 from ._follower import Follower
 from ._process import process
 from ._requests import PAUSE, Cancelled, Requests
-from ._servers import LOCK_QUEUES, RENEWALS
+from ._servers import LOCK_QUEUES, ORDERED, RENEWALS
 from ._session import Session
 from ._sockets import sockets
 from ._transport import Flag, Job, Transport, finish
@@ -127,7 +127,7 @@ class AsyncLock(AsyncWrites):
     ) -> Receipt:
         body = to_json(operation(changes, [{"holder": self._place}, *conditions], context, is_batch))
         self.check()
-        requests = Requests(self._session, self._transport())
+        requests = Requests(self._session, self._transport(), ORDERED)
         try:
             return await Update(requests, body).apply(near=self._renewer)
         except Declined:

@@ -53,11 +53,12 @@ class Pool(NamedTuple):
 
 # The pools are separate, so that a burst of calls neither ends a lease nor makes a server look silent.
 CALLS = Pool("calls", 64)
+ORDERED = Pool("calls that wait for a majority, and so perhaps for other sites", 64)
 LOCK_QUEUES = Pool("joining and leaving the queues of locks", 16)
 RENEWALS = Pool("renewals of leases", 32)
 PROBES = Pool("probes of preferred servers", 4)
 _TIMELINES = Pool("questions for the timeline", 4)
-_PINGS = Pool("pings", 8)
+_PINGS = Pool("pings, of which each client has at most one", 64)
 
 
 class Server:
