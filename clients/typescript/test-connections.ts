@@ -19,6 +19,7 @@ class FakeServer {
   url = "";
   connections = 0;
   pings = 0;
+  queries = 0;
   isSilent = false;
   readonly updates: string[] = [];
   readonly held: (() => void)[] = [];
@@ -31,6 +32,7 @@ class FakeServer {
     const fake = new FakeServer();
     const server = createServer(async (request, response) => {
       const body = await text(request);
+      if (request.url === "/v1/query") fake.queries++;
       if (!fake.isSilent) fake.#respond(request, body, response);
       fake.#events.emit("request");
     });
@@ -122,11 +124,12 @@ test("queued requests leave only a silent server", LIMIT, async (context) => {
   const reads = times(2 * POOL_SIZE, () => client.get("slow"));
 
   await first.until(() => first.pings >= 4);
-  assert.deepEqual([first.held.length, second.held.length], [POOL_SIZE, 0]);
+  assert.deepEqual([first.queries, second.queries], [POOL_SIZE, 0]);
 
   first.isSilent = true;
   second.resume();
   await reads;
+  assert.equal(first.queries, POOL_SIZE);
 });
 
 test("an idle client keeps no program running", LIMIT, async (context) => {

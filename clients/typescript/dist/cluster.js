@@ -66,10 +66,14 @@ export class Cluster {
             const hasAlternative = server.heardAt < since && (await this.#anotherAnswers(server));
             if (isStopped)
                 return;
-            if (hasAlternative && server.heardAt < since)
+            if (hasAlternative && server.heardAt < since) {
+                // Queued attempts do not monitor the server, because the timers of a burst would be too many.
+                server.clearQueues();
                 scope.close();
-            else
+            }
+            else {
                 pingIfQuiet();
+            }
         };
         const stop = () => {
             isStopped = true;

@@ -25,7 +25,7 @@ export async function endSessionIfRefused(session, witness, limits) {
     const attempt = new Attempt(session, witness, { timeoutMs: CHECK_TIMEOUT_MS, ...limits });
     const ask = async () => attempt.get("/v1/session", await session.tokensFor(attempt));
     try {
-        await runAttempt(attempt, "causal requests", ask);
+        await runAttempt(attempt, "causal requests", CHECK_TIMEOUT_MS, ask);
     }
     catch (error) {
         if (hasCode(error, "dependency_unreachable", "session_lost"))
@@ -72,8 +72,9 @@ class Call {
         while (now() < this.#deadline && !this.#session.loss) {
             if (now() >= this.#failures.retryAt(server)) {
                 const attempt = this.#beginAttempt(server);
+                const patienceMs = this.#failures.patienceMs(server);
                 try {
-                    const result = await runAttempt(attempt, this.#options.purpose, request);
+                    const result = await runAttempt(attempt, this.#options.purpose, patienceMs, request);
                     this.#onAnswer(server);
                     return result;
                 }
@@ -96,7 +97,6 @@ class Call {
         const limits = { timeoutMs: this.#shareMs, deadline: this.#deadline, signal: this.#options.signal };
         const attempt = new Attempt(this.#session, server, limits);
         attempt.mayTakeEffect = this.#mayTakeEffect;
-        this.#session.cluster.closeOnSilence(server, this.#failures.patienceMs(server), attempt.scope);
         return attempt;
     }
     #onAnswer(server) {
@@ -154,9 +154,10 @@ class Call {
     }
 }
 /** Runs a request at one server, and repeats it at once after errors that say nothing about this server. */
-async function runAttempt(attempt, purpose, request) {
+async function runAttempt(attempt, purpose, patienceMs, request) {
     try {
         await attempt.reserveConnection(purpose);
+        attempt.session.cluster.closeOnSilence(attempt.server, patienceMs, attempt.scope);
         for (let tries = 1;; tries++) {
             try {
                 return await request(attempt);

@@ -24,5 +24,7 @@ export declare class Pool {
     tryReserve(scope: Scope): boolean;
     /** Waits after a failed `tryReserve`, until the scope has a reservation or is closed. */
     wait(scope: Scope): Promise<void>;
+    /** Closes the scopes that wait. */
+    clearQueue(): void;
 }
 export {};

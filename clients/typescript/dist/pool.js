@@ -19,7 +19,7 @@ export class Pool {
     description;
     /** Positive only while the queue is empty. */
     #free;
-    #queue = new Set();
+    #queue = new Map();
     constructor(purpose) {
         this.description = `${CONNECTIONS_MAX[purpose]} connections for ${purpose}`;
         this.#free = CONNECTIONS_MAX[purpose];
@@ -35,9 +35,9 @@ export class Pool {
     /** Waits after a failed `tryReserve`, until the scope has a reservation or is closed. */
     wait(scope) {
         return new Promise((resume) => {
-            this.#queue.add(resume);
+            this.#queue.set(scope, resume);
             scope.onClose(() => {
-                const wasWaiting = this.#queue.delete(resume);
+                const wasWaiting = this.#queue.delete(scope);
                 if (wasWaiting)
                     resume();
                 else
@@ -45,14 +45,18 @@ export class Pool {
             });
         });
     }
+    /** Closes the scopes that wait. */
+    clearQueue() {
+        for (const scope of this.#queue.keys())
+            scope.close();
+    }
     #release() {
-        const [resumeNext] = this.#queue;
-        if (resumeNext) {
-            this.#queue.delete(resumeNext);
-            resumeNext();
-        }
-        else {
+        if (this.#queue.size === 0) {
             this.#free++;
+            return;
         }
+        const [[scope, resume]] = this.#queue;
+        this.#queue.delete(scope);
+        resume();
     }
 }

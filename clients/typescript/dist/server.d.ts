@@ -23,6 +23,8 @@ export declare class Server {
     /** Whether the server has been unreachable for longer than a short pause or restart. */
     get isGone(): boolean;
     pool(purpose: Purpose): Pool;
+    /** Ends the attempts that wait for a connection, so that their calls go to the next server. */
+    clearQueues(): void;
     send(request: HttpRequest, scope: Scope): Promise<HttpResponse>;
     onFailure(): void;
     /** Sends a request that waits for no replica, to tell a silent server from a slow request. */

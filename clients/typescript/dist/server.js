@@ -56,6 +56,11 @@ export class Server {
         this.#pools[purpose] ??= new Pool(purpose);
         return this.#pools[purpose];
     }
+    /** Ends the attempts that wait for a connection, so that their calls go to the next server. */
+    clearQueues() {
+        for (const pool of Object.values(this.#pools))
+            pool.clearQueue();
+    }
     async send(request, scope) {
         const response = await this.#transport.send(request, scope);
         // The error page of a proxy is no sign of the server behind it.

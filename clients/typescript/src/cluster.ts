@@ -76,8 +76,13 @@ export class Cluster {
       const hasAlternative = server.heardAt < since && (await this.#anotherAnswers(server));
       if (isStopped) return;
 
-      if (hasAlternative && server.heardAt < since) scope.close();
-      else pingIfQuiet();
+      if (hasAlternative && server.heardAt < since) {
+        // Queued attempts do not monitor the server, because the timers of a burst would be too many.
+        server.clearQueues();
+        scope.close();
+      } else {
+        pingIfQuiet();
+      }
     };
 
     const stop = () => {

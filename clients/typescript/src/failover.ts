@@ -53,7 +53,7 @@ export async function endSessionIfRefused(
   const attempt = new Attempt(session, witness, { timeoutMs: CHECK_TIMEOUT_MS, ...limits });
   const ask = async () => attempt.get("/v1/session", await session.tokensFor(attempt));
   try {
-    await runAttempt(attempt, "causal requests", ask);
+    await runAttempt(attempt, "causal requests", CHECK_TIMEOUT_MS, ask);
   } catch (error) {
     if (hasCode(error, "dependency_unreachable", "session_lost")) session.end(witness, error);
   }
@@ -104,8 +104,9 @@ class Call {
     while (now() < this.#deadline && !this.#session.loss) {
       if (now() >= this.#failures.retryAt(server)) {
         const attempt = this.#beginAttempt(server);
+        const patienceMs = this.#failures.patienceMs(server);
         try {
-          const result = await runAttempt(attempt, this.#options.purpose, request);
+          const result = await runAttempt(attempt, this.#options.purpose, patienceMs, request);
           this.#onAnswer(server);
           return result;
         } catch (error) {
@@ -129,7 +130,6 @@ class Call {
     const limits = { timeoutMs: this.#shareMs, deadline: this.#deadline, signal: this.#options.signal };
     const attempt = new Attempt(this.#session, server, limits);
     attempt.mayTakeEffect = this.#mayTakeEffect;
-    this.#session.cluster.closeOnSilence(server, this.#failures.patienceMs(server), attempt.scope);
     return attempt;
   }
 
@@ -190,9 +190,15 @@ class Call {
 }
 
 /** Runs a request at one server, and repeats it at once after errors that say nothing about this server. */
-async function runAttempt<T>(attempt: Attempt, purpose: Purpose, request: Request<T>): Promise<T> {
+async function runAttempt<T>(
+  attempt: Attempt,
+  purpose: Purpose,
+  patienceMs: number,
+  request: Request<T>,
+): Promise<T> {
   try {
     await attempt.reserveConnection(purpose);
+    attempt.session.cluster.closeOnSilence(attempt.server, patienceMs, attempt.scope);
 
     for (let tries = 1; ; tries++) {
       try {

@@ -25,7 +25,7 @@ export class Pool {
   readonly description: string;
   /** Positive only while the queue is empty. */
   #free: number;
-  readonly #queue = new Set<() => void>();
+  readonly #queue = new Map<Scope, () => void>();
 
   constructor(purpose: Purpose) {
     this.description = `${CONNECTIONS_MAX[purpose]} connections for ${purpose}`;
@@ -44,22 +44,28 @@ export class Pool {
   /** Waits after a failed `tryReserve`, until the scope has a reservation or is closed. */
   wait(scope: Scope): Promise<void> {
     return new Promise((resume) => {
-      this.#queue.add(resume);
+      this.#queue.set(scope, resume);
       scope.onClose(() => {
-        const wasWaiting = this.#queue.delete(resume);
+        const wasWaiting = this.#queue.delete(scope);
         if (wasWaiting) resume();
         else this.#release();
       });
     });
   }
 
+  /** Closes the scopes that wait. */
+  clearQueue(): void {
+    for (const scope of this.#queue.keys()) scope.close();
+  }
+
   #release(): void {
-    const [resumeNext] = this.#queue;
-    if (resumeNext) {
-      this.#queue.delete(resumeNext);
-      resumeNext();
-    } else {
+    if (this.#queue.size === 0) {
       this.#free++;
+      return;
     }
+
+    const [[scope, resume]] = this.#queue;
+    this.#queue.delete(scope);
+    resume();
   }
 }

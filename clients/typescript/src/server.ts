@@ -73,6 +73,11 @@ export class Server {
     return this.#pools[purpose];
   }
 
+  /** Ends the attempts that wait for a connection, so that their calls go to the next server. */
+  clearQueues(): void {
+    for (const pool of Object.values(this.#pools)) pool.clearQueue();
+  }
+
   async send(request: HttpRequest, scope: Scope): Promise<HttpResponse> {
     const response = await this.#transport.send(request, scope);
 

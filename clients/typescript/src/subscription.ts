@@ -147,8 +147,9 @@ class Subscription<M extends Message> {
     scope.onClose(() => cluster.activeCalls--);
 
     try {
-      const stopMonitoring = cluster.closeOnSilence(server, this.#failures.patienceMs(server), scope);
       await attempt.reserveConnection(this.#purpose);
+      const stopMonitoring = cluster.closeOnSilence(server, this.#failures.patienceMs(server), scope);
+
       // A position takes the place of the session.
       const tokens = since ? [] : await this.#session.tokensFor(attempt);
       const parameters = new URLSearchParams(since ? { ...this.#selection, since } : this.#selection);
