@@ -141,9 +141,11 @@ fn checked_writes_replace_the_values_of_other_sessions() {
 
 #[test]
 fn writes_replace_the_latest_values_or_those_of_their_context() {
-    let turns = (0..18).map(|turn| format!("do {} {} update\n", 1_000 + 300 * turn, turn % 3));
+    // Every fourth update is a plain write. Two users alternate in these, so that each misses the other's.
+    let user = |turn| if turn % 4 == 0 { 3 + turn / 4 % 2 } else { turn % 3 };
+    let turns = (0..18).map(|turn| format!("do {} {} update\n", 1_000 + 300 * turn, user(turn)));
     let updates: String = turns.collect();
-    let plan = plan(&format!("service store\nlease_ms 300\nclients 3\n{updates}do 2000 0 query"));
+    let plan = plan(&format!("service store\nlease_ms 300\nclients 5\n{updates}do 2000 0 query"));
 
     assert_passes_with(&plan, &[Feature::ReplacingWrite, Feature::ContextWrite]);
     #[cfg(feature = "mutants")]
