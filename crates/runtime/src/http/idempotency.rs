@@ -107,4 +107,31 @@ mod tests {
         assert_eq!(of("a;n=2"), Some(("ann\na".into(), 2)));
         assert_eq!([of("a;n=x"), of("")], [None, None]);
     }
+
+    #[test]
+    fn direct_connection_has_both_named_addresses() {
+        let named = |addresses: &str| {
+            let request = axum::http::Request::builder()
+                .header(CHECKED, addresses)
+                .extension(ConnectInfo::<SocketAddr>("[::1]:1".parse().unwrap()))
+                .extension(LocalAddress("[::1]:2".parse().unwrap()));
+            is_direct(&request.body(()).unwrap().into_parts().0)
+        };
+
+        assert!(named("[::1]:1 [::1]:2"));
+        assert!(!named("[::1]:3 [::1]:2"));
+        assert!(!named("[::1]:1 [::1]:3"));
+    }
+
+    #[test]
+    fn token_reuse_needs_a_key_and_an_age() {
+        let is_valid = |names: [HeaderName; 2]| {
+            let headers = HeaderMap::from_iter(names.map(|name| (name, "3".parse().unwrap())));
+            token_reuse(&headers).is_ok()
+        };
+
+        assert!(is_valid([KEY, TOKEN_AGE]));
+        assert!(!is_valid([KEY, CHECKED]));
+        assert!(!is_valid([TOKEN_AGE, CHECKED]));
+    }
 }

@@ -156,3 +156,38 @@ fn next_user_of_a_pooled_session_catches_up() {
 
     assert_eq!(client.call(put(None)), Some(Sent::StatusRequest));
 }
+
+#[test]
+fn session_catches_up_when_its_replica_loses_preference() {
+    let changes: [fn(&mut Session); 2] = [
+        |session| session.prefer(ReplicaId(0)),
+        |session| session.replicas.avoid_silent(|_| false),
+    ];
+
+    for change in changes {
+        let mut client = Client::busy(1);
+
+        change(&mut client.session);
+
+        assert_eq!(client.call(put(None)), Some(Sent::StatusRequest));
+    }
+}
+
+#[test]
+fn keyed_update_needs_a_time_and_one_copy() {
+    let op = ErasedOp::new::<Store>(put(None));
+
+    for (copies, ms, is_checked, expected) in
+        [(1, 7, true, true), (1, 0, false, false), (2, 7, true, false), (2, 7, false, true)]
+    {
+        let setup = ClientSetup { update_copies: copies, ..setup(Some(1)) };
+        let mut session = Session::new(setup, Membership::of(1).zero());
+        let claim = Claim::new(Some(ClusterSecret::new([1; 24])), &Membership::of(1).zero());
+        let claim = claim.at(TokenTime { ms, is_for_update: false });
+
+        session.merge_token(&SessionToken::of(ClusterId(7), &[claim])).unwrap();
+
+        let reuse = Some(TokenReuse { age_ms: 0, is_checked });
+        assert_eq!(session.has_token_for(&op, reuse), expected, "{copies}, {ms}, {is_checked}");
+    }
+}
