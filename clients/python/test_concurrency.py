@@ -20,6 +20,7 @@ import select
 import signal
 import socket
 import socketserver
+import subprocess
 import threading
 import time
 import unittest
@@ -202,6 +203,19 @@ class Tests(unittest.TestCase):
 
         self.assertEqual(os.waitpid(child, 0)[1], 0)
         lock.release()
+
+    @unittest.skipUnless(KIND == "gevent", "it concerns gevent")
+    def test_tls_survives_a_late_patch(self):
+        lines = [
+            f"import chinwag; client = chinwag.Client({URL.replace('http:', 'https:')!r}, timeout=1)",
+            "import gevent.monkey; gevent.monkey.patch_all()",
+            "client.get('key')",
+        ]
+
+        program = subprocess.run([sys.executable, "-c", "\n".join(lines)], capture_output=True, text=True)
+
+        # The store has no certificate, so a failed handshake is the best result.
+        self.assertIn("Unavailable", program.stderr.splitlines()[-1])
 
     @blocking_only
     def test_interrupted_watch_loses_no_event(self):

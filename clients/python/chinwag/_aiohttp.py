@@ -103,7 +103,7 @@ class Aiohttp(Transport):
                 yarl.URL(url, encoded=True),
                 data=body,
                 headers=request.headers,
-                ssl=tls or True,
+                ssl=tls.context() if tls else True,
                 allow_redirects=False,
             )
         finally:

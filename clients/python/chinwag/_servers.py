@@ -19,7 +19,7 @@ from urllib.parse import quote, urlsplit
 from ._errors import BUSY, LOCAL, Error, NotSent, incomplete
 from ._process import process
 from ._sockets import sockets
-from ._transport import Expired, Job, Limit, Origin, Request, Response, SharedJob, Slots, Transport
+from ._transport import Expired, Job, Limit, Origin, Request, Response, SharedJob, Slots, Tls, Transport
 from ._types import checked, list_of
 
 #: Seconds after which a request fails if no server accepts a connection. A restart takes less.
@@ -64,7 +64,7 @@ _PINGS = Pool("pings, of which each client has at most one", 64)
 class Server:
     """One URL of the API, with its signs of life."""
 
-    def __init__(self, url: str, headers: dict[str, str], tls: ssl.SSLContext | None) -> None:
+    def __init__(self, url: str, headers: dict[str, str], tls: Tls | None) -> None:
         self.url = url
         parts = urlsplit(url)
         if parts.scheme == "https":
@@ -384,21 +384,19 @@ def _base(url: str) -> str:
     return url.rstrip("/").removesuffix("/v1")
 
 
-def _trusting(path: str) -> ssl.SSLContext:
+def _trusting(path: str) -> Tls:
     try:
-        return _context_for(path, Path(path).read_bytes())
+        return _tls_for(os.path.abspath(path), Path(path).read_bytes())
     except OSError as problem:
         raise ValueError(f"`ca` must name a file with certificates in PEM: {path!r}: {problem}") from None
 
 
 @functools.lru_cache(maxsize=16)
-def _context_for(path: str, _content: bytes) -> ssl.SSLContext:
-    """Returns the same context until the file changes, so that its clients share their connections."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(path)
-    return context
+def _tls_for(path: str, _content: bytes) -> Tls:
+    """Returns the same object until the file changes, so that its clients share their connections."""
+    return Tls(path)
 
 
 @functools.cache
-def _trusting_the_system() -> ssl.SSLContext:
-    return ssl.create_default_context()
+def _trusting_the_system() -> Tls:
+    return Tls(None)

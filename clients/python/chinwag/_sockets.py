@@ -167,7 +167,7 @@ class _Connection(io.RawIOBase):
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._addresses = connected.getsockname(), connected.getpeername()
             if origin.tls:
-                self._socket = origin.tls.wrap_socket(
+                self._socket = origin.tls.context().wrap_socket(
                     connected, server_hostname=origin.host, do_handshake_on_connect=False
                 )
                 self._retry(self._socket.do_handshake)

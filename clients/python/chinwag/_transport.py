@@ -22,12 +22,34 @@ T = TypeVar("T")
 IDLE_TIME = 15.0
 
 
+class Tls:
+    """Trusts the certificate authorities in a file, or without one those of the system."""
+
+    def __init__(self, path: str | None) -> None:
+        self._path = path
+        self._context = self._load()
+
+    def context(self) -> ssl.SSLContext:
+        # gevent's patch breaks all earlier contexts, and `gunicorn --preload` makes clients before it.
+        if not isinstance(self._context, ssl.SSLContext):
+            self._context = self._load()
+        return self._context
+
+    def _load(self) -> ssl.SSLContext:
+        if self._path is None:
+            return ssl.create_default_context()
+
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(self._path)
+        return context
+
+
 class Origin(NamedTuple):
     """The other end of a connection. Clients with the same origin share their connections."""
 
     host: str
     port: int
-    tls: ssl.SSLContext | None
+    tls: Tls | None
 
 
 @dataclass(slots=True)
