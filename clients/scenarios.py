@@ -7,8 +7,9 @@ A scenario gets a cluster and a key of its own, which also serves as a prefix.
 import asyncio
 import json
 import sys
+from contextlib import suppress
 
-from rig import fails, is_checked, main, until
+from rig import Failure, fails, is_checked, main, until
 
 SCENARIOS = []
 
@@ -589,6 +590,34 @@ async def busy_session_writes_in_one_round_trip(site, key):
     await client.put(key, "conditional", if_version=(await client.lookup(key))["version"])
     await client.put(key, "with a context", context="0")
     assert door.checked_updates == 1
+
+
+@http_scenario
+async def idle_session_sends_no_checked_write(site, key):
+    """Its retry would leave all values that others have written during the pause."""
+    client = await site.client(0)
+    await client.get(key)
+
+    await asyncio.sleep(0.15)
+    await client.put(key, "after a pause")
+
+    assert client.doors[0].checked_updates == 0
+
+
+@http_scenario
+async def checked_write_falls_back_at_an_older_server(site, key):
+    client = await site.client(0)
+    door = client.doors[0]
+    refusal = {"code": "invalid_request", "message": "unknown: chinwag-checked", "may_take_effect": False}
+
+    # Under load, the write can be too late for a check. Then the refusal is final.
+    while await client.get(key) is None:
+        door.responses["update"] = [(400, json.dumps(refusal))]
+        with suppress(Failure):
+            await client.add(key, 1)
+    await client.add(key, 1)
+
+    assert await client.values(key) == [2] and door.checked_updates == 0
 
 
 @http_scenario

@@ -70,6 +70,8 @@ class Relay(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), None)
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.resume = threading.Event()
+        #: Whether all other requests wait too.
+        self.is_silent = False
         self.requests, self.connections = [], set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -82,7 +84,7 @@ class Relay(socketserver.ThreadingTCPServer):
             while data := (source := select.select([front, back], [], [])[0][0]).recv(1 << 16):
                 if source is front:
                     self.requests.append(data)
-                    if b'"slow"' in data:
+                    if b'"slow"' in data or self.is_silent:
                         self.resume.wait()
                 (back if source is front else front).sendall(data)
         self.connections.discard(front)
@@ -117,6 +119,16 @@ class Tests(unittest.TestCase):
         start(lock.release).result()
         relay.resume.set()
         self.assertEqual([read.result() for read in reads], [None] * 600)
+
+    def test_queued_calls_leave_a_silent_server_together(self):
+        self.relay.is_silent = True
+        clients = [connect([self.relay.url, URL], timeout=600)]
+        clients += [clients[0].with_session("") for _ in range(3 * CALLS.size)]
+
+        for read in [start(client.get, "slow") for client in clients]:
+            read.result()
+
+        self.assertLess(self.relay.count(b'"slow"'), len(clients))
 
     def test_calls_that_wait_for_a_majority_block_no_others(self):
         client = connect(self.relay.url, timeout=600)
