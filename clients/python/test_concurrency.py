@@ -20,6 +20,7 @@ import select
 import signal
 import socket
 import socketserver
+import subprocess
 import threading
 import time
 import unittest
@@ -69,6 +70,8 @@ class Relay(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), None)
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.resume = threading.Event()
+        #: Whether all other requests wait too.
+        self.is_silent = False
         self.requests, self.connections = [], set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -81,7 +84,7 @@ class Relay(socketserver.ThreadingTCPServer):
             while data := (source := select.select([front, back], [], [])[0][0]).recv(1 << 16):
                 if source is front:
                     self.requests.append(data)
-                    if b'"slow"' in data:
+                    if b'"slow"' in data or self.is_silent:
                         self.resume.wait()
                 (back if source is front else front).sendall(data)
         self.connections.discard(front)
@@ -116,6 +119,16 @@ class Tests(unittest.TestCase):
         start(lock.release).result()
         relay.resume.set()
         self.assertEqual([read.result() for read in reads], [None] * 600)
+
+    def test_queued_calls_leave_a_silent_server_together(self):
+        self.relay.is_silent = True
+        clients = [connect([self.relay.url, URL], timeout=600)]
+        clients += [clients[0].with_session("") for _ in range(3 * CALLS.size)]
+
+        for read in [start(client.get, "slow") for client in clients]:
+            read.result()
+
+        self.assertLess(self.relay.count(b'"slow"'), len(clients))
 
     def test_calls_that_wait_for_a_majority_block_no_others(self):
         client = connect(self.relay.url, timeout=600)
@@ -202,6 +215,19 @@ class Tests(unittest.TestCase):
 
         self.assertEqual(os.waitpid(child, 0)[1], 0)
         lock.release()
+
+    @unittest.skipUnless(KIND == "gevent", "it concerns gevent")
+    def test_tls_survives_a_late_patch(self):
+        lines = [
+            f"import chinwag; client = chinwag.Client({URL.replace('http:', 'https:')!r}, timeout=1)",
+            "import gevent.monkey; gevent.monkey.patch_all()",
+            "client.get('key')",
+        ]
+
+        program = subprocess.run([sys.executable, "-c", "\n".join(lines)], capture_output=True, text=True)
+
+        # The store has no certificate, so a failed handshake is the best result.
+        self.assertIn("Unavailable", program.stderr.splitlines()[-1])
 
     @blocking_only
     def test_interrupted_watch_loses_no_event(self):
