@@ -1,4 +1,5 @@
-//! Access to the API: by a token, or from programs on this machine.
+//! Authentication and authorisation. A client needs an access token, or, if the server has no tokens, must
+//! run on the same machine. `credentials.rs` reloads the token file.
 
 use crate::http::problem::Problem;
 use axum::{
@@ -21,7 +22,7 @@ use std::{collections::BTreeMap, fmt, fs, io, net::IpAddr, path::Path, sync::Arc
 /// Minimum number of characters in a token, so that it cannot be guessed.
 pub const TOKEN_LENGTH_MIN: usize = 16;
 
-/// The valid tokens.
+/// The access tokens that a server accepts, each with its rights.
 pub struct Tokens(BTreeMap<Secret, Arc<Token>>);
 
 #[derive(Deserialize)]
@@ -43,13 +44,13 @@ struct Token {
     write: Vec<String>,
 }
 
-/// The digest of a token. Without the text, neither a log nor the duration of a comparison can reveal it.
+/// The SHA-256 digest of an access token. Keeping only the digest prevents leaks through logs and timing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 struct Secret([u8; 32]);
 
 impl Secret {
-    fn of(token: &str) -> Self {
+    fn from_token(token: &str) -> Self {
         Self(Sha256::digest(token).into())
     }
 }
@@ -64,7 +65,7 @@ impl TryFrom<String> for Secret {
                 "the token has fewer than {TOKEN_LENGTH_MIN} characters. {remedy}"
             ));
         }
-        Ok(Self::of(&token))
+        Ok(Self::from_token(&token))
     }
 }
 
@@ -84,7 +85,7 @@ pub struct Rights {
 }
 
 impl Tokens {
-    /// Reads and checks the file.
+    /// Reads and validates a token file. Every error has the kind `InvalidInput`.
     pub fn read(path: &Path) -> io::Result<Self> {
         let problem = |reason: String| {
             io::Error::new(
@@ -99,10 +100,10 @@ impl Tokens {
     /// Returns whether the token of an earlier request is still valid for reading this prefix.
     pub fn may_still_read(&self, rights: &Rights, prefix: &str) -> bool {
         let token = rights.token.as_ref().and_then(|earlier| self.0.get(&earlier.token));
-        token.is_some_and(|token| check(&token.read, prefix, "read").is_ok())
+        token.is_some_and(|token| check_prefix(&token.read, prefix, "read").is_ok())
     }
 
-    /// Parses the text of a file of tokens.
+    /// Parses the TOML of a token file. Fails if it is malformed, or if a token is too short or occurs twice.
     pub fn parse(text: &str) -> Result<Self, String> {
         let file: TokenFile = from_secret_toml(text)?;
         let mut tokens = BTreeMap::new();
@@ -114,6 +115,7 @@ impl Tokens {
         Ok(Self(tokens))
     }
 
+    /// Looks up the bearer token in the `Authorization` header.
     fn find(&self, headers: &HeaderMap) -> Result<Arc<Token>, Problem> {
         let refused = |reason| Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", reason));
         let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
@@ -122,7 +124,8 @@ impl Tokens {
         else {
             return refused("send a token in the header `Authorization: Bearer TOKEN`");
         };
-        let Some(token) = self.0.get(&Secret::of(given)) else {
+
+        let Some(token) = self.0.get(&Secret::from_token(given)) else {
             return refused("the server does not know this token");
         };
         Ok(Arc::clone(token))
@@ -130,9 +133,11 @@ impl Tokens {
 }
 
 impl Rights {
-    /// Returns the rights of the client that sent these headers, or refuses it. `from` is its address,
-    /// if the HTTP server has told it.
-    pub fn of(
+    /// Authenticates the client that sent these headers. `from` is its address, if the HTTP server knows it.
+    ///
+    /// Fails with status 401 for a missing or unknown token. A server without tokens instead fails with
+    /// status 403 for a request from another machine or web site.
+    pub fn authenticate(
         headers: &HeaderMap,
         tokens: Option<&Tokens>,
         origins: &[Origin],
@@ -157,7 +162,7 @@ impl Rights {
     /// Checks that the client may read these keys.
     pub fn check_read(&self, keys: &[Keys<'_>]) -> Result<(), Problem> {
         let Some(token) = &self.token else { return Ok(()) };
-        keys.iter().try_for_each(|keys| check(&token.read, keys.prefix(), "read"))
+        keys.iter().try_for_each(|keys| check_prefix(&token.read, keys.prefix(), "read"))
     }
 
     /// Checks that the client may send this update. A condition needs the right to read, because the outcome
@@ -165,11 +170,12 @@ impl Rights {
     pub fn check_update(&self, op: &ErasedOp) -> Result<(), Problem> {
         let Some(token) = &self.token else { return Ok(()) };
         let changed = ErasedService::keys_of_update(op);
-        // An update without keys still fills the log, and its condition occupies the vote.
+        // An update without keys still takes space in the log, and its condition needs a round of consensus.
         if changed.is_empty() && token.write.is_empty() {
-            return check(&token.write, "", "write");
+            return check_prefix(&token.write, "", "write");
         }
-        changed.iter().try_for_each(|keys| check(&token.write, keys.prefix(), "write"))?;
+
+        changed.iter().try_for_each(|keys| check_prefix(&token.write, keys.prefix(), "write"))?;
         self.check_read(&ErasedService::keys_of_condition(op))
     }
 }
@@ -183,10 +189,12 @@ impl<T: Sync> FromRequestParts<T> for Rights {
     }
 }
 
-fn check(allowed: &[String], wanted: &str, verb: &str) -> Result<(), Problem> {
+/// Checks that `wanted` begins with an allowed prefix. `verb` names the right in the error message.
+fn check_prefix(allowed: &[String], wanted: &str, verb: &str) -> Result<(), Problem> {
     if allowed.iter().any(|prefix| wanted.starts_with(prefix)) {
         return Ok(());
     }
+
     let what = if wanted.is_empty() { "everything".into() } else { format!("{wanted:?}") };
     let reason = format!("this token has no right to {verb} {what}");
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", reason))
@@ -217,12 +225,14 @@ fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
         uri.and_then(|uri| uri.authority().cloned())
     };
     let refused = |reason: &str| Err(Problem::new(StatusCode::FORBIDDEN, "other_site", reason));
+
     let Some(host) = authority(HOST) else {
         return refused("the request has no valid header `Host`");
     };
     if !is_loopback(host.host()) {
         return refused("without tokens, use the API as `localhost` or 127.0.0.1");
     }
+
     let is_foreign = headers.contains_key(ORIGIN) && authority(ORIGIN) != Some(host);
     if is_foreign && !allowed.iter().any(|origin| headers[ORIGIN] == origin.as_str()) {
         refused(

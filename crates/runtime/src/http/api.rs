@@ -35,16 +35,16 @@ use tracing::{info, warn};
 /// Maximum number of open connections.
 const CONNECTIONS_MAX: usize = 16_384;
 
-/// The part of the connections that is for clients that have not sent a valid token yet.
+/// How many of the connections are reserved for clients that have not sent a valid token yet.
 const ANONYMOUS_MAX: usize = 2_048;
 
-/// File descriptors that connections leave for the cluster, health pages and the journal.
+/// The file descriptors that are reserved for the cluster, the health pages and the journal.
 const DESCRIPTORS_RESERVED: usize = 384;
 
 /// How long a client can take to send the head of its next request. Then the connection ends.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a client can accept no bytes of a response. Then the connection ends.
+/// How long a client can stop reading a response before its connection is closed.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the server discards the rest of a refused request, so that its client can read the response.
@@ -53,7 +53,8 @@ const LINGER: Duration = Duration::from_secs(5);
 /// Maximum size of the head of a request, in bytes. Every connection can have a buffer of this size.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
-/// The stack of each thread, in bytes. JSON of erased data takes many frames for each level of nesting.
+/// The stack size of each thread, in bytes. It is large because converting type-erased data to or from JSON
+/// takes many stack frames for each level of nesting.
 const STACK_BYTES: usize = 32 << 20;
 
 /// The HTTP API of a cluster.
@@ -63,16 +64,17 @@ pub struct Api {
     metrics: ApiMetrics,
     sessions: Arc<Sessions>,
     /// The sessions, if no replica runs in this process.
-    of_gateway: Option<Arc<Sessions>>,
+    gateway_sessions: Option<Arc<Sessions>>,
 }
 
 impl Api {
     /// Reads the credentials, and prepares the routes.
     ///
-    /// `replica` is the way to a replica in this process, and its subscriptions. Without one, all requests
-    /// and changes go over the network.
-    /// Errors of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) mean that the operator must correct
-    /// the configuration.
+    /// `replica` has the channel to a replica in this process, and its subscriptions. Without it, the API is
+    /// a gateway, whose requests and notifications all go over the network.
+    ///
+    /// An error of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) means that the operator must
+    /// correct the configuration.
     pub fn new(
         service: &'static ServiceTable,
         config: Config,
@@ -85,6 +87,7 @@ impl Api {
         let credentials =
             Arc::new(Credentials::read(settings, settings::key_file(&config, role)?)?);
         reload_in_background(&credentials)?;
+
         let metrics = settings.pages.as_ref().map(|pages| pages.metrics.api.clone());
         let metrics = metrics.unwrap_or_default();
         let sessions = Arc::new(Sessions::new(
@@ -94,11 +97,12 @@ impl Api {
             in_process,
             metrics.clone(),
         ));
+
         let readiness = readiness::route(Arc::clone(&sessions), settings.pages.clone());
-        let of_gateway = subscriptions.is_none().then(|| Arc::clone(&sessions));
+        let gateway_sessions = subscriptions.is_none().then(|| Arc::clone(&sessions));
         let routes = routes(Arc::clone(&sessions), subscriptions).merge(readiness);
         let service = middleware::wrap(routes, &sessions);
-        Ok(Self { service, credentials, metrics, sessions, of_gateway })
+        Ok(Self { service, credentials, metrics, sessions, gateway_sessions })
     }
 
     /// Refuses all further requests for data, because the replica in this process has ended.
@@ -117,7 +121,7 @@ impl Api {
         Router::new().route("/v1/{*path}", any_service(service))
     }
 
-    /// Returns a flag that is set whenever the API has taken a request of [`Settings::reload`].
+    /// Returns a flag that the API sets whenever it handles a [`Settings::reload`] request.
     pub(crate) fn reloaded(&self) -> Arc<AtomicBool> {
         self.credentials.reloaded()
     }
@@ -131,12 +135,16 @@ impl Api {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
+
         let socket = if at.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.bind(at).map_err(|error| io::Error::new(error.kind(), format!("{at}: {error}")))
     }
 
-    /// Serves the API and its page at this address. Errors are as those of [`Api::new`].
+    /// Serves the API and its web page at this address.
+    ///
+    /// Fails if the address cannot be bound. A server without tokens accepts only a loopback address, and
+    /// otherwise fails with [`InvalidInput`](io::ErrorKind::InvalidInput).
     pub fn listen(&self, at: SocketAddr) -> io::Result<Listening> {
         self.check_address(at)?;
         let has_tls = self.credentials.tls().is_some();
@@ -145,6 +153,7 @@ impl Api {
                 "the HTTP API at {at} is not encrypted: set `api_certificate`, or use a proxy that encrypts"
             );
         }
+
         let socket = TcpListener::bind(at)
             .map_err(|error| io::Error::new(error.kind(), format!("{at}: {error}")))?;
 
@@ -167,18 +176,19 @@ impl Api {
             .thread_stack_size(STACK_BYTES)
             .enable_all()
             .build()?;
-        if let Some(sessions) = &self.of_gateway {
+        if let Some(sessions) = &self.gateway_sessions {
             runtime.spawn(readiness::follow_members(Arc::clone(sessions)));
         }
         let listening = listener.start(socket, runtime)?;
+
         let scheme = if has_tls { "https" } else { "http" };
         info!("the HTTP API is at {scheme}://{}/v1", listening.address());
         Ok(listening)
     }
 }
 
-/// Keeps only the address of the client, because the routes must not see the path parameters of a router in
-/// which they are mounted.
+/// Removes all request extensions except the address of the client, because our routes must not see the path
+/// parameters of an outer router.
 fn without_outer_extensions(mut request: Request) -> Request {
     let outer = mem::take(request.extensions_mut());
     if let Some(&from) = outer.get::<ConnectInfo<SocketAddr>>() {
@@ -187,7 +197,8 @@ fn without_outer_extensions(mut request: Request) -> Request {
     request
 }
 
-/// Reloads on a thread of its own, because reading a file can block. The thread ends with the credentials.
+/// Starts a thread that reloads the credentials on request, because reading a file can block. The thread ends
+/// when the credentials are dropped.
 fn reload_in_background(credentials: &Arc<Credentials>) -> io::Result<()> {
     let credentials = Arc::downgrade(credentials);
     thread::Builder::new().name("credentials".into()).spawn(move || {
@@ -204,13 +215,14 @@ fn reload_in_background(credentials: &Arc<Credentials>) -> io::Result<()> {
 /// Connections must not use all descriptors, because a replica stops if it cannot open its next journal.
 fn connections_max() -> usize {
     let wanted = (DESCRIPTORS_RESERVED + CONNECTIONS_MAX) as u64;
-    let enough = |limit: Option<u64>| limit.map_or(wanted, |limit| limit.min(wanted));
+    let capped = |limit: Option<u64>| limit.map_or(wanted, |limit| limit.min(wanted));
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if enough(current) < wanted {
+    if capped(current) < wanted {
         // After a failure, the old limit applies.
-        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(enough(maximum)), maximum });
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(capped(maximum)), maximum });
     }
-    let limit = usize::try_from(enough(getrlimit(Resource::Nofile).current)).unwrap_or(usize::MAX);
+
+    let limit = usize::try_from(capped(getrlimit(Resource::Nofile).current)).unwrap_or(usize::MAX);
     let connections = limit.saturating_sub(DESCRIPTORS_RESERVED).max(limit / 4);
     if connections < CONNECTIONS_MAX {
         info!(

@@ -35,6 +35,7 @@ pub struct Replicas {
     pub replicas: Vec<Replica>,
 }
 
+/// One entry of [`Replicas`].
 #[derive(Serialize, Deserialize)]
 pub struct Replica {
     pub replica: u16,
@@ -42,7 +43,7 @@ pub struct Replica {
     pub has_session: bool,
 }
 
-/// The data of an event without a name.
+/// The data of an ordinary event of a watch, which has no `event:` line.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Notification<Op, Answer> {
     pub kind: NotificationKind,
@@ -79,6 +80,7 @@ impl PrefixEvent {
     }
 }
 
+/// One update in a [`Notification`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Update<Op> {
     pub id: RequestId,

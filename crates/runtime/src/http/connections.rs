@@ -1,7 +1,7 @@
 //! Limits the open connections of a server. `listener.rs` accepts and serves them.
 //!
-//! A connection is *anonymous* until it has sent a valid token, and counts for its address. Afterwards it
-//! counts only for its token, because all clients of a reverse proxy have the same address.
+//! A connection is *anonymous* until it has sent a valid token, and is charged to its address. Afterwards it
+//! is charged only to its token, because all clients of a reverse proxy have the same address.
 
 use crate::http::quota::{Permit, Quota};
 use chinwag_node::transport::machine;
@@ -17,7 +17,7 @@ use tracing::debug;
 /// The open connections of a server.
 pub struct Connections {
     anonymous_max: usize,
-    /// The oldest is first.
+    /// The anonymous connections, oldest first.
     anonymous: Mutex<VecDeque<Anonymous>>,
     authenticated: Quota,
 }
@@ -27,7 +27,7 @@ struct Anonymous {
     connection: Weak<Connection>,
 }
 
-/// The place of one connection, which is free again when this value is dropped.
+/// The slot of one open connection. Dropping this value frees the slot.
 pub struct Connection {
     all: Arc<Connections>,
     /// The name of the last token on this connection, with its permit.
@@ -68,7 +68,7 @@ impl Connections {
 }
 
 impl Connection {
-    /// Counts the connection for the token with this name. Returns false if that would exceed a limit.
+    /// Charges the connection to the token with this name. Returns false if that would exceed a limit.
     pub fn try_assign(&self, name: &str) -> bool {
         let mut owner = lock(&self.owner);
         if owner.as_ref().is_some_and(|(current, _)| current == name) {
@@ -87,7 +87,8 @@ impl Connection {
     }
 }
 
-/// Removes the oldest connection of the address that has more than half of all, or else the oldest of all.
+/// Removes the oldest connection. If one address holds more than half of them, it removes the oldest
+/// connection of that address.
 ///
 /// An address has no limit while there is room, because an honest client can open all connections of a burst
 /// before it sends the first token.
@@ -97,10 +98,11 @@ fn remove_oldest(anonymous: &mut VecDeque<Anonymous>) -> Option<Anonymous> {
         *counts.entry(one.address).or_default() += 1;
     }
 
-    let of_greedy = anonymous.iter().position(|one| counts[&one.address] > anonymous.len() / 2);
-    anonymous.remove(of_greedy.unwrap_or(0))
+    let greedy_index = anonymous.iter().position(|one| counts[&one.address] > anonymous.len() / 2);
+    anonymous.remove(greedy_index.unwrap_or(0))
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// Locks a mutex, even if another thread has panicked while holding it.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -64,15 +64,18 @@ impl Credentials {
         Ok(Self { settings: settings.clone(), tokens, tls, keys, reloaded: Arc::default() })
     }
 
-    /// Reads the files again if [`Settings::reload`] is set. A faulty file does not hold back the others.
+    /// Reloads the files if [`Settings::reload`] is set. If one is invalid, its old content stays in use, and
+    /// the others are still reloaded.
     pub fn reload_if_asked(&self) {
         if !self.settings.reload.swap(false, Ordering::Relaxed) {
             return;
         }
         self.reloaded.store(true, Ordering::Relaxed);
+
         let keys = self.keys.as_ref().map_or(Ok(()), KeyFile::reload);
         let tls = read_tls(&self.settings).map(|new| drop(self.tls.send_replace(new)));
         let tokens = read_tokens(&self.settings).map(|new| drop(self.tokens.send_replace(new)));
+
         if keys.is_ok() && tls.is_ok() && tokens.is_ok() {
             info!("the HTTP API has read its credentials again");
         }
@@ -103,7 +106,7 @@ impl Credentials {
         self.keys.clone()
     }
 
-    /// Completes when the token of a client is gone, or may no longer read the keys with this prefix.
+    /// Completes when the token of a client is removed, or loses the right to read one of these prefixes.
     pub fn revoked(
         &self,
         rights: Rights,
@@ -126,7 +129,7 @@ fn read_tokens(settings: &Settings) -> io::Result<Option<Arc<Tokens>>> {
 
 fn read_tls(settings: &Settings) -> io::Result<Option<TlsAcceptor>> {
     match (&settings.certificate, &settings.private_key) {
-        (Some(certificate), Some(key)) => tls(certificate, key).map(Some),
+        (Some(certificate), Some(key)) => tls_acceptor(certificate, key).map(Some),
         (None, None) => Ok(None),
         _ => Err(invalid("api_certificate and api_private_key: set both, or neither")),
     }
@@ -137,7 +140,7 @@ fn invalid(reason: impl Into<String>) -> io::Error {
 }
 
 #[expect(deprecated, reason = "the other provider needs more tools than a compiler for C")]
-fn tls(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
+fn tls_acceptor(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
     let unreadable = |path: &Path, error: pem::Error| {
         let reason = match error {
             pem::Error::Io(_) | pem::Error::NoItemsFound => error.to_string(),
@@ -146,12 +149,14 @@ fn tls(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
         };
         invalid(format!("{}: {reason}", secret_file_name(path)))
     };
+
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
     let chain: Vec<_> = chain.map_err(|error| unreadable(certificate, error))?;
     if chain.is_empty() {
         return Err(invalid(format!("{}: the file has no PEM certificate", certificate.display())));
     }
     let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
+
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private));

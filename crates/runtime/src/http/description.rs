@@ -16,19 +16,19 @@ use chinwag_services::Store;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-/// The beginnings of the paths that only the store has.
+/// The prefixes of the paths that only the store has.
 const STORE_PATHS: [&str; 2] = ["/v1/kv", "/v1/elements"];
 
-/// Stands for the operation of the service in a body. The schema of the service replaces its own.
+/// A placeholder for the operation in a body. The service's real schema replaces the placeholder's.
 #[derive(Deserialize)]
 struct Operation {}
 
-/// Stands for the answer of the service, as [`Operation`] does for the operation.
+/// A placeholder for the answer in a body, like [`Operation`].
 #[derive(Deserialize)]
 struct Answer {}
 
-/// Returns the description of the API for a service.
-pub fn of(service: &ServiceTable) -> String {
+/// Returns the OpenAPI document for a service, as JSON.
+pub fn openapi(service: &ServiceTable) -> String {
     let mut api: Value = DESCRIPTION.parse().expect("the description is JSON");
     for (path, part) in [("/v1/update", "operation"), ("/v1/query", "query")] {
         let lines = Schema::request_lines(service, part).join("\n");
@@ -36,6 +36,7 @@ pub fn of(service: &ServiceTable) -> String {
             format!("The service {} has:\n```\n{lines}\n```", service.name()).into();
     }
     api["components"]["parameters"]["version"]["example"] = versions::name(service).into();
+
     let JsonSchemas { operation, query, answer, components } = (service.json_schemas)();
     let mut schemas = components;
     schemas.extend(body_schemas::<Answered<Answer>>());
@@ -47,6 +48,7 @@ pub fn of(service: &ServiceTable) -> String {
     for (name, schema) in [("Operation", operation), ("Query", query), ("Answer", answer)] {
         schemas.insert(name.into(), schema);
     }
+
     if service.is::<Store>() {
         add_store_schemas(&mut schemas);
         add_examples(&mut api);
@@ -54,6 +56,7 @@ pub fn of(service: &ServiceTable) -> String {
         let paths = api["paths"].as_object_mut().expect("it has paths");
         paths.retain(|path, _| !STORE_PATHS.iter().any(|start| path.starts_with(start)));
     }
+
     let mut schemas = Value::Object(schemas);
     add_descriptions(&api["components"]["schemas"], &mut schemas);
     api["components"]["schemas"] = schemas;
@@ -62,6 +65,7 @@ pub fn of(service: &ServiceTable) -> String {
 
 fn add_store_schemas(schemas: &mut Map<String, Value>) {
     schemas.extend(body_schemas::<PrefixEvent>());
+
     // Each path that reads keys responds with one variant of the answer.
     let answer = schemas.get("service.StoreAnswer").cloned().unwrap_or_default();
     for name in ["Elements", "Entries", "Values"] {
@@ -93,6 +97,7 @@ fn add_examples(api: &mut Value) {
         "read": { "value": { "read": ["door", "lock"] } },
         "scan": { "value": { "scan": { "prefix": "doors/", "limit": 10 } } },
     });
+
     for (path, examples) in [("/v1/update", updates), ("/v1/query", queries)] {
         api["paths"][path]["post"]["requestBody"]["content"]["application/json"]["examples"] =
             examples;

@@ -1,4 +1,4 @@
-//! Updates that are safe to repeat, at any replica.
+//! The headers that make it safe to retry an update, at any replica.
 
 use crate::http::{listener::LocalAddress, problem::Problem};
 use axum::{
@@ -13,16 +13,16 @@ use chinwag_node::{
 };
 use std::net::SocketAddr;
 
-/// The header that identifies an update, so that its repetition has no effect.
+/// The header that identifies an update, so that a retry does not apply it twice.
 pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// The header with the milliseconds since the response from which the client has its token.
+/// The header with the time since the client received its session token, in milliseconds.
 const TOKEN_AGE: HeaderName = HeaderName::from_static("chinwag-token-age");
 
-/// The header that asks for a check. It names both ends of the client's connection.
+/// The header that asks for a checked write. Its value names both ends of the client's connection.
 const CHECKED: HeaderName = HeaderName::from_static("chinwag-checked");
 
-/// The headers by which proxies show themselves.
+/// The headers that reveal a proxy.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto"];
 
 /// Returns the key of an update, if the request has one. `source` is the JSON from which `op` was read.
@@ -58,8 +58,9 @@ pub fn token_reuse(headers: &HeaderMap) -> Result<Option<TokenReuse>, Problem> {
 
 /// Returns whether a checked update has arrived on the connection that its client has named.
 ///
-/// A proxy can repeat a request by itself. If one replica recorded a copy and another one refused the next,
-/// the client would send a new update, and both would take effect. So no copy from a proxy is ever recorded.
+/// A proxy can retry a request by itself. If one replica recorded the first attempt and another refused the
+/// retry, the client would send a new update, and both would take effect. So a checked update that has passed
+/// through a proxy is never recorded.
 pub fn is_direct(head: &Parts) -> bool {
     let Parts { headers, extensions, .. } = head;
     let (Some(&ConnectInfo(client)), Some(&LocalAddress(server))) =
@@ -67,11 +68,12 @@ pub fn is_direct(head: &Parts) -> bool {
     else {
         return false;
     };
+
     let named = headers.get(CHECKED).and_then(|value| value.to_str().ok()?.split_once(' '));
     let is_same =
         named.is_some_and(|(from, to)| from.parse() == Ok(client) && to.parse() == Ok(server));
 
-    // A transparent proxy keeps the addresses.
+    // A transparent proxy preserves the addresses, so look for its headers too.
     is_same && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 

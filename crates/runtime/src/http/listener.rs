@@ -44,10 +44,15 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The encrypted bytes that a connection buffers for sending: one TLS record.
 const TLS_BUFFER_BYTES: usize = 16 << 10;
 
-/// The pause after an error of the listening socket, for example because all file descriptors are in use.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+/// The unsent bytes that the kernel buffers for a connection. By default, it would buffer megabytes for each
+/// client that does not read.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
 
-/// How long a stop waits for the requests in progress.
+/// The pause after an error of the listening socket, for example because all file descriptors are in use.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
+
+/// How long a shutdown waits for the requests in progress.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A service that answers the requests of a server.
@@ -60,12 +65,12 @@ pub(super) struct Listener {
     pub http: http1::Builder,
     /// Maximum number of connections that have not sent a valid token.
     pub anonymous_max: usize,
-    /// Maximum number of the other connections.
+    /// Maximum number of connections that have sent a valid token.
     pub authenticated_max: usize,
-    /// How long a client can accept no bytes of a response. Then Linux ends the connection.
+    /// How long a client can stop reading a response before its connection is closed. Works only on Linux.
     pub send_timeout: Duration,
-    /// How long the server reads after its last response. To close a socket with unread data resets the
-    /// connection, and the client can then lose the response.
+    /// How long the server keeps reading after its last response. Closing a socket with unread data resets
+    /// the connection, and the client could then lose the response.
     pub linger: Duration,
     /// The source of the certificate, for a server that can use TLS.
     pub credentials: Option<Arc<Credentials>>,
@@ -85,13 +90,14 @@ pub struct Listening {
     closing_since: Option<Instant>,
 }
 
-/// Tells the port or a connection that the server closes. [`Listening::drain`] waits for all clones.
+/// The shutdown signal for the accept loop and the connections. [`Listening::drain`] reports when all clones
+/// have been dropped.
 #[derive(Clone)]
 struct Closing(watch::Receiver<bool>);
 
 impl Closing {
     async fn wait(mut self) {
-        // After an error, the server has been dropped.
+        // An error means that the server has been dropped, which also counts as a shutdown.
         let _ = self.0.wait_for(|is_closing| *is_closing).await;
     }
 }
@@ -102,8 +108,10 @@ impl Listening {
         self.address
     }
 
-    /// Closes the port, the idle connections and the watches, and each other connection after its response.
-    /// Returns whether all have ended, or have had 3 s since the first call.
+    /// Begins a graceful shutdown, without blocking. The port, the idle connections and the watches close at
+    /// once, and every other connection closes after its response.
+    ///
+    /// Returns true once all connections have ended, or 3 s after the first call.
     pub fn drain(&mut self) -> bool {
         self.closing.send_replace(true);
         let since = self.closing_since.get_or_insert_with(Instant::now);
@@ -121,7 +129,7 @@ impl Drop for Listening {
         if let Some((stop, thread)) = self.running.take() {
             self.drain();
             drop(stop);
-            // The thread has already reported a panic.
+            // If the thread has panicked, it has already reported that itself.
             let _ = thread.join();
         }
     }
@@ -136,8 +144,9 @@ impl Listener {
             let _inside = runtime.enter();
             TcpListener::from_std(socket)?
         };
-        // Without `writev`, hyper would copy each response into a buffer that has no permit.
+        // Without `writev`, hyper would copy each response into a buffer that no memory quota covers.
         self.http.timer(TokioTimer::new()).writev(true);
+
         let (stop, stopped) = oneshot::channel();
         let (closing, receiver) = watch::channel(false);
         let thread = thread::Builder::new().name("http".into()).spawn(move || {
@@ -149,19 +158,20 @@ impl Listener {
             });
             runtime.shutdown_background();
         })?;
+
         Ok(Listening { address, running: Some((stop, thread)), closing, closing_since: None })
     }
 
     async fn accept(self: Arc<Self>, socket: TcpListener, closing: Closing) {
         let connections = Connections::new(self.anonymous_max, self.authenticated_max);
-        // One more, for the connection that displaces another one.
+        // The extra descriptor lets us accept the connection that evicts another one.
         let descriptors = Arc::new(Semaphore::new(self.anonymous_max + self.authenticated_max + 1));
 
         loop {
             let descriptor =
                 Arc::clone(&descriptors).acquire_owned().await.expect("it is never closed");
             let Ok((stream, from)) = socket.accept().await else {
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
 
@@ -176,7 +186,8 @@ impl Listener {
                 .await;
                 drop(descriptor);
             });
-            // Otherwise a burst of connections could close one whose request has arrived but was not read.
+            // Let the task run. A burst of connections could otherwise evict one whose request has arrived
+            // but has not been read yet.
             task::yield_now().await;
         }
     }
@@ -196,8 +207,7 @@ impl Listener {
         {
             let options = socket2::SockRef::from(&socket);
             let _ = options.set_tcp_user_timeout(Some(self.send_timeout));
-            // Otherwise, the kernel buffers megabytes for each client that does not read.
-            let _ = options.set_tcp_notsent_lowat(32 << 10);
+            let _ = options.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         }
 
         let tls = self.credentials.as_ref().and_then(|credentials| credentials.tls());
@@ -218,7 +228,8 @@ impl Listener {
         }
     }
 
-    /// Returns whether the connection has ended with a response, which the client may not have read yet.
+    /// Serves the requests of one connection. Returns whether it has ended with a response, which the client
+    /// may not have read yet.
     async fn serve_requests(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -235,6 +246,7 @@ impl Listener {
                 .oneshot(request.map(Body::new))
                 .map_ok(|response| response.map(|body| end_stream_at_close(body, &closing)))
         });
+
         let mut serving = pin!(self.http.serve_connection(TokioIo::new(stream), service));
         let result = match select(serving.as_mut(), pin!(closing.clone().wait())).await {
             Either::Left((result, _)) => result,

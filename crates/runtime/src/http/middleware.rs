@@ -5,7 +5,7 @@ use crate::http::{
     access::Rights,
     connections::Connection,
     listener::HttpService,
-    problem::Problem,
+    problem::{ErrorCode, Problem, is_debug_enabled},
     readiness, seen,
     sessions::{Api, Sessions},
     store, strict,
@@ -35,17 +35,19 @@ use tower_http::{
     limit::RequestBodyLimitLayer,
     timeout::RequestBodyDeadlineLayer,
 };
+use tracing::debug;
 
 /// How long a client can take to send the body of a request.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A body or an event up to this size needs no permit, in bytes. So short requests work while long ones wait.
+/// The largest body or event that does not count against a memory quota, in bytes. This lets small requests
+/// proceed while large ones wait for memory.
 pub const BODY_BYTES_FREE: usize = 4 << 10;
 
-/// The memory for each byte in the body of a request: the body, the operation, and its encoding.
+/// How many copies of a request body are in memory at once: the body, the operation, and its encoding.
 const BODY_COPIES: usize = 3;
 
-/// How long a browser may remember a preflight.
+/// How long a browser may cache the result of a CORS preflight request.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 
 /// Wraps the routes in all layers. A request passes them from top to bottom.
@@ -66,9 +68,10 @@ pub fn wrap(routes: Router, api: &Arc<Sessions>) -> HttpService {
 async fn finish_response(State(api): Api, request: Request, next: Next) -> Response {
     let began = Instant::now();
     let (method, route) = labels(&request);
-    // The certificate says nothing about the server of a program that has mounted the router.
-    let is_own = request.extensions().get::<Arc<Connection>>().is_some();
-    let is_secure = is_own && api.credentials().tls().is_some() || seen::was_encrypted(&request);
+    // Our certificate implies TLS only on our own listener, not in a program that has mounted the router.
+    let is_own_listener = request.extensions().get::<Arc<Connection>>().is_some();
+    let is_secure =
+        is_own_listener && api.credentials().tls().is_some() || seen::was_encrypted(&request);
     let cookies = seen::cookies_in_use(request.headers());
 
     let mut response = next.run(request).await;
@@ -98,25 +101,48 @@ fn cors(origins: &[Origin]) -> Option<CorsLayer> {
     let layer = CorsLayer::new()
         .allow_origin(AllowOrigin::list(origins))
         .allow_methods([Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE])
-        // All headers pass here, because the route refuses a wrong one with a message that the page can read.
+        // Allow all headers, so that the route can refuse a wrong one with an error that the page can read.
         .allow_headers(AllowHeaders::mirror_request())
         .expose_headers([seen::SESSION, SERVICE_VERSION, context, ETAG, RETRY_AFTER])
         .max_age(PREFLIGHT_MAX_AGE);
     Some(layer)
 }
 
-/// Authenticates a request, and counts its connection, its body and its response for its token.
-async fn admit(State(api): Api, mut request: Request, next: Next) -> Result<Response, Problem> {
+/// Authenticates a request. If that succeeds, it applies the quotas of the access token and logs the result.
+async fn admit(State(api): Api, mut request: Request, next: Next) -> Response {
     let from = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
     let credentials = api.credentials();
-    let rights =
-        Rights::of(request.headers(), credentials.tokens().as_deref(), credentials.origins(), from);
+    let rights = Rights::authenticate(
+        request.headers(),
+        credentials.tokens().as_deref(),
+        credentials.origins(),
+        from,
+    );
     request.extensions_mut().insert(rights.clone());
 
-    // It is the route that refuses a client without rights, because some pages need none.
-    let Ok(rights) = rights else { return Ok(next.run(request).await) };
-    let name = rights.owner();
+    // Some pages need no token, so refusing an unauthenticated client is left to the route.
+    let Ok(rights) = rights else { return next.run(request).await };
+    let token_name = rights.owner();
 
+    let log_labels = is_debug_enabled().then(|| labels(&request));
+    let response = run_within_quotas(&api, token_name, request, next).await.into_response();
+
+    if let Some((method, route)) = log_labels {
+        // The path and the error message stay out of the log, because they can contain keys and tokens.
+        let status = response.status().as_u16();
+        let code = response.extensions().get::<ErrorCode>().map(|code| &*code.0);
+        debug!(method, route, status, code, token_name, "answered an HTTP request");
+    }
+    response
+}
+
+/// Runs a request, and charges its connection, body and response to the access token with this name.
+async fn run_within_quotas(
+    api: &Sessions,
+    name: &str,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
     if let Some(connection) = request.extensions().get::<Arc<Connection>>()
         && !connection.try_assign(name)
     {
@@ -135,12 +161,12 @@ async fn admit(State(api): Api, mut request: Request, next: Next) -> Result<Resp
 
     let response = next.run(request).await;
     drop(permit);
-    count_response(&api, name, response).await
+    charge_response(api, name, response).await
 }
 
-/// Refuses a long response without room, because it would hold its memory while it waits. Watches
-/// count each of their events.
-async fn count_response(
+/// Charges a large response to the memory quota. If the quota is exhausted, it fails at once, because a
+/// waiting response would still occupy its memory. A watch charges each of its events instead.
+async fn charge_response(
     api: &Sessions,
     name: &str,
     response: Response,
@@ -155,14 +181,14 @@ async fn count_response(
         Some(permit) => Ok(Response::from_parts(head, Body::from(permit.attach(bytes)))),
         None => {
             let mut problem = Problem::overloaded(name, "unread responses");
-            // The outcome of an ordered update can be long.
+            // The response may be the large outcome of an ordered update, which has already taken effect.
             problem.may_take_effect = head.extensions.get::<RequestId>().is_some();
             Err(problem)
         }
     }
 }
 
-/// Replaces the plain text with which the limit for bodies refuses a request by an error in JSON.
+/// Replaces the plain-text error of [`RequestBodyLimitLayer`] with our JSON error.
 fn explain_body_limit(response: impl IntoResponse, bytes_max: usize) -> Response {
     let response = response.into_response();
     if response.status() == StatusCode::PAYLOAD_TOO_LARGE
@@ -173,11 +199,12 @@ fn explain_body_limit(response: impl IntoResponse, bytes_max: usize) -> Response
     response
 }
 
-/// Returns the method and the route for the metrics. They contain no text of the client, and so no key.
+/// Returns the method and the route template for metrics and logs. Both are constants, so they reveal no key.
 fn labels(request: &Request) -> (&'static str, &'static str) {
     let methods = ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS"];
     let method = methods.into_iter().find(|method| request.method() == *method);
     let path = request.uri().path();
-    let route = strict::route_of(path).or((path == readiness::PATH).then_some(readiness::PATH));
+    let route =
+        strict::route_template(path).or((path == readiness::PATH).then_some(readiness::PATH));
     (method.unwrap_or("other"), route.unwrap_or("other"))
 }

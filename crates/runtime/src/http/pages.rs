@@ -43,7 +43,8 @@ pub const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long a client can take for the head of its request, for the body, and for each part of the response.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A page can load only files of the same server, nothing inline, and nothing in a frame.
+/// The content security policy: a page loads only files of its own server, has no inline scripts or styles,
+/// and cannot be framed.
 pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                           img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -56,7 +57,7 @@ pub struct Request {
 
 /// Serves the metrics and health pages of a replica at this address.
 pub fn serve_monitoring(pages: Pages, address: SocketAddr) -> io::Result<Listening> {
-    // These pages never block, so they are served even if the system allows no further thread.
+    // These pages never block, so they need no worker thread and work even if none can be spawned.
     start(net::listen(address)?, move |request| {
         future::ready(match (request.page(), request.refuse_remote()) {
             (Err(refusal), _) | (Ok("/state"), Some(refusal)) => refusal,
@@ -123,7 +124,7 @@ impl Request {
         if self.method() == "GET" { Ok(self.path()) } else { Err(refusal()) }
     }
 
-    /// The value of a header that the request has exactly once.
+    /// Returns the value of a header, or `None` if it is missing, repeated or not ASCII.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut found = self.head.headers.get_all(name).iter();
         let first = found.next()?;
@@ -139,11 +140,13 @@ impl Request {
         let ConnectInfo::<SocketAddr>(from) =
             self.head.extensions.get().expect("the listener adds it");
         let LocalAddress(to) = self.head.extensions.get().expect("the listener adds it");
+
         let ours = [to.to_string(), format!("localhost:{}", to.port())];
         let is_ours = self.header("host").is_some_and(|host| ours.iter().any(|ours| ours == host));
-        let is_near = from.ip().is_loopback() && to.ip().is_loopback();
+        let is_loopback = from.ip().is_loopback() && to.ip().is_loopback();
+
         let reason = "only for this machine, as its loopback address or localhost, with the port";
-        (!is_ours || !is_near).then(|| Response::text(403, reason))
+        (!is_ours || !is_loopback).then(|| Response::text(403, reason))
     }
 }
 
@@ -163,11 +166,13 @@ fn start<F: Future<Output = Response> + Send + 'static>(
             Err(_) => Response::text(408, "the body did not arrive in time"),
         })
     };
+
     let mut http = http1::Builder::new();
     http.keep_alive(false).half_close(true).title_case_headers(true).auto_date_header(false);
     http.header_read_timeout(TRANSFER_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX);
+
     let listener = Listener {
         service: HttpService::new(Router::new().fallback(handler)),
         http,
@@ -180,6 +185,7 @@ fn start<F: Future<Output = Response> + Send + 'static>(
     listener.start(socket, runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
+/// Converts a page into an HTTP response, with the security and cache headers that all pages share.
 pub(super) fn with_headers(Response { status, kind, body }: Response) -> axum::response::Response {
     let headers = [
         ("content-type", kind),
@@ -188,6 +194,7 @@ pub(super) fn with_headers(Response { status, kind, body }: Response) -> axum::r
         ("referrer-policy", "no-referrer"),
         ("cache-control", "no-store"),
     ];
+
     let status = StatusCode::from_u16(status).expect("pages use standard codes");
     let mut response = (status, headers, body).into_response();
     if status == StatusCode::METHOD_NOT_ALLOWED {

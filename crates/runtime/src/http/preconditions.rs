@@ -23,15 +23,16 @@ pub struct Preconditions {
 #[derive(Debug, PartialEq)]
 enum Versions {
     Any,
-    /// Without the tags that are no versions, because they match nothing.
+    /// The listed versions. Tags that are not valid versions are left out, because they match nothing.
     Listed(Vec<Version>),
 }
 
 impl Preconditions {
-    pub fn of(headers: &HeaderMap) -> Result<Self, Problem> {
+    /// Parses both headers. Fails with status 400 if one is malformed.
+    pub fn from_headers(headers: &HeaderMap) -> Result<Self, Problem> {
         Ok(Self {
-            if_match: Versions::of(headers, &IF_MATCH)?,
-            if_none_match: Versions::of(headers, &IF_NONE_MATCH)?,
+            if_match: Versions::from_headers(headers, &IF_MATCH)?,
+            if_none_match: Versions::from_headers(headers, &IF_NONE_MATCH)?,
         })
     }
 
@@ -46,6 +47,7 @@ impl Preconditions {
             Versions::Any => Condition::Absent(key()),
             Versions::Listed(any_of) => Condition::NotVersion { key: key(), any_of },
         });
+
         let conditions: Vec<_> = required.into_iter().chain(excluded).collect();
         if conditions.is_empty() {
             change
@@ -54,11 +56,13 @@ impl Preconditions {
         }
     }
 
-    /// Returns the response that takes the place of a value with this version, if a condition fails.
+    /// Tests the conditions of a read against this version. If one fails, returns the response with status
+    /// 412 or 304 to send instead of the value.
     pub fn instead_of_read(&self, version: Version) -> Option<Response> {
         if self.if_match.as_ref().is_some_and(|versions| !versions.contains(version)) {
             return Some(failed().into_response());
         }
+
         let is_known =
             self.if_none_match.as_ref().is_some_and(|versions| versions.contains(version));
         is_known.then(|| StatusCode::NOT_MODIFIED.into_response())
@@ -66,7 +70,7 @@ impl Preconditions {
 }
 
 /// Returns whether a request has conditions in its headers.
-pub fn are_in(headers: &HeaderMap) -> bool {
+pub fn has_preconditions(headers: &HeaderMap) -> bool {
     headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH)
 }
 
@@ -83,10 +87,11 @@ pub fn tag(version: Version) -> HeaderValue {
 }
 
 impl Versions {
-    fn of(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Problem> {
+    fn from_headers(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Problem> {
         if !headers.contains_key(name) {
             return Ok(None);
         }
+
         let lines =
             headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
         let text = lines.collect::<Vec<_>>().join(",");
@@ -97,11 +102,13 @@ impl Versions {
         })
     }
 
-    /// An empty list is refused, because an unset variable in a script must not turn a condition off.
+    /// Parses `*` or a list of entity tags. An empty list is invalid, because an unset variable in a script
+    /// must not turn a condition off.
     fn parse(text: &str, name: &HeaderName) -> Option<Self> {
         if text.trim() == "*" {
             return Some(Self::Any);
         }
+
         let separators = [',', ' ', '\t'];
         let mut rest = text.trim_start_matches(separators);
         let mut versions = Vec::new();
@@ -112,6 +119,7 @@ impl Versions {
             if weak.is_none() || name == IF_NONE_MATCH {
                 versions.extend(tag.parse::<Version>());
             }
+
             rest = after.trim_start_matches(separators);
             if rest.is_empty() {
                 return Some(Self::Listed(versions));

@@ -1,4 +1,4 @@
-//! Errors as clients of the API get them.
+//! The errors of the HTTP API, with their status codes and their JSON bodies.
 
 use axum::{
     http::{
@@ -12,7 +12,7 @@ use chinwag_proto::Refusal;
 use chinwag_reflect::json;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use tracing::debug;
+use tracing::{debug, level_filters::LevelFilter};
 
 /// How long a client should wait after the error `overloaded`, in seconds.
 const RETRY_AFTER_S: u16 = 1;
@@ -32,8 +32,12 @@ pub struct Problem {
     pub(super) may_take_effect: bool,
 }
 
+/// The response extension that passes the code of a [`Problem`] to the request log.
+#[derive(Clone)]
+pub struct ErrorCode(pub Cow<'static, str>);
+
 impl Problem {
-    /// An error of a request that has no effect.
+    /// Creates the error for a request that has had no effect.
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
         Self {
             status: status.as_u16(),
@@ -48,8 +52,8 @@ impl Problem {
         Self::new(StatusCode::GONE, "session_lost", message)
     }
 
-    /// Returns the error for a token whose updates this server cannot get. Another server may have them, so
-    /// only the client can give its session up.
+    /// Returns the error for a session token whose dependencies this server cannot get. Another server may
+    /// have them, so only the client can decide to abandon the session.
     fn unreachable(may_take_effect: bool) -> Self {
         let reason = "the session has seen updates that this server cannot get, because their replica is \
                       down or cut off. Try another server, wait, or begin a new session without the token";
@@ -67,7 +71,7 @@ impl Problem {
         self.code == DEPENDENCY_UNREACHABLE
     }
 
-    /// Logs and returns the error for a token that has met a limit, such as that of "open connections".
+    /// Logs and returns the error for an exhausted quota. `what` names the resource: "open connections".
     pub fn overloaded(token_name: &str, what: &str) -> Self {
         debug!("refusing an HTTP request of the token {token_name:?}: too many {what}");
         let reason = format!("this token or the whole server has too many {what}. Try again later");
@@ -144,12 +148,13 @@ impl From<ClientError> for Problem {
             ClientError::OutcomeUnknown { refused: Some(reason), .. } if reason.ends_session() => {
                 (StatusCode::GONE, "session_lost")
             }
-            // Clients repeat a request after `outcome_unknown`, and each repetition would panic again.
+            // Clients retry after `outcome_unknown`, and the service would panic again on each retry.
             ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. } => {
                 (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")
             }
             ClientError::OutcomeUnknown { .. } => (StatusCode::GATEWAY_TIMEOUT, "outcome_unknown"),
         };
+
         let may_take_effect = !error.had_no_effect();
         Self { may_take_effect, ..Self::new(status, code, error.to_string()) }
     }
@@ -182,10 +187,20 @@ impl IntoResponse for Problem {
         if self.code == "overloaded" {
             response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_S.into());
         }
+        // An extension costs an allocation, so it is added only if the log can use it.
+        if is_debug_enabled() {
+            response.extensions_mut().insert(ErrorCode(self.code));
+        }
         response
     }
 }
 
+/// Returns whether any target logs at the debug level. The check costs one atomic load.
+pub fn is_debug_enabled() -> bool {
+    LevelFilter::current() >= LevelFilter::DEBUG
+}
+
+/// Returns the error for a key-value request to a service other than the store.
 pub fn no_store(service: &ServiceTable) -> Problem {
     let reason =
         format!("the service {} has no keys: use /v1/update and /v1/query", service.name());

@@ -14,11 +14,11 @@ use tokio::{
     time::timeout,
 };
 
-/// A resource, such as memory, of which one token can hold three quarters.
+/// A limit on a resource, such as memory. One access token can hold at most three quarters of the total.
 pub struct Quota {
     total: Arc<Semaphore>,
     token_max: usize,
-    /// The keys are names from the token file, so clients cannot add any.
+    /// The share of each token. The map is bounded, because its keys are names from the token file.
     tokens: Mutex<BTreeMap<String, Arc<Semaphore>>>,
 }
 
@@ -42,7 +42,7 @@ impl Quota {
         let amount = u32::try_from(amount).ok()?;
 
         let acquire = async {
-            // In this order, the excess requests of one token never queue in front of other tokens.
+            // Take the token's share first, so that its excess requests never queue ahead of other tokens.
             let token = self.semaphore(name).acquire_many_owned(amount).await.ok()?;
             let total = Arc::clone(&self.total).acquire_many_owned(amount).await.ok()?;
             Some(Permit { total, _token: token })
@@ -71,7 +71,7 @@ impl Permit {
         self.total.num_permits()
     }
 
-    /// Returns the same bytes, which keep this permit until they are sent or dropped.
+    /// Ties this permit to the bytes, so that it is released when they have been sent or dropped.
     pub fn attach(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(CountedBytes { bytes, _permit: self })
     }

@@ -17,39 +17,32 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How long a gateway waits for the first replica.
+/// How long a probe of a gateway waits for any replica to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a gateway repeats its last result, so that requests without a token cannot load the cluster.
+/// How long a gateway caches the result of a probe, so that unauthenticated requests cannot load the cluster.
 const RESULT_KEPT_FOR: Duration = Duration::from_secs(1);
 
-/// How often a gateway asks the cluster by itself.
+/// How often a gateway probes the cluster in the background.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The path of the page.
 pub const PATH: &str = "/readyz";
 
-/// Returns the route. With the pages of a replica it reports that replica, and otherwise the cluster.
+/// Returns the route for `/readyz`. With `pages`, it reports the readiness of the local replica. Without
+/// them, it reports whether the gateway reaches any replica.
 pub fn route(sessions: Arc<Sessions>, pages: Option<Pages>) -> Router {
     let probe = Arc::new(Mutex::new(Probe { sessions, connection: None, last: None }));
     let respond = move || async move {
         with_headers(match pages {
-            Some(pages) => of_replica(&pages),
-            None => {
-                // In a task, so that a client that gives up early does not discard the result.
-                let is_ready = tokio::spawn(async move { probe.lock().await.is_ready().await });
-                if is_ready.await.unwrap_or(false) {
-                    Response::text(200, "ready")
-                } else {
-                    Response::text(503, "no replica answers")
-                }
-            }
+            Some(pages) => replica_readiness(&pages),
+            None => gateway_readiness(probe).await,
         })
     };
     Router::new().route(PATH, get(respond))
 }
 
-/// Keeps asking the cluster, so that a gateway without requests knows new members before the old ones leave.
+/// Probes the cluster forever, so that an idle gateway learns of new members before the old ones leave.
 pub async fn follow_members(sessions: Arc<Sessions>) {
     let mut probe = Probe { sessions, connection: None, last: None };
     loop {
@@ -58,16 +51,28 @@ pub async fn follow_members(sessions: Arc<Sessions>) {
     }
 }
 
-fn of_replica(pages: &Pages) -> Response {
+/// Returns only the first line of the replica's page, because the other lines name its peers.
+fn replica_readiness(pages: &Pages) -> Response {
     let page = pages.get(PATH);
     Response::text(page.status, page.body.lines().next().unwrap_or_default())
+}
+
+async fn gateway_readiness(probe: Arc<Mutex<Probe>>) -> Response {
+    // The probe runs in its own task, so that its result is cached even if the client disconnects.
+    let is_ready = tokio::spawn(async move { probe.lock().await.is_ready().await });
+    if is_ready.await.unwrap_or(false) {
+        Response::text(200, "ready")
+    } else {
+        Response::text(503, "no replica answers")
+    }
 }
 
 /// Finds out whether a gateway reaches a replica.
 struct Probe {
     sessions: Arc<Sessions>,
-    /// Outside the pool, so that a busy gateway stays ready.
+    /// A connection outside the pool, so that a gateway stays ready when all of its sessions are busy.
     connection: Option<AsyncConnection>,
+    /// The time and the result of the last probe.
     last: Option<(Instant, bool)>,
 }
 
@@ -76,19 +81,22 @@ impl Probe {
         if let Some((_, is_ready)) = self.last.filter(|(at, _)| at.elapsed() < RESULT_KEPT_FOR) {
             return is_ready;
         }
+
         let is_ready = matches!(timeout(PROBE_TIMEOUT, self.ask()).await, Ok(Some(())));
         self.last = Some((Instant::now(), is_ready));
         is_ready
     }
 
-    /// Keeps the connection only after a success, because a new one knows the newest members.
+    /// Sends one probe. A failure drops the connection, so that the next one starts with the newest members.
     async fn ask(&mut self) -> Option<()> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.sessions.connect().await.ok()?,
         };
+
         connection.restart();
         connection.catch_up(None, Scope::Nearest).await.ok()?;
+
         self.sessions.exchange_group(&connection);
         self.connection = Some(connection);
         Some(())

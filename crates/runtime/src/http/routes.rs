@@ -1,13 +1,14 @@
-//! The requests of the API. `openapi.json` describes them, and `store.rs` has those for keys.
+//! The router, and the handlers that work with any service. `store.rs` has the key-value handlers, and
+//! `openapi.json` describes all routes.
 
 use crate::http::{
     access::Rights,
     bodies::{Answered, Empty, Recorded, Replica, Replicas},
     data_page, description, idempotency,
     middleware::BODY_TIMEOUT,
-    preconditions,
+    preconditions::{self, has_preconditions},
     problem::Problem,
-    seen::Seen,
+    seen::SessionTokens,
     sessions::{Api, Session, Sessions},
     store, strict,
     versions::{self, ClientVersion, SERVICE_VERSION},
@@ -44,22 +45,15 @@ use tower_http::timeout::TimeoutError;
 /// How long the server waits for the status of the replicas.
 pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The header of queries that reflect every ordered update that was acknowledged before.
+/// The header with which a query asks to see every ordered update that was acknowledged before it.
 const FRESH: &str = "Chinwag-Fresh";
 
 pub type Result<T = Response> = std::result::Result<T, Problem>;
 
 /// Returns the router with all paths of the API.
 pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> Router {
-    let unknown = |_: Rights| async {
-        Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
-    };
-    let method = |_: Rights| async {
-        let reason = "this path has no such method: see /v1/openapi.json";
-        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", reason)
-    };
     let service = sessions.service();
-    let described = Arc::new(LazyLock::new(move || Bytes::from(description::of(service))));
+    let openapi = Arc::new(LazyLock::new(move || Bytes::from(description::openapi(service))));
 
     let with_data = Router::new()
         .route("/v1/update", post(update))
@@ -74,17 +68,26 @@ pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> 
         .route("/v1/replicas", get(replicas))
         .route(
             "/v1/openapi.json",
-            get(|_: Rights| async move { document("application/json", (**described).clone()) }),
+            get(|_: Rights| async move { document("application/json", (**openapi).clone()) }),
         )
         .route_layer(from_fn(strict::refuse_unknown_input));
     let page = data_page::files().route_layer(from_fn(strict::refuse_unknown_input));
 
     with_data
         .merge(without_data)
-        .fallback(unknown)
-        .method_not_allowed_fallback(method)
+        .fallback(unknown_path)
+        .method_not_allowed_fallback(unknown_method)
         .with_state(sessions)
         .merge(page)
+}
+
+async fn unknown_path(_: Rights) -> Problem {
+    Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
+}
+
+async fn unknown_method(_: Rights) -> Problem {
+    let reason = "this path has no such method: see /v1/openapi.json";
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", reason)
 }
 
 /// Passes a valid request to its route with its [`ClientVersion`]. One layer makes both checks, because axum
@@ -95,7 +98,7 @@ async fn check_input_and_version(
     next: Next,
 ) -> Result {
     strict::check(&mut request).await?;
-    let version = ClientVersion::of(service, &request)?;
+    let version = ClientVersion::from_request(service, &request)?;
     let header = versions::header(version.table());
     request.extensions_mut().insert(version);
 
@@ -108,6 +111,7 @@ fn document(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
     ([(CONTENT_TYPE, kind)], text)
 }
 
+/// Handles `POST /v1/update`.
 async fn update(
     State(api): Api,
     rights: Rights,
@@ -115,11 +119,12 @@ async fn update(
     request: Request,
 ) -> Result {
     let (head, body) = request.into_parts();
-    let text = content(body, api.body_bytes_max()).await?;
+    let text = read_body(body, api.body_bytes_max()).await?;
     let op = json::parse_data(version.table(), &text).map_err(Problem::invalid)?;
-    change(&api, &rights, &head, op, Some((&text, &version))).await
+    run_update(&api, &rights, &head, op, Some((&text, &version))).await
 }
 
+/// Handles `POST /v1/query`.
 async fn query(
     State(api): Api,
     rights: Rights,
@@ -127,18 +132,19 @@ async fn query(
     request: Request,
 ) -> Result {
     let (head, body) = request.into_parts();
-    let query = json::parse_data(version.table(), &content(body, api.body_bytes_max()).await?)
+    let query = json::parse_data(version.table(), &read_body(body, api.body_bytes_max()).await?)
         .map_err(Problem::invalid)?;
-    let (answer, seen) = ask(&api, &rights, &head.headers, version.query(query)?).await?;
+
+    let (answer, seen) = run_query(&api, &rights, &head.headers, version.query(query)?).await?;
     let answer = version.answer(answer)?;
     let context = api.service().is::<Store>().then(|| seen.context().to_string());
-    Ok(seen.respond(written(json::write_data(version.table(), &Answered { answer, context }))?))
+    Ok(seen.respond(json_body(json::write_data(version.table(), &Answered { answer, context }))?))
 }
 
 /// Sends an update to the cluster. If the client sent JSON, `source` is this JSON and its version.
 ///
 /// After a success, the response has the [`RequestId`](chinwag_proto::RequestId) as an extension.
-pub async fn change(
+pub async fn run_update(
     api: &Arc<Sessions>,
     rights: &Rights,
     head: &Parts,
@@ -151,10 +157,12 @@ pub async fn change(
         Some(version) => version.op(original.clone())?,
         None => original.clone(),
     };
-    // This comes first, because the other methods of the service may panic on an invalid operation.
+
+    // Validate first, because the other methods of the service may panic on an invalid operation.
     validate(&op).map_err(ClientError::Invalid)?;
     rights.check_update(&op)?;
-    // The key covers the operation as the client sent it, so that an upgraded server knows a repetition.
+
+    // The key covers the operation before its migration, so that an upgraded server still recognises a retry.
     let key = idempotency::key(headers, rights.owner(), &original, text)?
         .map(|key| IdempotencyKey { version: version.map(ClientVersion::number), ..key });
     let reuse = idempotency::token_reuse(headers)?;
@@ -170,6 +178,8 @@ pub async fn change(
     let tokens = if is_indirect || lacks_token { TokenSource::None } else { seen.source() };
     let request = ApiRequest::Update { op, key, reuse, tokens };
     api.prepare(&session, request.preparation()).await?;
+
+    // An update with an idempotency key but no usable token is refused, and gets a token for its retry.
     let Some(operation) = request.into_operation() else {
         let token = session.token_for_update();
         let problem = if is_indirect {
@@ -177,51 +187,56 @@ pub async fn change(
         } else {
             idempotency::session_required(&token)
         };
-        return Ok(seen.with_token(token).mark(problem.into_response()));
+        return Ok(seen.with_token(token).attach(problem.into_response()));
     };
 
     let (session, result) = session.send_update(operation).await;
     let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
     let needs_token = reveals_data(&result) || is_expired;
-    let done = match result {
-        Ok(Output::Acknowledged(done)) => done,
+    let ack = match result {
+        Ok(Output::Acknowledged(ack)) => ack,
         Ok(_) => unreachable!("an update ends with its acknowledgement"),
-        Err(ClientError::Declined(_)) if preconditions::are_in(headers) => {
-            return Ok(seen.after(&session).mark(preconditions::failed().into_response()));
+        Err(ClientError::Declined(_)) if has_preconditions(headers) => {
+            return Ok(seen.after(&session).attach(preconditions::failed().into_response()));
         }
         Err(error) if needs_token => {
-            return Ok(seen.after(&session).mark(Problem::from(error).into_response()));
+            return Ok(seen.after(&session).attach(Problem::from(error).into_response()));
         }
-        // An earlier attempt can have reached another server, or this one before a restart.
+        // Only this attempt is known to have failed. An earlier one may have reached another server, or this
+        // one before a restart.
         Err(error @ ClientError::Refused(Refusal::NoMajority | Refusal::ReadOnly)) if has_key => {
             return Err(Problem::from(error).at("this attempt"));
         }
         Err(error) => return Err(error.into()),
     };
     api.note_served(&session);
-    let position = is_ordered.then(|| done.ts.ordered().to_string());
+
+    let position = is_ordered.then(|| ack.ts.ordered().to_string());
     let is_readable = version.is_none_or(ClientVersion::reads_operations);
-    let outcome = done.outcome.filter(|decided| is_readable && Some(decided) != sent.as_ref());
-    let recorded = Recorded { id: done.id, position, outcome };
-    // The update has taken effect, so an outcome without a form in JSON must not cause an error.
+    let outcome = ack.outcome.filter(|decided| is_readable && Some(decided) != sent.as_ref());
+    let recorded = Recorded { id: ack.id, position, outcome };
+
+    // The update has taken effect, so omit an outcome that cannot be written as JSON instead of failing.
     let body = json::write_data(api.service(), &recorded)
         .or_else(|_| json::write(&Recorded { outcome: None, ..recorded }));
-    let response = seen.after(&session).respond(written(body)?);
-    Ok((Extension(done.id), response).into_response())
+    let response = seen.after(&session).respond(json_body(body)?);
+    Ok((Extension(ack.id), response).into_response())
 }
 
-/// Sends a query to the cluster.
-pub async fn ask(
+/// Checks the rights of the client, and sends its query to the cluster.
+pub async fn run_query(
     api: &Arc<Sessions>,
     rights: &Rights,
     headers: &HeaderMap,
     query: ErasedQuery,
-) -> Result<(ErasedAnswer, Seen)> {
+) -> Result<(ErasedAnswer, SessionTokens)> {
     rights.check_read(&ErasedService::keys_of_query(&query))?;
     let is_fresh = is_true(headers, FRESH)?;
+
     let (session, seen) = begin(api, rights, headers, is_fresh).await?;
     let request = ApiRequest::Query { query, is_fresh, tokens: seen.source() };
     api.prepare(&session, request.preparation()).await?;
+
     let operation = request.into_operation().expect("only an update can lack a token");
     let Output::Answer { answer, .. } = session.execute(operation).await? else {
         unreachable!("a query ends with its answer")
@@ -243,30 +258,34 @@ fn is_true(headers: &HeaderMap, name: &str) -> Result<bool> {
 }
 
 /// Borrows a session that has seen the same updates as the client.
+///
+/// A request that may wait for a quorum or for missing dependencies uses [`Sessions::begin_slow`].
 pub async fn begin(
     api: &Arc<Sessions>,
     rights: &Rights,
     headers: &HeaderMap,
     needs_majority: bool,
-) -> Result<(Session, Seen)> {
+) -> Result<(Session, SessionTokens)> {
     if !needs_majority {
         let session = api.begin(rights).await?;
-        let seen = Seen::of(headers, &session, api.cluster())?;
+        let seen = SessionTokens::from_headers(headers, &session, api.cluster())?;
         if api.has_served(&session) {
             return Ok((session, seen));
         }
     }
+
     let session = api.begin_slow(rights).await?;
-    let seen = Seen::of(headers, &session, api.cluster())?;
+    let seen = SessionTokens::from_headers(headers, &session, api.cluster())?;
     Ok((session, seen))
 }
 
-/// Returns the token for an update with an idempotency key. It has the present period, and the dependencies
-/// that an update without a key would get.
+/// Handles `GET /v1/session`, which issues the token for an update with an idempotency key. The token has the
+/// current period, and the dependencies that an update without a key would get.
 async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let mut session = api.begin(&rights).await?;
-    let mut seen = Seen::of(&headers, &session, api.cluster())?;
-    if seen.is_nothing() {
+    let mut seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
+
+    if seen.is_empty() {
         api.catch_up(&session, Some(Order::Causal)).await?;
     } else if api.service().replaces_latest {
         session.catch_up(Some(Order::Causal), Scope::Nearest).await?;
@@ -279,16 +298,17 @@ async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Res
         session.with_session(|session| session.check_tokens())?;
     } else {
         session.learn_period().await?;
-        seen = Seen::of(&headers, &session, api.cluster())?;
+        seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
     }
-    Ok(seen.with_token(session.token_for_update()).respond(written(json::write(&Empty {}))?))
+
+    Ok(seen.with_token(session.token_for_update()).respond(json_body(json::write(&Empty {}))?))
 }
 
-/// Tells which replicas have applied everything that the session has seen.
+/// Handles `GET /v1/replicas`, which reports the replicas that have applied all that the session has seen.
 async fn replicas(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let session = api.begin(&rights).await?;
-    let mut seen = Seen::of(&headers, &session, api.cluster())?;
-    if !seen.is_nothing() {
+    let mut seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
+    if !seen.is_empty() {
         seen = seen.with_token(session.token());
     }
 
@@ -298,6 +318,7 @@ async fn replicas(State(api): Api, rights: Rights, headers: HeaderMap) -> Result
     {
         return Err(error.into());
     }
+
     let state = |id: ReplicaId| {
         let status = statuses.get(id.index())?.as_ref();
         let has_session = status.is_some_and(|status| status.value_ts.covers(&session.seen()));
@@ -305,10 +326,11 @@ async fn replicas(State(api): Api, rights: Rights, headers: HeaderMap) -> Result
     };
     let known = session.with_session(|session| session.known_replicas());
     let replicas = known.iter().filter_map(|replica| state(replica.name.id)).collect();
-    Ok(seen.respond(written(json::write(&Replicas { replicas }))?))
+    Ok(seen.respond(json_body(json::write(&Replicas { replicas }))?))
 }
 
-pub fn written(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
+/// Turns a failure to write JSON into an error with status 500.
+pub fn json_body(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
     json.map_err(|error| {
         let reason = format!("the value cannot be written as JSON: {error}");
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "no_json", reason)
@@ -316,10 +338,10 @@ pub fn written(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
 }
 
 /// Reads the body of a request. `middleware.rs` limits its duration, and its size to `bytes_max`.
-pub async fn content(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
+pub async fn read_body(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(body.size_hint().lower().try_into().unwrap_or(0));
 
-    // Copy each part at once, because a part of one byte can keep a whole buffer in memory.
+    // Copy each part as it arrives, because even a one-byte part can keep a whole read buffer alive.
     let mut parts = body.into_data_stream();
     while let Some(part) = parts.next().await {
         bytes.extend_from_slice(&part.map_err(|error| body_error(&error, bytes_max))?);

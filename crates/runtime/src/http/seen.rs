@@ -1,7 +1,7 @@
-//! The updates that the client of a request has seen, in a header or in cookies.
+//! Reads the session tokens of a request from its header or cookies, and adds a new token to the response.
 //!
-//! A client that sends several requests at a time gets several tokens, each of which lacks updates of the
-//! others. It sends all of them, and each response replaces those that its request had.
+//! Concurrent requests return several tokens, each of which lacks updates of the others. The client sends all
+//! of them, and the token of each response replaces those that its request carried.
 
 use crate::http::{problem::Problem, sessions::Session};
 use axum::{
@@ -26,8 +26,8 @@ pub const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
 /// The attributes of all cookies. Scripts do not read them, and other sites do not send them.
 const COOKIE_RULES: &str = "Path=/; HttpOnly; SameSite=Strict";
 
-/// The updates that a client has seen.
-pub struct Seen {
+/// The session state of one request: where its tokens came from, and which token its response gets.
+pub struct SessionTokens {
     source: TokenSource,
     /// The token for the response.
     token: Option<SessionToken>,
@@ -37,35 +37,41 @@ pub struct Seen {
     cookies: Option<(String, Vec<String>)>,
 }
 
-impl Seen {
-    /// Makes the session see everything that the client has seen.
-    pub fn of(headers: &HeaderMap, session: &Session, cluster: &str) -> Result<Self, Problem> {
+impl SessionTokens {
+    /// Merges the tokens of a request into the session, so that it depends on everything that the client has
+    /// seen. The header takes precedence over cookies. Fails if a token is invalid.
+    pub fn from_headers(
+        headers: &HeaderMap,
+        session: &Session,
+        cluster: &str,
+    ) -> Result<Self, Problem> {
         let all = |name| headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-        let mut is_nothing = true;
-        let mut join = |token: &str| {
-            let joined = token.parse().and_then(|token: SessionToken| session.merge_token(&token));
-            is_nothing &= joined.is_err();
-            joined
+        let mut is_empty = true;
+        let mut merge = |token: &str| {
+            let merged = token.parse().and_then(|token: SessionToken| session.merge_token(&token));
+            is_empty &= merged.is_err();
+            merged
         };
+
         let mut cookies = None;
         if headers.contains_key(SESSION) {
             let tokens = all(SESSION).flat_map(|value| value.split(',')).map(str::trim);
             for token in tokens.filter(|token| !token.is_empty()) {
-                join(token).map_err(|error| Problem::from(error).at("Chinwag-Session"))?;
+                merge(token).map_err(|error| Problem::from(error).at("Chinwag-Session"))?;
             }
         } else {
             let prefix = cookie_prefix(cluster);
             let mut names = Vec::new();
             for (name, token) in session_cookies(headers.get_all(COOKIE), &prefix) {
-                // Every false cookie gets status 410, because only this response deletes it.
-                join(token).map_err(|_| Problem::from(SessionError::NotIssued).at("Cookie"))?;
+                // Every invalid cookie gets status 410, because only that status deletes the cookies.
+                merge(token).map_err(|_| Problem::from(SessionError::NotIssued).at("Cookie"))?;
                 names.push(name.to_string());
             }
             cookies = Some((prefix, names));
         }
 
         let source = match cookies {
-            _ if is_nothing => TokenSource::None,
+            _ if is_empty => TokenSource::None,
             Some(_) => TokenSource::Cookie,
             None => TokenSource::Header,
         };
@@ -73,7 +79,7 @@ impl Seen {
     }
 
     /// Returns whether the request had no valid session token.
-    pub fn is_nothing(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.source == TokenSource::None
     }
 
@@ -102,22 +108,23 @@ impl Seen {
         let mut body = body.into();
         // A final line break, for people at a terminal.
         body.push(b'\n');
-        self.mark(
-            ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], Body::from(body))
-                .into_response(),
-        )
+
+        let headers = [(CONTENT_TYPE, HeaderValue::from_static("application/json"))];
+        self.attach((headers, Body::from(body)).into_response())
     }
 
     /// Adds the token to a response.
-    pub fn mark(self, mut response: Response) -> Response {
+    pub fn attach(self, mut response: Response) -> Response {
         let text =
             |text: String| HeaderValue::try_from(text).expect("names and tokens are plain text");
         let Some(token) = self.token else { return response };
         let token = token.to_string();
+
         let headers = response.headers_mut();
         if let Some((prefix, old)) = self.cookies {
+            // A random name keeps concurrent responses from overwriting each other's cookies.
             let number = RandomState::new().hash_one(());
-            let old = old.iter().map(|name| deletion(name));
+            let old = old.iter().map(|name| expired_cookie(name));
             for cookie in old.chain([format!("{prefix}{number:016x}={token}; {COOKIE_RULES}")]) {
                 headers.append(SET_COOKIE, text(cookie));
             }
@@ -138,13 +145,13 @@ pub fn cookies_in_use(headers: &HeaderMap) -> Vec<HeaderValue> {
 /// Tells the browser to delete the session cookies among those of its request, because scripts cannot.
 pub fn delete_cookies(response: &mut HeaderMap, cookies: &[HeaderValue], cluster: &str) {
     for (name, _) in session_cookies(cookies, &cookie_prefix(cluster)) {
-        let cookie = deletion(name).try_into().expect("the name was part of a header");
+        let cookie = expired_cookie(name).try_into().expect("the name was part of a header");
         response.append(SET_COOKIE, cookie);
     }
 }
 
-/// Returns whether a proxy or an outer server reports that the client has used TLS. A false report harms only
-/// its sender, so it needs no trust.
+/// Returns whether a proxy or an outer server reports that the client has used TLS. The report is not
+/// verified, because a forged one harms only its sender.
 pub fn was_encrypted(request: &Request) -> bool {
     let reported = request.headers().get("x-forwarded-proto").and_then(|value| value.to_str().ok());
     let scheme = reported.and_then(|all| all.split(',').next()).or(request.uri().scheme_str());
@@ -159,7 +166,8 @@ pub fn secure_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Browsers send cookies to all ports of a host, so their names must distinguish the clusters.
+/// Returns the prefix of the cookie names. It names the cluster, because browsers send cookies to all ports
+/// of a host.
 fn cookie_prefix(cluster: &str) -> String {
     format!("chinwag-{cluster}-")
 }
@@ -175,6 +183,6 @@ fn session_cookies<'a>(
     pairs.filter(move |(name, _)| name.strip_prefix(prefix).is_some_and(|rest| !rest.contains('-')))
 }
 
-fn deletion(name: &str) -> String {
+fn expired_cookie(name: &str) -> String {
     format!("{name}=; Max-Age=0; {COOKIE_RULES}")
 }

@@ -7,6 +7,7 @@ use crate::{
     client::{AsyncConnection, ClientBuilder, ConnectError},
     http::{
         access::Rights,
+        connections::lock,
         credentials::Credentials,
         problem::Problem,
         quota::{Permit, Quota},
@@ -27,12 +28,13 @@ use std::{
     ops::Deref,
     panic::resume_unwind,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Instant,
 };
 
+/// The extractor with which a handler gets the shared state of the server.
 pub type Api = State<Arc<Sessions>>;
 
 /// Maximum number of requests in progress at the cluster. Further ones wait for their turn.
@@ -41,11 +43,11 @@ pub const SESSIONS_MAX: usize = 512;
 /// The memory for the bodies of requests, as a multiple of the largest value.
 const REQUEST_MEMORY_VALUES: usize = 64;
 
-/// The memory for responses and events, as a multiple of the largest value. It is separate from that for
-/// requests, so that a queue of large writes fails no read.
+/// The memory for responses and events, as a multiple of the largest value. Requests have a separate quota,
+/// so that a queue of large writes cannot make reads fail.
 const RESPONSE_MEMORY_VALUES: usize = 128;
 
-/// The sessions of one server.
+/// The state that all requests of a server share: the session pool, the quotas and the credentials.
 pub struct Sessions {
     service: &'static ServiceTable,
     config: Config,
@@ -55,39 +57,42 @@ pub struct Sessions {
     request_memory: Quota,
     response_memory: Quota,
     metrics: ApiMetrics,
-    pool: Mutex<Pool<Own>>,
-    /// The newest group that a session of a gateway has learnt.
+    pool: Mutex<Pool<PooledConnection>>,
+    /// At a gateway, the newest cluster configuration that any session has learnt.
     group: Mutex<Option<KnownGroup>>,
-    /// The member in this process, through which alone the sessions reach the cluster.
+    /// The member in this process, if there is one. The sessions then talk to no other replica.
     member: Option<ReplicaId>,
     /// Whether the replica in this process has ended. A mounted router can outlive it.
     is_closed: AtomicBool,
-    /// The updates that only a reader has, according to the last session that has learnt news of them.
+    /// The updates that only a read replica holds, as last reported by a session.
     stranded: Mutex<Option<Timestamp>>,
-    /// The timeline that a session has used last, in which new sessions begin.
+    /// The most recently used timeline. New sessions begin in it.
     last_timeline: Mutex<Option<Timeline>>,
     /// The latest timeline that the members have refused, as far as any session has learnt.
     refused_timeline: Mutex<Option<Timeline>>,
+    /// Limits the requests in progress.
     turns: Quota,
+    /// Limits the requests that may wait for other replicas. They count against `turns` as well.
     slow_turns: Quota,
-    /// The session that catches up holds the lock until it has the result.
+    /// The latest catch-up for each kind of request. A session holds the lock while it catches up, so that
+    /// waiting requests can share the result of the next one.
     catch_ups: [tokio::sync::Mutex<SharedCatchUp>; SharedCatchUp::KINDS],
     started: Instant,
 }
 
-/// Boxed, because a client has several kilobytes and moves with every request.
-type Own = Box<AsyncConnection>;
+/// A connection of the pool. It is boxed because it takes several kilobytes and moves with every request.
+type PooledConnection = Box<AsyncConnection>;
 
-impl Reusable for Own {
+impl Reusable for PooledConnection {
     fn restart(&mut self) {
         AsyncConnection::restart(self);
     }
 }
 
-/// A session in use, which has seen nothing at first.
+/// A borrowed session, which starts without dependencies. Dropping it returns it to the pool.
 pub struct Session {
-    own: Option<Own>,
-    home: Arc<Sessions>,
+    connection: Option<PooledConnection>,
+    sessions: Arc<Sessions>,
     /// The stranded updates that the server knew when it lent the session.
     stranded: Option<Timestamp>,
     _turn: Permit,
@@ -104,12 +109,13 @@ impl Sessions {
     ) -> Self {
         let mut member = None;
         if let (Some(replica), Some(_)) = (&config.replica, &in_process) {
-            let own = IN_PROCESS.to_string();
+            let address = IN_PROCESS.to_string();
             if replica.follow.is_some() {
-                config.readers = vec![own];
+                config.readers = vec![address];
             } else {
                 member = Some(ReplicaId(replica.id));
-                config.replicas = vec![own; config.replicas.len().max(usize::from(replica.id) + 1)];
+                config.replicas =
+                    vec![address; config.replicas.len().max(usize::from(replica.id) + 1)];
                 config.readers.clear();
                 config.members_file = None;
             }
@@ -178,11 +184,11 @@ impl Sessions {
         self.pool().note_served(&session.seen());
     }
 
-    fn pool(&self) -> MutexGuard<'_, Pool<Own>> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pool(&self) -> MutexGuard<'_, Pool<PooledConnection>> {
+        lock(&self.pool)
     }
 
-    /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.
+    /// Returns whether earlier responses covered all dependencies of a session, so it is unlikely to block.
     pub fn has_served(&self, session: &Session) -> bool {
         self.pool().has_served(&session.seen())
     }
@@ -196,7 +202,8 @@ impl Sessions {
         Ok(session)
     }
 
-    /// Borrows a session.
+    /// Borrows a session. Fails with status 503 if none becomes free within [`ANSWER_TIMEOUT`], if a new one
+    /// cannot connect, or if the replica in this process has ended.
     pub async fn begin(self: &Arc<Self>, rights: &Rights) -> Result<Session, Problem> {
         if self.is_closed.load(Ordering::Relaxed) {
             return Err(ClientError::Refused(Refusal::ReadOnly).into());
@@ -204,20 +211,21 @@ impl Sessions {
 
         let turn = take_turn(&self.turns, rights).await?;
         let idle = self.pool().lend();
-        let own = match idle {
-            Some(own) => own,
+        let connection = match idle {
+            Some(connection) => connection,
             None => Box::pin(self.connect_for_pool()).await.map_err(|error| {
                 let reason = format!("the server has no connection to its cluster: {error}");
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
             })?,
         };
-        self.exchange_group(&own);
-        let stranded = self.stranded.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        own.with_session(|session| session.set_stranded_updates(stranded.clone()));
+
+        self.exchange_group(&connection);
+        let stranded = lock(&self.stranded).clone();
+        connection.with_session(|session| session.set_stranded_updates(stranded.clone()));
 
         Ok(Session {
-            own: Some(own),
-            home: Arc::clone(self),
+            connection: Some(connection),
+            sessions: Arc::clone(self),
             stranded,
             _turn: turn,
             _slow_turn: None,
@@ -254,6 +262,7 @@ impl Sessions {
                 result
             }
         };
+
         session.adopt_catch_up(&result?);
         Ok(())
     }
@@ -269,7 +278,7 @@ impl Sessions {
         }
 
         self.exchange_group(&client);
-        let last_timeline = *self.last_timeline.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_timeline = *lock(&self.last_timeline);
         if let Some(timeline) = last_timeline {
             client.with_session(|session| session.expect_timeline(timeline));
         }
@@ -281,24 +290,26 @@ impl Sessions {
         self.is_closed.store(true, Ordering::Relaxed);
     }
 
-    /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a
-    /// replica, each session learns the group from that replica.
+    /// Shares the newest timeline and cluster configuration between a session and the pool, both ways.
+    ///
+    /// This lets new and idle sessions find the cluster after all members that they know have left. If a
+    /// replica runs in this process, each session learns the configuration from that replica instead.
     pub fn exchange_group(&self, client: &AsyncConnection) {
         if self.member.is_none() {
             if let Some(timeline) = client.with_session(|session| session.timeline()) {
-                *self.last_timeline.lock().unwrap_or_else(PoisonError::into_inner) = Some(timeline);
+                *lock(&self.last_timeline) = Some(timeline);
             }
-            let mut refused = self.refused_timeline.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut refused = lock(&self.refused_timeline);
             *refused = client.with_session(|session| session.merge_refused_timeline(*refused));
         }
 
         if self.in_process.is_some() {
             return;
         }
-        let mut shared = self.group.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = lock(&self.group);
         client.with_session(|session| {
-            if let Some(own) = session.known_group() {
-                own.share(&mut shared);
+            if let Some(known) = session.known_group() {
+                known.share(&mut shared);
             }
             if let Some(newest) = &*shared {
                 session.adopt_group(newest);
@@ -306,13 +317,13 @@ impl Sessions {
         });
     }
 
-    async fn connect_for_pool(&self) -> Result<Own, ConnectError> {
+    async fn connect_for_pool(&self) -> Result<PooledConnection, ConnectError> {
         let client = self.connect().await?;
         if let (Some(replica), None) = (&self.config.replica, self.member) {
-            // Otherwise, the subscribers here and the client's next request would wait for gossip.
-            // A reader is the first one after the members.
-            let own = replica.id.min(self.config.membership().replicas);
-            client.with_session(|session| session.prefer(ReplicaId(own)));
+            // Prefer the local replica, or its subscribers and the client's next request would wait for
+            // gossip. A read replica has the first index after the members.
+            let local = replica.id.min(self.config.membership().replicas);
+            client.with_session(|session| session.prefer(ReplicaId(local)));
         }
         Ok(Box::new(client))
     }
@@ -327,15 +338,15 @@ impl Session {
     /// Asks the nearest replica for the present period. The session has seen nothing afterwards.
     pub async fn learn_period(&mut self) -> Result<(), ClientError> {
         self.catch_up(None, Scope::Nearest).await?;
-        if let Some(own) = &mut self.own {
-            own.restart();
+        if let Some(connection) = &mut self.connection {
+            connection.restart();
         }
         Ok(())
     }
 
     /// Sends an update, and returns the session with the result.
     ///
-    /// The update runs in its own task, so that it counts for its token even if the client disconnects.
+    /// The update runs in its own task, so that it keeps its share of the quota if the client disconnects.
     pub async fn send_update(self, operation: Operation) -> (Self, Result<Output, ClientError>) {
         let task = tokio::spawn(async move {
             let result = self.execute(operation).await;
@@ -349,20 +360,20 @@ impl Deref for Session {
     type Target = AsyncConnection;
 
     fn deref(&self) -> &Self::Target {
-        self.own.as_ref().expect("it is there until the session is dropped")
+        self.connection.as_ref().expect("it is there until the session is dropped")
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        if let Some(own) = self.own.take() {
-            let stranded = own.with_session(|session| session.stranded_updates());
+        if let Some(connection) = self.connection.take() {
+            let stranded = connection.with_session(|session| session.stranded_updates());
             if stranded != self.stranded {
-                *self.home.stranded.lock().unwrap_or_else(PoisonError::into_inner) = stranded;
+                *lock(&self.sessions.stranded) = stranded;
             }
 
-            self.home.exchange_group(&own);
-            self.home.pool().give_back(own);
+            self.sessions.exchange_group(&connection);
+            self.sessions.pool().give_back(connection);
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::http::{
     access::Rights,
     preconditions::{self, Preconditions},
     problem::{Problem, no_store},
-    routes::{Result, ask, change, content, written},
+    routes::{Result, json_body, read_body, run_query, run_update},
     sessions::Api,
 };
 use axum::{
@@ -35,16 +35,17 @@ pub const CONTEXT: &str = "chinwag-context";
 /// The media type of a value that is not text.
 const BYTES: &str = "application/octet-stream";
 
-/// A browser that shows a raw value in spite of its type runs no script in it, and loads nothing for it.
+/// The content security policy for raw values. Even a browser that ignores the media type and renders a value
+/// as HTML then runs no script and loads nothing.
 const RAW_POLICY: &str = "sandbox; default-src 'none'";
 
-/// Erases an operation or a query of the store, if the service is the store.
-pub fn of_store<P: Part>(service: &ServiceTable, data: P::Of<Store>) -> Result<Erased<P>> {
+/// Erases the type of a store operation or query. Fails with status 404 if the service is not the store.
+pub fn erase_store<P: Part>(service: &ServiceTable, data: P::Of<Store>) -> Result<Erased<P>> {
     if service.is::<Store>() { Ok(Erased::new::<Store>(data)) } else { Err(no_store(service)) }
 }
 
-/// Returns data with the types of the store, if their service is the store.
-pub fn to_store<P: Part>(data: &Erased<P>) -> Option<&P::Of<Store>> {
+/// Downcasts type-erased data to the type of the store. Returns `None` for another service.
+pub fn downcast_store<P: Part>(data: &Erased<P>) -> Option<&P::Of<Store>> {
     data.service().is::<Store>().then(|| data.get::<Store>())
 }
 
@@ -70,7 +71,7 @@ impl<T: Send + Sync> FromRequestParts<T> for Key {
 /// The parameters of a write.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Writing {
+pub struct PutParams {
     ttl_ms: Option<u64>,
     context: Option<Context>,
 }
@@ -78,36 +79,39 @@ pub struct Writing {
 /// The parameters of the deletion of a key.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Deleting {
+pub struct DeleteParams {
     context: Option<Context>,
 }
 
+/// Handles `PUT /v1/kv/{key}`.
 pub async fn write(
     State(api): Api,
     rights: Rights,
     Key(key): Key,
-    parameters: Parameters<Writing>,
+    parameters: Parameters<PutParams>,
     request: Request,
 ) -> Result {
-    let Writing { ttl_ms, context } = valid(parameters)?;
+    let PutParams { ttl_ms, context } = valid(parameters)?;
     let (head, body) = request.into_parts();
-    let preconditions = Preconditions::of(&head.headers)?;
-    let value = blob(&head.headers, content(body, api.body_bytes_max()).await?)?;
+    let preconditions = Preconditions::from_headers(&head.headers)?;
+    let value = blob(&head.headers, read_body(body, api.body_bytes_max()).await?)?;
+
     let expiring = ttl_ms.map(|ttl_ms| Version::of_expiring(&value, ttl_ms));
     let op = match (value, ttl_ms) {
         (Blob::Text(value), None) => StoreOp::Put { key, value },
         (value, ttl_ms) => StoreOp::Write { key, value, ttl_ms },
     };
-    let op = of_store(api.service(), within(context, preconditions.guard(op)))?;
-    let mut response = change(&api, &rights, &head, op, None).await?;
+    let op = erase_store(api.service(), with_context(context, preconditions.guard(op)))?;
+
+    let mut response = run_update(&api, &rights, &head, op, None).await?;
     if let Some(&id) = response.extensions().get::<RequestId>() {
-        response
-            .headers_mut()
-            .insert(ETAG, preconditions::tag(expiring.unwrap_or(Version::of_write(id))));
+        let version = expiring.unwrap_or(Version::of_write(id));
+        response.headers_mut().insert(ETAG, preconditions::tag(version));
     }
     Ok(response)
 }
 
+/// Interprets a body as bytes if its media type says so, and otherwise as UTF-8 text.
 fn blob(headers: &HeaderMap, body: Vec<u8>) -> Result<Blob> {
     let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
     if kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case(BYTES)) {
@@ -120,82 +124,92 @@ fn blob(headers: &HeaderMap, body: Vec<u8>) -> Result<Blob> {
     })
 }
 
+/// Handles `DELETE /v1/kv/{key}`.
 pub async fn delete(
     State(api): Api,
     rights: Rights,
     Key(key): Key,
-    parameters: Parameters<Deleting>,
+    parameters: Parameters<DeleteParams>,
     head: Parts,
 ) -> Result {
-    let Deleting { context } = valid(parameters)?;
-    let op = Preconditions::of(&head.headers)?.guard(StoreOp::Delete(key));
-    change(&api, &rights, &head, of_store(api.service(), within(context, op))?, None).await
+    let DeleteParams { context } = valid(parameters)?;
+    let op = Preconditions::from_headers(&head.headers)?.guard(StoreOp::Delete(key));
+    let op = erase_store(api.service(), with_context(context, op))?;
+    run_update(&api, &rights, &head, op, None).await
 }
 
-fn within(context: Option<Context>, op: StoreOp) -> StoreOp {
-    context.into_iter().fold(op, StoreOp::with_context)
+fn with_context(context: Option<Context>, op: StoreOp) -> StoreOp {
+    match context {
+        Some(context) => op.with_context(context),
+        None => op,
+    }
 }
 
 /// Selects the keys to delete.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Deletion {
+pub struct DeletePrefixParams {
     #[serde(default)]
     prefix: String,
 }
 
+/// Handles `DELETE /v1/kv`.
 pub async fn delete_prefix(
     State(api): Api,
     rights: Rights,
-    deletion: Parameters<Deletion>,
+    parameters: Parameters<DeletePrefixParams>,
     head: Parts,
 ) -> Result {
-    let Deletion { prefix } = valid(deletion)?;
-    let op = of_store(api.service(), StoreOp::DeletePrefix(prefix))?;
-    change(&api, &rights, &head, op, None).await
+    let DeletePrefixParams { prefix } = valid(parameters)?;
+    let op = erase_store(api.service(), StoreOp::DeletePrefix(prefix))?;
+    run_update(&api, &rights, &head, op, None).await
 }
 
 /// The parameters of a read.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Form {
+pub struct GetParams {
     #[serde(default)]
     raw: bool,
 }
 
+/// Handles `GET /v1/kv/{key}`.
 pub async fn read(
     State(api): Api,
     rights: Rights,
     Key(key): Key,
-    form: Parameters<Form>,
+    parameters: Parameters<GetParams>,
     headers: HeaderMap,
 ) -> Result {
-    let Form { raw } = valid(form)?;
-    let preconditions = Preconditions::of(&headers)?;
-    let query = of_store(api.service(), StoreQuery::Read(vec![key.clone()]))?;
-    let (answer, seen) = ask(&api, &rights, &headers, query).await?;
+    let GetParams { raw } = valid(parameters)?;
+    let preconditions = Preconditions::from_headers(&headers)?;
+
+    let query = erase_store(api.service(), StoreQuery::Read(vec![key.clone()]))?;
+    let (answer, seen) = run_query(&api, &rights, &headers, query).await?;
     let StoreAnswer::Items(mut items) = answer.into_typed::<Store>() else {
         unreachable!("the store answers a read with items")
     };
+
     let context = [(CONTEXT, seen.context().to_string())];
     let Some(Item { version, values, .. }) = items.pop() else {
         let reason = format!("key {key:?} has no value");
         let problem = Problem::new(StatusCode::NOT_FOUND, "no_value", reason);
-        return Ok(seen.mark((context, problem).into_response()));
+        return Ok(seen.attach((context, problem).into_response()));
     };
+
     let mut response = match preconditions.instead_of_read(version) {
-        Some(response) => seen.mark(response),
-        None if raw => seen.mark(raw_value(&key, values).into_response()),
-        None => seen.respond(written(json::write(&StoreAnswer::Values(values)))?),
+        Some(response) => seen.attach(response),
+        None if raw => seen.attach(raw_value(&key, values).into_response()),
+        None => seen.respond(json_body(json::write(&StoreAnswer::Values(values)))?),
     };
     response.headers_mut().insert(ETAG, preconditions::tag(version));
-    // A cached value must pass through the session and the rights again.
+    // Caches must revalidate, so that every read is checked against the session and the rights.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
     Ok((context, response).into_response())
 }
 
-/// Returns the last text or bytes. The writer does not choose the media type, because HTML would run its
-/// scripts with the rights of the reader.
+/// Responds with the last text or binary value of a key. The writer cannot choose the media type, because
+/// stored HTML would run its scripts with the rights of the reader.
 fn raw_value(key: &str, values: Vec<StoreValue>) -> Result<Response> {
     let raw = values.into_iter().rev().find_map(|value| match value {
         StoreValue::Text(text) => Some(("text/plain; charset=utf-8", text.into_bytes())),
@@ -206,6 +220,7 @@ fn raw_value(key: &str, values: Vec<StoreValue>) -> Result<Response> {
         | StoreValue::List(_)
         | StoreValue::TooLarge(_) => None,
     });
+
     let Some((kind, body)) = raw else {
         let reason = format!(
             "key {key:?} has no text or bytes that fit into an answer: read it without `raw`"
@@ -218,43 +233,46 @@ fn raw_value(key: &str, values: Vec<StoreValue>) -> Result<Response> {
 /// Selects a page of entries.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Selection {
+pub struct ListParams {
     #[serde(default)]
     prefix: String,
     after: Option<String>,
     limit: Option<u32>,
 }
 
+/// Handles `GET /v1/kv`.
 pub async fn entries(
     State(api): Api,
     rights: Rights,
-    selection: Parameters<Selection>,
+    parameters: Parameters<ListParams>,
     headers: HeaderMap,
 ) -> Result {
-    let Selection { prefix, after, limit } = valid(selection)?;
+    let ListParams { prefix, after, limit } = valid(parameters)?;
     let query = StoreQuery::Entries(Page { prefix, after, limit });
-    let query = of_store(api.service(), query)?;
-    let (answer, seen) = ask(&api, &rights, &headers, query).await?;
-    Ok(seen.respond(written(json::write_data(api.service(), &answer))?))
+    let query = erase_store(api.service(), query)?;
+    let (answer, seen) = run_query(&api, &rights, &headers, query).await?;
+    Ok(seen.respond(json_body(json::write_data(api.service(), &answer))?))
 }
 
 /// Selects a page of the elements of a key.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ElementSelection {
+pub struct ElementsParams {
     after: Option<Cursor>,
     limit: Option<u32>,
 }
 
+/// Handles `GET /v1/elements/{key}`.
 pub async fn elements(
     State(api): Api,
     rights: Rights,
     Key(key): Key,
-    selection: Parameters<ElementSelection>,
+    parameters: Parameters<ElementsParams>,
     headers: HeaderMap,
 ) -> Result {
-    let ElementSelection { after, limit } = valid(selection)?;
-    let query = of_store(api.service(), StoreQuery::Elements(ElementPage { key, after, limit }))?;
-    let (answer, seen) = ask(&api, &rights, &headers, query).await?;
-    Ok(seen.respond(written(json::write_data(api.service(), &answer))?))
+    let ElementsParams { after, limit } = valid(parameters)?;
+    let query =
+        erase_store(api.service(), StoreQuery::Elements(ElementPage { key, after, limit }))?;
+    let (answer, seen) = run_query(&api, &rights, &headers, query).await?;
+    Ok(seen.respond(json_body(json::write_data(api.service(), &answer))?))
 }

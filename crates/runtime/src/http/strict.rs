@@ -22,8 +22,8 @@ use std::{collections::BTreeMap, mem, sync::LazyLock};
 /// The description of the API, which a test compares with the paths and methods.
 pub const DESCRIPTION: &str = include_str!("openapi.json");
 
-/// The beginnings of the headers that change the meaning of a request. Other unknown headers must pass,
-/// because browsers and proxies add their own.
+/// The prefixes of the headers that change the meaning of a request. Other unknown headers must pass, because
+/// browsers and proxies add their own.
 const MEANINGFUL_HEADERS: [&str; 14] = [
     "chinwag",
     "content-digest",
@@ -44,31 +44,31 @@ const MEANINGFUL_HEADERS: [&str; 14] = [
 /// The input of each route, by path and method.
 static ROUTES: LazyLock<BTreeMap<String, BTreeMap<String, Accepted>>> = LazyLock::new(|| {
     let api: Value = serde_json::from_str(DESCRIPTION).expect("the description is JSON");
-    let of_path = |path| {
+    let by_method = |path| {
         fields(path)
-            .map(|(method, route)| (method.to_uppercase(), Accepted::of(&api, route)))
+            .map(|(method, route)| (method.to_uppercase(), Accepted::from_openapi(&api, route)))
             .collect()
     };
-    fields(&api["paths"]).map(|(name, path)| (name.clone(), of_path(path))).collect()
+    fields(&api["paths"]).map(|(name, path)| (name.clone(), by_method(path))).collect()
 });
 
-/// Returns the path as the description has it, such as `/v1/kv/{key}`.
-pub fn route_of(path: &str) -> Option<&'static str> {
+/// Returns the OpenAPI path template that matches a path, such as `/v1/kv/{key}`.
+pub fn route_template(path: &str) -> Option<&'static str> {
     ROUTES.keys().map(String::as_str).find(|template| match template.strip_suffix("{key}") {
         Some(prefix) => path.starts_with(prefix),
         None => path == *template,
     })
 }
 
-/// Passes a request to its route only if the route obeys all of its input.
+/// Passes a request to its route only if the route supports all of its input.
 pub async fn refuse_unknown_input(mut request: Request, next: Next) -> Result<Response, Problem> {
     check(&mut request).await?;
     Ok(next.run(request).await)
 }
 
-/// Checks that the route of a request obeys all of its input.
+/// Checks that the route of a request supports all of its input.
 pub async fn check(request: &mut Request) -> Result<(), Problem> {
-    let described = route_of(request.uri().path()).map(|route| &ROUTES[route]);
+    let described = route_template(request.uri().path()).map(|route| &ROUTES[route]);
     let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
     let accepted = match described.map(|methods| methods.get(method)) {
         None => &Accepted::default(),
@@ -76,10 +76,11 @@ pub async fn check(request: &mut Request) -> Result<(), Problem> {
         // The router answers with status 405.
         Some(None) => return Ok(()),
     };
-    accepted
-        .check_parameters(request.uri().query().unwrap_or_default())
-        .map_err(Problem::invalid)?;
+
+    let query = request.uri().query().unwrap_or_default();
+    accepted.check_parameters(query).map_err(Problem::invalid)?;
     accepted.check_headers(request.headers()).map_err(Problem::invalid)?;
+
     if accepted.has_body {
         check_encoding(request.headers())?;
     } else if !request.body().is_end_stream() {
@@ -91,7 +92,7 @@ pub async fn check(request: &mut Request) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The input that one route obeys.
+/// The input that one route supports.
 #[derive(Default)]
 struct Accepted {
     parameters: Vec<String>,
@@ -103,9 +104,10 @@ struct Accepted {
 }
 
 impl Accepted {
-    fn of(api: &Value, route: &Value) -> Self {
+    fn from_openapi(api: &Value, route: &Value) -> Self {
         let text = |value: &Value| value.as_str().expect("names and choices are text").to_string();
         let mut accepted = Self { has_body: route.get("requestBody").is_some(), ..Self::default() };
+
         for input in items(&route["parameters"]) {
             let shared = input["$ref"].as_str().and_then(|to| api.pointer(to.strip_prefix('#')?));
             let input = shared.unwrap_or(input);
@@ -131,6 +133,7 @@ impl Accepted {
                 let known = if known.is_empty() { "none" } else { &known };
                 return Err(format!("unknown parameter `{name}`: this request takes {known}"));
             }
+
             if names.contains(&name) || percent_decode_str(value).decode_utf8().is_err() {
                 return Err(format!("parameter `{name}`: send it once, as text in UTF-8"));
             }
@@ -151,6 +154,7 @@ impl Accepted {
             if name == SESSION || name == SERVICE_VERSION {
                 continue;
             }
+
             let Some(allowed) = self.headers.get(name.as_str()) else {
                 let remedy = if name.as_str().starts_with("if") {
                     "/v1/kv/KEY takes `If-Match` and `If-None-Match`, and /v1/update a conditional `batch`"
@@ -159,6 +163,7 @@ impl Accepted {
                 };
                 return Err(format!("this request does not support the header `{name}`. {remedy}"));
             };
+
             let is_list = name == IF_MATCH || name == IF_NONE_MATCH;
             if !is_list && headers.get_all(name).iter().count() > 1 {
                 return Err(format!("header `{name}`: send it once"));
@@ -174,8 +179,8 @@ impl Accepted {
     }
 }
 
-/// Refuses a body that is compressed or in another character set. Other media types pass, because
-/// `curl -d` calls every body a form.
+/// Refuses a body that is compressed, multipart, or in a character set other than UTF-8 or ASCII. Other media
+/// types pass, because `curl -d` labels every body as a form.
 fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     let all = |name| {
         let values = headers.get_all(name).iter();
@@ -185,9 +190,11 @@ fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
         Some(charset) => !["utf-8", "utf8", "us-ascii"].contains(&charset.trim_matches('"')),
         None => part.starts_with("multipart/"),
     };
+
     let encodings = all(CONTENT_ENCODING).filter(|encoding| encoding != "identity");
     let types = all(CONTENT_TYPE).filter(|kind| kind.split(';').any(is_foreign));
     let Some(found) = encodings.chain(types).next() else { return Ok(()) };
+
     let reason = format!("the body is marked as {found:?}: send it uncompressed, as text in UTF-8");
     Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_encoding", reason))
 }

@@ -21,8 +21,9 @@ pub const SERVICE_VERSION: HeaderName = HeaderName::from_static("chinwag-service
 /// The parameter that takes the place of the header in a watch, because `EventSource` cannot send headers.
 pub const PARAMETER: &str = "service_version";
 
-/// The version of the store. Its JSON is part of `/v1`, and its own number counts only binary formats. This
-/// is no number, so that all other services refuse a client whose user has named no version.
+/// The version that clients of the store name. It is fixed, because the store's JSON is part of `/v1`, and
+/// its version number only tracks binary formats. It is not a number, so that other services refuse a client
+/// library whose user has left it at this default.
 const STORE: &str = "kv";
 
 /// Returns the version of a service as requests and responses name it.
@@ -45,8 +46,9 @@ pub struct ClientVersion {
 }
 
 impl ClientVersion {
-    /// Returns the version of a request, if the service can read it.
-    pub fn of(service: &'static ServiceTable, request: &Request) -> Result<Self> {
+    /// Reads the version of a request. Fails with status 400 if the version is ambiguous, is required but
+    /// missing, or cannot be migrated to the version of the server.
+    pub fn from_request(service: &'static ServiceTable, request: &Request) -> Result<Self> {
         let headers = request.headers().get_all(SERVICE_VERSION).iter();
         let pairs = request.uri().query().unwrap_or_default().split('&');
         let mut all = headers
@@ -55,14 +57,18 @@ impl ClientVersion {
         let named = match all.next() {
             Some(named) if all.all(|other| other == named) => named,
             Some(_) => return Err(Problem::invalid("name only one version of the service")),
-            None => implied(service).ok_or_else(|| version_required(service, "no version"))?,
+            None => {
+                default_version(service).ok_or_else(|| version_required(service, "no version"))?
+            }
         };
+
         if named.trim_start_matches('0') == name(service) {
             return Ok(Self { service, number: service.version, earlier: None });
         }
         let (Ok(number), false) = (named.parse(), service.is::<Store>()) else {
             return Err(version_required(service, &format!("the version {named:?}")));
         };
+
         let version =
             Self { service, number, earlier: Earlier::find(service, number).map(Arc::new) };
         match version.earlier {
@@ -112,11 +118,13 @@ impl ClientVersion {
         answer.ok().flatten().ok_or_else(|| self.refusal("cannot migrate the answer", remedy))
     }
 
-    /// Migrates a notification for the client. Its kind tells the client if updates are left out.
+    /// Migrates a notification for the client. Updates cannot be migrated to an earlier version, so they are
+    /// left out, and the kind `TooOld` tells the client so.
     pub fn notification(&self, notification: Arc<Notification>) -> Result<Arc<Notification>> {
         if self.reads_operations() {
             return Ok(notification);
         }
+
         let Notification { kind, updates, answer, position } = &*notification;
         Ok(Arc::new(Notification {
             kind: if updates.is_empty() { *kind } else { NotificationKind::TooOld },
@@ -138,8 +146,9 @@ impl ClientVersion {
     }
 }
 
-/// Returns the version of a request that names none, if requests have only ever had one meaning.
-fn implied(service: &ServiceTable) -> Option<&'static str> {
+/// Returns the default for a request without a version. Only the store and services that are still compatible
+/// with version 1 have one.
+fn default_version(service: &ServiceTable) -> Option<&'static str> {
     if service.is::<Store>() { Some(STORE) } else { (service.compatible_since == 1).then_some("1") }
 }
 

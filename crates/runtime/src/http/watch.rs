@@ -8,9 +8,9 @@ use crate::{
         middleware::BODY_BYTES_FREE,
         problem::Problem,
         quota::Permit,
-        seen::Seen,
+        seen::SessionTokens,
         sessions::{Api, Sessions},
-        store::{of_store, to_store},
+        store::{downcast_store, erase_store},
         versions::{self, ClientVersion},
     },
     telemetry::OpenWatch,
@@ -38,6 +38,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::timeout;
+use tracing::debug;
 
 /// A response without events gets a comment at this interval, so that proxies keep it open.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
@@ -58,12 +59,16 @@ const LAST_EVENT_ID: &str = "last-event-id";
 /// The parameters in their order. `strict.rs` has refused unknown ones, and repetitions of all but `key`.
 type Parameters = Vec<(String, String)>;
 
-/// Returns the query that the parameters other than `since` name.
-fn watched(version: &ClientVersion, mut parameters: Parameters) -> Result<ErasedQuery, Problem> {
+/// Builds the watched query from the parameters. The caller has already removed `since`.
+fn parse_query(
+    version: &ClientVersion,
+    mut parameters: Parameters,
+) -> Result<ErasedQuery, Problem> {
     let service = version.table();
     parameters.retain(|(name, _)| name != versions::PARAMETER);
     let (names, mut values): (Vec<_>, Vec<_>) = parameters.into_iter().unzip();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
+
     let query = match names[..] {
         ["query"] => {
             let query =
@@ -80,7 +85,7 @@ fn watched(version: &ClientVersion, mut parameters: Parameters) -> Result<Erased
         ["prefix"] => StoreQuery::Changes(values.remove(0)),
         _ => return Err(Problem::invalid("name one of `query`, `key` and `prefix`")),
     };
-    of_store(service, query)
+    erase_store(service, query)
 }
 
 /// Sends an event for the current answer, and then for every later change.
@@ -95,6 +100,7 @@ pub async fn watch(
     let Query(mut parameters) = parameters.map_err(|error| Problem::invalid(error.body_text()))?;
     let since = parameters.extract_if(.., |(name, _)| name == "since").next().map(|(_, text)| text);
     let last = headers.get(LAST_EVENT_ID).and_then(|value| value.to_str().ok());
+
     let mut is_new_session = false;
     let since = match last.or(since.as_deref()) {
         Some(position) => {
@@ -103,25 +109,33 @@ pub async fn watch(
         }
         None => {
             let session = api.begin(&rights).await?;
-            is_new_session = Seen::of(&headers, &session, api.cluster())?.is_nothing();
+            is_new_session =
+                SessionTokens::from_headers(&headers, &session, api.cluster())?.is_empty();
             if is_new_session {
                 api.catch_up(&session, None).await?;
             }
             Since::Session(session.token())
         }
     };
-    let query = watched(&version, parameters)?;
+
+    let query = parse_query(&version, parameters)?;
     rights.check_read(&ErasedService::keys_of_query(&query))?;
-    // A gateway cannot check the start itself. A replica can, but would wait for missing updates forever.
+
+    // Test the starting point with a query, because a gateway cannot validate it locally. A replica can, but
+    // would wait forever for unreachable updates, so only that error counts there.
     if (local.is_none() || !is_new_session)
         && let Err(problem) = check_start(&*api.begin_slow(&rights).await?, &query, &since).await
         && (local.is_none() || problem.is_unreachable())
     {
         return Err(problem);
     }
+
     let source = match local {
         Some(local) => Source::Replica(
-            local.subscriptions.subscribe(query.clone(), since.clone()).map_err(refused)?,
+            local
+                .subscriptions
+                .subscribe(query.clone(), since.clone())
+                .map_err(subscribe_problem)?,
             local,
         ),
         None => {
@@ -129,30 +143,37 @@ pub async fn watch(
                 let reason = format!("the gateway has no connection to its cluster: {error}");
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
             })?;
-            client.subscribe(&query, since.clone()).map_err(refused)?;
+            client.subscribe(&query, since.clone()).map_err(subscribe_problem)?;
             Source::Cluster(Box::new(client))
         }
     };
+
     let prefixes =
         ErasedService::keys_of_query(&query).iter().map(|keys| keys.prefix().into()).collect();
     let revoked = api.credentials().revoked(rights.clone(), prefixes);
     let _open = api.metrics().open_watch();
     let watcher = Watcher { source, version, query, since, rights, api, is_isolated: false, _open };
+
     let events = unfold(Some(Box::new(watcher)), |watcher| async {
         let mut watcher = watcher?;
         Some(match watcher.next().await {
             Ok(event) => (event, Some(watcher)),
-            Err(end) => (end.text().into(), None),
+            Err(end) => {
+                let can_resume = matches!(end, End::Interrupted(_));
+                debug!(token_name = watcher.rights.owner(), can_resume, "ending an HTTP watch");
+                (end.text().into(), None)
+            }
         })
     });
-    Ok((HEADERS, Body::from_stream(events.take_until(revoked).map(Ok::<_, Infallible>)))
-        .into_response())
+    let body = Body::from_stream(events.take_until(revoked).map(Ok::<_, Infallible>));
+    Ok((HEADERS, body).into_response())
 }
 
 /// The subscriptions of the replica in this process.
 pub struct Local {
     subscriptions: Subscriptions,
-    /// The last notification with its event. Subscribers of the same query get it one after the other.
+    /// A cache of the last encoded event. One entry is enough, because subscribers of the same query get a
+    /// notification one after the other.
     last: Mutex<Option<(Arc<Notification>, Bytes)>>,
 }
 
@@ -161,7 +182,7 @@ impl Local {
         Arc::new(Self { subscriptions, last: Mutex::default() })
     }
 
-    fn event(
+    fn encode_event(
         &self,
         service: &'static ServiceTable,
         notification: Arc<Notification>,
@@ -173,14 +194,15 @@ impl Local {
         {
             return Some(event.clone());
         }
-        let event = event(service, &notification, query)?;
+
+        let event = encode_event(service, &notification, query)?;
         *last() = Some((notification, event.clone()));
         Some(event)
     }
 }
 
-/// Writes a notification of this query as an event.
-fn event(
+/// Encodes a notification as a server-sent event. Returns `None` if it cannot be written as JSON.
+fn encode_event(
     service: &'static ServiceTable,
     notification: &Notification,
     query: &ErasedQuery,
@@ -195,11 +217,13 @@ fn event(
         | NotificationKind::TooOld
         | NotificationKind::Progress => {}
     }
+
     let head = format!("id: {}\ndata: ", notification.position);
     let event = |data: Vec<u8>| [head.as_bytes(), &data, b"\n\n"].concat().into();
-    if let Some(StoreQuery::Changes(_)) = to_store(query) {
+    if let Some(StoreQuery::Changes(_)) = downcast_store(query) {
         return json::write_data(service, &PrefixEvent::of(notification)).ok().map(event);
     }
+
     let update = |seen: &SeenUpdate| bodies::Update { id: seen.id, op: Arc::clone(&seen.op) };
     let data = bodies::Notification {
         kind: notification.kind,
@@ -214,11 +238,11 @@ fn event(
 enum Source {
     /// The replica in this process.
     Replica(Subscription, Arc<Local>),
-    /// Any replica. The client is not borrowed, because subscribers would use up the sessions for requests.
+    /// Any replica, over a dedicated connection, because long-lived watches would exhaust the session pool.
     Cluster(Box<AsyncConnection>),
 }
 
-/// Checks by a query that the cluster has issued the start of a subscription and has all its updates.
+/// Sends a query to check that the cluster has issued the token in `since`, and has all of its dependencies.
 async fn check_start(
     client: &AsyncConnection,
     query: &ErasedQuery,
@@ -229,6 +253,7 @@ async fn check_start(
         Since::Session(token) => client.merge_token(token)?,
         Since::Position(position) => client.merge_token(position.session())?,
     }
+
     client.query(query.clone()).await?;
     match client.subscribe(query, since.clone()) {
         Err(SubscribeError::Token(error)) => Err(error.into()),
@@ -236,7 +261,7 @@ async fn check_start(
     }
 }
 
-fn refused(error: SubscribeError) -> Problem {
+fn subscribe_problem(error: SubscribeError) -> Problem {
     match error {
         SubscribeError::Token(error) => error.into(),
         SubscribeError::Invalid(_)
@@ -273,7 +298,7 @@ impl From<String> for End {
     }
 }
 
-/// A client with a lost session gets its error as the status of its next attempt.
+/// A lost session only interrupts the watch. The client gets that error as a status when it reconnects.
 impl From<ClientError> for End {
     fn from(error: ClientError) -> Self {
         if matches!(
@@ -302,7 +327,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Returns the next event, or a comment after a quiet time. An error is the reason to end the response.
+    /// Returns the next event, or a keep-alive comment if none arrives in time. An error ends the response.
     async fn next(&mut self) -> Result<Bytes, End> {
         let mut reserved: Option<Permit> = None;
         loop {
@@ -310,6 +335,7 @@ impl Watcher {
                 return Ok(Bytes::from_static(b":\n\n"));
             };
             let (mut event, after) = next?;
+
             let bytes = event.len();
             if bytes > BODY_BYTES_FREE {
                 let memory = self.api.response_memory();
@@ -319,11 +345,11 @@ impl Watcher {
                 else {
                     // A new subscription would not report the end of this isolation.
                     if self.is_isolated {
-                        return Err("the server has no memory for the next event"
-                            .to_owned()
-                            .into());
+                        let reason = "the server has no memory for the next event";
+                        return Err(End::Interrupted(reason.to_owned()));
                     }
-                    // Wait without the event, and get its updates again afterwards.
+
+                    // Free the event while waiting for memory. Resubscribing delivers its updates again.
                     drop(event);
                     reserved = Some(self.wait_for_memory(bytes).await?);
                     self.resume().map_err(|error| error.to_string())?;
@@ -331,6 +357,7 @@ impl Watcher {
                 };
                 event = permit.attach(event);
             }
+
             self.since = after;
             return Ok(event);
         }
@@ -347,34 +374,37 @@ impl Watcher {
             }
             Source::Cluster(client) => client.next_notification().await?.map(Arc::new),
         };
-        let next = self.readable(next.ok_or_else(|| "the replica has stopped".to_owned())?);
+
+        let next = self.filter_readable(next.ok_or_else(|| "the replica has stopped".to_owned())?);
         let next = self.version.notification(next).map_err(End::Failed)?;
         if matches!(next.kind, NotificationKind::Isolated | NotificationKind::Connected) {
             self.is_isolated = next.kind == NotificationKind::Isolated;
         }
+
         let after = Since::Position(next.position.clone());
         let event = match &self.source {
-            Source::Replica(_, local) => local.event(self.version.table(), next, &self.query),
-            Source::Cluster(_) => event(self.version.table(), &next, &self.query),
+            Source::Replica(_, local) => {
+                local.encode_event(self.version.table(), next, &self.query)
+            }
+            Source::Cluster(_) => encode_event(self.version.table(), &next, &self.query),
         };
         Ok((event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?, after))
     }
 
     /// Removes the updates of keys that the client may not read. A service without `concerns` reports all
     /// updates of a step.
-    fn readable(&self, notification: Arc<Notification>) -> Arc<Notification> {
+    fn filter_readable(&self, notification: Arc<Notification>) -> Arc<Notification> {
         let Some(tokens) = self.api.credentials().tokens() else { return notification };
         let may_read = |update: &SeenUpdate| {
-            let keys = [
-                ErasedService::keys_of_update(&update.op),
-                ErasedService::keys_of_condition(&update.op),
-            ]
-            .concat();
+            let written = ErasedService::keys_of_update(&update.op);
+            let tested = ErasedService::keys_of_condition(&update.op);
+            let keys = [written, tested].concat();
             keys.iter().all(|keys| tokens.may_still_read(&self.rights, keys.prefix()))
         };
         if notification.updates.iter().all(may_read) {
             return notification;
         }
+
         let mut copy = Notification::clone(&notification);
         copy.updates.retain(may_read);
         Arc::new(copy)
@@ -386,6 +416,7 @@ impl Watcher {
         permit.ok_or_else(|| format!("the server has no memory for an event of {bytes} bytes"))
     }
 
+    /// Subscribes again, from the position of the last event that was sent.
     fn resume(&mut self) -> Result<(), SubscribeError> {
         match &mut self.source {
             Source::Replica(subscription, local) => {

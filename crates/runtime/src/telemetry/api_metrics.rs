@@ -48,7 +48,7 @@ impl ApiMetrics {
         self.durations.get_or_create(&route).observe(time.as_secs_f64());
     }
 
-    /// Counts a watch for as long as the result exists.
+    /// Counts a watch as open until the returned guard is dropped.
     pub fn open_watch(&self) -> OpenWatch {
         self.watches.inc();
         OpenWatch(self.watches.clone())

@@ -1,6 +1,6 @@
 //! A snapshot of a replica for the live view, without keys and values.
 //!
-//! A replica makes snapshots only after a recent request. Otherwise it only counts its gossip.
+//! A replica makes snapshots only while somebody keeps requesting them. Otherwise it just counts its gossip.
 
 use chinwag_node::{host::lags, protocol::ManagerState};
 use chinwag_proto::{Membership, ReplicaId, RequestId};
@@ -42,6 +42,7 @@ impl Live {
             *latest = None; // The snapshot is out of date.
         }
         self.wanted_until.store(millis(now + WANTED_FOR), Relaxed);
+
         match &*latest {
             Some((at, state)) => {
                 json!({ "age_ms": millis(now.saturating_sub(*at)), "state": state })
@@ -55,6 +56,7 @@ impl Live {
         if !self.is_wanted(now) {
             return;
         }
+
         let Ok(mut latest) = self.latest.try_lock() else { return };
         if latest.as_ref().is_none_or(|(at, _)| now.saturating_sub(*at) >= PUBLISH_INTERVAL) {
             *latest = Some((now, make()));
@@ -86,6 +88,7 @@ pub(crate) fn live_view(
     now: Duration,
 ) -> Value {
     let ago = |at: &Duration| millis(now.saturating_sub(*at));
+
     let peers = (0..).map(ReplicaId).zip(lags(me, membership, state));
     let peers = peers.filter(|(peer, _)| *peer != me && membership.is_member(*peer));
     let peers = peers.map(|(peer, lag)| {
@@ -94,24 +97,27 @@ pub(crate) fn live_view(
         let peer = format!("{peer:?}");
         json!({ "peer": peer, "lag": lag, "sent": sent, "received": received, "heard_ago_ms": heard })
     });
-    let mut shown = state_view(state, ROWS_MAX, |_| Value::Null);
-    let rows = shown["queries"].as_array_mut().into_iter().flatten();
+
+    let mut view = state_view(state, ROWS_MAX, |_| Value::Null);
+    let rows = view["queries"].as_array_mut().into_iter().flatten();
     for (row, id) in rows.zip(state.causal.waiting.keys()) {
         row["held_ms"] = json!(held.get(id).map(ago));
     }
+
     let replica = &state.replica;
     let counts = [
         ("records in the log", replica.log_len()),
         ("updates in the deduplication table", replica.executed_count()),
         ("blocked queries", state.causal.waiting.len()),
     ];
-    let long = counts.into_iter().filter(|(_, count)| *count > ROWS_MAX);
+    let truncated = counts.into_iter().filter(|(_, count)| *count > ROWS_MAX);
     let note = |(what, count)| format!("{count} {what}, of which {ROWS_MAX} are shown");
-    shown["notes"] = json!(long.map(note).collect::<Vec<_>>());
-    shown["gossip"] = json!(peers.collect::<Vec<_>>());
-    shown["waiting_updates"] = json!(replica.pending_count());
-    shown["held_queries"] = json!(state.causal.waiting.len());
-    shown
+    view["notes"] = json!(truncated.map(note).collect::<Vec<_>>());
+
+    view["gossip"] = json!(peers.collect::<Vec<_>>());
+    view["waiting_updates"] = json!(replica.pending_count());
+    view["held_queries"] = json!(state.causal.waiting.len());
+    view
 }
 
 fn millis(time: Duration) -> u64 {

@@ -30,7 +30,7 @@ use std::{
 };
 
 type Label = [(&'static str, String); 1];
-type Real = Gauge<f64, AtomicU64>;
+type FloatGauge = Gauge<f64, AtomicU64>;
 
 /// The media type of [`Metrics::text`].
 pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -52,14 +52,15 @@ impl LabelledCounter {
             counter.inc_by(by);
             return;
         }
-        let counter = self.family.get_or_create_owned(&[(self.label, word(value))]);
+
+        let counter = self.family.get_or_create_owned(&[(self.label, label_value(value))]);
         counter.inc_by(by);
         self.known.push((value, counter));
     }
 }
 
-/// The text as a label: `update reply` is `update_reply`.
-fn word(text: &str) -> String {
+/// Converts text into a label value: `update reply` becomes `update_reply`.
+fn label_value(text: &str) -> String {
     let parts = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|part| !part.is_empty());
     parts.collect::<Vec<_>>().join("_").to_ascii_lowercase()
 }
@@ -86,7 +87,7 @@ pub struct Metrics {
     pub(crate) queries: Counter,
     pub(crate) blocked_queries: Counter,
     pub(crate) blocked_for: Histogram,
-    pub(crate) oldest: Real,
+    pub(crate) oldest_blocked: FloatGauge,
     pub(crate) batch_records: Histogram,
     pub(crate) batch_bytes: Histogram,
     pub(crate) checkpoint_bytes: Gauge,
@@ -97,7 +98,7 @@ pub struct Metrics {
     engine: EngineMetrics,
 }
 
-/// Reads the figures of the storage engine when the metrics are requested.
+/// Reads the statistics of the storage engine when the metrics are requested.
 #[derive(Clone, Debug, Default)]
 struct EngineMetrics(Arc<OnceLock<Arc<EngineStats>>>);
 
@@ -108,6 +109,7 @@ impl Collector for EngineMetrics {
         encoder
             .encode_descriptor("engine", help, Some(&Unit::Bytes), MetricType::Gauge)?
             .encode_gauge(&stats.bytes.load(Relaxed))?;
+
         for (name, help, count) in [
             (
                 "engine_written_bytes",
@@ -118,12 +120,8 @@ impl Collector for EngineMetrics {
             ("engine_repairs", "Files that their parity has repaired.", &stats.repaired_files),
             ("engine_replacements", "Copies that have replaced damaged rows.", &stats.replacements),
         ] {
-            ConstCounter::new(count.load(Relaxed)).encode(encoder.encode_descriptor(
-                name,
-                help,
-                None,
-                MetricType::Counter,
-            )?)?;
+            let counter = ConstCounter::new(count.load(Relaxed));
+            counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
         Ok(())
     }
@@ -139,16 +137,16 @@ struct Gauges {
     readiness: Family<Label, Gauge>,
     lag: Family<Label, Gauge>,
     silent: Family<Label, Gauge>,
-    round_trip: Family<Label, Gauge<f64, AtomicU64>>,
+    round_trip: Family<Label, FloatGauge>,
     in_flight: Family<Label, Gauge>,
-    loss: Family<Label, Gauge<f64, AtomicU64>>,
+    loss: Family<Label, FloatGauge>,
     leader_changes: Counter,
     differs: Family<Label, Gauge>,
-    uncompared: Family<Label, Real>,
+    uncompared: Family<Label, FloatGauge>,
     held: Family<Label, Gauge>,
 }
 
-fn seconds() -> Histogram {
+fn latency_histogram() -> Histogram {
     // 16 us to 8 s.
     Histogram::new(exponential_buckets(16e-6, 2.0, 20))
 }
@@ -157,34 +155,41 @@ impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("chinwag");
         let r = &mut registry;
-        let mut counts = |name, label, help| counts(r, name, label, help);
+
+        let mut counts = |name, label, help| register_counts(r, name, label, help);
         let received = counts("messages_received", "kind", "Messages received and decoded");
         let received_bytes = counts("bytes_received", "kind", "Total size of received messages");
         let sent = counts("messages_sent", "kind", "Messages handed to the transport");
         let sent_bytes = counts("bytes_sent", "kind", "Total size of sent messages");
         let dropped = counts("dropped", "reason", "Dropped messages, datagrams and connections");
-        let disk = disk(r);
-        let gauges = gauges(r);
-        let (updates, queries, blocked_queries) = requests(r);
-        let (batch_records, batch_bytes) = batches(r);
-        let blocked_for = seconds();
+
+        let disk = register_disk(r);
+        let gauges = register_gauges(r);
+        let (updates, queries, blocked_queries) = register_requests(r);
+        let (batch_records, batch_bytes) = register_batches(r);
+
+        let blocked_for = latency_histogram();
         let help = "Time for which answered queries were blocked";
         r.register_with_unit("query_held_back", help, Unit::Seconds, blocked_for.clone());
-        let oldest = Real::default();
+        let oldest_blocked = FloatGauge::default();
         let help = "Age of the oldest blocked query";
-        r.register_with_unit("query_held_back_oldest", help, Unit::Seconds, oldest.clone());
+        r.register_with_unit("query_held_back_oldest", help, Unit::Seconds, oldest_blocked.clone());
+
         let checkpoint_bytes = Gauge::default();
         let help = "Size of the last checkpoint without the rows of its tables";
         r.register_with_unit("checkpoint", help, Unit::Bytes, checkpoint_bytes.clone());
         let torn_bytes = Counter::default();
         let help = "Bytes of an incomplete last batch, discarded at the start";
         r.register("torn_bytes", help, torn_bytes.clone());
+
         let panics = Counter::default();
         r.register("service_panics", "Panics in methods of the service", panics.clone());
+
         let engine = EngineMetrics::default();
         r.register_collector(Box::new(engine.clone()));
         let api = ApiMetrics::default();
         api.register(r);
+
         Self {
             registry: registry.into(),
             api,
@@ -197,7 +202,7 @@ impl Default for Metrics {
             queries,
             blocked_queries,
             blocked_for,
-            oldest,
+            oldest_blocked,
             batch_records,
             batch_bytes,
             checkpoint_bytes,
@@ -210,13 +215,18 @@ impl Default for Metrics {
     }
 }
 
-fn counts(r: &mut Registry, name: &str, label: &'static str, help: &str) -> LabelledCounter {
+fn register_counts(
+    r: &mut Registry,
+    name: &str,
+    label: &'static str,
+    help: &str,
+) -> LabelledCounter {
     let counts = LabelledCounter { label, ..LabelledCounter::default() };
     r.register(name, help, counts.family.clone());
     counts
 }
 
-fn requests(r: &mut Registry) -> (Counter, Counter, Counter) {
+fn register_requests(r: &mut Registry) -> (Counter, Counter, Counter) {
     let mut counter = |name, help| {
         let counter = Counter::default();
         r.register(name, help, counter.clone());
@@ -227,7 +237,7 @@ fn requests(r: &mut Registry) -> (Counter, Counter, Counter) {
     (updates, queries, counter("queries_held_back", "Queries that had to wait"))
 }
 
-fn batches(r: &mut Registry) -> (Histogram, Histogram) {
+fn register_batches(r: &mut Registry) -> (Histogram, Histogram) {
     let records = Histogram::new(exponential_buckets(1.0, 2.0, 13));
     r.register("batch_records", "Records in a batch of the journal", records.clone());
     let bytes = Histogram::new(exponential_buckets(64.0, 2.0, 15));
@@ -235,15 +245,15 @@ fn batches(r: &mut Registry) -> (Histogram, Histogram) {
     (records, bytes)
 }
 
-fn disk(r: &mut Registry) -> DiskMetrics {
-    let disk = DiskMetrics { sync: seconds(), checkpoint: seconds() };
+fn register_disk(r: &mut Registry) -> DiskMetrics {
+    let disk = DiskMetrics { sync: latency_histogram(), checkpoint: latency_histogram() };
     r.register_with_unit("fsync", "How long a sync took", Unit::Seconds, disk.sync.clone());
     let help = "How long a checkpoint took";
     r.register_with_unit("checkpoint_time", help, Unit::Seconds, disk.checkpoint.clone());
     disk
 }
 
-fn gauges(r: &mut Registry) -> Gauges {
+fn register_gauges(r: &mut Registry) -> Gauges {
     let all = Gauges::default();
     r.register("queries_waiting", "Queries blocked on missing dependencies", all.waiting.clone());
     r.register("log_records", "Records in the log", all.log.clone());
@@ -255,6 +265,7 @@ fn gauges(r: &mut Registry) -> Gauges {
     );
     r.register("dedup_entries", "Entries in the deduplication table", all.executed.clone());
     r.register("replica_state", "1 for the current state of the replica", all.readiness.clone());
+
     let help = "Updates held here that a peer is not known to hold";
     r.register("replication_lag_updates", help, all.lag.clone());
     let help = "How long a peer has not answered; 0 while there is contact";
@@ -266,6 +277,7 @@ fn gauges(r: &mut Registry) -> Gauges {
     let help = "The share of lost packets on the connection to a peer";
     r.register_with_unit("peer_loss", help, Unit::Other("ratio".into()), all.loss.clone());
     r.register("leader_changes", "Changes of the leader of the vote", all.leader_changes.clone());
+
     let help = "1 if a peer had another value at the last audit that compared it";
     r.register("peer_value_differs", help, all.differs.clone());
     let help = "Time since the last comparison of values with a peer, or since the start";
@@ -275,13 +287,13 @@ fn gauges(r: &mut Registry) -> Gauges {
 }
 
 impl Metrics {
-    /// Counts what this transport drops, and what the system drops at its socket.
+    /// Counts the drops of this transport, including the datagrams that the kernel drops at its socket.
     pub fn watch_transport(&self, transport: &mut ReplicaTransport) {
         let mut dropped = self.dropped.clone();
         transport.on_drop(move |cause| dropped.add(cause.reason(), 1));
     }
 
-    /// Reports the figures of the replica's storage engine.
+    /// Reports the statistics of the replica's storage engine.
     pub fn watch_engine(&self, stats: Arc<EngineStats>) {
         self.engine.0.get_or_init(|| stats);
     }
@@ -294,19 +306,19 @@ impl Metrics {
     }
 
     /// Sets the measurements of the links to the peers, and the number of changes of the leader.
-    pub(crate) fn links(&self, names: &Names, links: &[PeerLink], leader_changes: u64) {
+    pub(crate) fn set_links(&self, names: &Names, links: &[PeerLink], leader_changes: u64) {
         let gauges = &self.gauges;
         for link in links {
             let label = [("peer", names.get(link.peer).to_string())];
             gauges.round_trip.get_or_create_owned(&label).set(link.round_trip().as_secs_f64());
-            gauges.in_flight.get_or_create_owned(&label).set(whole(link.in_flight_bytes));
+            gauges.in_flight.get_or_create_owned(&label).set(gauge_value(link.in_flight_bytes));
             gauges.loss.get_or_create_owned(&label).set(f64::from(link.loss_permille) / 1_000.0);
         }
         gauges.leader_changes.inc_by(leader_changes.saturating_sub(gauges.leader_changes.get()));
     }
 
-    /// Removes the series of a peer that is no member any more, so that they raise no alert.
-    pub(crate) fn forget(&self, peer: MemberName) {
+    /// Removes the series of a peer that has left the cluster, so that they raise no alert.
+    pub(crate) fn remove_peer(&self, peer: MemberName) {
         let Gauges { round_trip, in_flight, loss, silent, lag, differs, uncompared, .. } =
             &self.gauges;
         let label = [("peer", format!("{peer:?}"))];
@@ -318,8 +330,8 @@ impl Metrics {
         }
     }
 
-    /// Sets how long the peers of this group have been silent.
-    pub(crate) fn silent(
+    /// Sets how long each peer has been silent, in seconds. A peer that is not in `lost` gets 0.
+    pub(crate) fn set_silent_peers(
         &self,
         names: &Names,
         me: ReplicaId,
@@ -333,8 +345,8 @@ impl Metrics {
         }
     }
 
-    /// Sets whether a peer has another value, and the time since that was last examined.
-    pub(crate) fn audit(&self, peer: MemberName, differs: bool, age: Duration) {
+    /// Sets whether a peer's value differed in the last audit, and the time since that audit.
+    pub(crate) fn set_audit_result(&self, peer: MemberName, differs: bool, age: Duration) {
         let label = [("peer", format!("{peer:?}"))];
         self.gauges.differs.get_or_create_owned(&label).set(differs.into());
         self.gauges.uncompared.get_or_create_owned(&label).set(age.as_secs_f64());
@@ -351,28 +363,33 @@ impl Metrics {
     ) {
         let gauges = &self.gauges;
         let replica = &state.replica;
-        gauges.waiting.set(whole(state.causal.waiting.len() as u64));
-        gauges.log.set(whole(replica.log_len() as u64));
-        gauges.failed.set(whole(replica.failed_records().count() as u64));
-        gauges.pending.set(whole(replica.pending_count() as u64));
-        gauges.executed.set(whole(replica.executed_count() as u64));
+        gauges.waiting.set(gauge_value(state.causal.waiting.len() as u64));
+        gauges.log.set(gauge_value(replica.log_len() as u64));
+        gauges.failed.set(gauge_value(replica.failed_records().count() as u64));
+        gauges.pending.set(gauge_value(replica.pending_count() as u64));
+        gauges.executed.set(gauge_value(replica.executed_count() as u64));
+
         for each in Readiness::ALL {
-            let gauge = gauges.readiness.get_or_create_owned(&[("state", word(each.word()))]);
+            let gauge =
+                gauges.readiness.get_or_create_owned(&[("state", label_value(each.word()))]);
             gauge.set((each == readiness).into());
         }
+
         let peers = (0..).map(ReplicaId).zip(lags(me, membership, state));
         for (peer, lag) in peers.filter(|(peer, _)| *peer != me && membership.is_member(*peer)) {
-            gauges
-                .lag
-                .get_or_create_owned(&[("peer", names.get(peer).to_string())])
-                .set(whole(lag));
+            let label = [("peer", names.get(peer).to_string())];
+            gauges.lag.get_or_create_owned(&label).set(gauge_value(lag));
         }
+
         for (origin, count) in replica.replica_ts().entries() {
-            gauges.held.get_or_create_owned(&[("origin", format!("{origin:?}"))]).set(whole(count));
+            gauges
+                .held
+                .get_or_create_owned(&[("origin", format!("{origin:?}"))])
+                .set(gauge_value(count));
         }
     }
 }
 
-fn whole(count: u64) -> i64 {
+fn gauge_value(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }

@@ -30,12 +30,13 @@ pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// [`STOP_POLL`](crate::net::STOP_POLL).
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(10);
 
-/// How often the log repeats that a peer has no contact.
+/// How often the warning about an unreachable peer is repeated.
 pub const REMIND_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The readiness of a replica, for other threads, and a snapshot for the live view.
 #[derive(Debug, Default)]
 pub struct Health {
+    /// An index into [`Readiness::ALL`].
     readiness: AtomicUsize,
     /// The time of the last commit, in milliseconds; zero before the first commit.
     committed_at: AtomicU64,
@@ -49,7 +50,7 @@ impl Health {
         Readiness::ALL[self.readiness.load(Relaxed)]
     }
 
-    /// The peers without contact. They do not keep the replica from serving.
+    /// Returns the unreachable peers. They do not keep the replica from serving.
     pub fn lost_peers(&self) -> Vec<LostPeer> {
         self.lost.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -65,8 +66,8 @@ impl Health {
     }
 
     fn committed(&self, now: Duration, readiness: Readiness) {
-        let place = Readiness::ALL.iter().position(|each| *each == readiness);
-        self.readiness.store(place.expect("it is one of all"), Relaxed);
+        let index = Readiness::ALL.iter().position(|each| *each == readiness);
+        self.readiness.store(index.expect("it is one of all"), Relaxed);
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         self.committed_at.store(now_ms.max(1), Relaxed);
     }
@@ -82,32 +83,34 @@ pub struct Telemetry<C> {
     metrics: Metrics,
     health: Arc<Health>,
     warnings: Warnings,
-    /// The peers without contact, and when the log last said so.
+    /// For each unreachable peer, the error and the time of the last warning about it.
     lost: BTreeMap<ReplicaId, (LinkError, Duration)>,
-    /// For each peer of a member, whether its value differs, and when it was compared or became known.
+    /// For each peer, whether its value differed in the last audit, and the time of that audit. Before the
+    /// first audit, the time is when the peer became known.
     audits: BTreeMap<ReplicaId, (bool, Duration)>,
     readiness: Option<Readiness>,
     /// The time at which each query was blocked. The host can drop a query without reporting it here.
-    held: BTreeMap<RequestId, Duration>,
+    blocked_since: BTreeMap<RequestId, Duration>,
+    /// When the next sample of the state is due.
     sample_at: Duration,
     gossip: BTreeMap<ReplicaId, GossipCounts>,
-    /// Gets the readiness of the replica in words.
+    /// Called with a status line whenever the readiness changes.
     on_status: Option<fn(&str)>,
     stop: Arc<AtomicBool>,
 }
 
 impl<C: Clock> Telemetry<C> {
-    /// Sets a function that gets the readiness of the replica in words whenever it changes.
+    /// Sets a callback that receives a status line whenever the readiness of the replica changes.
     pub fn set_on_status(&mut self, on_status: Option<fn(&str)>) {
         self.on_status = on_status;
     }
 
-    /// Sets the flag that asks the replica to stop, because a planned stop deserves no warning.
+    /// Shares the stop flag of the replica, so that a planned shutdown is not logged as a warning.
     pub(crate) fn set_stop_flag(&mut self, stop: Arc<AtomicBool>) {
         self.stop = stop;
     }
 
-    /// Watches this replica.
+    /// Creates the observer for the replica `me`.
     pub fn new(me: ReplicaId, clock: C, metrics: Metrics, health: Arc<Health>) -> Self {
         Self {
             on_status: None,
@@ -121,14 +124,14 @@ impl<C: Clock> Telemetry<C> {
             health,
             warnings: Warnings::default(),
             readiness: None,
-            held: BTreeMap::new(),
+            blocked_since: BTreeMap::new(),
             sample_at: Duration::ZERO,
             gossip: BTreeMap::new(),
             stop: Arc::default(),
         }
     }
 
-    fn changed(&mut self, readiness: Readiness) {
+    fn report_readiness(&mut self, readiness: Readiness) {
         let me = self.names.get(self.me);
         match readiness {
             Readiness::ReadOnly if self.stop.load(Relaxed) => {
@@ -139,6 +142,7 @@ impl<C: Clock> Telemetry<C> {
             }
             Readiness::Recovering | Readiness::Ready => info!("{me:?}: {readiness}"),
         }
+
         self.readiness = Some(readiness);
         if let Some(on_status) = self.on_status {
             on_status(&format!("{me:?}: {readiness}"));
@@ -147,17 +151,23 @@ impl<C: Clock> Telemetry<C> {
 
     fn sample(&mut self, now: Duration, state: &ManagerState, readiness: Readiness) {
         self.sample_at = now + SAMPLE_INTERVAL;
-        self.held.retain(|id, _| state.causal.waiting.contains_key(id));
-        let oldest =
-            self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
-        self.metrics.oldest.set(oldest.as_secs_f64());
+
+        self.blocked_since.retain(|id, _| state.causal.waiting.contains_key(id));
+        let oldest = self
+            .blocked_since
+            .values()
+            .min()
+            .map_or(Duration::ZERO, |since| now.saturating_sub(*since));
+        self.metrics.oldest_blocked.set(oldest.as_secs_f64());
+
         self.metrics.sample(&self.names, self.me, self.membership, state, readiness);
         for (peer, (differs, at)) in &self.audits {
-            self.metrics.audit(self.names.get(*peer), *differs, now.saturating_sub(*at));
+            self.metrics.set_audit_result(self.names.get(*peer), *differs, now.saturating_sub(*at));
         }
+
         let live = &self.health.live;
         live.publish(now, || {
-            live::live_view(self.me, self.membership, state, &self.gossip, &self.held, now)
+            live::live_view(self.me, self.membership, state, &self.gossip, &self.blocked_since, now)
         });
     }
 }
@@ -172,25 +182,26 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     }
 
     fn started(&mut self, membership: Membership, names: Names) {
-        let last = std::mem::replace(&mut self.names, names);
-        for gone in self
-            .membership
-            .members()
-            .filter(|peer| !membership.is_member(*peer) || last.get(*peer) != names.get(*peer))
-        {
-            self.metrics.forget(last.get(gone));
+        let old_names = std::mem::replace(&mut self.names, names);
+        let is_gone = |peer: &ReplicaId| {
+            !membership.is_member(*peer) || old_names.get(*peer) != names.get(*peer)
+        };
+        for gone in self.membership.members().filter(is_gone) {
+            self.metrics.remove_peer(old_names.get(gone));
             self.lost.remove(&gone);
             self.gossip.remove(&gone);
             self.audits.remove(&gone);
         }
+
         let me = self.names.get(self.me);
         for peer in
             membership.members().filter(|peer| *peer != me.id && membership.is_member(me.id))
         {
             self.audits.entry(peer).or_insert((false, self.clock.now()));
         }
+
         self.membership = membership;
-        self.metrics.silent(&self.names, self.me, membership, &[]);
+        self.metrics.set_silent_peers(&self.names, self.me, membership, &[]);
     }
 
     fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
@@ -202,6 +213,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
             }
             None => debug!("{me:?}: has the same value as {}", self.names.list(peers)),
         }
+
         for peer in peers {
             let differs = divergence.is_some_and(|found| found.peers.contains(peer));
             self.audits.insert(*peer, (differs, self.clock.now()));
@@ -210,25 +222,27 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     }
 
     fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
-        self.metrics.links(&self.names, links, leader_changes);
+        self.metrics.set_links(&self.names, links, leader_changes);
     }
 
     fn peers_lost(&mut self, peers: &[LostPeer]) {
         let me = self.names.get(self.me);
         let now = self.clock.now();
-        self.metrics.silent(&self.names, me.id, self.membership, peers);
+        self.metrics.set_silent_peers(&self.names, me.id, self.membership, peers);
         self.health.set_lost(peers);
+
         for lost in peers {
             let reported = self.lost.get(&lost.peer);
-            let is_news = |(link_error, at): &(_, Duration)| {
+            let is_warning_due = |(link_error, at): &(_, Duration)| {
                 *link_error != lost.link_error && now >= *at + WARN_INTERVAL
                     || now >= *at + REMIND_INTERVAL
             };
-            if reported.is_none_or(is_news) {
+            if reported.is_none_or(is_warning_due) {
                 warn!("{me:?}: {lost}");
                 self.lost.insert(lost.peer, (lost.link_error, now));
             }
         }
+
         self.lost.retain(|peer, _| {
             let is_lost = peers.iter().any(|lost| lost.peer == *peer);
             if !is_lost && me.id == ReplicaId::READER {
@@ -264,8 +278,9 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         let me = self.names.get(self.me);
         let reason = cause.reason();
         self.metrics.dropped.add(reason, 1);
-        // These are only counted. `conflict` warns with the peer and the remedy, and the socket loop logs
-        // the errors of the system. Early messages are normal at each start, and their senders repeat them.
+
+        // These drops need no warning here. `conflict` logs the peer and the remedy, and the socket loop logs
+        // system errors. Early messages are normal at each start, and their senders retry.
         if let DropReason::Conflict(_)
         | DropReason::Unconfirmed
         | DropReason::NotReceived
@@ -297,6 +312,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
             | Change::Leave { .. } => 0,
         });
         let records: usize = records.sum();
+
         self.metrics.updates.inc_by(recorded_by(self.me, changes));
         self.metrics.batch_records.observe(records as f64);
         self.metrics.batch_bytes.observe(bytes as f64);
@@ -309,8 +325,8 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
 
     fn query_blocked(&mut self, id: RequestId) {
         let now = self.clock.now();
-        // A repeated query keeps the arrival time of its first copy.
-        self.held.entry(id).or_insert_with(|| {
+        // A retried query keeps the arrival time of its first attempt.
+        self.blocked_since.entry(id).or_insert_with(|| {
             self.metrics.blocked_queries.inc();
             now
         });
@@ -320,9 +336,10 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         if let (Destination::Replica(peer), Message::Gossip { .. }) = (to, message) {
             self.gossip.entry(peer).or_default().sent += 1;
         }
+
         if let Message::QueryReply { id, .. } = message {
             self.metrics.queries.inc();
-            if let Some(since) = self.held.remove(id) {
+            if let Some(since) = self.blocked_since.remove(id) {
                 let held = self.clock.now().saturating_sub(since);
                 self.metrics.blocked_for.observe(held.as_secs_f64());
             }
@@ -332,9 +349,10 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     fn committed(&mut self, state: &ManagerState, readiness: Readiness) {
         let now = self.clock.now();
         self.health.committed(now, readiness);
+
         let changed = self.readiness != Some(readiness);
         if changed {
-            self.changed(readiness);
+            self.report_readiness(readiness);
         }
         if changed || now >= self.sample_at {
             self.sample(now, state, readiness);

@@ -24,7 +24,7 @@ pub struct Pages {
     pub clock: SystemClock,
 }
 
-/// A response.
+/// The content of a page, independent of the HTTP library.
 #[derive(Clone, Debug)]
 pub struct Response {
     /// The status code.
@@ -58,12 +58,12 @@ impl Pages {
 }
 
 impl Response {
-    /// A page of this media type.
+    /// Creates a response with status 200 and this media type.
     pub fn ok(kind: &'static str, body: impl Into<String>) -> Self {
         Self { status: 200, kind, body: body.into() }
     }
 
-    /// A line of text with this status.
+    /// Creates a plain-text response with this status, and appends a line break.
     pub fn text(status: u16, line: &str) -> Self {
         Self { status, kind: PLAIN, body: format!("{line}\n") }
     }

@@ -25,7 +25,7 @@ impl<D: Storage, C: Clock> TimedStorage<D, C> {
 }
 
 impl<D, C> TimedStorage<D, C> {
-    /// The storage that is timed.
+    /// Returns the wrapped storage.
     pub fn timed(&mut self) -> &mut D {
         &mut self.storage
     }

@@ -2,30 +2,33 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-/// The minimum interval between two equal warnings.
+/// The minimum interval between two warnings of the same kind.
 pub const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time of the last warning of each kind. The number of kinds is fixed.
+/// A rate limiter for warnings. Its size is bounded, because the kinds are string constants.
 #[derive(Debug, Default)]
 pub struct Warnings {
+    /// For each kind, the time of its last warning and the number of occurrences since then.
     last: BTreeMap<&'static str, (Duration, u64)>,
 }
 
 impl Warnings {
     /// Counts an occurrence. Returns the number of occurrences to report, or `None` if the last warning is
     /// too recent.
-    pub fn count(&mut self, what: &'static str, now: Duration) -> Option<u64> {
-        let Some((warned, silent)) = self.last.get_mut(what) else {
-            self.last.insert(what, (now, 0));
+    pub fn count(&mut self, kind: &'static str, now: Duration) -> Option<u64> {
+        let Some((warned_at, unreported)) = self.last.get_mut(kind) else {
+            self.last.insert(kind, (now, 0));
             return Some(1);
         };
-        *silent += 1;
-        if now < *warned + WARN_INTERVAL {
+
+        *unreported += 1;
+        if now < *warned_at + WARN_INTERVAL {
             return None;
         }
-        let count = *silent;
-        *warned = now;
-        *silent = 0;
+
+        let count = *unreported;
+        *warned_at = now;
+        *unreported = 0;
         Some(count)
     }
 }

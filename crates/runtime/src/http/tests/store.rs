@@ -107,7 +107,7 @@ fn description_has_every_path_and_method() {
 fn schemas_of_all_bodies_come_from_the_types() {
     let written: Value = include_str!("../openapi.json").parse().unwrap();
 
-    let api: Value = description::of(ServiceTable::of::<Store>()).parse().unwrap();
+    let api: Value = description::openapi(ServiceTable::of::<Store>()).parse().unwrap();
 
     assert!(!written["paths"].to_string().contains(r#""properties""#));
     let schemas = &api["components"]["schemas"];
