@@ -106,12 +106,12 @@ pub mod error {
     pub use chinwag_proto::encoding::DataError;
 }
 
-/// The README's programs are compiled.
+/// Compiles the README's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 struct Readme;
 
-/// The program in the guide to tables is compiled.
+/// Compiles the example in the guide to tables as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/large-data.md")]
 struct LargeData;

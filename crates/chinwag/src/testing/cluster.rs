@@ -1,5 +1,5 @@
-//! A cluster in memory, with faults that a test controls. The simulator has random faults, and `search` tries
-//! all orders.
+//! An in-memory cluster whose faults a test injects by hand. Random faults are left to the simulator, and
+//! trying all interleavings to `Check`.
 
 use super::{network::Network, world::World};
 use chinwag_node::{
@@ -14,9 +14,9 @@ use chinwag_runtime::client::{Client, blocking};
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 /// The time in which a new cluster becomes ready.
-const START: Duration = Duration::from_secs(1);
+const STARTUP_TIME: Duration = Duration::from_secs(1);
 
-/// How long [`Cluster::assert_converged`] waits, and how often it looks.
+/// How long [`Cluster::assert_converged`] waits, and how often it checks.
 const CONVERGENCE_MAX: Duration = Duration::from_secs(60);
 const CONVERGENCE_POLL: Duration = Duration::from_millis(10);
 
@@ -53,7 +53,7 @@ const CONVERGENCE_POLL: Duration = Duration::from_millis(10);
 ///
 /// # Panics
 ///
-/// All methods panic if a number names no replica, and if a replica stops with an error.
+/// All methods panic if a replica's number is out of range, or if a replica stops with an error.
 pub struct Cluster<S: Service>(Arc<Network>, PhantomData<fn() -> S>);
 
 impl<S: Service> Cluster<S> {
@@ -61,7 +61,7 @@ impl<S: Service> Cluster<S> {
     pub fn new(replicas: u16) -> Self {
         let world = World::new(ServiceTable::of::<S>(), replicas);
         let cluster = Self(Network::start(world), PhantomData);
-        cluster.advance(START);
+        cluster.advance(STARTUP_TIME);
         cluster
     }
 
@@ -84,6 +84,7 @@ impl<S: Service> Cluster<S> {
 
     /// Begins a blocking session that uses only this replica.
     pub fn client_at(&self, replica: u16) -> blocking::Client<S> {
+        // Panic early if the replica does not exist.
         self.0.world().node(replica);
         let client = self.client();
         client.set_route(Route::Only(ReplicaId(replica)));
@@ -116,7 +117,7 @@ impl<S: Service> Cluster<S> {
         self.0.world().crash(replica);
     }
 
-    /// Starts a replica from its stored data. If it runs, it crashes first.
+    /// Restarts a replica from its stored data. If the replica is running, it is crashed first.
     pub fn restart(&self, replica: u16) {
         let world = &mut self.0.world();
         world.crash(replica);
@@ -133,6 +134,7 @@ impl<S: Service> Cluster<S> {
     /// If `New` has another name, or cannot migrate the data of the replica.
     pub fn upgrade<New: Service>(&self, replica: u16) -> Cluster<New> {
         assert_eq!(New::name(), S::name(), "all versions of a service have one name");
+
         let world = &mut self.0.world();
         world.crash(replica);
         let migrated = world.migrate(replica, ServiceTable::of::<New>());
@@ -141,13 +143,13 @@ impl<S: Service> Cluster<S> {
         Cluster(Arc::clone(&self.0), PhantomData)
     }
 
-    /// Sets the time that each further message between two replicas takes. It is 1 ms at first, as for
-    /// clients.
+    /// Sets the one-way latency of future messages between replicas. The default is 1 ms. Messages to and
+    /// from clients always take 1 ms.
     pub fn set_delay(&self, delay: Duration) {
         self.0.world().delay = delay;
     }
 
-    /// Lets virtual time pass. Its resolution is one millisecond.
+    /// Advances virtual time, which has a resolution of one millisecond.
     pub fn advance(&self, time: Duration) {
         self.0.advance(time);
     }
@@ -166,9 +168,10 @@ impl<S: Service> Cluster<S> {
     pub fn value(&self, replica: u16) -> S {
         let world = &mut self.0.world();
         world.node(replica);
+
         let found = world.running().find(|(id, _)| id.0 == replica);
-        let (_, own) = found.unwrap_or_else(|| panic!("rm{replica} is down"));
-        value_in(ServiceTable::of::<S>(), own).into_typed::<S>()
+        let (_, state) = found.unwrap_or_else(|| panic!("rm{replica} is down"));
+        migrated_value(ServiceTable::of::<S>(), state).into_typed::<S>()
     }
 
     /// Waits until all running replicas have applied the same updates, and compares them.
@@ -178,7 +181,7 @@ impl<S: Service> Cluster<S> {
     ///
     /// # Panics
     ///
-    /// If that takes a virtual minute, if two replicas differ in an answer to a query of
+    /// If convergence takes a virtual minute, if two replicas differ in an answer to a query of
     /// [`Service::samples`], or if they differ in the data that [`Service::comparable`] selects.
     #[track_caller]
     pub fn assert_converged(&self) {
@@ -187,13 +190,14 @@ impl<S: Service> Cluster<S> {
             if self.now() >= end {
                 let world = &self.0.world();
                 let applied: Vec<_> =
-                    world.running().map(|(id, own)| (id, own.value_ts())).collect();
+                    world.running().map(|(id, state)| (id, state.value_ts())).collect();
                 panic!(
                     "the replicas have applied different updates: {applied:?}. Call `heal` first"
                 );
             }
             self.advance(CONVERGENCE_POLL);
         }
+
         let world = &self.0.world();
         for (one, first) in world.running() {
             let mut later = world.running().filter(|(other, _)| *other > one);
@@ -227,11 +231,12 @@ fn has_converged(world: &World) -> bool {
 }
 
 /// Returns the value of a replica with the types of this version of the service.
-fn value_in(service: &'static ServiceTable, replica: &Replica) -> ErasedService {
+fn migrated_value(service: &'static ServiceTable, replica: &Replica) -> ErasedService {
     let found = version(replica);
     if found == service.version {
         return replica.value().clone();
     }
+
     let Some(earlier) = Earlier::find(service, found) else {
         panic!("the replica has version {found}: use the cluster that `upgrade` has returned")
     };
@@ -241,14 +246,16 @@ fn value_in(service: &'static ServiceTable, replica: &Replica) -> ErasedService 
         .encode()
         .and_then(|bytes| earlier.table().take(&bytes, Origin::Replica).map(|(value, _)| value));
     let stored = stored.unwrap_or_else(|reason| panic!("version {found} cannot be read: {reason}"));
+
     earlier.migrations().fold(stored, |value, (migrate, _)| migrate(value))
 }
 
 /// Compares two replicas that have applied the same updates.
 #[track_caller]
 fn assert_same((one, first): (ReplicaId, &Replica), (other, second): (ReplicaId, &Replica)) {
-    let service = std::cmp::max_by_key(first, second, |own| version(own)).value().service();
-    let values = [first, second].map(|replica| value_in(service, replica));
+    let service = std::cmp::max_by_key(first, second, |state| version(state)).value().service();
+    let values = [first, second].map(|replica| migrated_value(service, replica));
+
     for query in service.samples().queries {
         let [a, b] = values.each_ref().map(|value| value.answer(&query));
         assert!(
@@ -256,9 +263,9 @@ fn assert_same((one, first): (ReplicaId, &Replica), (other, second): (ReplicaId,
             "after the same updates, {one:?} answers {query:?} with {a:?}, and {other:?} with {b:?}"
         );
     }
-    if let [Ok(Some(a)), Ok(Some(b))] =
-        values.each_ref().map(|value| value.digest(first.value_ts()))
-    {
+
+    let digests = values.each_ref().map(|value| value.digest(first.value_ts()));
+    if let [Ok(Some(a)), Ok(Some(b))] = digests {
         assert!(
             a.compare(&b) != DigestComparison::Different,
             "after the same updates, {one:?} has {:?}, and {other:?} has {:?}",

@@ -1,9 +1,9 @@
-//! Tests for a service.
+//! Tools for testing your service and the application that uses it.
 //!
 //! | Task | Start at | Feature |
 //! |---|---|---|
 //! | list operations, queries and properties | [`Samples`], in `Service::samples` | |
-//! | find the mistakes of a service in `cargo test` | `Check` | `testing` |
+//! | find bugs in a service in `cargo test` | `Check` | `testing` |
 //! | test an application with partitions and crashes | `Cluster` | `testing` |
 //! | run the protocol as stateright actors | `actor` | `checker` |
 

@@ -1,7 +1,7 @@
-//! Runs the world of a `Cluster` by the clock of a tokio runtime, on which the tasks of its clients run too.
+//! Drives the replicas of a `Cluster` from the clock of the tokio runtime that also runs its clients' tasks.
 //!
-//! A paused clock jumps to the next timer whenever all tasks wait. An async test brings its runtime. For a
-//! blocking test, the network has one of its own, which runs only during blocking calls.
+//! A paused clock jumps to the next timer whenever all tasks are waiting. An async test supplies the runtime.
+//! In a blocking test, the network owns one, which runs only during blocking calls.
 
 use super::world::World;
 use chinwag_node::transport::{Address, Clock, Transport, VirtualNetwork};
@@ -20,25 +20,25 @@ use tokio::{
     time::{self, sleep, timeout},
 };
 
-/// The time of day at which a cluster starts, in the year 2001.
+/// The wall-clock time at which every cluster starts, in milliseconds since 1970. It lies in 2001.
 pub(super) const FIRST_TIME_MS: u64 = 1_000_000_000_000;
 
-/// The virtual time after which a blocking call lets those of other threads proceed.
+/// The slice of virtual time after which a blocking call yields to the calls of other threads.
 const TURN: Duration = Duration::from_millis(20);
 
-/// For so long after its last blocking call, a thread counts as busy. Virtual time is then no faster than
-/// real time, because other threads may wait for its next request.
+/// How long a thread counts as busy after its last blocking call, in real time. Meanwhile virtual time runs
+/// no faster than real time, because other threads may be waiting for that thread's next request.
 const BUSY_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Network {
     world: Mutex<World>,
-    /// Signals that the world may have an earlier event.
+    /// Signals that the world has changed, so that its next event may be due earlier.
     changed: Notify,
     handle: Handle,
     /// `None` in an async test.
     own_runtime: Option<Runtime>,
     origin: time::Instant,
-    /// The time that has passed without the runtime's clock.
+    /// How far [`Network::advance`] has moved virtual time ahead of the runtime's clock, in an async test.
     skipped: Mutex<Duration>,
     threads: Mutex<Threads>,
     turn_ended: Condvar,
@@ -78,7 +78,7 @@ impl Network {
         network
     }
 
-    /// Locks the world, for a change at the present time.
+    /// Locks the world for a change, and brings its clock up to date.
     pub fn world(&self) -> MutexGuard<'_, World> {
         let mut world = lock(&self.world);
         world.now = self.now();
@@ -203,7 +203,7 @@ impl<'a> BlockingCall<'a> {
         Self { network, thread }
     }
 
-    /// Waits until this thread is the first one. Returns whether another one is busy.
+    /// Waits until this thread is at the front of the queue. Returns whether another thread is busy.
     fn wait_for_turn(&self) -> bool {
         let Network { threads, turn_ended, .. } = self.network;
         let threads = turn_ended.wait_while(lock(threads), |all| all.waiting[0] != self.thread);
@@ -221,6 +221,7 @@ impl Drop for BlockingCall<'_> {
     }
 }
 
+/// A client's endpoint in the virtual network. It never blocks.
 struct Socket {
     network: Arc<Network>,
     address: Address,

@@ -1,4 +1,4 @@
-//! The replicas of a `Cluster`, their messages and their time. `network.rs` decides when time passes.
+//! A discrete-event simulation of a `Cluster`'s replicas and messages. `network.rs` decides when time passes.
 
 use chinwag_node::{
     config::Config,
@@ -19,8 +19,11 @@ use std::{
     time::Duration,
 };
 
-/// How often a replica can look for overdue values, in milliseconds.
+/// How often a replica is woken to check its service's expiry times and timeouts, in milliseconds.
 const POLL_INTERVAL_MS: u64 = 100;
+
+/// The one-way latency for clients, and between replicas unless a test changes it.
+const DEFAULT_DELAY: Duration = Duration::from_millis(1);
 
 /// The port of the first replica, and that of all clients.
 const FIRST_PORT: u16 = 7400;
@@ -31,7 +34,8 @@ pub(super) struct World {
     pub nodes: Vec<Node>,
     /// The time that a message between two replicas takes.
     pub delay: Duration,
-    /// The messages with their senders and receivers, by their arrival and then by their number.
+    /// The messages in flight as (sender, receiver, bytes), ordered by arrival time and then by sending
+    /// order.
     in_transit: BTreeMap<(Duration, u64), (Address, Address, Vec<u8>)>,
     /// The last result of [`World::unique_number`].
     count: u64,
@@ -47,7 +51,7 @@ pub(super) struct Node {
     /// The data of a replica that is down.
     storage: MemoryStorage,
     wake_at: Duration,
-    /// Replicas reach each other only on the same side.
+    /// The replica's side of a network partition. Only replicas on the same side can reach each other.
     pub side: u64,
 }
 
@@ -70,21 +74,25 @@ impl World {
             );
             let config = Config::parse("Cluster::new".as_ref(), &text)
                 .unwrap_or_else(|reason| panic!("{reason}"));
+
             let mut storage = MemoryStorage::default();
             write_first_state(service, &mut storage, &group, ClusterSecret::new([1; 24]))
                 .unwrap_or_else(|reason| panic!("rm{id} cannot start: {reason}"));
             Node { config, service, host: None, storage, wake_at: Duration::ZERO, side: 0 }
         };
+
         assert!(replicas > 0, "a cluster needs one replica at least");
         let mut world = Self {
             now: Duration::ZERO,
             nodes: (0..replicas).map(node).collect(),
-            delay: Duration::from_millis(1),
+            delay: DEFAULT_DELAY,
             in_transit: BTreeMap::new(),
             count: 0,
             inboxes: BTreeMap::new(),
         };
-        (0..replicas).for_each(|id| world.start(id));
+        for id in 0..replicas {
+            world.start(id);
+        }
         world
     }
 
@@ -123,6 +131,7 @@ impl World {
         let node = self.node(replica);
         let own = node.config.replica.as_ref().expect("it is the configuration of a replica");
         let manager = replica_manager(&node.config, own);
+
         let stored = Schema::of_table(node.service);
         let mut migrated = recover_from(service, &stored, &manager, &node.storage.load()?)?;
         service.scope(|| node.storage.checkpoint(Checkpoint::of(&mut migrated)?))?;
@@ -134,12 +143,14 @@ impl World {
         let (now, process) = (self.now, self.unique_number() as u16);
         let replicas = self.nodes.len();
         let node = self.node(replica);
+
         let config = HostConfig::of(&node.config, node.service, process);
         let host = Host::open(config, std::mem::take(&mut node.storage), (), now);
         let mut host = host.unwrap_or_else(|reason| panic!("rm{replica} cannot start: {reason}"));
         for peer in (0..).take(replicas) {
             host.set_peer(ReplicaId(peer), address_of(peer));
         }
+
         node.host = Some(host);
         node.wake_at = now;
     }
@@ -155,7 +166,7 @@ impl World {
         arrival.into_iter().chain(self.next_timer().map(|(at, _)| at)).min()
     }
 
-    /// Handles all messages and timers until `end`, which is then the time.
+    /// Handles all messages and timers that are due by `end`, and sets the clock to `end`.
     pub fn run_until(&mut self, end: Duration) {
         while self.next_event().is_some_and(|at| at <= end) {
             self.step();
@@ -171,29 +182,30 @@ impl World {
         {
             let ((at, _), (from, to, bytes)) = next.remove_entry();
             self.now = self.now.max(at);
-            match replica_at(to) {
-                Some(replica) if self.is_open(from, to) => {
-                    self.handle(replica, Input::Message { from, bytes: &bytes });
-                }
-                Some(_) => {}
-                None => {
-                    if let Some(inbox) = self.inboxes.get_mut(&to) {
-                        inbox.messages.push_back((from, bytes));
-                        inbox.waker.wake_by_ref();
-                    }
-                }
-            }
+            self.deliver(from, to, bytes);
         } else if let Some((at, replica)) = timer {
             self.now = self.now.max(at);
             self.handle(replica, Input::Tick);
         }
     }
 
+    /// Hands a message to its receiver, unless a partition has cut it off while it was in flight.
+    fn deliver(&mut self, from: Address, to: Address, bytes: Vec<u8>) {
+        if let Some(replica) = replica_at(to) {
+            if self.can_reach(from, to) {
+                self.handle(replica, Input::Message { from, bytes: &bytes });
+            }
+        } else if let Some(inbox) = self.inboxes.get_mut(&to) {
+            inbox.messages.push_back((from, bytes));
+            inbox.waker.wake_by_ref();
+        }
+    }
+
     pub fn send(&mut self, from: Address, to: Address, bytes: Vec<u8>) {
-        let is_between_replicas = replica_at(from).and(replica_at(to)).is_some();
-        let delay = if is_between_replicas { self.delay } else { Duration::from_millis(1) };
+        let is_between_replicas = replica_at(from).is_some() && replica_at(to).is_some();
+        let delay = if is_between_replicas { self.delay } else { DEFAULT_DELAY };
         self.count += 1;
-        if self.is_open(from, to) {
+        if self.can_reach(from, to) {
             self.in_transit.insert((self.now + delay, self.count), (from, to, bytes));
         }
     }
@@ -207,11 +219,13 @@ impl World {
         let now = self.now;
         let node = self.node(replica);
         let Some(host) = &mut node.host else { return };
+
         host.set_time_of_day(now, super::network::FIRST_TIME_MS + now.as_millis() as u64);
         let output = match host.handle(now, input) {
             Ok(output) => output,
             Err(reason) => {
-                // Clients can still wait while the panic drops them, and a second panic would abort.
+                // Take the replica down first. Clients that are dropped during unwinding can still run the
+                // world, and a second panic would abort the process.
                 node.host = None;
                 panic!("rm{replica} has stopped: {reason}")
             }
@@ -224,12 +238,14 @@ impl World {
         let wake_at = if must_poll { poll_at } else { output.wake_at };
         // Time must pass, even if a replica always has work.
         node.wake_at = wake_at.max(now + Duration::from_micros(1));
+
         for (to, bytes) in output.messages {
             self.send(address_of(replica).into(), to, bytes);
         }
     }
 
-    fn is_open(&self, from: Address, to: Address) -> bool {
+    /// Returns false if a partition separates the two addresses. Partitions never affect clients.
+    fn can_reach(&self, from: Address, to: Address) -> bool {
         let side = |address| Some(self.nodes.get(usize::from(replica_at(address)?))?.side);
         side(from).zip(side(to)).is_none_or(|(one, other)| one == other)
     }
@@ -246,6 +262,7 @@ fn address_of(replica: u16) -> SocketAddr {
     ([127, 0, 0, 1], FIRST_PORT + replica).into()
 }
 
+/// Returns the number of the replica with this address, or `None` for a client.
 fn replica_at(address: Address) -> Option<u16> {
     address.socket.port().checked_sub(FIRST_PORT)
 }

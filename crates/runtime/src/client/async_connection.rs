@@ -1,11 +1,11 @@
-//! The requests of a client without the types of its service, so that they are compiled once. `driver.rs`
-//! runs their operations, and `background.rs` sends the posted updates.
+//! The type-erased requests of a client, which are compiled once for all services. `driver.rs` runs their
+//! operations, and `background.rs` sends the posted updates.
 
 use super::{
     ClientBuilder, ConnectError,
     background::{BackgroundSender, POSTED_MAX},
     builder::Addresses,
-    connection::{acknowledgement, answer},
+    connection::{expect_acknowledgement, expect_answer},
     driver::{Driver, Signal},
 };
 use crate::net::LOOKUP_POLL;
@@ -26,28 +26,29 @@ use std::{
 };
 use tokio::{runtime::Handle, time::sleep};
 
-/// The session behind a [`Client`](super::Client), which documents its requests. The HTTP server uses the
-/// further methods.
+/// The type-erased session behind a [`Client`](super::Client), where its requests are documented. The
+/// additional methods serve the HTTP API.
 pub struct AsyncConnection {
     driver: Driver,
     id: ClientId,
-    /// To be locked before `driver`.
+    /// Lock order: `posts` before `driver`.
     posts: Mutex<Posts>,
     /// The configuration and the runtime with which the first `post` starts the background sender.
     config: Box<Config>,
     runtime: Handle,
 }
 
+/// The state of `post` that all clones of a client share.
 #[derive(Default)]
 struct Posts {
     sender: Option<BackgroundSender>,
-    /// The number of reports of failed posts to any clone.
+    /// How often a [`ClientError::PostFailed`] was taken from the background sender, by any clone.
     failure_count: u64,
     last_failure: Option<ClientError>,
 }
 
 impl AsyncConnection {
-    /// Looks up the names of the replicas. The first request connects to them.
+    /// Resolves the host names of the replicas and creates the session. Its first request connects to them.
     pub async fn connect(builder: ClientBuilder<Self>) -> Result<Self, ConnectError> {
         let mut addresses = Addresses::look_up(builder.config());
         while addresses.must_wait() {
@@ -107,22 +108,25 @@ impl AsyncConnection {
     }
 
     pub(crate) fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
-        // A loss that the background sender has noticed concerns the session before this token.
+        // First handle any session loss that the background sender has noticed, because it predates this
+        // token.
         self.loss_count();
         self.driver.lock().connection.merge_token(token)?;
         self.share_kind();
         Ok(())
     }
 
-    /// Tells the background sender if a token has named the session.
+    /// Copies the session's kind to the background sender, because a token can change it to `Named`.
     fn share_kind(&self) {
         if let Some(sender) = &self.posts().sender {
             sender.set_kind(self.with_session(|session| session.kind()));
         }
     }
 
-    /// Returns how often the session was lost. The background sender shares each loss, whichever of the two
-    /// has noticed it.
+    /// Returns how often the session was lost.
+    ///
+    /// This also propagates a loss in both directions: if the background sender has lost its session, this
+    /// one starts over, and if this one has started over, the sender is abandoned.
     pub(super) fn loss_count(&self) -> u64 {
         let mut posts = self.posts();
         if let Some(sender) = &posts.sender {
@@ -181,14 +185,14 @@ impl AsyncConnection {
 
     pub(crate) async fn update(&self, op: ErasedOp) -> Result<Acknowledged<ErasedOp>, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
-        self.execute(Operation::Update(op)).await.map(acknowledgement)
+        self.execute(Operation::Update(op)).await.map(expect_acknowledgement)
     }
 
-    /// Sends an update that any client can repeat: with the same key and after the same session token, it
-    /// takes effect once.
+    /// Sends an update that any client can retry: all attempts with the same key and the same session token
+    /// take effect at most once.
     ///
-    /// The update depends on exactly the updates that the session has seen. The session does not repeat it
-    /// after an error, and must have no other call meanwhile.
+    /// The update depends on exactly the updates that the session has seen. The session does not retry it
+    /// after an error. No other call may use the session concurrently.
     pub async fn update_with_key(
         &self,
         key: &IdempotencyKey,
@@ -196,20 +200,21 @@ impl AsyncConnection {
     ) -> Result<Acknowledged<ErasedOp>, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         let operation = Operation::Keyed { key: key.clone(), op, reuse: Default::default() };
-        self.execute(operation).await.map(acknowledgement)
+        self.execute(operation).await.map(expect_acknowledgement)
     }
 
     pub(crate) async fn query(&self, query: ErasedQuery) -> Result<ErasedAnswer, ClientError> {
         self.query_with_ts(query).await.map(|(answer, _)| answer)
     }
 
-    /// Returns an answer with its timestamp. Other calls can have made the session see more.
+    /// Returns an answer with its timestamp. The session's own timestamp may be ahead of it, because of
+    /// concurrent calls.
     pub(super) async fn query_with_ts(
         &self,
         query: ErasedQuery,
     ) -> Result<(ErasedAnswer, Timestamp), ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
-        self.execute(Operation::Query(query)).await.map(answer)
+        self.execute(Operation::Query(query)).await.map(expect_answer)
     }
 
     pub(crate) async fn post(&self, op: ErasedOp) -> Result<RequestId, ClientError> {
@@ -232,8 +237,8 @@ impl AsyncConnection {
         self.execute(Operation::Flush).await.map(drop)
     }
 
-    /// Catches up for an update of this order, or with `None` for a query. Other sessions can adopt the
-    /// result.
+    /// Catches up before an update of the given order, or before a query if `order` is `None`. Other sessions
+    /// can adopt the returned context.
     pub(crate) async fn catch_up(
         &self,
         order: Option<Order>,
@@ -256,7 +261,7 @@ impl AsyncConnection {
             self.execute(Operation::AwaitNotification).await?;
             let session = &mut self.driver.lock().connection.session;
             let notification = session.take_notification();
-            // Otherwise, another future has taken the notification.
+            // If a concurrent call has taken the notification, wait for the next one.
             if notification.is_some() || !session.is_subscribed() {
                 return Ok(notification);
             }
@@ -266,12 +271,12 @@ impl AsyncConnection {
     /// Returns the status of each replica, or `None` for those that do not answer in time.
     pub async fn statuses(&self, wait: Duration) -> Vec<Option<Status>> {
         let result = self.execute(Operation::StatusOfAll { wait }).await;
-        self.driver.lock().connection.statuses_of(result)
+        self.driver.lock().connection.statuses_from(result)
     }
 
     pub(super) async fn status(&self, replica: ReplicaId, wait: Duration) -> Option<Status> {
         let result = self.execute(Operation::Status { replicas: vec![replica], wait }).await;
-        self.driver.lock().connection.statuses_of(result).into_iter().nth(replica.index())?
+        self.driver.lock().connection.statuses_from(result).into_iter().nth(replica.index())?
     }
 
     /// Runs an operation of the session. Dropping the future cancels it.
@@ -313,20 +318,21 @@ impl AsyncConnection {
         sender.post(&mut connection.session, op, connection.clock.time_ms())
     }
 
-    /// Waits until at most `open_max` of the updates posted so far have no result.
-    async fn wait_for_posted(&self, open_max: usize) -> Result<(), ClientError> {
-        let barrier = self.posts().sender.as_ref().map(|sender| sender.barrier(open_max));
+    /// Waits until at most `pending_max` of the updates posted so far are still pending.
+    async fn wait_for_posted(&self, pending_max: usize) -> Result<(), ClientError> {
+        let barrier = self.posts().sender.as_ref().map(|sender| sender.barrier(pending_max));
         let Some(barrier) = barrier else { return Ok(()) };
         barrier.wait().await;
 
-        // Under the lock, so that a flush of another clone cannot end before the failure is kept.
+        // Hold the lock, so that another clone's flush cannot return before the failure is recorded.
         let mut posts = self.posts();
         let result = self.with_session(|session| barrier.finish(session));
         if let Err(failure @ ClientError::PostFailed { .. }) = &result {
             posts.last_failure = Some(failure.clone());
             posts.failure_count += 1;
         }
-        // The session was named while its sender was lost, so only the sender is replaced.
+
+        // A named session never starts over, so if its sender is lost, only the sender is replaced.
         if result.is_err()
             && self.with_session(|session| session.kind()) == SessionKind::Named
             && let Some(sender) = posts.sender.take_if(|sender| sender.is_lost())

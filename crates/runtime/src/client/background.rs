@@ -1,4 +1,4 @@
-//! Sends the updates of `post` in a task, so that they need no further call of their client.
+//! Sends posted updates from a background task, so that they make progress while the client is idle.
 //!
 //! The task has a session of its own. Each update carries the timestamp of its client, and the
 //! client's next request waits for the task and merges its timestamp. So both act as one session.
@@ -25,15 +25,16 @@ use tokio::{
     task::JoinHandle,
     time::timeout,
 };
-use tracing::{Level, enabled, error};
+use tracing::{Level, debug, enabled, error};
 
-/// Maximum number of posted updates without a result.
+/// Maximum number of posted updates that are pending: neither acknowledged nor failed.
 pub(super) const POSTED_MAX: usize = 1_024;
 
-/// The client's end of the task. After its drop, the task still sends the queue.
+/// The client's handle to the task. If the handle is dropped, the task still sends the queued updates.
 pub(super) struct BackgroundSender {
     shared: Arc<Shared>,
-    /// The identifier of the next update. The task uses exactly one number for each.
+    /// The identifier of the next update. It is known in advance, because the task uses exactly one serial
+    /// number per update.
     next: RequestId,
     /// Dropping the sender tells the task that no further update follows.
     open: oneshot::Sender<()>,
@@ -48,10 +49,12 @@ pub(super) struct Barrier {
 }
 
 struct Shared {
-    /// To be locked before `driver`.
+    /// Lock order: `state` before `driver`.
     state: Mutex<State>,
     driver: Driver,
+    /// Wakes the task when an update is queued.
     queued: Notify,
+    /// Wakes the barriers when an update finishes or the session is lost.
     progressed: Notify,
     /// The [`Session::loss_count`] of the client's session to which the updates belong.
     loss_count: u64,
@@ -59,15 +62,15 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// The updates without a result. The first one is in progress.
+    /// The pending updates, oldest first. Only the first one is in flight.
     queue: VecDeque<Posted>,
-    /// The number of updates with a result.
+    /// The number of updates that were acknowledged or have failed.
     finished: u64,
-    /// The acknowledged updates, until the client has adopted them.
+    /// The causal context of the acknowledged updates, kept until the client adopts it.
     acknowledged: Option<CausalContext>,
     /// The first update that failed, and its error, until the client has reported it.
     failed: Option<(RequestId, ClientError)>,
-    /// The number of updates that failed after this one.
+    /// The number of updates that failed after the one in `failed`.
     further_failures: usize,
     /// How long the client waits for each acknowledgement.
     timeout: Duration,
@@ -124,9 +127,10 @@ impl BackgroundSender {
 
     /// Drops the updates of a lost session.
     pub fn abandon(self) {
+        debug!("stopping the sender of posted updates, because its session is lost");
         self.task.abort();
         self.shared.on_session_lost();
-        // The client reports the loss.
+        // Clear the queue so that dropping it logs nothing, because the client reports the loss itself.
         self.shared.lock().queue.clear();
     }
 
@@ -153,6 +157,7 @@ impl BackgroundSender {
         self.next.serial.number += 1;
         state.queue.push_back(Posted { id, op, time_ms, context });
         drop(state);
+
         self.shared.queued.notify_one();
         Ok(id)
     }
@@ -161,13 +166,13 @@ impl BackgroundSender {
         self.shared.lock().queue.is_empty()
     }
 
-    /// Returns the barrier that opens when at most `open_max` of the updates so far have no result.
-    pub fn barrier(&self, open_max: usize) -> Barrier {
-        let target = self.next.serial.number.saturating_sub(open_max as u64);
+    /// Returns a barrier that opens when at most `pending_max` of the updates posted so far are pending.
+    pub fn barrier(&self, pending_max: usize) -> Barrier {
+        let target = self.next.serial.number.saturating_sub(pending_max as u64);
         Barrier { shared: Arc::clone(&self.shared), target }
     }
 
-    /// Waits until the queue is empty, or until one update takes too long.
+    /// Waits until the queue is empty, or until one update times out.
     pub async fn close(self) {
         drop(self.open);
         let _ = self.task.await;
@@ -175,7 +180,7 @@ impl BackgroundSender {
 }
 
 impl Barrier {
-    /// Waits until the barrier opens, or until one update takes too long.
+    /// Waits until the barrier opens, or until one update times out.
     pub async fn wait(&self) {
         self.shared.wait_until(|state| state.finished >= self.target || state.is_lost).await;
     }
@@ -189,6 +194,7 @@ impl Barrier {
         if is_current && let Some(acknowledged) = state.acknowledged.take() {
             session.adopt(&acknowledged);
         }
+
         if state.is_lost || !is_current {
             return Err(ClientError::SessionLost { may_take_effect: true });
         }
@@ -214,11 +220,11 @@ impl Shared {
         self.progressed.notify_waiters();
     }
 
-    /// Waits until the state has a property, or until one update takes too long.
-    async fn wait_until(&self, is_over: impl Fn(&State) -> bool) {
+    /// Waits until `is_done` holds, or until one update times out.
+    async fn wait_until(&self, is_done: impl Fn(&State) -> bool) {
         loop {
             let progress = self.progressed.notified();
-            if is_over(&self.lock()) {
+            if is_done(&self.lock()) {
                 return;
             }
 
@@ -251,7 +257,7 @@ impl Shared {
         }
     }
 
-    /// Repeats the first update of the queue until it is stored or finally refused.
+    /// Retries the first update of the queue until it is stored or permanently refused.
     async fn send(&self, Posted { id, op, time_ms, context }: Posted) {
         self.driver.lock().connection.session.adopt(&context);
         let result = self.driver.execute(Operation::Persistent(op), Some(time_ms)).await;
@@ -275,11 +281,11 @@ impl Shared {
 impl Drop for State {
     fn drop(&mut self) {
         if let Some(failure) = self.take_failure() {
-            report(&failure.to_string());
+            report_loss(&failure.to_string());
         }
         if let Some(Posted { id, .. }) = self.queue.front() {
             let later = self.queue.len() - 1;
-            report(&format!(
+            report_loss(&format!(
                 "posted update {id} may or may not take effect, and {later} later ones were not sent"
             ));
         }
@@ -294,8 +300,9 @@ impl State {
     }
 }
 
-/// Reports a loss that no caller can receive: to the log, or to standard error in a program without a log.
-fn report(loss: &str) {
+/// Logs lost updates when no caller is left to receive an error. Falls back to standard error if logging is
+/// off.
+fn report_loss(loss: &str) {
     let text = format!("a client was dropped: {loss}. Call `flush` first to handle this error");
     if enabled!(Level::ERROR) {
         error!("{text}");

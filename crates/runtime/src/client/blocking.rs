@@ -37,20 +37,20 @@ pub struct Client<S: Service> {
     shared: Arc<Shared>,
 }
 
-/// Closes the connection after the last clone of a client.
+/// Waits for the posted updates when the last clone of a client is dropped.
 struct Shared {
     clock: ClientClock,
     connection: Arc<AsyncConnection>,
 }
 
 impl<S: Service> Client<S> {
-    /// Starts a new session with the cluster of this configuration. A request fails after 10 s and 20
-    /// round trips.
+    /// Starts a new session with the configured cluster. Requests time out after 10 s plus 20 round trips to
+    /// the most distant member.
     pub fn connect(config: &Config) -> Result<Self, ConnectError> {
         Self::builder(config).connect()
     }
 
-    /// Returns a builder for a client with a token or another timeout.
+    /// Returns a builder, with which you can set a session token or a different timeout.
     pub fn builder(config: &Config) -> ClientBuilder<Self> {
         ClientBuilder::new(ServiceTable::of::<S>(), config)
     }
@@ -93,7 +93,7 @@ impl<S: Service> Client<S> {
         self.inner.token()
     }
 
-    /// Continues after another session. See [`Client::merge_token`](super::Client::merge_token).
+    /// Merges another session's token. See [`Client::merge_token`](super::Client::merge_token).
     pub fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
         self.inner.merge_token(token)
     }
@@ -103,8 +103,8 @@ impl<S: Service> Client<S> {
         self.inner.subscribe(query, since)
     }
 
-    /// Waits for the next notification. Returns `None` after `at_most`, and without a subscription.
-    /// See [`Client::next_notification`](super::Client::next_notification).
+    /// Waits for the next notification. Returns `None` if none arrives within `at_most`, or if there is no
+    /// subscription. See [`Client::next_notification`](super::Client::next_notification).
     pub fn next_notification(
         &self,
         at_most: Duration,
@@ -123,7 +123,7 @@ impl<S: Service> Client<S> {
         self.inner.set_route(route);
     }
 
-    /// Sets the total time after which all clones give up each further request.
+    /// Sets the timeout, including all retries, for the future requests of all clones.
     pub fn set_timeout(&self, timeout: Duration) {
         self.inner.set_timeout(timeout);
     }
@@ -177,9 +177,9 @@ impl Drop for Shared {
 }
 
 impl<S: Service> ClientBuilder<Client<S>> {
-    /// Looks up the names of the replicas. The first request connects to them.
+    /// Resolves the host names of the replicas and creates the client. Its first request connects to them.
     pub fn connect(self) -> Result<Client<S>, ConnectError> {
-        let clock = ClientClock::of(self.config());
+        let clock = ClientClock::from_config(self.config());
         let inner = clock.block_on(self.erased::<super::Client<S>>().connect())?;
         let connection = Arc::clone(&inner.connection);
         Ok(Client { inner, shared: Arc::new(Shared { clock, connection }) })
@@ -204,7 +204,7 @@ impl Lease {
         ttl: Duration,
         wait: Option<Duration>,
     ) -> Result<Self, LeaseError> {
-        let clock = ClientClock::of(config);
+        let clock = ClientClock::from_config(config);
         let inner = clock.block_on(super::Lease::acquire(config, &client.inner, key, ttl, wait))?;
         Ok(Self { inner: Some(inner), clock })
     }

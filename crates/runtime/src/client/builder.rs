@@ -55,7 +55,7 @@ pub enum ConnectError {
 pub struct ClientBuilder<C> {
     service: &'static ServiceTable,
     config: Config,
-    /// `None` stands for the default, which grows with the distance.
+    /// `None` stands for the default, which grows with the round-trip time.
     timeout: Option<Duration>,
     token: Option<SessionToken>,
     /// `None` stands for a random identifier.
@@ -67,7 +67,7 @@ pub struct ClientBuilder<C> {
     client: PhantomData<fn() -> C>,
 }
 
-/// The lookups of a new client, and their results so far.
+/// The DNS lookups of a new client, and their results so far.
 pub(super) struct Addresses {
     clock: ClientClock,
     lookups: Lookups,
@@ -91,19 +91,19 @@ impl<C> ClientBuilder<C> {
         }
     }
 
-    /// Continues after another session: the client sees all updates that this token names. Such a session
-    /// waits for them, and never begins again by itself.
+    /// Resumes from a session token: the client sees all updates that the token covers. Such a session waits
+    /// for missing updates, and never starts over by itself.
     pub fn token(self, token: SessionToken) -> Self {
         Self { token: Some(token), ..self }
     }
 
-    /// Sets the total time after which the client gives up a request. The default is 10 s, and 20
-    /// round trips to the most distant member.
+    /// Sets the timeout of a request, including all retries. The default is 10 s plus 20 round trips to the
+    /// most distant member.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout: Some(timeout), ..self }
     }
 
-    /// Uses an identifier that no other client has ever had, in the place of a random one.
+    /// Uses this identifier instead of a random one. No other client may ever have used it.
     #[doc(hidden)]
     pub fn client_id(self, client_id: ClientId) -> Self {
         Self { client_id: Some(client_id), ..self }
@@ -141,8 +141,8 @@ impl<C> ClientBuilder<C> {
         &self.config
     }
 
-    /// Creates the session. Also returns its identifier.
-    /// With a `waker`, the session never waits for its transport.
+    /// Creates the connection, and returns it with the client's identifier. With a `waker`, the transport is
+    /// non-blocking.
     pub(super) fn open(
         self,
         addresses: Addresses,
@@ -153,6 +153,7 @@ impl<C> ClientBuilder<C> {
         if let (Some(address), None) = (remote, &config.key_file) {
             return Err(ConnectError::Unencrypted(*address));
         }
+
         let options = match keys {
             None => settings::client_options(&config).map_err(ConnectError::Keys)?,
             keys => {
@@ -160,13 +161,15 @@ impl<C> ClientBuilder<C> {
                 ClientOptions { keys, congestion_control, ..ClientOptions::default() }
             }
         };
-        // The members have the same kind of address as the reader in this process.
+
+        // If a reader runs in this process, the members use the same IP version as its listen address.
         let listen = config.replica.as_ref().and_then(|replica| replica.listen.as_deref());
         let is_ipv6 = addresses.found.iter().flat_map(|found| &found.all).any(SocketAddr::is_ipv6)
             || in_process.is_some() && listen.is_some_and(|own| own.starts_with('['));
         let options = ClientOptions { is_ipv6, is_async: waker.is_some(), in_process, ..options };
         let Addresses { clock, mut lookups, found } = addresses;
         let transport = AnyTransport::open(&clock, options, waker).map_err(ConnectError::System)?;
+
         let client = client_id.map_or_else(|| clock.new_id(), Ok).map_err(ConnectError::System)?;
         let setup = ClientSetup {
             client,
@@ -177,6 +180,7 @@ impl<C> ClientBuilder<C> {
             give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),
             update_copies: config.client.update_copies,
         };
+
         let mut session = Session::new(setup, config.membership().zero());
         session.set_kind(SessionKind::Own);
         if timeout.is_none() {
@@ -188,8 +192,9 @@ impl<C> ClientBuilder<C> {
         if let Some(token) = token {
             session.merge_token(&token).map_err(ConnectError::Token)?;
         }
+
         lookups.is_ipv6 = is_ipv6;
-        let mut connection = Connection::of(session, transport, clock);
+        let mut connection = Connection::from_session(session, transport, clock);
         connection.continue_lookups(lookups, found);
         connection.members_file = self.members_file;
         Ok((connection, client))
@@ -231,13 +236,14 @@ impl QuicConnection {
 }
 
 impl ClientBuilder<QuicConnection> {
-    /// Looks up the names of the replicas, for a client of any service.
+    /// Resolves the host names of the replicas, and creates a type-erased connection.
     #[doc(hidden)]
     pub fn connect(self) -> Result<QuicConnection, ConnectError> {
         let mut addresses = Addresses::look_up(&self.config);
         while addresses.must_wait() {
             thread::sleep(LOOKUP_POLL);
         }
+
         let (connection, _) = self.open(addresses, None)?;
         Ok(connection)
     }
@@ -247,10 +253,10 @@ impl Addresses {
     /// Begins to look up the names of the replicas.
     pub fn look_up(config: &Config) -> Self {
         let (lookups, found) = settings::lookups(config);
-        Self { clock: ClientClock::of(config), lookups, found }
+        Self { clock: ClientClock::from_config(config), lookups, found }
     }
 
-    /// Takes the finished lookups, and returns whether the client has to wait for further ones.
+    /// Collects the finished lookups, and returns whether the client has to wait for more.
     pub fn must_wait(&mut self) -> bool {
         self.found.extend(self.lookups.take());
         self.lookups.must_wait(&self.found, self.clock.now())

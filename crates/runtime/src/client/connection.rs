@@ -1,5 +1,5 @@
-//! A session with its transport and clock. A client drives it from a task, in `driver.rs`. An operator's tool
-//! and a simulation wait in the transport instead, for one request at a time.
+//! Connects a session to a transport and a clock. A client drives the connection from a task (`driver.rs`),
+//! whereas operator tools and simulations block on the transport, one request at a time.
 
 use crate::{
     net::{Found, Lookups},
@@ -22,11 +22,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
+use tracing::debug;
 
 /// Maximum number of messages to handle in a row, so that a flood cannot delay a request.
 const DRAINED_MAX: usize = 64;
 
-/// A caller waits at least this long, because a client with a timeout of zero would not read its socket.
+/// The shortest wait for a notification. With a timeout of zero, a client would never read its socket.
 pub(super) const WAIT_MIN: Duration = Duration::from_millis(1);
 
 pub(super) type OperationResult = Result<Output, ClientError>;
@@ -39,12 +40,13 @@ pub struct Connection<T, C> {
     pub(super) lookups: Lookups,
     /// The results that their callers have not taken yet.
     pub(super) results: BTreeMap<OperationId, OperationResult>,
-    /// The number of calls of [`Connection::value_reports`].
+    /// Counts the calls of [`Connection::value_reports`] and [`Connection::backup`], so that each can
+    /// recognize its own replies.
     pub(super) report_rounds: u32,
     pub(super) members_file: Option<MembersFile>,
     /// The operations in progress that end early if all replicas refuse the key.
     refusable: BTreeSet<OperationId>,
-    /// The last refusal by each replica, because the transport forgets it whenever a retry dials again.
+    /// Why each replica last refused a connection. The transport forgets this whenever a retry reconnects.
     refusals: BTreeMap<ReplicaId, String>,
 }
 
@@ -57,10 +59,10 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     /// Creates a client whose session has seen no updates.
     pub fn new(setup: ClientSetup, transport: T, clock: C) -> Self {
         let seen = setup.codec.membership.zero();
-        Self::of(Session::new(setup, seen), transport, clock)
+        Self::from_session(Session::new(setup, seen), transport, clock)
     }
 
-    pub(super) fn of(session: Session, transport: T, clock: C) -> Self {
+    pub(super) fn from_session(session: Session, transport: T, clock: C) -> Self {
         Self {
             session,
             transport,
@@ -74,7 +76,8 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         }
     }
 
-    /// Looks names up again while a replica does not answer. `found` are the results so far.
+    /// Takes over the DNS lookups, to repeat them when a replica does not answer. `found` holds the results
+    /// so far.
     pub(super) fn continue_lookups(&mut self, lookups: Lookups, found: Vec<Found>) {
         self.lookups = lookups;
         for Found { number, name, address, .. } in found {
@@ -89,7 +92,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.session.set_route(route);
     }
 
-    /// Sets the total time after which the client gives up a request.
+    /// Sets the timeout of a request, including all retries.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.session.set_timeout(timeout);
     }
@@ -133,7 +136,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     /// Sends an update, and waits until a replica has stored it.
     pub fn update(&mut self, op: ErasedOp) -> Result<Acknowledged<ErasedOp>, ClientError> {
-        self.call(Operation::Update(op)).map(acknowledgement)
+        self.call(Operation::Update(op)).map(expect_acknowledgement)
     }
 
     /// Sends a query, and waits for the answer.
@@ -141,12 +144,13 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.query_with_ts(query).map(|(answer, _)| answer)
     }
 
-    /// Returns an answer with its timestamp. A late reply can have made the session see more.
+    /// Returns an answer with its timestamp. The session's own timestamp may be ahead of it, because of a
+    /// late reply to another request.
     pub fn query_with_ts(
         &mut self,
         query: ErasedQuery,
     ) -> Result<(ErasedAnswer, Timestamp), ClientError> {
-        self.call(Operation::Query(query)).map(answer)
+        self.call(Operation::Query(query)).map(expect_answer)
     }
 
     /// Makes the session see all updates that the reachable replicas hold now.
@@ -154,7 +158,8 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.catch_up_with(None, Scope::Cluster)
     }
 
-    /// Makes the session see the updates in a scope, for an update of this order, or with `None` for a query.
+    /// Catches up with the replicas in `scope` before an update of the given order, or before a query if
+    /// `order` is `None`.
     pub fn catch_up_with(&mut self, order: Option<Order>, scope: Scope) -> Result<(), ClientError> {
         self.call(Operation::CatchUp(order, scope)).map(drop)
     }
@@ -164,7 +169,8 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.call(Operation::Synchronize).map(drop)
     }
 
-    /// Waits for the next notification. Returns `None` after `at_most`, and without a subscription.
+    /// Waits for the next notification. Returns `None` if none arrives within `at_most`, or if there is no
+    /// subscription.
     pub fn next_notification(
         &mut self,
         at_most: Duration,
@@ -183,15 +189,15 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     /// Returns the status of one replica, or `None` if it does not answer in time.
     pub fn status(&mut self, replica: ReplicaId, wait: Duration) -> Option<Status> {
         let result = self.call(Operation::Status { replicas: vec![replica], wait });
-        self.statuses_of(result).into_iter().nth(replica.index())?
+        self.statuses_from(result).into_iter().nth(replica.index())?
     }
 
     /// Explains why a replica has refused a connection of this client, if it ever has.
     pub fn explain_refusal(&self, replica: ReplicaId) -> Option<String> {
-        self.present_refusal(replica).or_else(|| self.refusals.get(&replica).cloned())
+        self.current_refusal(replica).or_else(|| self.refusals.get(&replica).cloned())
     }
 
-    fn present_refusal(&self, replica: ReplicaId) -> Option<String> {
+    fn current_refusal(&self, replica: ReplicaId) -> Option<String> {
         let address = self.session.address_of(replica)?;
         if let Some(theirs) = self.transport.other_wire_version(address) {
             return Some(LinkError::OtherVersion { theirs, ours: WIRE_VERSION }.to_string());
@@ -202,7 +208,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.transport.is_refused(address).then(|| reason.into())
     }
 
-    /// Returns `host:port` with the addresses that this client has found for it, for a message.
+    /// Formats `host:port` together with its resolved addresses, for an error message.
     pub fn with_addresses(&self, name: &str) -> String {
         self.lookups.with_addresses(name)
     }
@@ -215,7 +221,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     /// Returns the status of each replica by its number, or `None` for those that do not answer in time.
     pub fn statuses(&mut self, wait: Duration) -> Vec<Option<Status>> {
         let result = self.call(Operation::StatusOfAll { wait });
-        self.statuses_of(result)
+        self.statuses_from(result)
     }
 
     fn call(&mut self, operation: Operation) -> OperationResult {
@@ -223,7 +229,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.wait_until(id, Duration::MAX).expect("the clock never reaches this time")
     }
 
-    /// Drives the session until the operation ends. Returns `None` at `end`, while the operation continues.
+    /// Drives the session until the operation ends. Returns `None` if it is still running at `end`.
     fn wait_until(&mut self, id: OperationId, end: Duration) -> Option<OperationResult> {
         loop {
             if let Some(result) = self.take_result(id) {
@@ -233,6 +239,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             if self.handle_timeouts(now) {
                 continue;
             }
+
             self.receive(self.next_deadline(now).min(end).saturating_sub(now));
             if self.clock.now() >= end {
                 return self.take_result(id);
@@ -242,17 +249,21 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     // ---- steps that never wait ----
 
-    /// Submits an operation that the program has asked for at this time of day, or with `None` now.
+    /// Submits an operation without waiting for its result.
+    ///
+    /// `time_ms` is the wall-clock time at which the application requested the operation. `None` means now.
     pub(super) fn submit(
         &mut self,
         operation: Operation,
         time_ms: Option<u64>,
     ) -> Result<OperationId, ClientError> {
-        // A status that has waited in the inbox can be from a cluster that was deleted since.
+        // Drain old messages first, because a stale status may come from a cluster that has since been
+        // deleted.
         let reads_statuses = matches!(operation, Operation::CatchUp(..) | Operation::Synchronize);
         if reads_statuses || self.session.expects_messages() {
             self.drain_inbox();
         }
+
         self.session.set_time(self.clock.now(), self.clock.time_ms(), time_ms);
         let is_refusable =
             reads_statuses || matches!(operation, Operation::Update(_) | Operation::Query(_));
@@ -260,6 +271,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         if is_refusable {
             self.refusable.insert(id);
         }
+
         self.look_up_new_names();
         self.take_output();
         Ok(id)
@@ -282,6 +294,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         if self.session.needs_lookup() {
             self.lookups.begin(now);
         }
+
         let found = self.lookups.take();
         let is_due = !found.is_empty() || self.session.next_deadline().is_some_and(|at| at <= now);
         for Found { number, name, address, .. } in found {
@@ -289,8 +302,9 @@ impl<T: Transport, C: Clock> Connection<T, C> {
                 self.session.handle_lookup(now, number, name, address);
             }
         }
+
         if is_due {
-            self.note_refusals();
+            self.record_refusals();
             self.end_if_refused(now);
             self.session.measure_links(|address| self.transport.link(address));
             self.session.handle_timeout(now);
@@ -305,15 +319,15 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         }
     }
 
-    fn note_refusals(&mut self) {
+    fn record_refusals(&mut self) {
         for replica in (0..self.session.number_count()).map(ReplicaId) {
-            if let Some(reason) = self.present_refusal(replica) {
+            if let Some(reason) = self.current_refusal(replica) {
                 self.refusals.insert(replica, reason);
             }
         }
     }
 
-    /// Ends the requests of a client that all replicas refuse, which would otherwise wait in vain.
+    /// Fails the pending requests early if every replica refuses this client's key or wire version.
     fn end_if_refused(&mut self, now: Duration) {
         let mut addresses = (0..self.session.number_count())
             .filter_map(|id| self.session.address_of(ReplicaId(id)))
@@ -322,12 +336,14 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         {
             return;
         }
+
         let reason = match addresses.find_map(|at| self.transport.other_wire_version(at)) {
             Some(replica) => ClientError::OtherWireVersion { replica },
             None => ClientError::Refused(Refusal::NotPermitted),
         };
 
         for id in self.refusable.clone() {
+            debug!("cancelling a request, because all replicas refuse this client: {reason}");
             self.session.cancel(now, id);
             self.take_output();
             if let Some(Err(error @ ClientError::TimedOut { .. })) = self.results.get_mut(&id) {
@@ -338,14 +354,15 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     /// Returns when to call [`Connection::handle_timeouts`].
     pub(super) fn next_deadline(&self, now: Duration) -> Duration {
-        let of_session = self.session.next_deadline().unwrap_or(Duration::MAX);
-        self.lookups.wake_at(now, self.session.needs_lookup(), of_session)
+        let session_deadline = self.session.next_deadline().unwrap_or(Duration::MAX);
+        self.lookups.wake_at(now, self.session.needs_lookup(), session_deadline)
     }
 
     /// Waits at most `wait` for a message, and handles it. Returns whether one has arrived.
     fn receive(&mut self, wait: Duration) -> bool {
         let Ok(Some((from, bytes))) = self.transport.receive(wait) else { return false };
         self.session.handle_message_from(self.clock.now(), from.socket, &bytes);
+
         if let (Some(file), Some(known)) = (&mut self.members_file, self.session.known_group())
             && description::is_reply(&bytes)
         {
@@ -364,17 +381,20 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     pub(super) fn take_output(&mut self) {
         loop {
             while let Some(Transmit { to, bytes }) = self.session.poll_transmit() {
-                // A message that cannot be sent counts as lost, because timers repeat it.
+                // Ignore send errors, because the session retries as it would after packet loss.
                 if self.lookups.allows(to) {
                     let _ = self.transport.send(to.into(), bytes);
                 }
             }
             let _ = self.transport.flush();
+
             let Some(Completion { id, mut result, sent_to }) = self.session.poll_completion()
             else {
                 return;
             };
-            // The transport holds messages back until the handshake with their receiver is complete.
+
+            // The transport buffers messages until the handshake completes. If it still holds all copies of
+            // the request, no replica has seen it, so the outcome is known: it had no effect.
             if let Err(ClientError::OutcomeUnknown { id: request, .. }) = result
                 && self.transport.take_back(&sent_to)
             {
@@ -384,13 +404,15 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             if let Err(ClientError::TimedOut { tried }) = &mut result {
                 *tried = self.lookups.tried();
             }
+
             self.refusable.remove(&id);
             self.results.insert(id, result);
         }
     }
 
-    /// Returns the result of [`Operation::Status`]. After an error, no replica has answered.
-    pub(super) fn statuses_of(&self, result: OperationResult) -> Vec<Option<Status>> {
+    /// Extracts the statuses from the result of [`Operation::Status`]. An error counts as no answer from any
+    /// replica.
+    pub(super) fn statuses_from(&self, result: OperationResult) -> Vec<Option<Status>> {
         match result {
             Ok(Output::Statuses(statuses)) => statuses,
             _ => vec![None; self.session.number_count().into()],
@@ -398,14 +420,14 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     }
 }
 
-pub(super) fn acknowledgement(output: Output) -> Acknowledged<ErasedOp> {
+pub(super) fn expect_acknowledgement(output: Output) -> Acknowledged<ErasedOp> {
     let Output::Acknowledged(acknowledged) = output else {
         unreachable!("an update ends with its acknowledgement")
     };
     acknowledged
 }
 
-pub(super) fn answer(output: Output) -> (ErasedAnswer, Timestamp) {
+pub(super) fn expect_answer(output: Output) -> (ErasedAnswer, Timestamp) {
     let Output::Answer { answer, ts, .. } = output else {
         unreachable!("a query ends with its answer")
     };

@@ -1,7 +1,7 @@
-//! Shares a connection between concurrent calls. `async_connection.rs` composes the requests from them.
+//! Shares a connection between concurrent calls. `async_connection.rs` builds the client's requests on it.
 //!
 //! A caller sends its request itself, under a lock. One task handles all replies and timers, and wakes only
-//! the callers whose results have arrived. The task rests while no call is open.
+//! the callers whose results have arrived. The task is idle while no call is open.
 
 use super::{QuicConnection, connection::OperationResult};
 use chinwag_node::{
@@ -27,14 +27,16 @@ pub(super) struct Driver {
     task: AbortHandle,
 }
 
+/// The state that the callers share with the task.
 pub(super) struct State {
     pub connection: QuicConnection,
     /// One entry for each operation in progress.
     callers: BTreeMap<OperationId, oneshot::Sender<OperationResult>>,
     signal: Arc<Signal>,
-    /// When the timer of the task fires, or `None` while the task rests. The timer may be too early, so that
-    /// most requests neither move it nor wake the task.
+    /// When the task's timer fires, or `None` while the task is idle. The timer is allowed to fire early, so
+    /// that most requests need neither reset it nor wake the task.
     wake_at: Option<Duration>,
+    /// True once the task has ended, for example because its runtime has shut down.
     is_stopped: bool,
 }
 
@@ -67,8 +69,9 @@ impl Driver {
         lock(&self.state)
     }
 
-    /// Runs an operation that the program has asked for at this time of day, or with `None` now. Dropping the
-    /// future cancels the operation.
+    /// Runs an operation. Dropping the future cancels it.
+    ///
+    /// `time_ms` is the wall-clock time at which the application requested the operation. `None` means now.
     pub async fn execute(&self, operation: Operation, time_ms: Option<u64>) -> OperationResult {
         let (caller, result) = oneshot::channel();
         let id = self.lock().submit(operation, time_ms, caller)?;
@@ -93,7 +96,7 @@ impl State {
         }
 
         let now = self.connection.clock.now();
-        if !self.is_timer_set(now, self.connection.next_deadline(now)) {
+        if !self.timer_fires_by(now, self.connection.next_deadline(now)) {
             self.signal.0.notify_one();
         }
     }
@@ -112,7 +115,7 @@ impl State {
         if let Ok(id) = submitted {
             self.callers.insert(id, caller);
         }
-        // Even a failed submission can have read the replies to other calls.
+        // Even a failed submission may have read the replies to other calls.
         self.notify();
         submitted
     }
@@ -132,14 +135,15 @@ impl State {
         self.deliver_results();
 
         let deadline = self.connection.next_deadline(now);
-        if self.is_timer_set(now, deadline) {
+        if self.timer_fires_by(now, deadline) {
             return None;
         }
         self.wake_at = Some(deadline);
         Some(deadline.saturating_sub(now))
     }
 
-    fn is_timer_set(&self, now: Duration, deadline: Duration) -> bool {
+    /// Returns whether the timer is still pending and fires no later than `deadline`.
+    fn timer_fires_by(&self, now: Duration, deadline: Duration) -> bool {
         self.wake_at.is_some_and(|at| now < at && at <= deadline)
     }
 
@@ -173,6 +177,7 @@ impl Drop for Call<'_> {
     }
 }
 
+/// The background task of a [`Driver`], which handles replies and timers.
 struct Task {
     state: Weak<Mutex<State>>,
     signal: Arc<Signal>,
@@ -210,7 +215,7 @@ impl Drop for Task {
         let mut state = lock(&state);
         state.is_stopped = true;
 
-        // The latest first, because the end of a request sends the next one.
+        // Cancel the newest call first, because ending an older request would send the next queued one.
         while let Some((id, caller)) = state.callers.pop_last() {
             let _ = caller.send(state.connection.cancel(id));
         }

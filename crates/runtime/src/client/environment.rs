@@ -28,14 +28,14 @@ pub struct ClientClock {
 
 /// The transport of a client.
 pub enum AnyTransport {
-    /// Connections to replicas.
+    /// QUIC connections to real replicas.
     Quic(ClientTransport),
-    /// A part of a [`VirtualNetwork`].
+    /// An in-memory endpoint of a [`VirtualNetwork`], for tests.
     Virtual(Box<dyn Transport + Send>),
 }
 
 impl ClientClock {
-    pub(super) fn of(config: &Config) -> Self {
+    pub(super) fn from_config(config: &Config) -> Self {
         Self { network: config.network.clone(), ..Self::default() }
     }
 
@@ -49,8 +49,8 @@ impl ClientClock {
         Ok(ClientId(network.unique_number()))
     }
 
-    /// Blocks the thread until a future has ended. Its tasks and timers belong to the background runtime, or
-    /// to that of the virtual network.
+    /// Blocks the thread until the future completes. Its tasks and timers run on the shared background
+    /// runtime, or on the virtual network's runtime in a test.
     pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         let mut output = None;
         let work = async { output = Some(future.await) };
@@ -67,7 +67,8 @@ impl ClientClock {
 fn park_until_ready(future: Pin<&mut dyn Future<Output = ()>>) {
     let _context = background_runtime().enter();
     let waker = Waker::from(Arc::new(Unparker(thread::current())));
-    // The budget of a surrounding task is not refilled while that task blocks.
+    // Opt out of tokio's cooperative scheduling, because a surrounding task's budget is not refilled while
+    // that task blocks.
     let mut future = pin!(unconstrained(future));
 
     while future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
@@ -96,13 +97,16 @@ impl Clock for ClientClock {
     }
 
     fn time_ms(&self) -> u64 {
-        let real = || SystemClock::default().time_ms();
-        self.network.as_ref().map_or_else(real, |network| network.time_ms())
+        match &self.network {
+            Some(network) => network.time_ms(),
+            None => SystemClock::default().time_ms(),
+        }
     }
 }
 
 impl AnyTransport {
-    /// Opens the transport that belongs to the clock. It calls `waker` whenever a message arrives.
+    /// Opens a virtual transport if the clock is virtual, and a QUIC transport otherwise. The transport wakes
+    /// `waker` whenever a message arrives.
     pub(super) fn open(
         clock: &ClientClock,
         options: ClientOptions,
@@ -112,6 +116,7 @@ impl AnyTransport {
             let waker = waker.ok_or(io::ErrorKind::Unsupported)?;
             return Ok(Self::Virtual(Arc::clone(network).open(waker)));
         }
+
         let mut transport = ClientTransport::open(options)?;
         if let Some(waker) = waker {
             transport.set_waker(waker);

@@ -41,8 +41,8 @@ use tokio::{
 pub struct Lease {
     holding: Arc<Holding>,
     clock: ClientClock,
-    /// The session of the task.
-    own: Client<Store>,
+    /// The separate client through which the task renews and releases the lease.
+    renewer: Client<Store>,
     /// Dropping the sender lets the task free the lock.
     stop: Sender<()>,
     task: JoinHandle<Result<(), ClientError>>,
@@ -67,7 +67,7 @@ pub enum LeaseError {
     /// A replica has a later version of the store, whose replies do not tell this client its fencing number.
     #[error("cannot wait for the lock {0:?} at a replica of a later version. Upgrade this program")]
     OtherVersion(String),
-    /// The last attempt got no decision.
+    /// No quorum decided the last attempt in time.
     #[error(
         "no majority of the replicas confirmed the lock {0:?} in time; `chinwag doctor` shows which replicas \
          answer. If the request takes effect later, its lease ends after the time to live"
@@ -108,8 +108,8 @@ impl From<Failure> for LeaseError {
 }
 
 impl Lease {
-    /// Takes the lock on a key. It waits for the present holder at most for `wait`, or without end for
-    /// `None`.
+    /// Acquires the lock on a key, with a lease that expires `ttl` after its last renewal. Waits up to `wait`
+    /// for the current holder, or indefinitely if `wait` is `None`.
     ///
     /// Afterwards `client` sees everything that earlier holders had seen when they released the lock. The
     /// lease has its own connection, so that slow requests of `client` delay no renewal. Waiting clients get
@@ -127,13 +127,13 @@ impl Lease {
         let loss_count = client.connection.loss_count();
         let result = Self::take(config, client, key, ttl, wait).await;
 
-        // The session of the lease has continued that of the client, so they are lost together.
+        // The lease's session started from the client's token, so if it is lost, the client's is lost too.
         let is_lost = matches!(result, Err(LeaseError::Request(ClientError::SessionLost { .. })));
         if is_lost && client.connection.loss_count() == loss_count {
             client.connection.begin_again();
         }
         if client.connection.loss_count() != loss_count {
-            client.noting_failure(Err(ClientError::SessionLost { may_take_effect: true }))?;
+            client.mark_reported(Err(ClientError::SessionLost { may_take_effect: true }))?;
         }
         result
     }
@@ -145,38 +145,45 @@ impl Lease {
         ttl: Duration,
         wait: Option<Duration>,
     ) -> Result<Self, LeaseError> {
-        let own = Client::connect(config).await?;
+        let renewer = Client::connect(config).await?;
         let kind = client.connection.with_session(|session| session.kind());
-        own.connection.with_session(|session| session.set_kind(kind));
-        own.connection().with_session(Session::replace_only_seen);
-        continue_after(&own, client)?;
-        // Otherwise a wrong configuration would look like a lock that is never free.
-        own.connection.catch_up(Some(Order::Forced), Scope::Nearest).await?;
-        own.connection.with_session(|session| session.build_on_latest(false));
+        renewer.connection.with_session(|session| session.set_kind(kind));
+        renewer.connection().with_session(Session::replace_only_seen);
+        continue_after(&renewer, client)?;
 
-        let clock = ClientClock::of(config);
-        let mut acquisition = begin(&clock, key, ttl, wait)?;
-        let turn = wait_for_turn(&clock, &own, &mut acquisition, key).await;
+        // Contact the cluster first, or a wrong configuration would look like a lock that is never free.
+        renewer.connection.catch_up(Some(Order::Forced), Scope::Nearest).await?;
+        renewer.connection.with_session(|session| session.build_on_latest(false));
+
+        let clock = ClientClock::from_config(config);
+        let mut acquisition = new_acquisition(&clock, key, ttl, wait)?;
+        let turn = wait_for_turn(&clock, &renewer, &mut acquisition, key).await;
         if let (Err(_), Some(request)) = (&turn, acquisition.leave()) {
-            // After an error, the place expires.
-            let _ = send(&own, request).await;
+            // If this request fails, our place in the queue expires by itself.
+            let _ = send(&renewer, request).await;
         }
+
         let holding = turn?;
-        continue_after(client, &own)?;
+        continue_after(client, &renewer)?;
         client.connection.with_session(|session| session.add_lease(&holding));
 
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(hold(clock.clone(), Arc::clone(&holding), own.clone(), stopped));
-        Ok(Self { holding, clock, own, stop, task })
+        let task = tokio::spawn(renew_until_stopped(
+            clock.clone(),
+            Arc::clone(&holding),
+            renewer.clone(),
+            stopped,
+        ));
+        Ok(Self { holding, clock, renewer, stop, task })
     }
 
-    /// Returns the fencing number, which is greater than that of every earlier holder. A resource refuses
-    /// requests with a lower number than one that it has seen.
+    /// Returns the fencing number, which is greater than that of every earlier holder. A protected resource
+    /// should refuse any request whose number is below the highest that it has seen.
     pub fn fence(&self) -> u64 {
         self.holding.fence()
     }
 
-    /// Returns whether the lease is certain to last at this moment. Once it is false, it stays false.
+    /// Returns whether the lease is guaranteed to be valid right now. Once false, the result stays false.
     pub fn is_held(&self) -> bool {
         self.holding.is_held(self.clock.instant())
     }
@@ -204,27 +211,29 @@ impl Lease {
         result.map_err(|error| self.holding.on_guarded_error(self.clock.instant(), error).into())
     }
 
-    /// Frees the lock. The next holder sees everything that `client` has seen. After a drop, it is only
-    /// certain to see the guarded writes.
+    /// Releases the lock. The next holder sees everything that `client` has seen. If you drop the lease
+    /// instead, the next holder is only guaranteed to see the guarded writes.
     ///
     /// Errors: the lease was lost before, or the release is not confirmed.
     pub async fn release(self, client: &Client<Store>) -> Result<(), LeaseError> {
-        let Self { holding, clock, own, stop, task } = self;
+        let Self { holding, clock, renewer, stop, task } = self;
         let was_held = holding.is_held(clock.instant());
+
         // Posted updates belong to the holder's work too.
         let flushed = client.flush().await;
-        continue_after(&own, client)?;
+        continue_after(&renewer, client)?;
+
         drop(stop);
         // A release in a new session would not pass on the updates of the lost one.
-        let released = task.await.map_err(io::Error::from)?.and(own.check_session());
+        let released = task.await.map_err(io::Error::from)?.and(renewer.check_session());
         holding.on_release(was_held, released.and(flushed))?;
-        Ok(continue_after(client, &own)?)
+        Ok(continue_after(client, &renewer)?)
     }
 
     /// Frees the lock as a drop does, and waits for the end of that attempt.
     pub(super) async fn close(self) {
         drop(self.stop);
-        // After an error, the lease ends by itself.
+        // If the release fails, the lease expires by itself.
         let _ = self.task.await;
     }
 }
@@ -235,32 +244,37 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// Lets a session see all that another session of the same holder has seen.
+/// Makes `client` see everything that `other` has seen. Both belong to the same lock holder.
 fn continue_after(client: &Client<Store>, other: &Client<Store>) -> Result<(), SessionError> {
     let token = other.token();
     client.connection.with_session(|session| session.merge_own_token(&token))
 }
 
 /// Renews the lease while it lasts, and frees the lock when the channel closes.
-async fn hold(
+async fn renew_until_stopped(
     clock: ClientClock,
     holding: Arc<Holding>,
     client: Client<Store>,
     mut stopped: Receiver<()>,
 ) -> Result<(), ClientError> {
-    while timeout(holding.pause(clock.instant()).unwrap_or(Duration::MAX), &mut stopped)
-        .await
-        .is_err()
-    {
+    loop {
+        let pause = holding.pause(clock.instant()).unwrap_or(Duration::MAX);
+        let is_stopped = timeout(pause, &mut stopped).await.is_ok();
+        if is_stopped {
+            break;
+        }
+
         let sent = clock.instant();
         if let Some(renewal) = holding.renewal(sent) {
             let result = send(&client, renewal).await.map(drop);
             holding.on_renewal(clock.instant(), sent, result);
         }
     }
+
     send(&client, holding.release()).await.map(drop)
 }
 
+/// Requests the lock until it is granted, and watches the lock's queue between attempts.
 async fn wait_for_turn(
     clock: &ClientClock,
     client: &Client<Store>,
@@ -270,16 +284,18 @@ async fn wait_for_turn(
     loop {
         let result = send(client, acquisition.attempt(clock.instant())?).await;
         let mut next = acquisition.on_reply(clock.instant(), result)?;
+
         let is_subscribed = client.subscribe(&StoreQuery::Lookup(key.into()), Since::Now).is_ok();
         while is_subscribed
             && let Next::Watch(until) = next
             && let left = until.saturating_duration_since(clock.instant())
-            && let Ok(Ok(Some(news))) = timeout(left, client.next_notification()).await
+            && let Ok(Ok(Some(notification))) = timeout(left, client.next_notification()).await
         {
-            if let Some(answer) = news.answer {
+            if let Some(answer) = notification.answer {
                 next = acquisition.on_queue(clock.instant(), &answer);
             }
         }
+
         if let Next::Hold(holding) = next {
             return Ok(holding);
         }
@@ -296,13 +312,13 @@ async fn send(
 }
 
 /// Begins the attempts to take a lock, under a name that no other holder has.
-fn begin(
+fn new_acquisition(
     clock: &ClientClock,
     key: &str,
     ttl: Duration,
     wait: Option<Duration>,
 ) -> io::Result<Acquisition> {
-    // Every run of a test has the same values.
+    // Leave out the process ID in a test cluster, so that its runs are deterministic.
     let process = if clock.network.is_some() { 0 } else { std::process::id() };
     let holder = format!("process {process} ({:016x})", clock.new_id()?.0);
     Ok(Acquisition::new(clock.instant(), key, holder, ttl, wait))

@@ -1,5 +1,5 @@
-//! The client of a cluster. It moves bytes and time for a [`Session`](chinwag_node::session::Session), which
-//! makes all decisions.
+//! The client of a cluster. This module does the I/O and runs the timers for a
+//! [`Session`](chinwag_node::session::Session), which makes all protocol decisions.
 //!
 //! Each layer wraps the next one:
 //!
@@ -54,7 +54,7 @@ pub type QuicConnection = Connection<AnyTransport, ClientClock>;
 
 /// A client of a cluster: one session. Programs without tokio use [`blocking::Client`].
 ///
-/// The client selects a replica, repeats lost requests, and gives the session guarantees. After an error,
+/// The client selects a replica, retries lost requests, and gives the session guarantees. After an error,
 /// [`ClientError::had_no_effect`] tells whether an update can still take effect.
 ///
 /// ```no_run
@@ -81,18 +81,19 @@ pub type QuicConnection = Connection<AnyTransport, ClientClock>;
 ///
 /// # The runtime
 ///
-/// A task on the runtime of `connect` handles the replies and timeouts. That runtime must have its drivers
-/// for I/O and time, as with `#[tokio::main]`. After its end, requests fail with [`ClientError::Stopped`].
+/// `connect` spawns a task that handles replies and timeouts on the current tokio runtime. That runtime must
+/// have I/O and timers enabled, as with `#[tokio::main]`. Once it has shut down, requests fail with
+/// [`ClientError::Stopped`].
 ///
 /// # Dropped futures
 ///
 /// Dropping the future of a request acts like a timeout. A query or an unsent update has no effect. An update
-/// that was sent may or may not take effect, and the session repeats it during its next calls.
+/// that was sent may or may not take effect, and the session retries it during its next calls.
 pub struct Client<S: Service> {
     connection: Arc<AsyncConnection>,
-    /// The number of reports of failed posts that this clone has got, or that are older than it.
+    /// The connection's count of failed posts when this clone was created or last reported such a failure.
     known_failures: AtomicU64,
-    /// The number of lost sessions that this clone has reported, or that are older than it.
+    /// The connection's count of lost sessions when this clone was created or last reported a loss.
     known_losses: AtomicU64,
     service: PhantomData<fn() -> S>,
 }
@@ -121,13 +122,13 @@ impl<S: Service> Client<S> {
         &self.connection
     }
 
-    /// Starts a new session with the cluster of this configuration. A request fails after 10 s and 20
-    /// round trips.
+    /// Starts a new session with the configured cluster. Requests time out after 10 s plus 20 round trips to
+    /// the most distant member.
     pub async fn connect(config: &Config) -> Result<Self, ConnectError> {
         Self::builder(config).connect().await
     }
 
-    /// Returns a builder for a client with a token or another timeout.
+    /// Returns a builder, with which you can set a session token or a different timeout.
     pub fn builder(config: &Config) -> ClientBuilder<Self> {
         ClientBuilder::new(ServiceTable::of::<S>(), config)
     }
@@ -144,14 +145,14 @@ impl<S: Service> Client<S> {
     /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
     pub async fn query(&self, query: S::Query) -> Result<S::Answer, ClientError> {
         let answer = self.call(self.connection.query(ErasedQuery::new::<S>(query))).await?;
-        // Another thread can have begun the next session just before the query was sent.
+        // Another thread may have replaced a lost session just before the query was sent.
         self.check_session()?;
         Ok(answer.into_typed::<S>())
     }
 
     /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all.
     ///
-    /// A task sends and repeats the updates in order. Later updates and queries wait for them, so the session
+    /// A task sends and retries the updates in order. Later updates and queries wait for them, so the session
     /// still reads its own writes. If 1,024 updates have no acknowledgement yet, this method waits for one.
     /// After an error, [`ClientError::had_no_effect`] tells whether this update can still take effect.
     ///
@@ -165,17 +166,21 @@ impl<S: Service> Client<S> {
     }
 
     /// Waits until a replica has stored every update that any clone has posted before, and every update that
-    /// the session repeats after an unknown outcome. If the future is dropped, the updates stay in progress.
+    /// the session retries after an unknown outcome. If the future is dropped, the updates stay in progress.
     ///
     /// Errors: an update was not acknowledged in time, and later ones may not have been either. They stay in
     /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused. The next update,
     /// query or `post` of any clone gets this error. The next `flush` of each other clone gets it as well,
     /// unless that clone was made afterwards.
     pub async fn flush(&self) -> Result<(), ClientError> {
-        self.noting_failure(self.connection.flush().await)?;
+        self.mark_reported(self.connection.flush().await)?;
         self.check_session().map_err(|_| ClientError::SessionLost { may_take_effect: true })?;
+
         let known = self.known_failures.load(Ordering::Relaxed);
-        self.noting_failure(self.connection.last_failure_after(known).map_or(Ok(()), Err))
+        match self.connection.last_failure_after(known) {
+            Some(failure) => self.mark_reported(Err(failure)),
+            None => Ok(()),
+        }
     }
 
     /// Makes the session see all updates that the reachable replicas hold now.
@@ -201,8 +206,8 @@ impl<S: Service> Client<S> {
         self.connection.token()
     }
 
-    /// Continues after another session: from now on, all clones see everything that the other one has seen.
-    /// The session then counts as named, so it waits for missing updates and never begins again by itself.
+    /// Merges another session's token, so that all clones see every update that the other session had seen.
+    /// From then on, this session waits for missing updates and never starts over by itself.
     ///
     /// Errors: the cluster has not issued the token. A session that has seen no updates may find this out
     /// only with the next reply. All requests of all clones then fail with
@@ -212,7 +217,7 @@ impl<S: Service> Client<S> {
         self.connection.merge_token(token)
     }
 
-    /// Subscribes to the answer of a query, in the place of an earlier subscription of any clone.
+    /// Subscribes to the answer of a query. This replaces any earlier subscription, even that of a clone.
     ///
     /// [`Client::next_notification`] contacts the replicas and returns the notifications. The session
     /// sees each of them, so its later requests depend on the reported updates.
@@ -224,10 +229,10 @@ impl<S: Service> Client<S> {
     /// Dropping the future loses no notification. If several clones wait, each notification goes to one.
     ///
     /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
-    /// large. The subscription keeps its position, so the next call continues without a loss. Only after
-    /// [`ClientError::SessionLost`], it starts again with the present answer.
+    /// large. The subscription keeps its position, so the next call misses nothing. The exception is
+    /// [`ClientError::SessionLost`], after which it starts over with the current answer.
     pub async fn next_notification(&self) -> Result<Option<Notification<S>>, ClientError> {
-        let notification = self.noting_failure(self.connection.next_notification().await)?;
+        let notification = self.mark_reported(self.connection.next_notification().await)?;
         Ok(notification.as_ref().map(Notification::typed))
     }
 
@@ -236,7 +241,7 @@ impl<S: Service> Client<S> {
         self.connection.set_route(route);
     }
 
-    /// Sets the total time after which all clones give up each further request.
+    /// Sets the timeout, including all retries, for the future requests of all clones.
     pub fn set_timeout(&self, timeout: Duration) {
         self.connection.set_timeout(timeout);
     }
@@ -247,7 +252,7 @@ impl<S: Service> Client<S> {
         request: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
         self.check_session()?;
-        self.noting_failure(request.await)
+        self.mark_reported(request.await)
     }
 
     /// Returns an error if the session was lost, and this clone has not reported that yet.
@@ -259,8 +264,9 @@ impl<S: Service> Client<S> {
         Ok(())
     }
 
-    /// Returns the result. This clone reports a failed post or a lost session only once.
-    fn noting_failure<T>(&self, result: Result<T, ClientError>) -> Result<T, ClientError> {
+    /// Passes a result through. If it reports a failed post or a lost session, remembers that, so that this
+    /// clone reports each of them only once.
+    fn mark_reported<T>(&self, result: Result<T, ClientError>) -> Result<T, ClientError> {
         if matches!(result, Err(ClientError::PostFailed { .. })) {
             self.known_failures.store(self.connection.failure_count(), Ordering::Relaxed);
         }
@@ -286,7 +292,7 @@ impl Client<Store> {
 }
 
 impl<S: Service> ClientBuilder<Client<S>> {
-    /// Looks up the names of the replicas. The first request connects to them.
+    /// Resolves the host names of the replicas and creates the client. Its first request connects to them.
     pub async fn connect(self) -> Result<Client<S>, ConnectError> {
         let connection = Arc::new(AsyncConnection::connect(self.erased()).await?);
         Ok(Client {

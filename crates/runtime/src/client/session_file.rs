@@ -1,7 +1,7 @@
 //! A session in a file, for one process at a time.
 //!
-//! The file has a token but no client identifier, because a copy of the file would otherwise use the
-//! identifiers of requests again.
+//! The file stores a token but no client identifier, because a copy of the file would otherwise reuse request
+//! identifiers.
 
 use crate::files::{
     Locked,
@@ -42,7 +42,7 @@ struct Content {
     token: String,
 }
 
-/// A session in a file. Held locked by the process that continues it.
+/// A file that stores a session between runs of a program. It stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct SessionFile {
     path: PathBuf,
@@ -52,18 +52,20 @@ pub struct SessionFile {
 impl SessionFile {
     /// Opens the session, or starts one if there is no such file.
     ///
-    /// Returns the session's token, for `merge_token`.
+    /// Also returns the session's token, which you pass to the client's `merge_token`.
     pub fn open(path: &Path, codec: Codec) -> Result<(Self, SessionToken), SessionFileError> {
-        let mut beside = path.as_os_str().to_os_string();
-        beside.push(".lock");
-        let lock = lock(Path::new(&beside))?;
+        let mut lock_path = path.as_os_str().to_os_string();
+        lock_path.push(".lock");
+        let lock = lock(Path::new(&lock_path))?;
+
         let token = match fs::read_to_string(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 SessionToken::of(codec.cluster, &[Claim::new(None, &codec.membership.zero())])
             }
             Err(error) => return Err(SessionFileError::Io(error)),
-            Ok(text) => read(&text, codec)?,
+            Ok(text) => parse_token(&text, codec)?,
         };
+
         let session = Self { path: path.into(), _lock: lock };
         session.save(&token)?;
         Ok((session, token))
@@ -77,9 +79,9 @@ impl SessionFile {
     }
 }
 
-fn read(text: &str, codec: Codec) -> Result<SessionToken, SessionFileError> {
-    let bad = |reason: String| SessionFileError::NotASession(reason.trim().into());
-    let content: Content = config::from_toml(text).map_err(bad)?;
+fn parse_token(text: &str, codec: Codec) -> Result<SessionToken, SessionFileError> {
+    let not_a_session = |reason: String| SessionFileError::NotASession(reason.trim().into());
+    let content: Content = config::from_toml(text).map_err(not_a_session)?;
     let token: SessionToken = content.token.parse()?;
     token.claims(codec)?;
     Ok(token)

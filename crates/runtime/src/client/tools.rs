@@ -14,57 +14,64 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     /// Takes a backup of a replica, which keeps serving. The backup has everything that any client saw there
     /// before this call.
     ///
-    /// `progress` gets the bytes so far and an estimate of all. Fails if no chunk arrives for `timeout`, or
-    /// if this service cannot read the types of the replica.
+    /// `progress` is called with the number of bytes received and the estimated total.
+    ///
+    /// Errors: no chunk arrives for `timeout`, the replica aborts the transfer, or this service cannot read
+    /// the replica's types.
     pub fn backup(
         &mut self,
         to: &mut BackupWriter<impl Write>,
         timeout: Duration,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<BackupHeader, BackupError> {
-        let of = to.replica();
+        let replica = to.replica();
         let ClientSetup { client, codec, .. } = self.session.setup();
-        let address = self.session.address_of(of).ok_or(BackupError::Silent(of))?;
-        let ask = |transport: &mut T, request| {
+        let address = self.session.address_of(replica).ok_or(BackupError::Silent(replica))?;
+        let send = |transport: &mut T, request| {
             let bytes = codec.encode(Sender::FrontEnd(client), &Packet::BackupRequest(request));
-            // After an error, the request counts as lost.
+            // A request that cannot be sent is treated like one that the network has lost.
             let _ = transport.send(address.into(), bytes.expect("the request is short"));
             let _ = transport.flush();
         };
+
         self.report_rounds = self.report_rounds.wrapping_add(1);
         let mut transfer = IncomingSnapshot::new(client.0, self.report_rounds.into());
-        let mut until = self.clock.now() + timeout;
+        let mut deadline = self.clock.now() + timeout;
         let result = loop {
             let now = self.clock.now();
-            if now >= until {
-                break Err(BackupError::Silent(of));
+            if now >= deadline {
+                break Err(BackupError::Silent(replica));
             }
             if let Some(request) = transfer.ask(now) {
-                ask(&mut self.transport, request);
+                send(&mut self.transport, request);
             }
-            let wait = transfer.ask_at().min(until).saturating_sub(now);
+
+            let wait = transfer.ask_at().min(deadline).saturating_sub(now);
             let Ok(Some((at, bytes))) = self.transport.receive(wait) else { continue };
             let now = self.clock.now();
             let chunk = match self.session.decode(at.socket, &bytes) {
-                Some((from, Packet::BackupChunk(chunk))) if from == of => chunk,
+                Some((from, Packet::BackupChunk(chunk))) if from == replica => chunk,
                 _ => {
                     self.session.handle_message_from(now, at.socket, &bytes);
                     continue;
                 }
             };
+
             if !transfer.take(now, &chunk) {
                 continue;
             }
             if chunk.bytes.is_empty() {
-                break Err(BackupError::BrokenOff(of));
+                break Err(BackupError::BrokenOff(replica));
             }
+
             progress(transfer.progress(), chunk.total);
             if let Some(result) = to.push(&chunk.bytes).transpose() {
                 break result;
             }
-            until = self.clock.now() + timeout;
+            deadline = self.clock.now() + timeout;
         };
-        ask(&mut self.transport, transfer.end());
+
+        send(&mut self.transport, transfer.end());
         result
     }
 
@@ -75,37 +82,42 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         requests: &[(ReplicaId, Option<Timestamp>)],
         wait: Duration,
     ) -> BTreeMap<ReplicaId, ValueReport> {
-        // A new round tells the replies from late ones, which belong to another timestamp.
+        // The round number distinguishes the replies from late ones, which answer for another timestamp.
         self.report_rounds = self.report_rounds.wrapping_add(1);
         let ClientSetup { client, codec, retry_after, .. } = self.session.setup();
-        // An earlier client can have used the same port.
+        // Mix in the client identifier, because an earlier client may have used the same port.
         let round = self.report_rounds.wrapping_add((client.0 >> 32) as u32);
+
         let mut reports = BTreeMap::new();
         let addressed = requests.iter().filter_map(|(replica, at)| {
             let request = Packet::ValueRequest { round, at: at.clone() };
             let request = codec.encode(Sender::FrontEnd(client), &request).ok()?;
             Some((*replica, (self.session.address_of(*replica)?, request)))
         });
-        let mut silent: BTreeMap<_, _> = addressed.collect();
-        let mut again = self.clock.now();
-        let deadline = again + wait;
+        let mut unanswered: BTreeMap<_, _> = addressed.collect();
+
+        let mut retry_at = self.clock.now();
+        let deadline = retry_at + wait;
         let mut end = deadline;
-        while self.clock.now() < end && !silent.is_empty() {
+        while self.clock.now() < end && !unanswered.is_empty() {
             let now = self.clock.now();
             // A distant replica may need a handshake before it can answer.
-            let links = silent.values().filter_map(|(address, _)| self.transport.link(*address));
+            let links =
+                unanswered.values().filter_map(|(address, _)| self.transport.link(*address));
             end = deadline + links.map(|link| link.round_trip * 2).max().unwrap_or_default();
-            if now >= again {
-                for (address, request) in silent.values() {
+
+            if now >= retry_at {
+                for (address, request) in unanswered.values() {
                     let _ = self.transport.send((*address).into(), request.clone());
                 }
-                again = now + retry_after;
+                retry_at = now + retry_after;
             }
-            let wait = again.min(end).saturating_sub(now);
+
+            let wait = retry_at.min(end).saturating_sub(now);
             let Ok(Some((at, bytes))) = self.transport.receive(wait) else { continue };
             match self.session.decode(at.socket, &bytes) {
-                Some((from, Packet::ValueReport(of_round, report))) => {
-                    if of_round == round && silent.remove(&from).is_some() {
+                Some((from, Packet::ValueReport(reply_round, report))) => {
+                    if reply_round == round && unanswered.remove(&from).is_some() {
                         reports.insert(from, report);
                     }
                 }

@@ -27,6 +27,7 @@ pub fn read_backup(path: &Path, progress: &Progress) -> Result<Backup, BackupErr
             "not a regular file; save the backup in one first",
         )));
     }
+
     Backup::open(path, Arc::new(file), metadata.len(), progress)
 }
 
@@ -36,20 +37,23 @@ pub fn backup_of_directory(
     path: &Path,
     progress: &Progress,
 ) -> Result<Backup, BackupError> {
-    let mut found = inspect(path, progress)?;
-    if let Some(damage) = found.damage.take() {
+    let mut inspection = inspect(path, progress)?;
+    if let Some(damage) = inspection.damage.take() {
         return Err(damage.into());
     }
-    let replica = found.replica(service, &no_progress())?;
-    let last = found.batches.last().map_or(TABLES.into(), |batch| journal_name(batch.file));
-    let changed = fs::metadata(path.join(last)).and_then(|file| file.modified());
-    let made = changed.unwrap_or_else(|_| SystemTime::now());
-    let header = BackupHeader::of(&found.identity, replica.replica_ts(), made);
-    Ok(Backup::of_replica(header, found.into_backup_source(progress)))
+
+    let replica = inspection.replica(service, &no_progress())?;
+    let newest_file =
+        inspection.batches.last().map_or(TABLES.into(), |batch| journal_name(batch.file));
+    let modified = fs::metadata(path.join(newest_file)).and_then(|file| file.modified());
+    let taken_at = modified.unwrap_or_else(|_| SystemTime::now());
+    let header = BackupHeader::of(&inspection.identity, replica.replica_ts(), taken_at);
+    Ok(Backup::of_replica(header, inspection.into_backup_source(progress)))
 }
 
-/// Makes the data directory of the only member of a new timeline. An existing directory must be empty,
-/// and stays as it is if not.
+/// Restores a backup into a data directory, whose replica becomes the only member of a new timeline.
+///
+/// If the directory exists and is not empty, this fails without changing it.
 pub fn restore(
     service: &'static ServiceTable,
     backup: &Backup,
@@ -59,6 +63,7 @@ pub fn restore(
 ) -> Result<(), BackupError> {
     backup.check_service(&identity.service)?;
     is_empty(directory)?;
+
     let timeline = new_timeline().map_err(|error| BackupError::Io(directory.into(), error))?;
     let disk = DirectoryDisk::open(directory, true)?;
     backup.restore_on(service, disk, identity, random_number(directory)?, first, timeline).map(drop)
@@ -93,7 +98,7 @@ impl BackupFile {
     /// Creates a temporary file beside this path.
     pub fn create(path: &Path) -> Result<Self, BackupError> {
         let file =
-            tempfile::Builder::new().prefix(".chinwag-backup-").tempfile_in(directory_of(path));
+            tempfile::Builder::new().prefix(".chinwag-backup-").tempfile_in(parent_directory(path));
         Ok(Self {
             file: file.map_err(|error| BackupError::Io(path.into(), error))?,
             path: path.into(),
@@ -105,17 +110,19 @@ impl BackupFile {
         let commit = || {
             self.file.as_file().sync_all()?;
             self.file.persist_noclobber(&self.path)?;
-            fs::File::open(directory_of(&self.path))?.sync_all()
+            fs::File::open(parent_directory(&self.path))?.sync_all()
         };
         commit().map_err(|error| BackupError::Io(self.path.clone(), error))
     }
 }
 
 impl Write for BackupFile {
-    /// Each piece is synced, because one sync of the whole file would block a replica on the same disk.
+    /// Syncs after every write, because one large sync at the end would stall a replica on the same disk.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut file = self.file.as_file();
-        file.write_all(bytes).and_then(|()| file.sync_data()).map(|()| bytes.len())
+        file.write_all(bytes)?;
+        file.sync_data()?;
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -123,6 +130,6 @@ impl Write for BackupFile {
     }
 }
 
-fn directory_of(path: &Path) -> &Path {
+fn parent_directory(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -33,19 +33,23 @@ pub(crate) fn identity_in(directory: &Path) -> Result<Option<Identity>, StorageE
     if directory.join(NEXT_IDENTITY).exists() {
         finish_identity_change(&mut DirectoryDisk::open(directory, false)?)?;
     }
+
     let path = directory.join(IDENTITY);
     let found = read_either(IDENTITY, |name| read_if_there(&directory.join(name)))
         .map_err(io_error("read it", &path))?;
-    found.map(|bytes| Identity::read(&path, &bytes).map(|(identity, _)| identity)).transpose()
+    let Some(bytes) = found else { return Ok(None) };
+    let (identity, _) = Identity::read(&path, &bytes)?;
+    Ok(Some(identity))
 }
 
-/// Fails if the directory contains files. Leftovers of a failed restore and of the file system do not
-/// count.
+/// Checks that a directory is empty or missing. The lock file, `lost+found`, temporary files and the
+/// leftovers of a failed restore do not count.
 pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
     let names = match names_in(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         names => names.map_err(io_error("read it", directory))?,
     };
+
     let was_restoring = names.iter().any(|name| name == NEXT_IDENTITY);
     let is_leftover = |name: &str| {
         ["lock", "lost+found", NEXT_IDENTITY].contains(&name)
@@ -58,7 +62,7 @@ pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Returns a number for a new directory, which no other one has.
+/// Returns a random number that distinguishes a new data directory from all others.
 pub(crate) fn random_number(directory: &Path) -> Result<u64, StorageError> {
     getrandom::u64().map_err(io::Error::other).map_err(io_error("choose its number", directory))
 }
@@ -73,13 +77,16 @@ pub struct DirectoryDisk {
 }
 
 impl DirectoryDisk {
-    /// Opens a directory; with `init`, makes it if it is not there.
+    /// Opens and locks a directory. With `init`, creates it if necessary.
+    ///
+    /// Errors: the directory is missing, inaccessible or already locked.
     pub fn open(directory: &Path, init: bool) -> Result<Self, StorageError> {
         if init {
-            make(directory).map_err(io_error("make it", directory))?;
+            create_durably(directory).map_err(io_error("make it", directory))?;
         } else if !directory.is_dir() {
             return Err(StorageError::Uninitialised { path: directory.into() });
         }
+
         let lock = lock(&directory.join("lock"))?;
         Ok(Self { directory: directory.into(), open: BTreeMap::new(), _lock: lock })
     }
@@ -172,7 +179,7 @@ pub(super) fn names_in(directory: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into())).collect()
 }
 
-/// Returns the space that is left for a user's files on the file system of a path, in bytes.
+/// Returns the space available to unprivileged users on the file system that contains `path`, in bytes.
 pub(super) fn free_bytes(path: &Path) -> Option<u64> {
     // Some network file systems report no blocks at all.
     let found = rustix::fs::statvfs(path).ok().filter(|found| found.f_blocks > 0)?;
@@ -198,7 +205,8 @@ pub fn create_private_directory(path: &Path) -> io::Result<()> {
     builder.recursive(true).create(path)
 }
 
-fn make(directory: &Path) -> io::Result<()> {
+/// Creates a private directory, and syncs its parent so that the new entry survives a power loss.
+fn create_durably(directory: &Path) -> io::Result<()> {
     create_private_directory(directory)?;
     match directory.canonicalize()?.parent() {
         Some(parent) => File::open(parent)?.sync_all(),
@@ -219,8 +227,7 @@ impl Drop for Locked {
 }
 
 fn lock(path: &Path) -> Result<Locked, StorageError> {
-    let open = private_file().open(path);
-    let file = open.map_err(io_error("open it", path))?;
+    let file = private_file().open(path).map_err(io_error("open it", path))?;
     match file.try_lock() {
         Ok(()) => Ok(Locked(file)),
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked { path: path.into() }),
@@ -244,42 +251,44 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_within(0o777, path, content)
 }
 
-/// Replaces a file as [`replace_file`] does, but keeps only these bits of the mode of an existing file.
+/// Replaces a file like [`replace_file`], but clears any permission bits that are not in `mode_max`.
 pub(crate) fn replace_within(mode_max: u32, path: &Path, content: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_os_string();
     temporary.push(".new");
     // An existing file would keep its mode and could be a link, so the temporary file is always a new one.
-    remove_if_there(Path::new(&temporary))?;
+    remove_if_exists(Path::new(&temporary))?;
     let mut file = private_file().create_new(true).open(&temporary)?;
     match fs::metadata(path) {
-        Ok(old) => keep_access(&file, &old, mode_max)?,
+        Ok(old) => copy_permissions(&file, &old, mode_max)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
+
     file.write_all(content)?;
     file.sync_all()?;
+
     fs::rename(&temporary, path)?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Gives a file the owner, the group and the mode of another one. If the system does not allow to keep the
-/// owner and the group, the present group gets no access, because it may be another one.
+/// Copies the owner, group and mode from `old`. If the ownership cannot be copied, the group's permissions
+/// are cleared, because they might now apply to a different group.
 #[cfg(unix)]
-fn keep_access(file: &File, old: &fs::Metadata, mode_max: u32) -> io::Result<()> {
+fn copy_permissions(file: &File, old: &fs::Metadata, mode_max: u32) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
-    let kept = fchown(file, Some(old.uid()), Some(old.gid())).is_ok();
-    let allowed = if kept { mode_max } else { mode_max & !0o070 };
+    let has_same_owner = fchown(file, Some(old.uid()), Some(old.gid())).is_ok();
+    let allowed = if has_same_owner { mode_max } else { mode_max & !0o070 };
     file.set_permissions(fs::Permissions::from_mode(old.mode() & allowed))
 }
 
 #[cfg(not(unix))]
-fn keep_access(_: &File, _: &fs::Metadata, _: u32) -> io::Result<()> {
+fn copy_permissions(_: &File, _: &fs::Metadata, _: u32) -> io::Result<()> {
     Ok(())
 }
 
 /// Removes a file, if there is one.
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

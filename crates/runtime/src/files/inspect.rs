@@ -38,14 +38,14 @@ use std::{
 pub struct Inspection {
     /// The identity of the directory.
     pub identity: Identity,
-    /// The number of the last batch in the checkpoint, and the root. `None` if there was no checkpoint yet,
-    /// or if it is damaged.
+    /// The sequence number of the last batch that the checkpoint covers, and the checkpoint's encoded root.
+    /// `None` if there is no checkpoint yet, or if it is damaged.
     pub snapshot: Option<(u64, Vec<u8>)>,
     /// The batches after the checkpoint.
     pub batches: Vec<FoundBatch>,
     /// The size of an incomplete last batch, in bytes. Recovery discards it.
     pub torn_bytes: u64,
-    /// The first damage. Data after it was not read.
+    /// The first corruption that was found. The data after it was not read.
     pub damage: Option<StorageError>,
     /// The damaged files that a replica repairs or replaces by itself.
     pub repairable: Vec<PathBuf>,
@@ -53,11 +53,15 @@ pub struct Inspection {
     _lock: Option<Locked>,
 }
 
-/// Reads the identity, the root and the journal of a directory that no process serves, and verifies its other
-/// files. `progress` gets their sizes.
+/// Reads the identity, the checkpoint's root and the journal of a stopped replica, and verifies its other
+/// files. `progress` is called with the size of each verified file, in bytes.
+///
+/// Errors: the directory is in use, or has no readable identity. Other problems are reported in
+/// [`Inspection::damage`].
 pub fn inspect(directory: &Path, progress: &Progress) -> Result<Inspection, StorageError> {
     let _lock = lock(directory)?;
     let (identity, number) = read_identity(directory)?;
+
     let mut found = Inspection {
         identity,
         snapshot: None,
@@ -72,18 +76,22 @@ pub fn inspect(directory: &Path, progress: &Progress) -> Result<Inspection, Stor
     Ok(found)
 }
 
-/// Reads all that is left in a directory that no process serves. The result needs the second value.
+/// Reads whatever is still intact in the data directory of a stopped replica.
+///
+/// The second value is a guard for the lock and for temporary files. Keep it alive while you use the first.
 pub fn read_remains(
     directory: &Path,
     progress: &Progress,
 ) -> Result<(DirectoryRemains, impl Sized + use<>), StorageError> {
     let lock = lock(directory)?;
     let (identity, number) = read_identity(directory)?;
+
     let path = directory.join(TABLES);
     let (tables, links) = lsm::read_remains(&path, progress)?;
     let position = Position::of_remains(&tables, &path)?;
     let journal =
         Journal::remains(&identity.header(number), position, &mut |name| read_in(directory, name))?;
+
     let lost_end = journal.damage.map(|damage| match damage {
         StorageError::Corrupt { path, offset, problem } => {
             format!("{}, byte {offset}: {problem}", path.display())
@@ -117,22 +125,24 @@ fn read_in(directory: &Path, name: &str) -> Result<(PathBuf, Option<Vec<u8>>), S
     read_if_there(&path).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
 }
 
-/// Returns the damaged files whose content stands in a second place.
+/// Returns the damaged files whose content is also stored elsewhere.
 fn redundant_damage(directory: &Path) -> Vec<PathBuf> {
     let is_damaged = |name: &String, bytes: Vec<u8>| {
         let has_copy = name.ends_with(&copy_name("")) || directory.join(copy_name(name)).exists();
-        has_copy && !has_checksum(&bytes)
-            || [SUMMARY, STOPPED].contains(&name.as_str()) && Mark::decode_any(&bytes).is_none()
+        let is_mark = [SUMMARY, STOPPED].contains(&name.as_str());
+        (has_copy && !has_checksum(&bytes)) || (is_mark && Mark::decode_any(&bytes).is_none())
     };
+
     let names = names_in(directory).unwrap_or_default().into_iter();
-    let small = names.filter(|name| name != RESERVE && journal_number(name).is_none());
-    let damaged = small.filter(|name| {
+    let small_files = names.filter(|name| name != RESERVE && journal_number(name).is_none());
+    let damaged = small_files.filter(|name| {
         std::fs::read(directory.join(name)).is_ok_and(|bytes| is_damaged(name, bytes))
     });
     damaged.map(|name| directory.join(name)).collect()
 }
 
 impl Inspection {
+    /// Reads the checkpoint and then the journal into `self`, stopping at the first error.
     fn read(
         &mut self,
         directory: &Path,
@@ -143,6 +153,7 @@ impl Inspection {
         let tables = directory.join(TABLES);
         let tree = self.tree.insert(Arc::new(ReadOnlyTree::open(&tables, progress)?));
         self.repairable.extend_from_slice(&tree.repairable);
+
         let position = Position::of(&**tree, &tables)?;
         if let (path, Some(next)) = read(NEXT_IDENTITY)?
             && let Some(next) = completed_change(&path, &next, position)
@@ -150,8 +161,10 @@ impl Inspection {
             self.identity = next;
         }
         check_owner(position, &self.identity, number, &tables)?;
+
         self.snapshot =
             catch_read_failure(|| root_of(&**tree))?.map(|root| (position.sequence, root));
+
         let mut journal = Journal::default();
         let result = journal.read(&self.identity.header(number), position, &mut read);
         self.batches = journal.batches;
@@ -164,23 +177,19 @@ impl Inspection {
         self.tree.as_ref().map_or(0, |tree| tree.bytes())
     }
 
-    /// Returns the replica that a start would recover. `progress` gets the size of the rows that its tables
-    /// read later.
+    /// Returns the state that the replica would recover on startup. Its tables are read lazily, and report
+    /// the bytes that they read to `progress`.
     pub fn replica(
         &self,
         service: &'static ServiceTable,
         progress: &Progress,
     ) -> Result<Replica, StorageError> {
         let Identity { replica, ref types, .. } = self.identity;
-        recover_from(
-            service,
-            types,
-            &ReplicaManager::new(replica, Membership::of(1)),
-            &self.saved(progress),
-        )
+        let manager = ReplicaManager::new(replica, Membership::of(1));
+        recover_from(service, types, &manager, &self.saved(progress))
     }
 
-    /// Returns the content for a backup, which keeps the lock.
+    /// Converts the inspection into the source of a backup, which keeps the directory locked.
     pub(super) fn into_backup_source(self, progress: &Progress) -> StoredReplica {
         StoredReplica {
             saved: self.saved(progress),
@@ -200,7 +209,7 @@ impl Inspection {
         }
     }
 
-    /// The changes of one batch.
+    /// Decodes the changes in one journal batch.
     pub fn changes(
         &self,
         service: &'static ServiceTable,
@@ -219,7 +228,8 @@ impl fmt::Debug for Inspection {
     }
 }
 
-/// Prevents that a replica starts in the meantime, because it would change the files.
+/// Takes a shared lock, so that no replica can start and change the files while they are read. Returns `None`
+/// if the lock file cannot be opened.
 fn lock(directory: &Path) -> Result<Option<Locked>, StorageError> {
     let path: PathBuf = directory.join("lock");
     let Ok(file) = File::open(&path) else { return Ok(None) };

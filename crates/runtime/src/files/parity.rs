@@ -1,7 +1,8 @@
-//! Parity files, which repair small damage in a file that never changes. They use a Reed-Solomon code.
+//! Parity files, which use a Reed-Solomon code to repair limited corruption in an immutable file.
 //!
-//! Peers cannot always do that. Each has other files, and if each is damaged elsewhere, none can apply all
-//! updates, so they never reach a common state in which to exchange rows.
+//! Repair from a peer is not always possible. Replicas have different files, and if each replica is damaged
+//! in a different place, none can apply all updates. They then never reach a common state in which they could
+//! exchange rows.
 //!
 //! A parity file is a [`Header`], and for each *stripe* of up to 4 MiB: the CRC-32 of each data block and of
 //! each parity block, and then the parity blocks. It is never synced, because it can be computed again.
@@ -14,12 +15,17 @@ use xxhash_rust::xxh3::Xxh3;
 /// The size of a block in all but small files, in bytes. Disks lose data in such pieces.
 const BLOCK_BYTES_MAX: u64 = 4 << 10;
 
+/// The smallest block size, in bytes. Every block size is a multiple of it.
+const BLOCK_BYTES_MIN: u64 = 64;
+
 /// The number of data blocks in a whole stripe.
 const STRIPE_BLOCKS: u64 = 1_024;
 
-/// A stripe has one parity block for this many data blocks, and at least the second number. It survives the
-/// loss of as many blocks as it has parity blocks.
+/// The number of data blocks per parity block. A stripe survives the loss of as many blocks as it has parity
+/// blocks.
 const BLOCKS_PER_PARITY_BLOCK: usize = 32;
+
+/// The minimum number of parity blocks in a stripe, however short it is.
 const PARITY_BLOCKS_MIN: usize = 8;
 
 /// The room for the header, in bytes.
@@ -40,6 +46,7 @@ pub(super) struct Parity {
     header: Header,
 }
 
+/// A section of the protected file that is encoded and repaired independently of the others.
 struct Stripe {
     /// Where the stripe begins in the protected file, and its size there.
     offset: u64,
@@ -52,30 +59,36 @@ struct Stripe {
 }
 
 impl Parity {
-    /// Writes the parity of a file to `path`, and returns its size. Fails if the file has another XXH3
-    /// checksum, so that damage is never preserved.
+    /// Writes the parity of `data` to `path`, and returns its size in bytes. Fails unless the XXH3 hash of
+    /// `data` equals `checksum`, so that the parity never preserves corruption.
     pub fn write(data: &File, checksum: u128, path: &Path) -> io::Result<u64> {
         let length = data.metadata()?.len();
         let file = private_file().truncate(true).open(path)?;
+
         let mut hash = Xxh3::new();
         for stripe in stripes(length) {
             let mut bytes = vec![0; stripe.data_blocks * stripe.block_bytes];
             data.read_exact_at(&mut bytes[..stripe.bytes], stripe.offset)?;
             hash.update(&bytes[..stripe.bytes]);
+
             let blocks = bytes.chunks(stripe.block_bytes);
             let parity =
                 reed_solomon_simd::encode(stripe.data_blocks, stripe.parity_blocks, blocks.clone())
                     .map_err(io::Error::other)?;
+
             let crcs = blocks.chain(parity.iter().map(Vec::as_slice)).map(crc32fast::hash);
             let mut out: Vec<_> = crcs.flat_map(u32::to_le_bytes).collect();
             out.append(&mut parity.concat());
             file.write_all_at(&out, stripe.parity_offset)?;
         }
+
         if hash.digest128() != checksum {
             return Err(io::ErrorKind::InvalidData.into());
         }
+
         let header = Header { checksum, length, end_crc: end_crc(data, length)? };
-        file.write_all_at(&encode(&(header, crc32fast::hash(&encode(&header)))), 0)?;
+        let header_crc = crc32fast::hash(&encode(&header));
+        file.write_all_at(&encode(&(header, header_crc)), 0)?;
         Ok(file.metadata()?.len())
     }
 
@@ -93,43 +106,44 @@ impl Parity {
         self.header.checksum
     }
 
-    /// Returns whether a file is the protected one, by its length and its end. Other blocks can be damaged.
+    /// Returns whether `data` is the protected file, judging only by its length and its last 4 KiB.
     pub fn belongs_to(&self, data: &File) -> bool {
         let Header { length, end_crc: expected, .. } = self.header;
         data.metadata().is_ok_and(|found| found.len() == length)
             && end_crc(data, length).is_ok_and(|found| found == expected)
     }
 
-    /// Returns whether all blocks of both files have their checksums.
+    /// Returns whether all blocks of both files match their checksums.
     pub fn is_intact(&self, data: &File) -> bool {
         stripes(self.header.length)
             .all(|stripe| self.blocks(&stripe, data).iter().all(Option::is_some))
     }
 
-    /// Writes the damaged blocks of the protected file again, except in the stripes that have too many.
+    /// Reconstructs the damaged blocks of the protected file in place. Stripes with too much damage are
+    /// skipped without an error, so verify the file afterwards.
     pub fn repair(&self, data: &File) -> io::Result<()> {
-        let mut is_whole = true;
+        let mut is_fully_repaired = true;
         for stripe in stripes(self.header.length) {
             let blocks = self.blocks(&stripe, data);
-            let (own, parity) = blocks.split_at(stripe.data_blocks);
-            let [own, parity] = [own, parity].map(|blocks| {
-                blocks
-                    .iter()
-                    .enumerate()
-                    .filter_map(|(place, block)| Some((place, block.as_ref()?)))
-            });
-            let Ok(restored) =
-                reed_solomon_simd::decode(stripe.data_blocks, stripe.parity_blocks, own, parity)
-            else {
-                is_whole = false;
+            let (original, parity) = blocks.split_at(stripe.data_blocks);
+            let (original, parity) = (intact_blocks(original), intact_blocks(parity));
+            let Ok(restored) = reed_solomon_simd::decode(
+                stripe.data_blocks,
+                stripe.parity_blocks,
+                original,
+                parity,
+            ) else {
+                is_fully_repaired = false;
                 continue;
             };
-            for (place, block) in restored {
-                let (offset, bytes) = stripe.data_block(place);
+
+            for (index, block) in restored {
+                let (offset, bytes) = stripe.data_block(index);
                 data.write_all_at(&block[..bytes], offset)?;
             }
         }
-        if is_whole { data.set_len(self.header.length) } else { Ok(()) }
+
+        if is_fully_repaired { data.set_len(self.header.length) } else { Ok(()) }
     }
 
     /// Returns the data blocks and then the parity blocks of a stripe, with `None` for each damaged one.
@@ -137,14 +151,15 @@ impl Parity {
         let mut crcs = vec![0; stripe.crc_bytes()];
         // Without the checksums, all blocks count as damaged.
         let _ = self.file.read_exact_at(&mut crcs, stripe.parity_offset);
+
         let mut blocks = Vec::new();
-        for (place, crc) in crcs.as_chunks().0.iter().enumerate() {
+        for (index, crc) in crcs.as_chunks().0.iter().enumerate() {
             let mut block = vec![0; stripe.block_bytes];
-            let read = if place < stripe.data_blocks {
-                let (offset, bytes) = stripe.data_block(place);
+            let read = if index < stripe.data_blocks {
+                let (offset, bytes) = stripe.data_block(index);
                 data.read_exact_at(&mut block[..bytes], offset)
             } else {
-                self.file.read_exact_at(&mut block, stripe.parity_block(place - stripe.data_blocks))
+                self.file.read_exact_at(&mut block, stripe.parity_block(index - stripe.data_blocks))
             };
             let is_intact = read.is_ok() && crc32fast::hash(&block) == u32::from_le_bytes(*crc);
             blocks.push(is_intact.then_some(block));
@@ -159,31 +174,33 @@ impl Stripe {
     }
 
     /// Returns the offset and the size of a data block. The last one of a file is shorter than the others.
-    fn data_block(&self, place: usize) -> (u64, usize) {
-        let start = place * self.block_bytes;
+    fn data_block(&self, index: usize) -> (u64, usize) {
+        let start = index * self.block_bytes;
         (self.offset + start as u64, self.block_bytes.min(self.bytes - start))
     }
 
     /// Returns the offset of a parity block.
-    fn parity_block(&self, place: usize) -> u64 {
-        self.parity_offset + (self.crc_bytes() + place * self.block_bytes) as u64
+    fn parity_block(&self, index: usize) -> u64 {
+        self.parity_offset + (self.crc_bytes() + index * self.block_bytes) as u64
     }
 }
 
-/// Divides a file of this length. One of up to 32 KiB gets so much parity that it can be lost as a whole.
+/// Divides a file of `length` bytes into stripes. A file of up to 32 KiB can be rebuilt from its parity
+/// alone.
 fn stripes(length: u64) -> impl Iterator<Item = Stripe> {
-    let block_bytes =
-        length.div_ceil(PARITY_BLOCKS_MIN as u64).next_multiple_of(64).clamp(64, BLOCK_BYTES_MAX);
+    let ideal_bytes = length.div_ceil(PARITY_BLOCKS_MIN as u64).next_multiple_of(BLOCK_BYTES_MIN);
+    let block_bytes = ideal_bytes.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX);
     let stripe_bytes = block_bytes * STRIPE_BLOCKS;
+
     let mut parity_offset = HEADER_BYTES as u64;
-    (0..length).step_by(small(stripe_bytes)).map(move |offset| {
+    (0..length).step_by(to_usize(stripe_bytes)).map(move |offset| {
         let bytes = stripe_bytes.min(length - offset);
-        let data_blocks = small(bytes.div_ceil(block_bytes));
+        let data_blocks = to_usize(bytes.div_ceil(block_bytes));
         let stripe = Stripe {
             offset,
-            bytes: small(bytes),
+            bytes: to_usize(bytes),
             parity_offset,
-            block_bytes: small(block_bytes),
+            block_bytes: to_usize(block_bytes),
             data_blocks,
             parity_blocks: (data_blocks / BLOCKS_PER_PARITY_BLOCK).max(PARITY_BLOCKS_MIN),
         };
@@ -192,14 +209,19 @@ fn stripes(length: u64) -> impl Iterator<Item = Stripe> {
     })
 }
 
+/// Returns the intact blocks with their indexes, as the decoder expects them.
+fn intact_blocks(blocks: &[Option<Vec<u8>>]) -> impl Iterator<Item = (usize, &Vec<u8>)> {
+    blocks.iter().enumerate().filter_map(|(index, block)| Some((index, block.as_ref()?)))
+}
+
 fn end_crc(data: &File, length: u64) -> io::Result<u32> {
     let start = length.saturating_sub(BLOCK_BYTES_MAX);
-    let mut bytes = vec![0; small(length - start)];
+    let mut bytes = vec![0; to_usize(length - start)];
     data.read_exact_at(&mut bytes, start)?;
     Ok(crc32fast::hash(&bytes))
 }
 
-fn small(number: u64) -> usize {
+fn to_usize(number: u64) -> usize {
     number.try_into().expect("it is at most the size of a stripe")
 }
 

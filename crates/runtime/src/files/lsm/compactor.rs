@@ -1,4 +1,5 @@
-//! The thread that compacts a tree, deletes its old files, and reads all others now and then: the *scrub*.
+//! The background thread that compacts a tree and deletes obsolete files. It also *scrubs* the tree: it
+//! periodically reads all files to detect and repair corruption.
 
 use super::{
     Shared,
@@ -13,6 +14,7 @@ use lsm_tree::{
         CompactionFilter, Factory, ItemAccessor, Leveled, PullDown, Verdict, filter::Context,
     },
 };
+use rustix::io::Errno;
 use std::{
     io,
     sync::{
@@ -22,62 +24,78 @@ use std::{
     },
     time::{Duration, Instant},
 };
+use tracing::{debug, warn};
 
 /// The size of a file that a compaction writes, in bytes.
 const FILE_BYTES: u64 = 16 << 20;
 
-/// The number of uncompacted files at which a compaction begins.
+/// The number of files in level 0 that triggers a compaction.
 const FILES_TO_COMPACT: u8 = 8;
 
-/// These files are only merged with each other while the next level is this many times as large.
+/// While the next level is this many times as large as level 0, small files in level 0 are only merged with
+/// each other.
 const NEXT_LEVEL_RATIO: u64 = 16;
 
-/// After this time without an ingestion, the tree counts as idle, and a failed compaction is repeated.
+/// After this time without an ingestion, the tree counts as idle, and a failed compaction is retried.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 
-/// How often the thread looks whether an old view is still in use.
+/// How often the thread checks whether an old view is still in use.
 const OLD_VIEWS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The first scrub begins at a random time within this one, so that the members do not scrub together.
+/// The longest delay before the first scrub. The delay is random, so that members do not scrub together.
 const FIRST_SCRUB_WITHIN: Duration = Duration::from_secs(60);
 
 /// The longest pause between two scrubs. Each pause is random too.
 const SCRUB_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3_600);
 
+/// The rate limit of a scrub.
 const SCRUB_BYTES_PER_SECOND: f64 = 4e6;
 
-/// Old views keep their own files, so a compaction need not keep old rows for them.
-const KEEPS_FROM: SeqNo = SeqNo::MAX;
+/// How far the thread lowers its scheduling priority.
+#[cfg(target_os = "linux")]
+const NICENESS: i32 = 5;
+
+/// A compaction may drop overwritten rows below this sequence number. That is all of them, because old views
+/// keep their own files.
+const GC_WATERMARK: SeqNo = SeqNo::MAX;
 
 pub struct Compactor {
     shared: Arc<Shared>,
-    /// The size after the last complete compaction that gained nothing or failed.
-    smallest: Option<u64>,
-    /// The size of the stale blobs that a complete compaction has left, because their files are mostly alive.
+    /// The tree's size in bytes, if the last major compaction left it unchanged. No other one is tried while
+    /// the tree has this size.
+    irreducible_bytes: Option<u64>,
+    /// The bytes of stale blobs that a major compaction has kept, because their files are mostly live data.
     kept_stale_bytes: u64,
-    /// The names of the files that the running scrub has not read, and the time for the next one.
+    /// The names of the files that the current scrub has yet to read.
     unscrubbed: Vec<String>,
+    /// When to scrub the next file.
     scrub_at: Instant,
 }
 
 impl Compactor {
     pub fn new(shared: Arc<Shared>) -> Self {
-        let scrub_at = Instant::now() + part_of(FIRST_SCRUB_WITHIN);
-        Self { shared, smallest: None, kept_stale_bytes: 0, unscrubbed: Vec::new(), scrub_at }
+        let scrub_at = Instant::now() + jittered(FIRST_SCRUB_WITHIN);
+        Self {
+            shared,
+            irreducible_bytes: None,
+            kept_stale_bytes: 0,
+            unscrubbed: Vec::new(),
+            scrub_at,
+        }
     }
 
-    /// Works until the sender is dropped, or until an error, which the files then report.
+    /// Runs until the sender of `woken` is dropped or a fatal error occurs, which [`TreeFiles`] then reports.
     pub fn run(mut self, woken: &Receiver<()>) {
-        // Only on Linux, this changes the priority of a single thread. A failure costs only latency.
+        // On other systems, `nice` would affect the whole process. A failure costs only latency.
         #[cfg(target_os = "linux")]
-        let _ = rustix::process::nice(5);
+        let _ = rustix::process::nice(NICENESS);
+
         let result = catch_panic(|| self.keep_compacting(woken));
         self.shared.is_stuck.store(true, Relaxed);
         if let Err(StorageError::State(panic)) = result {
             let files = &self.shared.files;
-            files.on_error(&io_error("compact it", &files.directory)(io::Error::other(
-                panic.to_string(),
-            )));
+            let cause = io::Error::other(panic.to_string());
+            files.on_error(&io_error("compact it", &files.directory)(cause));
         }
     }
 
@@ -86,13 +104,16 @@ impl Compactor {
         let mut has_met_damage = false;
         loop {
             self.scrub(Instant::now());
-            // Each further compaction would meet the same damage, until a copy replaces the tree.
+
+            // Stop compacting after irreparable damage, because every attempt would fail until the tree is
+            // replaced.
             let result = match self.shared.files.damage().filter(|_| has_met_damage) {
                 Some(damage) => Err(damage.into()),
                 None => self.compact(ingested_at.elapsed() >= IDLE_AFTER),
             };
             self.shared.is_stuck.store(result.is_err(), Relaxed);
             let has_old_views = self.shared.drop_unused_views();
+
             match result {
                 Ok(true) if !self.shared.must_stop.load(Relaxed) => continue,
                 Ok(_) | Err(StorageError::NoSpace { .. }) => {}
@@ -101,10 +122,10 @@ impl Compactor {
                 }
                 Err(error) => return Err(error),
             }
+
             let pause = if has_old_views { OLD_VIEWS_INTERVAL } else { IDLE_AFTER };
-            match woken
-                .recv_timeout(pause.min(self.scrub_at.saturating_duration_since(Instant::now())))
-            {
+            let until_scrub = self.scrub_at.saturating_duration_since(Instant::now());
+            match woken.recv_timeout(pause.min(until_scrub)) {
                 Ok(()) => ingested_at = Instant::now(),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
@@ -117,23 +138,26 @@ impl Compactor {
         if now < self.scrub_at {
             return;
         }
+
         let files = &self.shared.files;
         let view = self.shared.last_view();
         if self.unscrubbed.is_empty() {
             self.unscrubbed = view.listed().map(|file| file.name.clone()).collect();
         }
+
         let next = self.unscrubbed.pop();
         if let Some(file) = view.listed().find(|file| Some(&file.name) == next.as_ref()) {
-            // The next scrub tries again after a read that has failed, for example for lack of descriptors.
+            // If the read fails, for example for lack of file descriptors, the next scrub retries.
             if let Err(error) = files.scrub(file) {
                 files.stats.errors.fetch_add(1, Relaxed);
-                tracing::warn!("the scrub has failed: {error}");
+                warn!("the scrub has failed: {error}");
             }
             let bytes = files.directory.join(&file.name).metadata().map_or(0, |file| file.len());
             self.scrub_at = now + Duration::from_secs_f64(bytes as f64 / SCRUB_BYTES_PER_SECOND);
         }
+
         if self.unscrubbed.is_empty() {
-            self.scrub_at = now + part_of(SCRUB_INTERVAL_MAX);
+            self.scrub_at = now + jittered(SCRUB_INTERVAL_MAX);
         }
     }
 
@@ -141,44 +165,46 @@ impl Compactor {
     fn compact(&mut self, is_idle: bool) -> Result<bool, StorageError> {
         let shared = Arc::clone(&self.shared);
         let tree = &shared.tree;
-        let before = tree.current_version().id();
-        let is_complete =
-            self.smallest != Some(tree.disk_space()) && self.is_worth_a_rewrite(is_idle);
-        // The library would take the result of a merge inside the first level for newer than an ingestion
-        // that has ended meanwhile.
-        let is_alone = !is_complete && self.has_many_small_files();
+        let version_before = tree.current_version().id();
+        let is_major = self.irreducible_bytes != Some(tree.disk_space())
+            && self.needs_major_compaction(is_idle);
+        // A merge within level 0 must exclude ingestions, because the library would treat its output as newer
+        // than an ingestion that finished during the merge.
+        let is_within_level_0 = !is_major && self.has_many_small_files();
+
         let damages_before = shared.files.damages_found();
-        shared.write(is_alone, || {
+        shared.write(is_within_level_0, || {
             shared.files.begin_commit()?;
-            let done = if is_complete {
-                self.rewrite()
-            } else if is_alone {
-                tree.compact(Arc::new(PullDown(0, 0)), KEEPS_FROM)
+            let done = if is_major {
+                self.compact_major()
+            } else if is_within_level_0 {
+                tree.compact(Arc::new(PullDown(0, 0)), GC_WATERMARK)
             } else if self.has_many_small_files() {
                 // An ingestion has added a file meanwhile, and wakes this thread again.
                 Ok(())
             } else {
                 let levels = Leveled::default().with_l0_threshold(FILES_TO_COMPACT);
-                tree.compact(Arc::new(levels.with_table_target_size(FILE_BYTES)), KEEPS_FROM)
+                tree.compact(Arc::new(levels.with_table_target_size(FILE_BYTES)), GC_WATERMARK)
             };
             let Err(error) = done.map_err(system_error) else { return Ok(()) };
-            // An error of the disk can be that of a sync, unless it repeats in a read.
-            let known = if rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::IO) {
-                damages_before
-            } else {
-                0
-            };
-            if is_damage(&error)
-                && shared.repair_all().map(|()| shared.files.damages_found() > known)?
-            {
-                self.smallest = None;
-                return Err(ReadFailure::new(error.to_string()).into());
+
+            // `EIO` may come from a failed sync, which is fatal. It counts as corruption only if reading the
+            // files reveals new damage.
+            let is_eio = Errno::from_io_error(&error) == Some(Errno::IO);
+            let known = if is_eio { damages_before } else { 0 };
+            if is_damage(&error) {
+                shared.repair_all()?;
+                if shared.files.damages_found() > known {
+                    self.irreducible_bytes = None;
+                    return Err(ReadFailure::new(error.to_string()).into());
+                }
             }
             Err(io_error("compact it", &shared.files.directory)(error))
         })?;
-        if tree.current_version().id() == before {
+        if tree.current_version().id() == version_before {
             return Ok(false);
         }
+
         let latest = lock(&shared.latest);
         let view = shared.new_view(shared.last_view().empty_ranges.clone());
         *lock(&latest.0) = Arc::clone(&view);
@@ -187,42 +213,47 @@ impl Compactor {
         Ok(true)
     }
 
-    /// Compacts everything.
-    fn rewrite(&mut self) -> lsm_tree::Result<()> {
+    /// Runs a major compaction, which merges all levels.
+    fn compact_major(&mut self) -> lsm_tree::Result<()> {
         let Shared { tree, hidden_blob_bytes, .. } = &*self.shared;
         let bytes = tree.disk_space();
         let stale_bytes = tree.stale_blob_bytes();
         let hidden_bytes = hidden_blob_bytes.load(Relaxed);
-        let done = tree.major_compact(FILE_BYTES, KEEPS_FROM);
-        self.smallest = (tree.disk_space() == bytes).then_some(bytes);
+
+        debug!("starting a major compaction of {bytes} bytes");
+        let done = tree.major_compact(FILE_BYTES, GC_WATERMARK);
+        self.irreducible_bytes = (tree.disk_space() == bytes).then_some(bytes);
         done?;
+
         hidden_blob_bytes.fetch_sub(hidden_bytes, Relaxed);
         // One compaction finds the stale blobs, and only the next one frees them.
         self.kept_stale_bytes = if tree.stale_blob_bytes() < stale_bytes { 0 } else { stale_bytes };
         Ok(())
     }
 
-    /// Returns whether enough space would return to compact everything. Other compactions may never bring a
-    /// removal together with its row.
-    fn is_worth_a_rewrite(&self, is_idle: bool) -> bool {
+    /// Returns whether a major compaction would free enough space. Leveled compactions alone may never merge
+    /// a tombstone with the row that it deletes.
+    fn needs_major_compaction(&self, is_idle: bool) -> bool {
         let Shared { tree, files, hidden_blob_bytes, is_short_of_space, .. } = &*self.shared;
         let view = self.shared.last_view();
         let stale_bytes = tree.stale_blob_bytes().saturating_sub(self.kept_stale_bytes);
-        let gain = stale_bytes + hidden_blob_bytes.load(Relaxed);
-        let removals = tree.tombstone_count();
-        let is_wanted = is_idle && gain > view.index_bytes
-            || is_short_of_space.load(Relaxed) && removals + gain > 0;
+        let reclaimable_bytes = stale_bytes + hidden_blob_bytes.load(Relaxed);
+        let tombstones = tree.tombstone_count();
+
+        let is_wanted = is_idle && reclaimable_bytes > view.index_bytes
+            || is_short_of_space.load(Relaxed) && tombstones + reclaimable_bytes > 0;
         let has_room = || {
             crate::files::directory::free_bytes(&files.directory)
                 .is_none_or(|free| free > view.index_bytes)
         };
-        removals * 4 > tree.approximate_len() as u64
-            || stale_bytes > (view.blob_bytes + view.index_bytes) / 2
-            || is_wanted && has_room()
+
+        let has_many_tombstones = tombstones * 4 > tree.approximate_len() as u64;
+        let is_mostly_stale = stale_bytes > (view.blob_bytes + view.index_bytes) / 2;
+        has_many_tombstones || is_mostly_stale || (is_wanted && has_room())
     }
 
-    /// Returns whether a compaction is due for files that are not worth a rewrite of the next level. Each
-    /// checkpoint has the first and the last key, so it overlaps all of that level.
+    /// Returns whether level 0 is due for compaction, but too small to justify rewriting the next level.
+    /// Every checkpoint spans the whole key range, so it overlaps all of that level.
     fn has_many_small_files(&self) -> bool {
         let version = self.shared.tree.current_version();
         let mut later = version.iter_levels().skip(1).map(|level| level.size());
@@ -232,8 +263,8 @@ impl Compactor {
     }
 }
 
-/// Lets checkpoints commit while a compaction merges its files. It filters nothing, but the library calls no
-/// other code at the beginning and the end of a merge.
+/// Releases the commit lock while a compaction merges files, so that checkpoints can commit. It poses as a
+/// compaction filter, because the library has no other hook at the start and the end of a merge.
 pub struct MergeHooks(pub Arc<TreeFiles>);
 
 impl Factory for MergeHooks {
@@ -253,18 +284,18 @@ impl CompactionFilter for MergeHooks {
     }
 
     fn finish(self: Box<Self>) {
-        // The library syncs the blob files that it has moved, but not their names.
+        // The library syncs the blob files that it has moved, but not their directory entries.
         let synced = sync_folder(&self.0.directory.join(BLOB_FOLDER));
         if let Err(error) = synced.and_then(|()| self.0.begin_commit()) {
             self.0.on_error(&error);
-            // This method cannot return an error.
+            // Unwind to abort the compaction, because this method cannot return an error.
             ReadFailure::new(error.to_string()).unwind();
         }
     }
 }
 
-/// Returns a random time between a tenth of this one and all of it.
-fn part_of(longest: Duration) -> Duration {
+/// Returns a random duration between 10 % and 100 % of `longest`.
+fn jittered(longest: Duration) -> Duration {
     longest / 1_000 * (100 + getrandom::u32().unwrap_or(0) % 900)
 }
 

@@ -1,9 +1,9 @@
-//! The files of a tree: their list, their checksums, their repair, and the first problem with them.
+//! Manages the files of a tree: their list (the manifest), their checksums, their repair, and error handling.
 //!
 //! | Class of an error | Reaction |
 //! |---|---|
-//! | the disk is full | the write is undone, and repeated later |
-//! | damage | the parity repairs the file; otherwise the replica takes a copy |
+//! | the disk is full | the write is rolled back, and retried later |
+//! | damage | the parity repairs the file; otherwise the replica fetches a snapshot from a peer |
 //! | any other in a read | only this read fails |
 //! | any other in a write or a sync | nothing more is written, and the replica stops |
 
@@ -27,21 +27,28 @@ use std::{
     },
     thread::{self, ThreadId},
 };
-use tracing::warn;
+use tracing::{debug, warn};
 use xxhash_rust::xxh3::Xxh3;
 
-/// The folders of the library, and the file that names its list of files.
+/// The library's folder for sorted files, which hold the keys and the small rows.
 pub const INDEX_FOLDER: &str = "tables";
+
+/// The library's folder for blob files, which hold the large rows.
 pub const BLOB_FOLDER: &str = "blobs";
+
+/// The file that points to the current list of files.
 pub const CURRENT: &str = "current";
 
 /// The folder with the parity of each listed file, and of the list.
 pub const PARITY_FOLDER: &str = "parity";
 
-/// The folder to which a start moves the files of other programs, because the library refuses them.
+/// The folder to which foreign files are moved on startup, because the library refuses to open with them.
 const STRAY_FOLDER: &str = "stray";
 
-/// A file that never changes.
+/// The size of each read while a file's checksum is verified, in bytes.
+const VERIFY_BUFFER_BYTES: usize = 256 << 10;
+
+/// An immutable file of the tree, with its expected checksum.
 #[derive(Clone, Debug)]
 pub struct Listed {
     /// The path inside the directory of the tree.
@@ -52,8 +59,7 @@ pub struct Listed {
 /// The content of a list of files.
 #[derive(Default)]
 pub struct List {
-    /// The files with the keys and the small rows. Each run is in the order of its keys, and the first is the
-    /// newest.
+    /// The sorted runs, newest first. Each lists its files in key order.
     pub runs: Vec<Vec<Listed>>,
     pub blobs: Vec<Listed>,
 }
@@ -72,13 +78,13 @@ pub struct TreeFiles {
     failure: Mutex<Option<String>>,
     /// The files that their parity cannot repair, by name.
     damage: Mutex<BTreeMap<String, ReadFailure>>,
-    /// The names of the files that have parity, or get it at the moment.
+    /// The names of the files whose parity exists or is being written.
     protected: Mutex<BTreeSet<String>>,
     repairing: Mutex<()>,
     /// The thread that may write the next list of files.
     committer: Mutex<Option<ThreadId>>,
     commit_ended: Condvar,
-    /// Whether the files in the directory are those of another tree by now.
+    /// True once another tree has replaced this one in the directory.
     is_replaced: AtomicBool,
 }
 
@@ -117,7 +123,7 @@ impl TreeFiles {
         }
     }
 
-    /// Returns a damage that the parity cannot repair.
+    /// Returns the error for one of the files that parity could not repair, if there are any.
     pub fn damage(&self) -> Option<ReadFailure> {
         lock(&self.damage).values().next().cloned()
     }
@@ -139,13 +145,13 @@ impl TreeFiles {
         }
     }
 
-    /// Ends all reads and repairs, because another tree takes over the names of the files.
+    /// Makes all further reads and repairs fail, because another tree is about to reuse the file names.
     pub fn retire(&self) {
         let _repairing = lock(&self.repairing);
         self.is_replaced.store(true, SeqCst);
     }
 
-    /// Fails if an earlier read can have used the file of another tree.
+    /// Fails if this tree was replaced. Call it after a read, which may then have seen the new tree's files.
     pub fn check_current(&self) -> Result<(), ReadFailure> {
         if self.is_replaced.load(SeqCst) {
             return Err(ReadFailure::new("a copy has replaced the damaged data. Try again"));
@@ -155,8 +161,11 @@ impl TreeFiles {
 
     // ---- the list ----
 
-    /// Waits until this thread alone may write a list. After a failed sync, the last list can be current on
-    /// the disk but not in memory, and the library would let a waiting thread overwrite it at once.
+    /// Takes the commit lock, which a thread needs to write a new list of files. Fails if writes are
+    /// forbidden.
+    ///
+    /// After a failed sync, a list can be current on disk but not in memory. Without this lock, the library
+    /// would let a waiting thread overwrite that list before the error is recorded.
     pub fn begin_commit(&self) -> Result<(), StorageError> {
         let me = thread::current().id();
         let free = self
@@ -166,16 +175,17 @@ impl TreeFiles {
         self.check_writable()
     }
 
-    /// Undoes [`TreeFiles::begin_commit`], if this thread has called it. Any error must be recorded before.
+    /// Releases the lock of [`TreeFiles::begin_commit`], if this thread holds it. Record any error first.
     pub fn end_commit(&self) {
         lock(&self.committer).take_if(|owner| *owner == thread::current().id());
         self.commit_ended.notify_all();
     }
 
-    /// Returns the number of the list of files and that file, as [`CURRENT`] names them.
+    /// Reads [`CURRENT`], and returns the version number and the file of the list that it points to.
     pub fn current(&self) -> Result<(u64, Listed), StorageError> {
         let path = self.directory.join(CURRENT);
         let bytes = fs::read(&path).map_err(|error| unreadable(&path, error))?;
+
         let mut bytes = bytes.as_slice();
         let (Some(number), Some(checksum)) = (take(&mut bytes), take(&mut bytes)) else {
             return Err(damaged(&path, "it is too short").into());
@@ -184,27 +194,27 @@ impl TreeFiles {
         Ok((number, Listed::list(number, u128::from_le_bytes(checksum))))
     }
 
-    /// Verifies or repairs the list of files and [`CURRENT`], and returns the list. Nobody else may write.
+    /// Verifies or repairs the list of files and [`CURRENT`], and returns the list. No other thread may write
+    /// meanwhile.
     pub fn repair_list(&self) -> Result<Listed, StorageError> {
         let named = self.current().and_then(|(_, list)| self.try_repair(&list).map(|_| list));
         let Err(StorageError::Unreadable(failure)) = named else { return named };
+
         let path = self.directory.join(CURRENT);
-        // A list gets its parity only after it was current. With an earlier one, the library would delete
-        // the newest files.
-        let numbers = self.names_in("").into_iter().chain(self.names_in(PARITY_FOLDER));
+        // `CURRENT` itself may be damaged, so fall back to the newest list, provided that it has parity: that
+        // proves that it was committed. With an older list, the library would delete the newest files.
+        let names = self.names_in("").into_iter().chain(self.names_in(PARITY_FOLDER));
         let newest: Option<u64> =
-            numbers.filter_map(|name| name.strip_prefix('v')?.parse().ok()).max();
-        let Some((number, parity)) = newest.and_then(|number| {
-            Some((number, Parity::open(&self.parity_path(&format!("v{number}")))?))
-        }) else {
-            return Err(ReadFailure::new(format!(
-                "{} names a list of files: {failure}",
-                path.display()
-            ))
-            .into());
+            names.filter_map(|name| name.strip_prefix('v')?.parse().ok()).max();
+        let parity =
+            newest.and_then(|number| Parity::open(&self.parity_path(&format!("v{number}"))));
+        let (Some(number), Some(parity)) = (newest, parity) else {
+            let reason = format!("{} names a list of files: {failure}", path.display());
+            return Err(ReadFailure::new(reason).into());
         };
         let list = Listed::list(number, parity.checksum());
         self.try_repair(&list)?;
+
         let content = [&number.to_le_bytes()[..], &list.checksum.to_le_bytes(), &[0]].concat();
         self.rewrite(CURRENT, |mut file| file.write_all(&content))?;
         self.on_repaired(CURRENT);
@@ -217,7 +227,7 @@ impl TreeFiles {
         parse_list(&path).ok_or_else(|| io_error("read it", &path)(ErrorKind::Interrupted.into()))
     }
 
-    /// Proves that each file is the listed one, and moves away those that the library cannot have written.
+    /// Prepares for opening the tree: moves foreign files away, and checks that each file is the listed one.
     pub fn prepare_start(&self, listed: &[Listed]) -> Result<(), StorageError> {
         for folder in [INDEX_FOLDER, BLOB_FOLDER] {
             let path = self.directory.join(folder);
@@ -234,8 +244,9 @@ impl TreeFiles {
                 );
             }
         }
+
         for file in listed {
-            if self.with_parity(file).is_some_and(|(data, parity)| parity.belongs_to(&data)) {
+            if self.open_with_parity(file).is_some_and(|(data, parity)| parity.belongs_to(&data)) {
                 lock(&self.protected).insert(file.name.clone());
             } else {
                 self.repair(file)?;
@@ -244,7 +255,7 @@ impl TreeFiles {
         Ok(())
     }
 
-    /// Deletes the files of the library that have none of these names. After an error, a start does it.
+    /// Deletes the library's files that are not in `used`. Ignores errors, because the next start cleans up.
     pub fn remove_all_except(&self, used: &BTreeSet<&str>) {
         for folder in [INDEX_FOLDER, BLOB_FOLDER] {
             for number in self.names_in(folder).iter().filter(|name| is_number(name)) {
@@ -265,7 +276,8 @@ impl TreeFiles {
 
     /// Writes the parity of those files that are new, and of the list.
     pub fn protect<'a>(&self, files: impl Iterator<Item = &'a Listed>) {
-        for file in self.current().map(|(_, list)| list).into_iter().chain(files.cloned()) {
+        let list = self.current().ok().map(|(_, list)| list);
+        for file in list.into_iter().chain(files.cloned()) {
             let is_new = lock(&self.protected).insert(file.name.clone());
             if is_new {
                 let bytes =
@@ -281,6 +293,7 @@ impl TreeFiles {
         let is_gone = |name: &str| {
             !used.contains(name) && matches!(self.directory.join(name).try_exists(), Ok(false))
         };
+
         lock(&self.protected).retain(|name| !is_gone(name));
         for name in self.names_in(PARITY_FOLDER) {
             if is_gone(&name.replace('.', "/")) {
@@ -291,7 +304,7 @@ impl TreeFiles {
 
     /// Reads a file and its parity, and repairs either one from the other.
     pub fn scrub(&self, file: &Listed) -> Result<(), StorageError> {
-        if !self.with_parity(file).is_some_and(|(data, parity)| parity.is_intact(&data)) {
+        if !self.open_with_parity(file).is_some_and(|(data, parity)| parity.is_intact(&data)) {
             self.repair(file)?;
             self.write_parity(file);
         }
@@ -303,6 +316,7 @@ impl TreeFiles {
         if let Some(known) = lock(&self.damage).get(&file.name) {
             return Err(known.clone().into());
         }
+
         let result = self.try_repair(file);
         if let Err(StorageError::Unreadable(failure)) = &result {
             lock(&self.damage).insert(file.name.clone(), failure.clone());
@@ -315,22 +329,27 @@ impl TreeFiles {
         &self,
         files: impl IntoIterator<Item = &'a Listed>,
     ) -> Result<(), StorageError> {
-        files.into_iter().try_for_each(|file| match self.repair(file) {
-            Ok(_) | Err(StorageError::Unreadable(_)) => Ok(()),
-            Err(error) => Err(error),
-        })
+        for file in files {
+            match self.repair(file) {
+                Ok(_) | Err(StorageError::Unreadable(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     fn try_repair(&self, file: &Listed) -> Result<bool, StorageError> {
         let _repairing = lock(&self.repairing);
         self.check_current()?;
+
         let damage = match self.verify(file) {
             Err(damage @ StorageError::Unreadable(_)) => damage,
             result => return result.map(|()| false),
         };
-        let Some(parity) = self.parity_of(file) else { return Err(damage) };
-        match self.rewrite(&file.name, |data| parity.repair(data)).and_then(|()| self.verify(file))
-        {
+
+        let Some(parity) = self.open_parity(file) else { return Err(damage) };
+        let rewritten = self.rewrite(&file.name, |data| parity.repair(data));
+        match rewritten.and_then(|()| self.verify(file)) {
             Ok(()) => self.on_repaired(&file.name),
             Err(error) if error.is_undone() => return Err(damage),
             Err(error) => return Err(error),
@@ -338,8 +357,8 @@ impl TreeFiles {
         Ok(true)
     }
 
-    /// Changes a file durably and in place, because the library keeps it open. A link is replaced by a copy
-    /// first, so that commands never change the directory which they read.
+    /// Modifies a file and syncs it. This happens in place, because the library keeps the file open. A
+    /// symlink is first replaced by a copy, so that read-only commands never change the original.
     fn rewrite(
         &self,
         name: &str,
@@ -357,9 +376,11 @@ impl TreeFiles {
                 io::copy(&mut original, &mut file)?;
                 io::Seek::rewind(&mut file)?;
             }
+
             change(&file)?;
             file.sync_all()
         };
+
         rewrite()
             .map_err(io_error("repair it", &path))
             .and_then(|()| sync_folder(path.parent().expect("it is in the directory")))
@@ -376,34 +397,38 @@ impl TreeFiles {
 
     fn verify(&self, file: &Listed) -> Result<(), StorageError> {
         let path = self.directory.join(&file.name);
-        let mut buffer = vec![0; 256 << 10];
+        let mut buffer = vec![0; VERIFY_BUFFER_BYTES];
         let mut hash = Xxh3::new();
         let mut data = File::open(&path).map_err(|error| unreadable(&path, error))?;
         while let count @ 1.. = data.read(&mut buffer).map_err(|error| unreadable(&path, error))? {
             hash.update(&buffer[..count]);
         }
+
         if hash.digest128() != file.checksum {
             return Err(damaged(&path, "its checksum is wrong").into());
         }
         Ok(())
     }
 
-    /// After an error, such as a full disk, the next scrub tries again.
+    /// Writes the parity of a file. If that fails, for example on a full disk, the next scrub retries.
     fn write_parity(&self, file: &Listed) {
         let path = self.parity_path(&file.name);
         let _ = fs::create_dir(self.directory.join(PARITY_FOLDER));
         let data = File::open(self.directory.join(&file.name));
         match data.and_then(|data| Parity::write(&data, file.checksum, &path)) {
             Ok(bytes) => _ = self.stats.written_bytes.fetch_add(bytes, Relaxed),
-            Err(_) => _ = fs::remove_file(path),
+            Err(error) => {
+                debug!("{}: cannot write this parity file: {error}", path.display());
+                let _ = fs::remove_file(path);
+            }
         }
     }
 
-    fn with_parity(&self, file: &Listed) -> Option<(File, Parity)> {
-        File::open(self.directory.join(&file.name)).ok().zip(self.parity_of(file))
+    fn open_with_parity(&self, file: &Listed) -> Option<(File, Parity)> {
+        File::open(self.directory.join(&file.name)).ok().zip(self.open_parity(file))
     }
 
-    fn parity_of(&self, file: &Listed) -> Option<Parity> {
+    fn open_parity(&self, file: &Listed) -> Option<Parity> {
         Parity::open(&self.parity_path(&file.name))
             .filter(|parity| parity.checksum() == file.checksum)
     }
@@ -416,25 +441,33 @@ impl TreeFiles {
 fn parse_list(path: &Path) -> Option<List> {
     let reader = sfa::Reader::new(path).ok()?;
     let section = |name: &[u8]| reader.toc().section(name)?.buf_reader(path).ok();
-    // Each entry has a number, the kind of its checksum, the checksum, and some further bytes.
-    let read = |mut from: &mut dyn Read, folder, further| {
-        let mut files = Vec::new();
-        for _ in 0..u32::from_le_bytes(take(&mut from)?) {
-            let number = u64::from_le_bytes(take(&mut from)?);
-            take::<1>(&mut from)?;
-            files.push(Listed::new(folder, number, u128::from_le_bytes(take(&mut from)?)));
-            from.read_exact(&mut vec![0; further]).ok()?;
-        }
-        Some(files)
-    };
+
     let mut levels = section(b"tables")?;
     let mut runs = Vec::new();
-    for _ in 0..take::<1>(&mut levels)?[0] {
-        for _ in 0..take::<1>(&mut levels)?[0] {
-            runs.push(read(&mut levels, INDEX_FOLDER, size_of::<SeqNo>())?);
+    let [level_count] = take::<1>(&mut levels)?;
+    for _ in 0..level_count {
+        let [run_count] = take::<1>(&mut levels)?;
+        for _ in 0..run_count {
+            runs.push(parse_entries(&mut levels, INDEX_FOLDER, size_of::<SeqNo>())?);
         }
     }
-    Some(List { runs, blobs: read(&mut section(b"blob_files")?, BLOB_FOLDER, 0)? })
+
+    let blobs = parse_entries(&mut section(b"blob_files")?, BLOB_FOLDER, 0)?;
+    Some(List { runs, blobs })
+}
+
+/// Parses a count and that many file entries. Each entry ends with `skipped_bytes` that are not needed here.
+fn parse_entries(from: &mut impl Read, folder: &str, skipped_bytes: usize) -> Option<Vec<Listed>> {
+    let count = u32::from_le_bytes(take(from)?);
+    let mut files = Vec::new();
+    for _ in 0..count {
+        let number = u64::from_le_bytes(take(from)?);
+        let _checksum_kind = take::<1>(from)?;
+        let checksum = u128::from_le_bytes(take(from)?);
+        from.read_exact(&mut vec![0; skipped_bytes]).ok()?;
+        files.push(Listed::new(folder, number, checksum));
+    }
+    Some(files)
 }
 
 fn take<const N: usize>(from: &mut impl Read) -> Option<[u8; N]> {
@@ -450,7 +483,8 @@ pub fn sync_folder(path: &Path) -> Result<(), StorageError> {
     File::open(path).and_then(|folder| folder.sync_all()).map_err(io_error("sync it", path))
 }
 
-/// Tells damage from the errors of a read that can pass, such as a lack of descriptors or of rights.
+/// Returns whether a read error means corruption, rather than a transient problem such as a lack of file
+/// descriptors or permissions.
 pub fn is_damage(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
         || matches!(

@@ -1,7 +1,8 @@
 //! The deployed [`Engine`]: the log-structured merge tree of fjall. No other module names that library.
 //!
-//! This module uses the tree without fjall's journal and threads, and makes up for the gaps that
-//! `docs/architecture.md` describes.
+//! This module uses the tree without fjall's journal and threads, and works around the gaps that
+//! `docs/architecture.md` describes. In these files, "the library" is the crate `lsm_tree`. An *ingestion*
+//! writes the rows of one checkpoint as a new sorted run. The *list of files* is the tree's manifest.
 
 mod compactor;
 mod files;
@@ -37,22 +38,27 @@ use std::{
     thread,
     time::Duration,
 };
+use tracing::debug;
 use view::{Snapshot, View};
 
-/// The memory for blocks that were read, in bytes.
+/// The capacity of the block cache, in bytes.
 const CACHE_BYTES: u64 = 32 << 20;
 
-/// A row of this size, in bytes, goes into a *blob file*, so that compactions need not copy it.
+/// A row of at least this many bytes goes into a *blob file*, so that compactions need not copy it.
 const BLOB_BYTES_MIN: u32 = 4 << 10;
 
-/// The numbers of uncompacted ingestions at which further ones wait for a compaction, and at which they
-/// fail. The list of files can name only 255.
+/// With this many runs in level 0, an ingestion stalls until a compaction has merged them.
 const RUNS_TO_WAIT: usize = 64;
+
+/// With this many runs in level 0, an ingestion fails, because the list of files holds only 255 per level.
 const RUNS_MAX: usize = 200;
 
-/// After an ingestion with so many removals in a row, its thread searches their range once, so that no query
-/// has to pass them.
-const REMOVALS_TO_NOTE: usize = 256;
+/// How often a stalled ingestion checks whether it can continue.
+const STALL_POLL: Duration = Duration::from_millis(10);
+
+/// An ingestion that writes this many consecutive tombstones scans them once afterwards. If that is slow, the
+/// range is recorded as empty, and queries skip it.
+const TOMBSTONES_TO_PRESCAN: usize = 256;
 
 /// The extensions of the directories of a new tree and of the damaged one, while one replaces the other.
 const NEXT: &str = "new";
@@ -62,11 +68,12 @@ const REPLACED: &str = "replaced";
 pub(super) struct LsmEngine {
     directory: PathBuf,
     stats: Arc<EngineStats>,
-    /// Comes before `tree`, so that it keeps no old view alive when the tree closes.
+    /// Declared before `tree` so that it is dropped first, and keeps no old view alive when the tree closes.
     rows: Arc<dyn Rows>,
     /// An error if the tree is too damaged to be opened.
     tree: Result<OpenTree, ReadFailure>,
-    /// Its result is the new snapshot, or `None` for a tree in [`NEXT`].
+    /// The ingestion in progress. It yields the new snapshot, or `None` if it wrote a replacement tree into
+    /// [`NEXT`].
     running: Option<Task<Option<Arc<Snapshot>>>>,
 }
 
@@ -77,6 +84,7 @@ struct OpenTree {
     compactions: Task<()>,
 }
 
+/// The state that the replica's thread shares with the ingestion and compaction threads.
 struct Shared {
     tree: AnyTree,
     files: Arc<TreeFiles>,
@@ -85,9 +93,10 @@ struct Shared {
     /// All views that may still be in use, oldest first. Dropping one can delete files, so this list keeps
     /// the replica's thread from being the last owner.
     views: Mutex<Vec<Arc<View>>>,
-    /// Ingestions and compactions share this lock, because their unfinished files look like leftovers.
+    /// Held by every ingestion and compaction, usually in shared mode. The cleanup after an error takes it
+    /// exclusively, because it would mistake their unfinished files for leftovers.
     writing: RwLock<()>,
-    /// An estimate of the blobs that were replaced or removed since the last complete compaction, in bytes.
+    /// An estimate of the blobs that were replaced or removed since the last major compaction, in bytes.
     hidden_blob_bytes: AtomicU64,
     is_short_of_space: AtomicBool,
     /// Whether the last compaction has failed, so that waiting for it is useless.
@@ -102,22 +111,28 @@ impl LsmEngine {
         may_create: bool,
         stats: Arc<EngineStats>,
     ) -> Result<Self, StorageError> {
+        // Roll back a replacement that a crash has interrupted.
         let replaced = directory.with_extension(REPLACED);
         if replaced.exists() && !directory.exists() {
+            debug!("{}: rolling back an interrupted replacement", directory.display());
             fs::rename(&replaced, directory).map_err(io_error("rename it", &replaced))?;
         }
         let _ = fs::remove_dir_all(directory.with_extension(NEXT));
+
         let files = TreeFiles::new(directory, Arc::clone(&stats));
         let is_new = may_create && files.names_in(INDEX_FOLDER).is_empty();
-        let tree = match if is_new { Shared::create(files) } else { Shared::open(files) } {
+        let opened = if is_new { Shared::create(files) } else { Shared::open(files) };
+        let tree = match opened {
             Ok(shared) => Ok(OpenTree::start(shared)?),
             Err(StorageError::Unreadable(damage)) if !may_create => Err(damage),
             Err(error) => return Err(error),
         };
+
         if replaced.exists() {
             sync_folder(&directory.join(".."))?;
             let _ = fs::remove_dir_all(replaced);
         }
+
         let rows: Arc<dyn Rows> = match &tree {
             Ok(tree) => lock(&tree.shared.latest).clone(),
             Err(damage) => Arc::new(LostRows(damage.clone())),
@@ -125,16 +140,18 @@ impl LsmEngine {
         Ok(Self { directory: directory.into(), stats, rows, tree, running: None })
     }
 
-    /// Continues with the complete tree in [`NEXT`]. Until its rename is durable, a start finds the old one.
+    /// Switches to the finished tree in [`NEXT`]. Until the rename is durable, a restart finds the old tree.
     fn take_next_tree(&mut self) -> Result<(), StorageError> {
         if let Ok(old) = mem::replace(&mut self.tree, Err(ReadFailure::new("it is replaced"))) {
             old.shared.files.retire();
         }
+
         let directory = self.directory.clone();
         fs::create_dir_all(&directory)
             .and_then(|()| fs::rename(&directory, directory.with_extension(REPLACED)))
             .and_then(|()| fs::rename(directory.with_extension(NEXT), &directory))
             .map_err(io_error("replace it", &directory))?;
+
         *self = Self::open(&directory, false, Arc::clone(&self.stats))?;
         self.stats.replacements.fetch_add(1, Relaxed);
         self.check()
@@ -166,13 +183,16 @@ impl Engine for LsmEngine {
         let running = self.running.as_mut()?;
         let result = if wait { running.wait() } else { running.poll() }?;
         self.running = None;
-        self.tree.iter().for_each(OpenTree::wake_compactor);
+        if let Ok(tree) = &self.tree {
+            tree.wake_compactor();
+        }
+
         Some(match result {
             Ok(Some(snapshot)) => {
                 self.rows = snapshot;
                 Ok(())
             }
-            // No error may look like one after which nothing has changed.
+            // The old tree is closed by now, so no error may suggest that the write was rolled back.
             Ok(None) => self
                 .take_next_tree()
                 .map_err(|error| StorageError::EngineFailed { cause: error.to_string() }),
@@ -190,7 +210,7 @@ impl Engine for LsmEngine {
         Arc::clone(&self.stats)
     }
 
-    /// A compaction of everything copies all small rows, and at most an eighth of the large ones.
+    /// A major compaction copies all small rows, and at most an eighth of the blobs.
     fn reserve_bytes(&self) -> u64 {
         let Ok(tree) = &self.tree else { return 0 };
         let view = tree.shared.last_view();
@@ -240,8 +260,9 @@ impl Drop for OpenTree {
         self.shared.must_stop.store(true, Relaxed);
         self.wake = None;
         drop(self.compactions.wait());
-        // A new tree in this process can reuse the name of a file that an old view would delete later. The
-        // next start deletes such files instead.
+
+        // Leak the old views that are still in use. Dropping them later would delete files whose names a new
+        // tree in this process may have reused. The next start deletes those files instead.
         self.shared.drop_unused_views();
         let mut views = lock(&self.shared.views);
         views.pop();
@@ -262,6 +283,7 @@ impl Shared {
         // A killed process may have left the last ingestion visible, but not durable.
         sync_folder(&files.directory)?;
         files.prepare_start(&listed)?;
+
         let tree = open_tree(&files).or_else(|error| {
             let mut is_repaired = false;
             for file in &listed {
@@ -273,10 +295,11 @@ impl Shared {
     }
 
     fn new(tree: AnyTree, files: Arc<TreeFiles>) -> Arc<Self> {
-        let view = View::of(&tree, &files, EmptyRanges::default());
+        let view = View::new(&tree, &files, EmptyRanges::default());
         files.protect(view.listed());
         files.stats.bytes.store(view.index_bytes + view.blob_bytes, Relaxed);
-        // Nobody knows which rows an earlier process has removed, so each counts as an average one.
+
+        // The sizes of rows deleted before this start are unknown, so assume the average for each.
         let mean_blob_bytes = view.blob_bytes / tree.approximate_len().max(1) as u64;
         Arc::new(Self {
             hidden_blob_bytes: AtomicU64::new(tree.tombstone_count() * mean_blob_bytes),
@@ -293,17 +316,20 @@ impl Shared {
 
     fn ingest(&self, ingestion: Ingestion) -> Result<Arc<Snapshot>, StorageError> {
         self.await_compaction()?;
+
         let mut removals = Vec::new();
         let snapshot = self.write(false, || self.write_rows(ingestion, &mut removals))?;
         self.files.protect(snapshot.view().listed());
+
         for first in removals {
-            // The next query meets a failure again.
+            // A read error can be ignored here, because the next query of this range reports it.
             let _ = catch_panic(|| Ok(snapshot.keys(first..vec![u8::MAX]).next()));
         }
         Ok(snapshot)
     }
 
-    /// Adds the first key of each long series of removals to `removals`.
+    /// Writes and commits the rows of an ingestion. Adds the first key of each long series of tombstones to
+    /// `removals`.
     fn write_rows(
         &self,
         ingestion: Ingestion,
@@ -315,23 +341,28 @@ impl Shared {
         let view = self.last_view();
         let mut writer = self.tree.ingestion().map_err(failed)?;
         let mut empty_ranges = view.empty_ranges.clone();
-        let mut series = (Vec::new(), 0);
+        // The first key and the length of the current series of consecutive tombstones.
+        let (mut series_start, mut series_length) = (Vec::new(), 0);
+
         let mut write = |key: Vec<u8>, row: Option<Vec<u8>>| {
             if self.must_stop.load(Relaxed) {
                 return Err(failed(io::Error::from(io::ErrorKind::Interrupted).into()));
             }
-            // With fewer blobs, no complete compaction can be worth its cost.
+
+            // Track overwritten blobs only if blobs dominate the tree. Otherwise, freeing them cannot be
+            // worth a major compaction.
             if view.blob_bytes > view.index_bytes {
                 self.hidden_blob_bytes.fetch_add(view.blob_bytes_of(&key), Relaxed);
             }
-            let (first, length) = &mut series;
-            *length = if row.is_some() { 0 } else { *length + 1 };
-            match *length {
+
+            series_length = if row.is_some() { 0 } else { series_length + 1 };
+            match series_length {
                 0 => empty_ranges.fill(&key),
-                1 => first.clone_from(&key),
-                REMOVALS_TO_NOTE => removals.push(mem::take(first)),
+                1 => series_start.clone_from(&key),
+                TOMBSTONES_TO_PRESCAN => removals.push(mem::take(&mut series_start)),
                 _ => {}
             }
+
             match row {
                 Some(row) => writer.write(key, row),
                 None => writer.write_tombstone(key),
@@ -339,7 +370,8 @@ impl Shared {
             .map_err(failed)
         };
         catch_panic(|| ingestion(&base, &mut write))?;
-        // The library syncs new blob files, but not their names.
+
+        // The library syncs new blob files, but not their directory entries.
         sync_folder(&self.files.directory.join(BLOB_FOLDER))?;
         self.files.begin_commit()?;
         let mut latest = lock(&self.latest);
@@ -348,23 +380,28 @@ impl Shared {
         Ok(Arc::clone(&latest))
     }
 
+    /// Applies backpressure: waits while level 0 has too many runs, and fails if it is full.
     fn await_compaction(&self) -> Result<(), StorageError> {
         let must_wait = || !self.is_stuck.load(Relaxed) && !self.must_stop.load(Relaxed);
         while self.tree.l0_run_count() >= RUNS_TO_WAIT && must_wait() {
-            thread::sleep(Duration::from_millis(10));
+            thread::sleep(STALL_POLL);
         }
+
         if self.tree.l0_run_count() >= RUNS_MAX {
+            debug!("refusing a checkpoint: at least {RUNS_MAX} earlier ones await compaction");
             return Err(StorageError::NoSpace { path: self.files.directory.clone() });
         }
         Ok(())
     }
 
-    /// Deletes the files that only unused views have. Returns whether an old view is still in use.
+    /// Drops the unused views, which deletes the files that no other view needs. Returns whether an old view
+    /// is still in use.
     fn drop_unused_views(&self) -> bool {
         let mut views = lock(&self.views);
         let unused: Vec<_> = views.extract_if(.., |view| Arc::strong_count(view) == 1).collect();
         let used = views.clone();
         drop(views);
+
         if !unused.is_empty() {
             drop(unused);
             self.files.remove_old_parity(&names_in(&used));
@@ -376,12 +413,10 @@ impl Shared {
     fn new_view(&self, empty_ranges: EmptyRanges<Vec<u8>>) -> Arc<View> {
         // An error leaves an old list of files, which the next start deletes.
         let _ = self.tree.get_version_history_lock().maintenance(&self.files.directory, SeqNo::MAX);
-        let has_removals = self.tree.tombstone_count() > 0;
-        let view = View::of(
-            &self.tree,
-            &self.files,
-            if has_removals { empty_ranges } else { EmptyRanges::default() },
-        );
+
+        let has_tombstones = self.tree.tombstone_count() > 0;
+        let empty_ranges = if has_tombstones { empty_ranges } else { EmptyRanges::default() };
+        let view = View::new(&self.tree, &self.files, empty_ranges);
         self.files.stats.bytes.store(view.index_bytes + view.blob_bytes, Relaxed);
         lock(&self.views).push(Arc::clone(&view));
         view
@@ -398,21 +433,27 @@ impl Shared {
         Arc::clone(lock(&self.views).last().expect("the latest snapshot uses one"))
     }
 
-    /// Runs an ingestion or a compaction, and with `is_alone` no other one beside it. After an error, it
-    /// deletes the unfinished files, which may be filling the disk, or forbids all further writes.
+    /// Runs an ingestion or a compaction. With `is_exclusive`, no other one runs concurrently.
+    ///
+    /// After a recoverable error, this deletes the unfinished files, which may be filling the disk. Any other
+    /// error forbids all further writes.
     fn write<T>(
         &self,
-        is_alone: bool,
+        is_exclusive: bool,
         write: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        let guards =
-            (is_alone.then(|| self.writing.write()), (!is_alone).then(|| self.writing.read()));
+        let guards = (
+            is_exclusive.then(|| self.writing.write()),
+            (!is_exclusive).then(|| self.writing.read()),
+        );
         self.files.check_writable()?;
+
         let failed = |doing, reason: String| {
             io_error(doing, &self.files.directory)(io::Error::other(reason))
         };
         let result = catch_panic(|| Ok(write())).unwrap_or_else(|panic| {
-            // The library trusts some bytes without a checksum. Its locks are useless until the next start.
+            // Corruption can make the library panic, because it reads some bytes without a checksum. Its
+            // locks are then poisoned, so repair the files for the next start.
             let _ = self.repair_all();
             Err(failed("write it", panic.to_string()))
         });
@@ -420,26 +461,29 @@ impl Shared {
             self.files.end_commit();
             return result;
         };
-        // A sync can report a full disk too.
-        if error.is_undone()
-            && self.files.begin_commit().is_ok()
-            && !self
-                .files
-                .current()
-                .is_ok_and(|(stored, _)| stored == self.tree.current_version().id())
+
+        // A full disk normally leaves the tree unchanged, but a sync can report it too. If the list of files
+        // on disk then differs from the one in memory, the error is fatal.
+        if error.is_undone() && self.files.begin_commit().is_ok() && !self.is_stored_list_current()
         {
             error = failed("sync its list of files", error.to_string());
         }
         self.files.on_error(&error);
         self.files.end_commit();
         drop(guards);
-        let _alone = self.writing.write();
+
+        let _exclusive = self.writing.write();
         if self.files.check_writable().is_ok() {
             let mut views = lock(&self.views).clone();
-            views.push(View::of(&self.tree, &self.files, EmptyRanges::default()));
+            views.push(View::new(&self.tree, &self.files, EmptyRanges::default()));
             self.files.remove_all_except(&names_in(&views));
         }
         Err(error)
+    }
+
+    /// Returns whether the list of files on disk is known to be the one that the tree uses in memory.
+    fn is_stored_list_current(&self) -> bool {
+        self.files.current().is_ok_and(|(stored, _)| stored == self.tree.current_version().id())
     }
 }
 
@@ -459,11 +503,13 @@ impl ReadOnlyTree {
         let open = || {
             let (files, list) = link_and_repair(directory, links.path(), progress)?;
             files.damage().map_or(Ok(()), Err)?;
+
             let mut names = vec![CURRENT.to_owned(), files.current()?.1.name];
             names.extend(list.into_files().into_iter().map(|file| file.name));
             names.retain(|name| !links.path().join(name).is_symlink());
-            Ok((View::of(&open_tree(&files)?, &files, EmptyRanges::default()), names))
+            Ok((View::new(&open_tree(&files)?, &files, EmptyRanges::default()), names))
         };
+
         let (view, repaired) =
             open().map_err(|error| with_real_path(&error, links.path(), directory))?;
         let repairable = repaired.iter().map(|name| directory.join(name)).collect();
@@ -471,15 +517,15 @@ impl ReadOnlyTree {
     }
 }
 
-/// Returns the readable rows of a tree that no process uses, and a directory that they need.
+/// Returns the readable rows of a closed tree, and a temporary directory that must outlive them.
 pub(super) fn read_remains(
     directory: &Path,
     progress: &Progress,
 ) -> Result<(Remains, tempfile::TempDir), StorageError> {
     let links = temporary_directory()?;
     let remains = match link_and_repair(directory, links.path(), progress) {
-        Ok((files, list)) => catch_panic(|| Ok(remains::of(&files, &list.runs))),
-        // Without the list, nobody knows the order of the files.
+        Ok((files, list)) => catch_panic(|| Ok(remains::salvage(&files, &list.runs))),
+        // Without the list, the order of the files is unknown, so all keys count as lost.
         Err(StorageError::Unreadable(_)) => {
             Ok(Remains { rows: MemoryRows::none(), lost: vec![vec![0]..vec![u8::MAX]] })
         }
@@ -498,17 +544,20 @@ fn link_and_repair(
     links: &Path,
     progress: &Progress,
 ) -> Result<(Arc<TreeFiles>, List), StorageError> {
-    let unlinked = |error| io_error("make links to its files", links)(error);
-    let real = TreeFiles::new(&std::path::absolute(directory).map_err(unlinked)?, Arc::default());
+    let link_error = |error| io_error("make links to its files", links)(error);
+    let real = TreeFiles::new(&std::path::absolute(directory).map_err(link_error)?, Arc::default());
     let files = TreeFiles::new(links, Arc::default());
-    let link = |name: &str| symlink(real.directory.join(name), links.join(name)).map_err(unlinked);
+    let link =
+        |name: &str| symlink(real.directory.join(name), links.join(name)).map_err(link_error);
+
     let folders = [INDEX_FOLDER, BLOB_FOLDER];
     for folder in folders {
-        fs::create_dir(links.join(folder)).map_err(unlinked)?;
+        fs::create_dir(links.join(folder)).map_err(link_error)?;
     }
     for name in real.names_in("").iter().filter(|name| !folders.contains(&name.as_str())) {
         link(name)?;
     }
+
     let list = files.read_list(&files.repair_list()?)?;
     for file in list.runs.iter().flatten().chain(&list.blobs) {
         link(&file.name)?;
@@ -518,7 +567,7 @@ fn link_and_repair(
     Ok((files, list))
 }
 
-/// The operator knows only the real directory.
+/// Replaces the temporary directory in an error message with the real one, which the operator knows.
 fn with_real_path(error: &StorageError, links: &Path, directory: &Path) -> ReadFailure {
     ReadFailure::new(
         error.to_string().replace(&*links.to_string_lossy(), &directory.to_string_lossy()),
@@ -541,26 +590,28 @@ impl Rows for ReadOnlyTree {
 
 fn open_tree(files: &Arc<TreeFiles>) -> Result<AnyTree, StorageError> {
     let directory = &files.directory;
-    let numbers = SequenceNumberCounter::default();
+    let sequence_numbers = SequenceNumberCounter::default();
     let blobs = KvSeparationOptions::default().separation_threshold(BLOB_BYTES_MIN);
-    // With filters and indexes in parts, no block is too large for the cache.
-    let config = Config::new(directory, numbers.clone(), SequenceNumberCounter::default())
+    // Partition the filters and indexes, so that no block is too large for the cache.
+    let config = Config::new(directory, sequence_numbers.clone(), SequenceNumberCounter::default())
         .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
         .filter_block_partitioning_policy(PinningPolicy::all(true))
         .index_block_partitioning_policy(PinningPolicy::all(true))
         .with_compaction_filter_factory(Some(Arc::new(MergeHooks(Arc::clone(files)))))
         .with_kv_separation(Some(blobs.staleness_threshold(0.5)));
-    // The library asserts some facts about the files that it opens.
+
+    // A corrupt file can fail an assertion in the library.
     let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| config.open()));
     let tree = opened
         .unwrap_or(Err(lsm_tree::Error::Unrecoverable))
         .map_err(system_error)
         .map_err(io_error("open it", directory))?;
-    numbers.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
+
+    sequence_numbers.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
     Ok(tree)
 }
 
-/// Returns the error of the system behind one of the library. All others mean invalid data.
+/// Converts an error of the library to an I/O error. Anything but an I/O failure counts as invalid data.
 fn system_error(error: lsm_tree::Error) -> io::Error {
     match error {
         lsm_tree::Error::Io(error) => error,

@@ -1,9 +1,9 @@
-//! Reads all intact blocks of a damaged tree. It needs neither the indexes of the files nor their ends, which
-//! the library must have to open them.
+//! Salvages the intact blocks of a damaged tree. Unlike the library, this module can read a file whose index
+//! or trailer is lost.
 
 use super::{
     files::{Listed, TreeFiles},
-    view::{place_of, read_blob},
+    view::{blob_location, read_blob},
 };
 use chinwag_node::storage::{
     checkpoint::table_keys,
@@ -23,7 +23,7 @@ use std::{fs::File, io, ops::Range, os::unix::fs::FileExt, sync::Arc};
 /// Adjacent blocks are read together up to this size, in bytes.
 const SPAN_BYTES: usize = 32 << 10;
 
-/// A disk reports an error for pieces of this size, in bytes.
+/// The granularity of a disk's read errors, in bytes.
 const PAGE_BYTES: usize = 4 << 10;
 
 /// The intact blocks of a tree.
@@ -44,18 +44,19 @@ struct Span {
 
 type Items<'a> = Box<dyn DoubleEndedIterator<Item = (Vec<u8>, InternalValue)> + 'a>;
 
-/// Reads the files of these runs, of which the first is the newest. A *run* is a list of files in the order
-/// of their keys. Unwinds after an error that is no damage.
-pub fn of(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> Remains {
+/// Finds the intact rows and the lost key ranges in `runs`, which are ordered newest first. A *run* is a list
+/// of files in key order. Unwinds on a read error other than corruption.
+pub fn salvage(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> Remains {
     let mut blocks =
         IntactBlocks { files: Arc::clone(files), runs: Vec::new(), lost_blobs: Vec::new() };
     let mut lost = Vec::new();
     for (age, run) in runs.iter().enumerate() {
         let (spans, gaps) = blocks.find_spans(run);
         blocks.runs.push(spans);
-        // Each checkpoint writes the rows outside the tables again.
+        // Every checkpoint rewrites all rows outside the tables, so an older run can only lose table rows.
         lost.extend(if age == 0 { gaps } else { intersection(&gaps, &[table_keys()]) });
     }
+
     if files.has_damaged_blobs() {
         blocks.lost_blobs = blocks.find_lost_blobs();
         lost.extend_from_slice(&blocks.lost_blobs);
@@ -64,57 +65,56 @@ pub fn of(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> Remains {
 }
 
 impl IntactBlocks {
-    /// Returns the intact blocks of a run, and the keys that the others can have had.
+    /// Returns the intact blocks of a run, and the key ranges that its damaged blocks may have held.
     fn find_spans(&self, run: &[Listed]) -> (Vec<Span>, KeyRanges) {
         let mut spans: Vec<Span> = Vec::new();
         let mut gaps = Vec::new();
         let mut next_key = vec![0];
         let mut is_in_gap = false;
+
         for listed in run {
             let file: Arc<str> = listed.name.as_str().into();
             let bytes = self.read(&file, 0..usize::MAX);
             let mut at = 0;
-            // The blocks with the rows come first, and a block of the index follows them.
             loop {
-                let block = bytes.get(at..).and_then(first_block);
-                let keys = block.as_ref().map(|(items, _)| items.first().zip(items.last()));
-                match (keys, &block) {
-                    (Some(None), _) => break,
-                    (Some(Some((first, last))), Some((_, length)))
-                        if *first.key.user_key >= *next_key =>
-                    {
-                        let first_key = first.key.user_key.to_vec();
-                        if std::mem::take(&mut is_in_gap) {
-                            gaps.push(next_key..first_key.clone());
-                        }
-                        next_key = [&last.key.user_key, &[0][..]].concat();
-                        match spans.last_mut() {
-                            Some(span)
-                                if span.file == file
-                                    && span.bytes.end == at
-                                    && span.bytes.len() < SPAN_BYTES =>
-                            {
-                                span.bytes.end += length;
-                            }
-                            _ => spans.push(Span {
-                                file: Arc::clone(&file),
-                                bytes: at..at + length,
-                                first_key,
-                            }),
-                        }
-                        at += length;
-                    }
-                    _ => {
-                        is_in_gap = true;
-                        let rest = bytes.get(at + 1..).unwrap_or_default();
-                        let next = rest.array_windows().position(|start| *start == MAGIC_BYTES);
-                        let Some(skipped) = next else { break };
-                        at += 1 + skipped;
-                    }
+                // A block whose keys are out of order counts as damaged.
+                let block = bytes.get(at..).and_then(first_block).filter(|(items, _)| {
+                    items.first().is_none_or(|first| *first.key.user_key >= *next_key)
+                });
+                let Some((items, length)) = block else {
+                    // Skip ahead to the next block header.
+                    is_in_gap = true;
+                    let rest = bytes.get(at + 1..).unwrap_or_default();
+                    let next = rest.array_windows().position(|start| *start == MAGIC_BYTES);
+                    let Some(skipped) = next else { break };
+                    at += 1 + skipped;
+                    continue;
+                };
+
+                // A block without items belongs to the index, which follows the file's last row.
+                let (Some(first), Some(last)) = (items.first(), items.last()) else { break };
+                let first_key = first.key.user_key.to_vec();
+                if std::mem::take(&mut is_in_gap) {
+                    gaps.push(next_key..first_key.clone());
                 }
+                next_key = [&last.key.user_key, &[0][..]].concat();
+
+                if let Some(span) = spans.last_mut()
+                    && span.file == file
+                    && span.bytes.end == at
+                    && span.bytes.len() < SPAN_BYTES
+                {
+                    span.bytes.end += length;
+                } else {
+                    spans.push(Span { file: Arc::clone(&file), bytes: at..at + length, first_key });
+                }
+                at += length;
             }
         }
-        gaps.extend(is_in_gap.then(|| next_key..vec![u8::MAX]));
+
+        if is_in_gap {
+            gaps.push(next_key..vec![u8::MAX]);
+        }
         (spans, gaps)
     }
 
@@ -126,25 +126,28 @@ impl IntactBlocks {
             let end = [&key, &[0][..]].concat();
             match lost.last_mut() {
                 Some(last) if is_lost && follows_loss => last.end = end,
-                _ => lost.extend(is_lost.then_some(key..end)),
+                _ if is_lost => lost.push(key..end),
+                _ => {}
             }
             follows_loss = is_lost;
         }
         lost
     }
 
-    /// Returns the newest item of each key, unless it removes the row.
+    /// Returns the newest item of each key, skipping deleted keys.
     fn items(&self, keys: Range<Vec<u8>>) -> Items<'_> {
         let mut all: Items<'_> = Box::new(std::iter::empty());
         for spans in &self.runs {
             let first =
                 spans.partition_point(|span| span.first_key <= keys.start).saturating_sub(1);
             let end = spans.partition_point(|span| span.first_key < keys.end);
+
             let keys = keys.clone();
             let items = spans[first..end].iter().flat_map(|span| self.items_in(span));
             let items = items.map(|item| (item.key.user_key.to_vec(), item));
             all = Box::new(Merge::new(all, items.filter(move |(key, _)| keys.contains(key))));
         }
+
         Box::new(all.filter(|(_, item)| !item.is_tombstone()))
     }
 
@@ -162,17 +165,18 @@ impl IntactBlocks {
         all
     }
 
-    /// Returns `None` if the row is in a damaged blob.
+    /// Returns the row of an item, or `None` if it is in a damaged blob.
     fn row(&self, item: &InternalValue) -> Option<Vec<u8>> {
-        let Some(place) = place_of(item) else { return Some(item.value.to_vec()) };
-        self.unless_damaged(read_blob(&self.files.directory, item, &place))
+        let Some(location) = blob_location(item) else { return Some(item.value.to_vec()) };
+        self.unless_damaged(read_blob(&self.files.directory, item, &location))
     }
 
-    /// Reads a part of a file, up to its end. The pages that the disk cannot read are zeros.
+    /// Reads a byte range of a file, cut off at the file's end. Unreadable pages are filled with zeros.
     fn read(&self, name: &str, part: Range<usize>) -> Vec<u8> {
         let opened = File::open(self.files.directory.join(name))
             .and_then(|file| Ok((file.metadata()?.len(), file)));
         let Some((length, file)) = self.unless_damaged(opened) else { return Vec::new() };
+
         let end = usize::try_from(length).map_or(part.end, |length| length.min(part.end));
         let mut bytes = vec![0; end.saturating_sub(part.start)];
         if self.unless_damaged(file.read_exact_at(&mut bytes, part.start as u64)).is_none() {
@@ -183,6 +187,7 @@ impl IntactBlocks {
         bytes
     }
 
+    /// Returns `None` if the read has hit corruption. Unwinds on any other error.
     fn unless_damaged<T>(&self, read: io::Result<T>) -> Option<T> {
         match read {
             Err(error) if !super::files::is_damage(&error) => ReadFailure::transient(format!(
@@ -198,7 +203,7 @@ impl IntactBlocks {
 impl Rows for IntactBlocks {
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
         Box::new(self.items(keys).filter_map(|(key, item)| match self.row(&item) {
-            // Otherwise a blob that is damaged later would look like a missing row.
+            // Fail if a blob was damaged after the initial scan, or its row would silently be missing.
             None if !self.lost_blobs.iter().any(|lost| lost.contains(&key)) => {
                 ReadFailure::new("a blob has further damage. Try again").unwind()
             }

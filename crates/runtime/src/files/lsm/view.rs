@@ -1,4 +1,4 @@
-//! Reads the rows in one set of files. A read that meets damage repairs the file, and tries again.
+//! Reads rows from a fixed set of files. A read that hits corruption repairs the file and retries.
 
 use super::{
     files::{BLOB_FOLDER, INDEX_FOLDER, Listed, TreeFiles},
@@ -22,12 +22,14 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The size of the fields before the key of a blob, and the place of their checksum.
+/// The size of the header that precedes a blob's key, in bytes.
 const BLOB_HEADER_BYTES: usize = 38;
+
+/// The bytes of a blob's header that hold the checksum of its key and value.
 const BLOB_CHECKSUM: Range<usize> = 4..20;
 
-/// A search for the next row that takes so long has probably passed many removed ones, which the library
-/// does not count.
+/// A search for the next row that takes this long has probably skipped many tombstones. Time stands in for
+/// their number, which the library does not report.
 const SLOW_SEARCH: Duration = Duration::from_micros(500);
 
 /// The rows after one ingestion. A compaction gives the latest snapshot another view of the same rows, so
@@ -37,8 +39,8 @@ pub struct Snapshot(pub Mutex<Arc<View>>);
 type Items = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
 type Get = Box<dyn Fn(&[u8]) -> lsm_tree::Result<Option<InternalValue>> + Send + Sync>;
 
-/// One set of files, which stay on disk while it exists. The library does not export the type of this set, so
-/// closures hold it.
+/// A fixed set of files, which stay on disk as long as the view exists. The library does not export its type
+/// for such a set, so the closures `get` and `range` capture it.
 pub struct View {
     get: Get,
     range: Box<dyn Fn(Range<Vec<u8>>) -> Items + Send + Sync>,
@@ -48,34 +50,35 @@ pub struct View {
     blobs: BTreeMap<u64, Listed>,
     pub index_bytes: u64,
     pub blob_bytes: u64,
-    /// Each of these was slow to pass, and later scans jump over it.
+    /// Key ranges that hold only tombstones and were slow to scan. Later scans skip them.
     pub empty_ranges: EmptyRanges<Vec<u8>>,
 }
 
-/// The items of a range, without those of removed rows.
+/// An iterator over the items in a key range that skips tombstones.
 struct Scan {
     view: Arc<View>,
     /// The keys that are left.
     keys: Range<Vec<u8>>,
-    /// The items from the start on, up to the end or to an empty range, and the key at which to continue.
+    /// The forward iterator, which stops at the next known empty range, and the key at which to resume.
     front: Option<(Items, Vec<u8>)>,
     back: Option<Items>,
 }
 
 impl View {
-    pub fn of(
+    pub fn new(
         tree: &AnyTree,
         files: &Arc<TreeFiles>,
         empty_ranges: EmptyRanges<Vec<u8>>,
     ) -> Arc<Self> {
-        // A compaction in between would give the two closures different files.
-        let (version, whole) = loop {
+        // Retry if the tree changes between the two reads, or `get` and `range` would see different files.
+        let (version, super_version) = loop {
             let version = tree.current_version();
-            let whole = tree.get_version_history_lock().latest_version();
+            let super_version = tree.get_version_history_lock().latest_version();
             if tree.current_version().id() == version.id() {
-                break (version, whole);
+                break (version, super_version);
             }
         };
+
         let listed =
             |file: &Table| Listed::new(INDEX_FOLDER, file.id(), file.checksum().into_u128());
         let mut index: Vec<_> = version
@@ -86,6 +89,7 @@ impl View {
         let blobs = version.blob_files.iter().map(|file| {
             (file.id(), Listed::new(BLOB_FOLDER, file.id(), file.checksum().into_u128()))
         });
+
         Arc::new(Self {
             files: Arc::clone(files),
             index,
@@ -94,7 +98,12 @@ impl View {
             blob_bytes: version.blob_files.on_disk_size(),
             empty_ranges,
             range: Box::new(move |keys| {
-                Box::new(Tree::create_internal_range(whole.clone(), &keys, SeqNo::MAX, None))
+                Box::new(Tree::create_internal_range(
+                    super_version.clone(),
+                    &keys,
+                    SeqNo::MAX,
+                    None,
+                ))
             }),
             get: Box::new(move |key| {
                 let hash = standard_bloom::Builder::get_hash(key);
@@ -112,10 +121,11 @@ impl View {
     /// Returns the size of the row with this key if it is known to be in a blob file, and otherwise zero.
     pub fn blob_bytes_of(&self, key: &[u8]) -> u64 {
         let item = (self.get)(key).ok().flatten();
-        item.and_then(|item| place_of(&item)).map_or(0, |place| place.bytes as u64)
+        item.and_then(|item| blob_location(&item)).map_or(0, |location| location.bytes as u64)
     }
 
-    /// Runs a read. After an error, it repairs the first damaged file among `suspects`, and begins again.
+    /// Runs a read. After each error, verifies or repairs the next file in `suspects` and retries. Unwinds
+    /// with a [`ReadFailure`] if a repair fails or no suspect is left.
     fn read<'a, T>(
         &self,
         mut suspects: impl Iterator<Item = &'a Listed>,
@@ -128,7 +138,8 @@ impl View {
                 Ok(found) => return found,
                 Err(error) => error,
             };
-            // An intact file is worth a further attempt too, because another thread can have repaired it.
+
+            // Retry even if the file is intact, because another thread may have just repaired it.
             match suspects.next().map(|file| self.files.repair(file)) {
                 Some(Ok(_)) => {}
                 Some(Err(error)) => break error,
@@ -138,6 +149,7 @@ impl View {
                 }
             }
         };
+
         self.files.stats.errors.fetch_add(1, Relaxed);
         match error {
             StorageError::Unreadable(damage) => damage.unwind(),
@@ -146,19 +158,24 @@ impl View {
     }
 
     /// Returns the files that can have keys from `first` to `last`.
-    fn files_with(&self, first: &[u8], last: &[u8]) -> impl DoubleEndedIterator<Item = &Listed> {
+    fn files_overlapping(
+        &self,
+        first: &[u8],
+        last: &[u8],
+    ) -> impl DoubleEndedIterator<Item = &Listed> {
         let overlaps = move |keys: &KeyRange| **keys.min() <= *last && *first <= **keys.max();
         self.index.iter().filter(move |(keys, _)| overlaps(keys)).map(|(_, file)| file)
     }
 
-    /// Returns the row of an item. For a large one, the library would wait for a lock that compactions hold.
+    /// Returns the row of an item. Blobs are read directly from their files, because the library would wait
+    /// for a lock that compactions hold.
     fn row(&self, item: &InternalValue) -> Vec<u8> {
-        let Some(place) = place_of(item) else { return item.value.to_vec() };
-        let read = || Ok(read_blob(&self.files.directory, item, &place)?);
-        self.read(self.blobs.get(&place.file).into_iter(), read)
+        let Some(location) = blob_location(item) else { return item.value.to_vec() };
+        let read = || Ok(read_blob(&self.files.directory, item, &location)?);
+        self.read(self.blobs.get(&location.file).into_iter(), read)
     }
 
-    /// Returns the items of a range up to the first empty range in it, and the key after that one.
+    /// Returns the items in `keys` up to the first known empty range, and the key at which to resume.
     fn first_part(&self, keys: &Range<Vec<u8>>) -> (Items, Vec<u8>) {
         let jump =
             self.empty_ranges.first_in((Bound::Included(&keys.start), Bound::Excluded(&keys.end)));
@@ -167,35 +184,43 @@ impl View {
             Some(Jump { from: Bound::Excluded(end), to }) => (end, to),
             _ => (keys.end.clone(), keys.end.clone()),
         };
+
         let part = keys.start.clone()..end;
         (if part.is_empty() { Box::new(std::iter::empty()) } else { (self.range)(part) }, next)
     }
 }
 
-/// The place of a row in a blob file, as the library encodes it.
+/// The location of a row in a blob file, as the library encodes it.
 #[derive(serde::Deserialize)]
-pub struct BlobPlace {
+pub struct BlobLocation {
     offset: u64,
     file: u64,
     bytes: usize,
 }
 
 /// Reads a row from a blob file of the tree in this directory, and verifies it.
-pub fn read_blob(directory: &Path, item: &InternalValue, place: &BlobPlace) -> io::Result<Vec<u8>> {
-    let path = directory.join(BLOB_FOLDER).join(place.file.to_string());
+pub fn read_blob(
+    directory: &Path,
+    item: &InternalValue,
+    location: &BlobLocation,
+) -> io::Result<Vec<u8>> {
+    let path = directory.join(BLOB_FOLDER).join(location.file.to_string());
     let start = BLOB_HEADER_BYTES + item.key.user_key.len();
-    let mut bytes = vec![0; start + place.bytes];
-    File::open(&path)?.read_exact_at(&mut bytes, place.offset)?;
+    let mut bytes = vec![0; start + location.bytes];
+    File::open(&path)?.read_exact_at(&mut bytes, location.offset)?;
+
     let is_intact = bytes[BLOB_CHECKSUM] == xxh3_128(&bytes[BLOB_HEADER_BYTES..]).to_le_bytes()
         && bytes[BLOB_HEADER_BYTES..start] == *item.key.user_key;
     if !is_intact {
         return Err(io::ErrorKind::InvalidData.into());
     }
+
     bytes.drain(..start);
     Ok(bytes)
 }
 
-pub fn place_of(item: &InternalValue) -> Option<BlobPlace> {
+/// Returns where an item's row is in a blob file, or `None` if the item has no blob.
+pub fn blob_location(item: &InternalValue) -> Option<BlobLocation> {
     (item.key.value_type == ValueType::Indirection)
         .then(|| postcard::from_bytes(&item.value).expect("its block has the right checksum"))
 }
@@ -208,12 +233,14 @@ impl Iterator for Scan {
         *back = None;
         while keys.start < keys.end {
             let began = Instant::now();
-            let (item, items, next) = view.read(view.files_with(&keys.start, &keys.end), || {
-                let (mut items, next) = front.take().unwrap_or_else(|| view.first_part(keys));
-                Ok((items.find(is_row).transpose()?, items, next))
-            });
+            let (item, items, next) =
+                view.read(view.files_overlapping(&keys.start, &keys.end), || {
+                    let (mut items, next) = front.take().unwrap_or_else(|| view.first_part(keys));
+                    Ok((items.find(is_row).transpose()?, items, next))
+                });
 
-            // Rows divide an empty range. Once they are removed, each piece is fast, but their sum is not.
+            // Inserted rows split an empty range. After they are deleted, each piece is quick to scan but all
+            // of them together are not, so merge the pieces again.
             let has_reached_empty_range = item.is_none() && next != keys.end;
             if has_reached_empty_range || began.elapsed() > SLOW_SEARCH {
                 let end = item.as_ref().map_or(&next[..], |item| &item.key.user_key);
@@ -224,6 +251,7 @@ impl Iterator for Scan {
                 keys.start = next;
                 continue;
             };
+            // Appending a zero byte gives the smallest key after this one.
             item.key.user_key[..].clone_into(&mut keys.start);
             keys.start.push(0);
             *front = Some((items, next));
@@ -240,7 +268,8 @@ impl DoubleEndedIterator for Scan {
         if keys.start >= keys.end {
             return None;
         }
-        let item = view.read(view.files_with(&keys.start, &keys.end).rev(), || {
+
+        let item = view.read(view.files_overlapping(&keys.start, &keys.end).rev(), || {
             let mut items = back.take().unwrap_or_else(|| (view.range)(keys.clone()));
             let item = items.rfind(is_row).transpose()?;
             *back = Some(items);
@@ -268,7 +297,7 @@ impl Snapshot {
 impl Rows for Snapshot {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         let view = self.view();
-        let item = view.read(view.files_with(key, key), || (view.get)(key))?;
+        let item = view.read(view.files_overlapping(key, key), || (view.get)(key))?;
         (!item.is_tombstone()).then(|| view.row(&item))
     }
 
