@@ -11,37 +11,39 @@ use std::{
 };
 use tracing::debug;
 
-/// How long all addresses may be silent. This covers the round trip of a satellite link.
+/// How long to wait for any address to answer. This covers the round trip of a satellite link.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The head start of the first address, as in Happy Eyeballs (RFC 8305). The later pauses double.
+/// The head start of the first address, as in Happy Eyeballs (RFC 8305). Retries back off exponentially.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 
+/// How often the sockets are checked for an answer.
 const ANSWER_POLL: Duration = Duration::from_millis(2);
 
 /// Maximum number of addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
 
 /// A long header with a reserved version. Servers ignore it in a datagram of less than 1,200 bytes.
-const HEADER: [u8; 5] = [0xc0, 0x1a, 0x1a, 0x1a, 0x1a];
-const DATAGRAM_BYTES: usize = 1_200;
+const PROBE_HEADER: [u8; 5] = [0xc0, 0x1a, 0x1a, 0x1a, 0x1a];
+const PROBE_BYTES: usize = 1_200;
 
 /// Returns the first address of `host:port`, if it has one at present. To contact a replica, use [`locate`].
 pub fn lookup(name: &str) -> Option<SocketAddr> {
-    addresses_of(name, true).first().copied()
+    lookup_all(name, true).first().copied()
 }
 
 /// Returns the address of `host:port` at which a replica answers, or else the first one. Blocks for up to two
 /// seconds if the name has several addresses.
 pub fn locate(name: &str) -> Option<SocketAddr> {
-    choose(&addresses_of(name, true))
+    choose(&lookup_all(name, true))
 }
 
 /// Returns `host:port` with its present addresses, for a message: `tokyo:4001 (2001:db8::1, 192.0.2.1)`.
 pub fn with_addresses(name: &str) -> String {
-    describe(name, &addresses_of(name, true))
+    describe(name, &lookup_all(name, true))
 }
 
+/// Formats a name like [`with_addresses`], from addresses that are already known.
 pub(super) fn describe(name: &str, addresses: &[SocketAddr]) -> String {
     let all: Vec<_> = addresses.iter().map(|one| one.ip().to_string()).collect();
     if all.is_empty() || name.parse::<SocketAddr>().is_ok() {
@@ -50,8 +52,8 @@ pub(super) fn describe(name: &str, addresses: &[SocketAddr]) -> String {
     format!("{name} ({})", all.join(", "))
 }
 
-/// Returns the addresses of a name that a socket can reach. One for IPv6 also reaches IPv4.
-pub(super) fn addresses_of(name: &str, is_ipv6: bool) -> Vec<SocketAddr> {
+/// Returns the addresses of a name that a socket can reach. An IPv6 socket also reaches IPv4 addresses.
+pub(super) fn lookup_all(name: &str, is_ipv6: bool) -> Vec<SocketAddr> {
     let all = name.to_socket_addrs().into_iter().flatten();
     all.filter(|address| is_ipv6 || address.is_ipv4()).take(ADDRESSES_MAX).collect()
 }
@@ -66,8 +68,8 @@ pub(super) fn choose(addresses: &[SocketAddr]) -> Option<SocketAddr> {
 
 fn first_to_answer(addresses: &[SocketAddr], timeout: Duration) -> Option<SocketAddr> {
     let mut sockets: Vec<_> = addresses.iter().filter_map(|to| connect(*to).ok()).collect();
-    let mut datagram = HEADER.to_vec();
-    datagram.resize(DATAGRAM_BYTES, 0);
+    let mut datagram = PROBE_HEADER.to_vec();
+    datagram.resize(PROBE_BYTES, 0);
 
     let began = Instant::now();
     let mut send_at = Duration::ZERO;
@@ -83,7 +85,7 @@ fn first_to_answer(addresses: &[SocketAddr], timeout: Duration) -> Option<Socket
         thread::sleep(ANSWER_POLL);
 
         for (index, socket) in sockets.iter().enumerate() {
-            match socket.recv(&mut [0; DATAGRAM_BYTES]) {
+            match socket.recv(&mut [0; PROBE_BYTES]) {
                 Ok(_) => return socket.peer_addr().ok(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // The port is closed, so the next address need not wait.

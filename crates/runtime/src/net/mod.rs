@@ -1,4 +1,4 @@
-//! Connections, names and keys.
+//! The network layer: QUIC connections, DNS lookups and keys. `chinwag-node` decides which messages to send.
 
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -28,7 +28,8 @@ pub(crate) use socket::listen;
 use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 
-/// Returns the runtime for callers that have none. Its one thread starts with the first call, and never ends.
+/// Returns a tokio runtime for callers that have none. Its only thread starts on the first call and runs
+/// until the process exits.
 ///
 /// Panics in the child of a `fork`, which lacks this thread and would wait forever.
 pub(crate) fn background_runtime() -> &'static Runtime {

@@ -3,7 +3,7 @@
 use std::{cell::RefCell, process};
 
 thread_local! {
-    /// The number of this process. Asking the system for each message would cost 6 % of a request.
+    /// The cached process ID. A system call for each message would cost 6 % of a request's time.
     static CURRENT: RefCell<(forkguard::Guard, u32)> = RefCell::new((forkguard::new(), process::id()));
 }
 
@@ -12,7 +12,7 @@ thread_local! {
 pub(crate) struct Process(u32);
 
 impl Process {
-    /// No process has this number. Tests use it in the place of a fork.
+    /// An ID that no process has. Tests use it to simulate a fork.
     #[cfg(test)]
     pub const OTHER: Self = Self(0);
 

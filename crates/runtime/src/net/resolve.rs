@@ -1,9 +1,9 @@
-//! Looks host names up repeatedly, because a replica that restarts may have another address.
+//! Resolves host names periodically, because a replica may come back from a restart with another address.
 //!
 //! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
 //! no other name.
 
-use super::addresses::{addresses_of, choose, describe};
+use super::addresses::{choose, describe, lookup_all};
 use chinwag_node::{host::Host, wire::NameProbe};
 use chinwag_proto::{Group, ReplicaId};
 use std::{
@@ -49,47 +49,55 @@ fn resolve(
             sender.send((target, address)).expect("the receiver is here");
             continue;
         }
-        thread::spawn(move || {
-            let mut chosen = None;
-            while !stop.load(Ordering::Relaxed) {
-                // The address in use stays while it answers, or while none does.
-                let mut addresses = addresses_of(&name, is_ipv6);
-                addresses.sort_by_key(|address| Some(*address) != chosen);
-                let earlier = chosen;
-                chosen = choose(&addresses);
-                if let Some(address) = chosen
-                    && chosen != earlier
-                {
-                    info!("messages for {} go to {address}", describe(&name, &addresses));
-                }
-
-                if let Some(address) = chosen
-                    && sender.send((target, address)).is_err()
-                {
-                    return;
-                }
-                thread::sleep(RESOLVE_INTERVAL);
-            }
-        });
+        thread::spawn(move || watch_name(target, &name, is_ipv6, &sender, &stop));
     }
     receiver
 }
 
+/// Reports the address of one name every [`RESOLVE_INTERVAL`], until `stop` is set or the receiver is gone.
+fn watch_name(
+    target: Target,
+    name: &str,
+    is_ipv6: bool,
+    sender: &Sender<(Target, SocketAddr)>,
+    stop: &AtomicBool,
+) {
+    let mut chosen = None;
+    while !stop.load(Ordering::Relaxed) {
+        // Try the current address first, so that we switch only if it is silent and another one answers.
+        let mut addresses = lookup_all(name, is_ipv6);
+        addresses.sort_by_key(|address| Some(*address) != chosen);
+        let previous = chosen;
+        chosen = choose(&addresses);
+
+        if let Some(address) = chosen {
+            if chosen != previous {
+                info!("messages for {} go to {address}", describe(name, &addresses));
+            }
+            if sender.send((target, address)).is_err() {
+                return;
+            }
+        }
+        thread::sleep(RESOLVE_INTERVAL);
+    }
+}
+
 type Addresses = Receiver<(Target, SocketAddr)>;
 
+/// The owner of a name that a replica resolves.
 #[derive(Clone, Copy, Debug)]
 enum Target {
     Member(ReplicaId),
-    /// The hint at this place.
+    /// The entry of `AddressBook::hints` with this index.
     Hint(usize),
 }
 
 /// Finds the addresses of the members in the group of a replica.
 #[derive(Debug, Default)]
 pub(crate) struct AddressBook {
-    /// Further addresses at which members can be.
+    /// Additional addresses at which members may be found, such as those in the configuration file.
     pub hints: Vec<String>,
-    /// For some addresses in the group, those that this replica uses instead.
+    /// Maps a member's advertised address to the one that this replica dials instead.
     pub aliases: BTreeMap<String, String>,
     found_hints: BTreeMap<usize, SocketAddr>,
     /// The running lookups, with the flag that ends them.
@@ -97,15 +105,17 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Begins to look up the members of a group, in place of the earlier ones.
+    /// Stops the running lookups, and starts to resolve the hints and the members of `group`.
     pub fn set_group(&mut self, group: &Group, is_ipv6: bool) {
-        self.end_lookups();
+        self.stop_lookups();
+
         let members =
             group.members().map(|(name, member)| (Target::Member(name.id), &member.address));
         let hints = (0..).map(Target::Hint).zip(&self.hints);
         let names = members
             .chain(hints)
             .map(|(target, name)| (target, self.aliases.get(name).unwrap_or(name).clone()));
+
         let stop = Arc::default();
         self.lookups = Some((resolve(names, is_ipv6, &stop), stop));
     }
@@ -115,15 +125,15 @@ impl AddressBook {
         for (target, address) in self.lookups.iter().flat_map(|(found, _)| found.try_iter()) {
             match target {
                 Target::Member(id) => host.set_peer(id, address),
-                Target::Hint(place) => {
-                    self.found_hints.insert(place, address);
+                Target::Hint(index) => {
+                    self.found_hints.insert(index, address);
                     host.set_hints(self.found_hints.values().copied().collect());
                 }
             }
         }
     }
 
-    fn end_lookups(&mut self) {
+    fn stop_lookups(&mut self) {
         if let Some((_, stop)) = self.lookups.take() {
             stop.store(true, Ordering::Relaxed);
         }
@@ -132,11 +142,11 @@ impl AddressBook {
 
 impl Drop for AddressBook {
     fn drop(&mut self) {
-        self.end_lookups();
+        self.stop_lookups();
     }
 }
 
-/// The running lookups of a member for the names of new replicas.
+/// Resolves the names of joining replicas, so that a member can probe whether they are reachable.
 pub(crate) struct ProbeLookups {
     is_ipv6: bool,
     running: Vec<(NameProbe, JoinHandle<Option<SocketAddr>>)>,
@@ -147,21 +157,26 @@ impl ProbeLookups {
         Self { is_ipv6, running: Vec::new() }
     }
 
-    /// Begins a lookup, unless it runs already or there is no room. The new replica repeats its request.
+    /// Starts a lookup, unless it is already running or the limit is reached. Skipping one is safe, because
+    /// the joining replica retries.
     pub fn begin(&mut self, probe: NameProbe) {
         if self.running.len() >= PROBE_LOOKUPS_MAX
             || self.running.iter().any(|(other, _)| *other == probe)
         {
             return;
         }
+
         let name = probe.name.clone();
         let is_ipv6 = self.is_ipv6;
-        let look_up = move || choose(&addresses_of(&name, is_ipv6));
+        let look_up = move || choose(&lookup_all(&name, is_ipv6));
         let started = thread::Builder::new().name("lookup".into()).spawn(look_up);
-        self.running.extend(started.ok().map(|thread| (probe, thread)));
+        if let Ok(thread) = started {
+            self.running.push((probe, thread));
+        }
     }
 
-    /// Returns the addresses that were found since the last call, each with the number of its directory.
+    /// Returns the addresses found since the last call, each with the number that identifies the joining
+    /// replica's data directory.
     pub fn take(&mut self) -> impl Iterator<Item = (SocketAddr, u32)> {
         let finished = self.running.extract_if(.., |(_, thread)| thread.is_finished());
         finished.filter_map(|(probe, thread)| Some((thread.join().ok()??, probe.directory)))
@@ -171,13 +186,13 @@ impl ProbeLookups {
 /// The result of one lookup.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
-    /// The number that the session has for the name.
+    /// The number by which the session refers to this replica.
     pub number: u16,
     pub name: String,
     pub address: Option<SocketAddr>,
     /// All addresses of the name.
     pub all: Vec<SocketAddr>,
-    /// False for a guess among several addresses, which a further result follows.
+    /// False for a first guess among several addresses. The final result follows once they have been probed.
     is_final: bool,
 }
 
@@ -186,20 +201,22 @@ pub(crate) struct Found {
 pub(crate) struct Lookups {
     /// The configured names that are not literal addresses, each with its number.
     configured: Vec<(u16, String)>,
-    /// The names of further members.
+    /// The names of additional members that the client has learnt from the cluster.
     learnt: Vec<(u16, String)>,
     running: Vec<(u16, String)>,
     /// The last result for each number.
     latest: BTreeMap<u16, Found>,
     channel: (Sender<Found>, Receiver<Found>),
-    /// Can the socket send to IPv6 addresses?
+    /// Whether the socket can send to IPv6 addresses.
     pub is_ipv6: bool,
     only_loopback: bool,
+    /// The earliest time for the next round of lookups.
     next_at: Duration,
 }
 
 impl Lookups {
-    /// Begins to look up these names. With `only_loopback`, other addresses are ignored.
+    /// Starts to resolve `names`, and returns the results for literal addresses at once. `only_loopback`
+    /// restricts [`Lookups::allows`].
     pub fn new(names: &[String], only_loopback: bool) -> (Self, Vec<Found>) {
         let numbered = (0..).zip(names.iter().cloned());
         let (literal, configured): (Vec<_>, Vec<_>) =
@@ -208,12 +225,13 @@ impl Lookups {
             let address = name.parse().ok();
             Found { number, name, address, all: Vec::from_iter(address), is_final: true }
         });
+
         let mut lookups = Self { configured, only_loopback, ..Self::none() };
         lookups.begin(Duration::ZERO);
         (lookups, found.collect())
     }
 
-    /// No names.
+    /// Creates a value with no names to resolve.
     pub fn none() -> Self {
         Self {
             configured: Vec::new(),
@@ -235,12 +253,12 @@ impl Lookups {
         }
     }
 
-    /// Looks up each name that is not being looked up, but not more often than every
-    /// [`RESOLVE_SILENT_INTERVAL`].
+    /// Starts a lookup for each name that has none running, at most once per [`RESOLVE_SILENT_INTERVAL`].
     pub fn begin(&mut self, now: Duration) {
         if now < self.next_at {
             return;
         }
+
         self.next_at = now + RESOLVE_SILENT_INTERVAL;
         for name in [&self.configured[..], &self.learnt].concat() {
             self.look_up(name);
@@ -251,13 +269,14 @@ impl Lookups {
         if self.running.contains(&numbered) {
             return;
         }
+
         let sender = self.channel.0.clone();
         let is_ipv6 = self.is_ipv6;
         let (number, name) = numbered.clone();
         let chosen = self.latest.get(&number).and_then(|found| found.address);
 
         let started = thread::Builder::new().name("lookup".into()).spawn(move || {
-            let mut addresses = addresses_of(&name, is_ipv6);
+            let mut addresses = lookup_all(&name, is_ipv6);
             addresses.sort_by_key(|address| Some(*address) != chosen);
             let report = |address, is_final| {
                 let all = addresses.clone();
@@ -272,8 +291,10 @@ impl Lookups {
             report(choose(&addresses), true);
         });
 
-        // If no thread is left, the name is looked up next time.
-        self.running.extend(started.is_ok().then_some(numbered));
+        // If the thread could not be spawned, the next round retries the name.
+        if started.is_ok() {
+            self.running.push(numbered);
+        }
     }
 
     /// Returns the results of the finished lookups.
@@ -297,20 +318,21 @@ impl Lookups {
         describe(name, found.map_or(&[], |found| &found.all))
     }
 
-    /// May a request go to this address? Without keys, only to this machine.
+    /// Returns whether requests may be sent to this address. A client without keys may only use loopback.
     pub fn allows(&self, address: SocketAddr) -> bool {
         !self.only_loopback || address.ip().is_loopback()
     }
 
-    /// Must a new client wait for more results, after this time and with the results `found` so far?
+    /// Returns whether a new client should keep waiting for lookups, given its results so far.
     pub fn must_wait(&self, found: &[Found], waited: Duration) -> bool {
         let has_one = found.iter().any(|found| found.address.is_some());
         let has_enough = has_one && waited >= FURTHER_NAMES_TIMEOUT;
         let has_result = |number| found.iter().any(|found| found.number == number);
-        !has_enough && !self.running.iter().all(|(number, _)| has_result(*number))
+        let has_all = self.running.iter().all(|(number, _)| has_result(*number));
+        !has_enough && !has_all
     }
 
-    /// Returns when to begin or to take results, if the caller would otherwise wait until `end`.
+    /// Returns when the caller should next start lookups or poll their results, but no later than `end`.
     pub fn wake_at(&self, now: Duration, must_begin: bool, end: Duration) -> Duration {
         let has_names = !self.configured.is_empty() || !self.learnt.is_empty();
         match self.running.len() {

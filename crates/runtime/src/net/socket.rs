@@ -23,28 +23,29 @@ use std::{
 const SOCKET_BUFFER_BYTES: usize = 2 << 20;
 
 /// How long to wait for room in the send buffer before a datagram is dropped.
-const SEND_WAIT: Duration = Duration::from_millis(5);
+const SEND_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// Maximum number of reads in one system call.
 const READS_AT_ONCE: usize = 8;
 
-/// The room for one read, in bytes. The system can join many datagrams of one sender in it.
+/// The buffer size for one read, in bytes. The kernel can coalesce many datagrams from one sender into it
+/// (GRO).
 const READ_BYTES: usize = 64 << 10;
 
 /// Maximum number of datagrams in one write. Together they must stay below 64 KiB.
 const SEGMENTS_MAX: usize = 32;
 
-/// TCP connections that wait until they are accepted.
+/// Maximum number of TCP connections that wait to be accepted.
 #[cfg(feature = "http")]
 const TCP_BACKLOG: i32 = 1_024;
 
-/// A UDP socket whose reads never block. As a [`Wake`], it ends the wait of another thread.
+/// A non-blocking UDP socket. Waking it through [`Wake`] interrupts a thread in [`UdpSocket::wait`].
 #[derive(Debug)]
 pub(super) struct UdpSocket {
     socket: net::UdpSocket,
     state: UdpSocketState,
     address: SocketAddr,
-    /// A byte in this pair of sockets ends the wait.
+    /// A self-pipe: writing a byte to the first socket wakes the thread that polls the second.
     interrupt: (UnixDatagram, UnixDatagram),
     is_interrupted: AtomicBool,
 }
@@ -62,14 +63,16 @@ impl UdpSocket {
     /// Opens a socket at this address. `[::]` means all addresses, also those of IPv4.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = bind(address, Type::DGRAM)?;
-        // With smaller buffers, congestion control only finds a lower rate.
+        // A failure is harmless: with smaller buffers, congestion control settles on a lower rate.
         let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let socket = net::UdpSocket::from(socket);
         let state = UdpSocketState::new((&socket).into())?;
+
         let interrupt = UnixDatagram::pair()?;
         interrupt.0.set_nonblocking(true)?;
         interrupt.1.set_nonblocking(true)?;
+
         let address = socket.local_addr()?;
         Ok(Self { socket, state, address, interrupt, is_interrupted: AtomicBool::new(false) })
     }
@@ -83,12 +86,17 @@ impl UdpSocket {
         self.socket.try_clone()
     }
 
-    /// Returns an address in the form in which this socket reports it.
+    /// Converts an address to the form that this socket uses. An IPv6 socket needs IPv4-mapped addresses.
     pub fn native(&self, remote: SocketAddr) -> SocketAddr {
-        as_seen_from(self.address.is_ipv6(), remote)
+        match remote {
+            SocketAddr::V4(v4) if self.address.is_ipv6() => {
+                (v4.ip().to_ipv6_mapped(), v4.port()).into()
+            }
+            remote => remote,
+        }
     }
 
-    /// Returns whether the system can cut a datagram into fragments, so that probes of its size mean nothing.
+    /// Returns whether the kernel may fragment datagrams, which rules out path MTU discovery.
     pub fn may_fragment(&self) -> bool {
         self.state.may_fragment()
     }
@@ -107,13 +115,14 @@ impl UdpSocket {
             segment_size: transmit.segment_size,
             src_ip: transmit.src_ip,
         };
+
         let send = || self.state.try_send((&self.socket).into(), &transmit);
         match send() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                wait(&mut [PollFd::new(&self.socket, PollFlags::OUT)], SEND_WAIT)?;
+                wait(&mut [PollFd::new(&self.socket, PollFlags::OUT)], SEND_TIMEOUT)?;
                 send()
             }
-            // QUIC finds the largest size of a datagram by trying larger ones.
+            // Path MTU discovery sends oversized datagrams on purpose.
             Err(error) if error.raw_os_error() == Some(Errno::MSGSIZE.raw_os_error()) => Ok(()),
             sent => sent,
         }
@@ -128,10 +137,12 @@ impl UdpSocket {
         let mut parts = buffer.0.chunks_mut(READ_BYTES).map(IoSliceMut::new);
         let mut parts = [(); READS_AT_ONCE].map(|()| parts.next().expect("each read has a part"));
         let mut metas = [RecvMeta::default(); READS_AT_ONCE];
+
         let count = match self.state.recv((&self.socket).into(), &mut parts, &mut metas) {
             Err(error) if is_transient(error.kind()) => 0,
             count => count?,
         };
+
         for (meta, part) in metas.iter().zip(&parts).take(count) {
             for datagram in part[..meta.len].chunks(meta.stride.max(1)) {
                 handle(meta, datagram);
@@ -140,16 +151,18 @@ impl UdpSocket {
         Ok(count == READS_AT_ONCE)
     }
 
-    /// Waits until a datagram arrives or another thread wakes this one. Returns whether one has arrived.
-    pub fn wait(&self, at_most: Duration) -> io::Result<bool> {
+    /// Waits for a datagram, an interruption or the timeout. Returns whether the socket is readable.
+    pub fn wait(&self, timeout: Duration) -> io::Result<bool> {
         let mut sockets = [
             PollFd::new(&self.socket, PollFlags::IN),
             PollFd::new(&self.interrupt.1, PollFlags::IN),
         ];
-        wait(&mut sockets, at_most)?;
+        wait(&mut sockets, timeout)?;
+
         let [is_readable, is_interrupted] = sockets.map(|socket| !socket.revents().is_empty());
         if is_interrupted {
-            // The flag is cleared first, so a call of `wake` is never lost and only ends a further wait.
+            // Clear the flag first, so that a concurrent interruption is never lost. At worst, the next wait
+            // ends early.
             self.is_interrupted.store(false, Ordering::SeqCst);
             let _ = self.interrupt.1.recv(&mut [0]);
         }
@@ -171,9 +184,9 @@ impl Wake for UdpSocket {
     }
 }
 
-fn wait(sockets: &mut [PollFd<'_>], at_most: Duration) -> io::Result<()> {
-    let at_most = Timespec::try_from(at_most).map_err(io::Error::other)?;
-    match poll(sockets, Some(&at_most)) {
+fn wait(sockets: &mut [PollFd<'_>], timeout: Duration) -> io::Result<()> {
+    let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
+    match poll(sockets, Some(&timeout)) {
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -187,39 +200,34 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-/// Binds a socket. `[::]` also receives IPv4, independent of the system's defaults, and only IPv4 on a
+/// Binds a socket. `[::]` is dual-stack whatever the system's default is, and falls back to `0.0.0.0` on a
 /// system without IPv6.
 fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
-    let bind_to = |address: SocketAddr| {
-        let socket = Socket::new(Domain::for_address(address), kind, None)?;
-        if address.ip() == Ipv6Addr::UNSPECIFIED {
-            socket.set_only_v6(false)?;
-        }
-        if kind == Type::STREAM {
-            // Connections of an earlier process can still be in the state TIME_WAIT.
-            socket.set_reuse_address(true)?;
-        }
-        socket.bind(&address.into())?;
-        Ok(socket)
-    };
-    let has_no_ipv6 = |error: &io::Error| {
-        let code = error.raw_os_error();
-        [Errno::AFNOSUPPORT, Errno::ADDRNOTAVAIL].iter().any(|no| code == Some(no.raw_os_error()))
-    };
-    match bind_to(address) {
-        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && has_no_ipv6(&error) => {
-            bind_to((Ipv4Addr::UNSPECIFIED, address.port()).into())
+    match bind_exactly(address, kind) {
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && is_ipv6_unavailable(&error) => {
+            bind_exactly((Ipv4Addr::UNSPECIFIED, address.port()).into(), kind)
         }
         bound => bound,
     }
 }
 
-/// A socket for IPv6 reaches IPv4 by mapped addresses.
-fn as_seen_from(is_ipv6: bool, to: SocketAddr) -> SocketAddr {
-    match to {
-        SocketAddr::V4(v4) if is_ipv6 => (v4.ip().to_ipv6_mapped(), v4.port()).into(),
-        to => to,
+fn bind_exactly(address: SocketAddr, kind: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        socket.set_only_v6(false)?;
     }
+    if kind == Type::STREAM {
+        // Connections of an earlier process can still be in the state TIME_WAIT.
+        socket.set_reuse_address(true)?;
+    }
+
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+fn is_ipv6_unavailable(error: &io::Error) -> bool {
+    let codes = [Errno::AFNOSUPPORT, Errno::ADDRNOTAVAIL].map(Errno::raw_os_error);
+    error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
 /// Returns whether an error is harmless: a timeout, an ICMP error for an earlier datagram, or a signal.

@@ -1,4 +1,4 @@
-//! Creates a cluster. Apart from a restore, nothing else makes a member without a vote.
+//! Creates a cluster. Apart from a restore, this is the only way to become a member without consensus.
 
 use super::{ServerError, check_service, invalid, joining::Invitation};
 use crate::{
@@ -17,24 +17,26 @@ use chinwag_node::{
 };
 use chinwag_proto::{ClusterSecret, Group, Membership};
 
-/// Makes the data directories of the replicas with these configurations, and returns how many are members.
+/// Creates the data directories for these configurations, and returns the number of founding members.
 ///
-/// The cluster is created only together with the first replica in `replicas`, so a call on each machine
-/// makes no second one. The replicas that follow it without a gap are members at once. All others join when
-/// they start.
+/// A cluster is created only if `configs` includes the first replica in `replicas`, so calling this on every
+/// machine still creates just one. The founding members are replicas 0, 1, 2 and so on, up to the first ID
+/// that `configs` lacks. All others join when they start.
 ///
 /// Fails without a change if a directory is not empty, or if the configurations do not fit together.
 pub fn create(service: &'static ServiceTable, configs: &[Config]) -> Result<u16, ServerError> {
     let replicas = empty_replicas(configs)?;
     configs.iter().try_for_each(|config| check_service(service, config))?;
-    let at = |place| replicas.iter().copied().find(|replica| replica.id == place);
+
+    let with_id = |id| replicas.iter().copied().find(|replica| replica.id == id);
     let members: Vec<_> =
-        if configs.iter().any(is_first) { (0..).map_while(at).collect() } else { Vec::new() };
+        if configs.iter().any(is_first) { (0..).map_while(with_id).collect() } else { Vec::new() };
     let count = members.last().map_or(0, |last| last.id + 1);
     if count > 0 {
         create_members(service, configs, &members, files::new_secret()?)
             .map_err(HostError::from)?;
     }
+
     for other in replicas.iter().filter(|replica| replica.id >= count) {
         Invitation::default().store(&other.data_dir)?;
     }
@@ -49,12 +51,15 @@ pub fn is_first(config: &Config) -> bool {
     })
 }
 
-/// Fails while a member may run. Asks the listed and the remembered addresses, and those that readers name.
-/// Returns the answers of the other replicas, each after its address.
+/// Checks that no member of the cluster is running, and fails if one may be.
+///
+/// Asks the configured and the remembered addresses, and those that readers report. Returns the address and
+/// the answer of each replica that has replied.
 pub fn check_stopped(config: &Config) -> Result<Vec<(String, Description)>, ServerError> {
     let mut config = config.clone();
     MembersFile::open(&mut config);
     settings::client_options(&config)?;
+
     let mut surveyor = Surveyor::new(config.clone(), true);
     settings::survey(&mut surveyor, config.key_file.as_deref(), FETCH_TIMEOUT);
     match surveyor.objection_to_creation() {
@@ -63,8 +68,8 @@ pub fn check_stopped(config: &Config) -> Result<Vec<(String, Description)>, Serv
     }
 }
 
-/// Returns the sections `[replica]`. Errors: they are not those of different members of one cluster, or a
-/// data directory is not empty.
+/// Returns the `[replica]` section of each configuration. Fails unless they describe distinct members of one
+/// cluster, all with empty data directories.
 pub fn empty_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerError> {
     let mut replicas: Vec<&ReplicaConfig> = Vec::new();
     for config in configs {
@@ -73,6 +78,7 @@ pub fn empty_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerE
                 "replica: missing, or a reader; name the file of a member, or add --data-dir";
             return Err(invalid(reason.into()));
         };
+
         let first = &configs[0];
         let refuse = |reason| Err(invalid(format!("{}: {reason}", replica.data_dir.display())));
         if config.cluster != first.cluster
@@ -84,19 +90,21 @@ pub fn empty_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerE
         if replicas.iter().any(|other| other.shared_settings() != replica.shared_settings()) {
             return refuse("give all files the same shared settings, such as `ack_replicas`");
         }
-        let is_rival = |other: &&ReplicaConfig| {
+
+        let conflicts = |other: &&ReplicaConfig| {
             other.data_dir == replica.data_dir || other.id == replica.id && replica.join.is_none()
         };
-        if replicas.iter().any(is_rival) {
+        if replicas.iter().any(conflicts) {
             return refuse("give each replica its own `id` and `data_dir`");
         }
+
         files::is_empty(&replica.data_dir).map_err(HostError::from)?;
         replicas.push(replica);
     }
     Ok(replicas)
 }
 
-/// Gives each member the same first group record.
+/// Creates the storage of each founding member, all with the same initial group record.
 fn create_members(
     service: &'static ServiceTable,
     configs: &[Config],
@@ -107,6 +115,7 @@ fn create_members(
     let membership = Membership::of(members.last().map_or(0, |last| last.id + 1));
     let mut group = Group::founding(membership, &[]);
     group.settings = members[0].shared_settings();
+
     let mut disks = Vec::new();
     for (entry, member) in group.entries.iter_mut().zip(members) {
         let number = random_number(&member.data_dir)?;
@@ -114,16 +123,17 @@ fn create_members(
         entry.directory = directory_number(number);
         disks.push((DirectoryDisk::open(&member.data_dir, true)?, number));
     }
-    note_keys(&mut group, configs);
+    record_keys(&mut group, configs);
+
     for (id, (disk, number)) in membership.places().zip(disks) {
         create_on(service, disk, &config.identity(service, id), number, &group, secret)?;
     }
     Ok(())
 }
 
-/// Records the keys of the members, so that each ends with its removal even if it has never started. A key
-/// that cannot be read here, or is in use, is left to the first start.
-fn note_keys(group: &mut Group, configs: &[Config]) {
+/// Records the members' keys in the group, so that removing a member revokes its key even if it has never
+/// started. If a key is unreadable here or already in use, the member's first start deals with it.
+fn record_keys(group: &mut Group, configs: &[Config]) {
     for config in configs {
         if let (Some(replica), Some(path)) = (&config.replica, &config.key_file)
             && let Ok(key) = KeyRing::read(path).map(|ring| ring.sender_key())
@@ -175,7 +185,7 @@ mod tests {
         let noted = [KeyRole::Member, KeyRole::Client].map(|role| {
             ring.issue(&role.to_string(), role).unwrap().write(&path).unwrap();
             let mut group = Group::founding(Membership::of(2), &[]);
-            note_keys(&mut group, &configs);
+            record_keys(&mut group, &configs);
             [0, 1].map(|id| group.entries[id].key.is_some())
         });
 

@@ -11,12 +11,12 @@ use tracing::warn;
 
 const FILE: &str = "starts.toml";
 
-/// The facts that a data directory remembers of its configurations.
+/// The parts of earlier configurations that a data directory remembers.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct EarlierStarts {
-    /// The addresses in `replicas` at which the member has listened itself, and not behind a NAT.
+    /// The addresses in `replicas` that this member has bound directly, which shows that no NAT was involved.
     direct_addresses: BTreeSet<String>,
-    /// The shared settings that the configuration has named.
+    /// The values of shared settings in earlier configurations.
     accepted: Settings,
 }
 
@@ -36,27 +36,32 @@ impl EarlierStarts {
         has_moved.then(|| listen.clone())
     }
 
-    fn note_address(&mut self, config: &Config, replica: &ReplicaConfig) {
+    fn record_address(&mut self, config: &Config, replica: &ReplicaConfig) {
         self.direct_addresses.retain(|address| config.replicas.contains(address));
         self.direct_addresses
             .extend(replica.listen.clone().filter(|own| config.replicas.contains(own)));
     }
 
-    /// Stores this start. Errors: the configuration has a new value for a shared setting, which the replica
-    /// would not obey. An old one only gets a warning, because `chinwag set` must not stop a later restart.
+    /// Checks the configuration against the cluster's shared settings, and records it for the next start.
+    ///
+    /// Fails if a newly edited value differs from the cluster's, because the edit would have no effect. An
+    /// unchanged value that differs only causes a warning, because `chinwag set` must not prevent a later
+    /// restart.
     pub fn accept(
         mut self,
         config: &Config,
         replica: &ReplicaConfig,
-        of_cluster: &Settings,
+        cluster_settings: &Settings,
     ) -> Result<(), ServerError> {
-        self.note_address(config, replica);
+        self.record_address(config, replica);
+
         for (setting, value) in replica.shared_settings().values {
             let is_new = self.accepted.values.insert(setting, value) != Some(value);
-            let current = of_cluster.get(setting);
+            let current = cluster_settings.get(setting);
             if value.get() == current {
                 continue;
             }
+
             let difference = format!(
                 "{setting}: the configuration has {value}, but the cluster has {current}. Remove the line"
             );
@@ -67,6 +72,7 @@ impl EarlierStarts {
             }
             warn!("{difference}");
         }
+
         Ok(settings::store(&replica.data_dir.join(FILE), &self)?)
     }
 }
@@ -86,7 +92,7 @@ mod tests {
                 listen: Some(listen.into()),
                 ..ReplicaConfig::new(0, "data".into())
             };
-            earlier.note_address(&config, &replica);
+            earlier.record_address(&config, &replica);
             earlier.new_address(&config, &replica).is_some()
         });
 

@@ -24,13 +24,12 @@ use std::{
     thread,
     time::Duration,
 };
-use tracing::warn;
+use tracing::{debug, warn};
 
 /// Maximum number of consecutive socket errors that count as temporary. They span one second.
 pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
-/// A batch ends after this time, because the replica sends nothing meanwhile, and keeps all answers in
-/// memory.
+/// The time limit for one batch. During a batch, the replica sends nothing and holds all replies in memory.
 const BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
 
 /// How often the host gets the measurements of the transport.
@@ -52,7 +51,9 @@ pub enum ServerError {
     Io(#[from] io::Error),
 }
 
-/// The host of the replica that a configuration describes.
+/// Opens the host of the replica that `config` describes, and recovers its state from `storage`.
+///
+/// Panics if `config` has no `[replica]` section.
 pub fn open(
     service: &'static ServiceTable,
     config: &Config,
@@ -63,7 +64,7 @@ pub fn open(
     open_with(service, config, None, None, storage, observer, clock)
 }
 
-/// Does [`open`], also for a reader that wants to join, and for a member with a key of its own.
+/// Opens a host like [`open`], with the request of a joining reader and the ID of the replica's own key.
 pub(super) fn open_with(
     service: &'static ServiceTable,
     config: &Config,
@@ -80,20 +81,18 @@ pub(super) fn open_with(
         path: replica.data_dir.clone(),
         error: io::Error::other(error),
     })?;
+
     let config = HostConfig::of(config, service, u16::from_le_bytes(random));
-    Host::open(
-        HostConfig { background: Background::Threads, applicant, key, ..config },
-        storage,
-        observer,
-        clock.now(),
-    )
+    let config = HostConfig { background: Background::Threads, applicant, key, ..config };
+    Host::open(config, storage, observer, clock.now())
 }
 
 /// Serves until `stop` is set, and then hands the updates of the replica over to its reachable peers.
 ///
-/// Of the inputs that arrived during a disk write, the reads are answered first, because they need not wait
-/// for the disk. The others are handled together, and share the next write.
-/// `addresses` gives the host those of peers that its group does not name.
+/// Among the messages that arrived during a disk write, reads are answered first, because they need not wait
+/// for the disk. The others are handled as a batch and share the next write (group commit).
+///
+/// `addresses` supplies the addresses of peers for which the group has none.
 pub fn serve(
     host: &mut Host,
     transport: &mut impl Transport,
@@ -106,7 +105,7 @@ pub fn serve(
     })
 }
 
-/// Does [`serve`] with the hints and aliases in a book.
+/// Serves like [`serve`] until `must_stop` returns true, using the hints and aliases in `book`.
 pub(super) fn serve_with(
     host: &mut Host,
     transport: &mut impl Transport,
@@ -128,11 +127,13 @@ pub(super) fn serve_with(
         receive_failures: 0,
         warnings: Warnings::default(),
     };
+
     event_loop.update_links();
     while !must_stop() {
         event_loop.run_once()?;
     }
 
+    debug!("the replica was asked to stop");
     event_loop.host.begin_stop(clock.now());
     event_loop.wake_at = clock.now();
     while !event_loop.host.has_stopped() {
@@ -155,7 +156,7 @@ struct EventLoop<'a, T, C> {
     probes: ProbeLookups,
     wake_at: Duration,
     measure_at: Duration,
-    /// The group that the book and the transport follow.
+    /// The group that was last passed to the address book and the transport.
     known_group: Option<Group>,
     /// The number of consecutive errors of the socket.
     receive_failures: u32,
@@ -168,23 +169,26 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
         let wait = self.wake_at.saturating_sub(self.clock.now()).min(STOP_POLL);
         let first = self.receive(wait)?;
         self.host.set_time_of_day(self.clock.now(), self.clock.time_ms());
+
         if let Some(first) = first
             && let Some(next) = self.handle_reads(first)?
         {
             self.handle_batch(next)?;
         }
+
         self.update_links();
         self.host.handle_input(self.clock.now(), Input::Tick)?;
         self.commit()
     }
 
-    /// Handles the reads among `first` and the waiting messages, and returns the message whose turn is next.
-    /// To the protocol, the overtaken messages are delayed in the network.
+    /// Handles the reads among `first` and the queued messages, and returns the next message to handle. The
+    /// reordering is safe, because the protocol cannot tell it from a delay in the network.
     fn handle_reads(&mut self, first: Received) -> Result<Option<Received>, ServerError> {
         let mut next = Some(first);
         let mut now = self.clock.now();
         let end = now + BATCH_DURATION_MAX;
         let mut has_replies = false;
+
         for _ in 0..BATCH_INPUTS_MAX {
             let read = next.take_if(|(_, bytes)| is_read(bytes));
             let Some((from, bytes)) = read.or_else(|| self.transport.take_read()) else { break };
@@ -194,6 +198,7 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
                 self.commit()?;
                 has_replies = false;
             }
+
             if next.is_none() {
                 next = self.receive(Duration::ZERO)?;
             }
@@ -202,7 +207,9 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
                 break;
             }
         }
-        // Without a further message or a due timer, the commit that ends this round writes nothing.
+
+        // Send the replies now if a disk write may follow. With no other message and no timer due, the commit
+        // at the end of this round writes nothing, and sends them just as quickly.
         if has_replies && (next.is_some() || now >= self.wake_at) {
             self.commit()?;
         }
@@ -215,11 +222,13 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
         let mut now = self.clock.now();
         let end = now + BATCH_DURATION_MAX;
         let mut count = 0;
+
         while let Some((from, bytes)) = next {
             self.host.handle_input(now, Input::Message { from, bytes: &bytes })?;
             if let Some(probe) = self.host.take_name_probe() {
                 self.probes.begin(probe);
             }
+
             count += 1;
             now = self.clock.now();
             if count == BATCH_INPUTS_MAX || now > end || self.host.has_full_batch() {
@@ -230,10 +239,12 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
         Ok(())
     }
 
-    /// Waits at most `wait` for a message. Errors: the socket fails again and again.
+    /// Waits at most `wait` for a message. Fails after more than [`RECEIVE_FAILURES_MAX`] socket errors in a
+    /// row.
     fn receive(&mut self, wait: Duration) -> io::Result<Option<Received>> {
         let received = self.transport.receive(wait);
         self.receive_failures = if received.is_ok() { 0 } else { self.receive_failures + 1 };
+
         match received {
             Err(error) if self.receive_failures <= RECEIVE_FAILURES_MAX => {
                 self.host.record_drop(DropReason::NotReceived);
@@ -252,15 +263,18 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
     fn update_links(&mut self) {
         let Self { host, transport, book, .. } = self;
         let group = host.group();
-        if self.known_group.as_ref().is_none_or(|known| {
+        let has_changed = self.known_group.as_ref().is_none_or(|known| {
             known.timeline() != group.timeline()
                 || known.epoch != group.epoch
                 || known.entries != group.entries
-        }) {
+        });
+        if has_changed {
+            debug!(epoch = ?group.epoch, "updating the addresses and revoked keys from the group");
             self.known_group = Some(group.clone());
             book.set_group(group, transport.is_ipv6());
             transport.set_revoked(&group.settings.revoked);
         }
+
         book.update(host);
         for (peer, address) in self.addresses.into_iter().flat_map(Receiver::try_iter) {
             host.set_peer(peer, address);
@@ -268,6 +282,7 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
         for (address, directory) in self.probes.take() {
             host.send_probe(address, directory);
         }
+
         let now = self.clock.now();
         if now >= self.measure_at {
             self.measure_at = now + MEASURE_INTERVAL;
@@ -282,14 +297,18 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
     /// Makes the changes of the host durable, and sends its messages.
     fn commit(&mut self) -> Result<(), ServerError> {
         let output = self.host.commit(self.clock.now())?;
-        // After an error, a message is lost. The protocol repeats necessary ones.
-        let sent = output.messages.into_iter().map(|(to, bytes)| self.transport.send(to, bytes));
-        let sent = sent.fold(Ok(()), Result::and);
+
+        // A failed send only loses that message, and the protocol retransmits the ones that it needs.
+        let mut sent: io::Result<()> = Ok(());
+        for (to, bytes) in output.messages {
+            sent = sent.and(self.transport.send(to, bytes));
+        }
         if let Err(error) = self.transport.flush().and(sent)
             && let Some(count) = self.warnings.count("send", self.clock.now())
         {
             warn!(count, "cannot send to {error}");
         }
+
         self.wake_at = output.wake_at;
         Ok(())
     }
@@ -303,6 +322,7 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
 pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<ReplicaTransport> {
     let name = replica.listen.as_ref().unwrap_or_else(|| &config.replicas[usize::from(replica.id)]);
     let problem = |kind, reason: String| io::Error::new(kind, format!("replica.listen: {reason}"));
+
     let address = lookup(name).ok_or_else(|| {
         problem(ErrorKind::NotFound, format!("{name:?} has no address at present"))
     })?;
@@ -313,6 +333,7 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<ReplicaTra
         );
         return Err(problem(ErrorKind::InvalidInput, reason));
     }
+
     let options = replica_options(config, ReplicaId(replica.id))
         .map_err(|error| io::Error::new(error.kind(), format!("key_file: {error}")))?;
     ReplicaTransport::bind(address, options)

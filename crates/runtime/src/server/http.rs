@@ -21,7 +21,8 @@ pub(super) struct HttpServers {
     service: &'static ServiceTable,
     pages: Pages,
     replica: InProcess,
-    /// Made on demand, so that the port of the API and its routers share their sessions and limits.
+    /// The API, created on first use. Its port and all routers share this instance, with its sessions and
+    /// limits.
     api: Option<Api>,
     _monitoring_port: Option<Listening>,
     api_port: Option<Listening>,
@@ -38,13 +39,14 @@ impl HttpServers {
         let mut monitoring_port = None;
         if let Some(at) = replica.http_address() {
             let server = pages::serve_monitoring(pages.clone(), at)
-                .map_err(|error| of_setting(&format!("replica.http_listen: {at}"), &error))?;
+                .map_err(|error| setting_error(&format!("replica.http_listen: {at}"), &error))?;
             info!(
                 "the health pages are at http://{}/metrics, /healthz and /readyz",
                 server.address()
             );
             monitoring_port = Some(server);
         }
+
         Ok(Self {
             service,
             pages,
@@ -62,25 +64,24 @@ impl HttpServers {
         subscriptions: &Subscriptions,
         reload: &Arc<AtomicBool>,
     ) -> io::Result<()> {
-        if let Some(at) = config.replica.as_ref().and_then(ReplicaConfig::api_address) {
-            let api = self.api(config, subscriptions, reload)?;
-            let failed = |error| of_setting("replica.api", &error);
-            // A replica that joins only checks its API. It must not become a voter and then fail to start,
-            // but applications must not send their updates here yet.
-            let is_joining = config
-                .replica
-                .as_ref()
-                .is_some_and(|own| own.join.is_some() && own.follow.is_some());
-            if is_joining {
-                return api.check_address(at).map_err(failed);
-            }
-            let server = api.listen(at).map_err(failed)?;
-            self.api_port = Some(server);
+        let Some(replica) = &config.replica else { return Ok(()) };
+        let Some(at) = replica.api_address() else { return Ok(()) };
+        let api = self.api(config, subscriptions, reload)?;
+        let failed = |error| setting_error("replica.api", &error);
+
+        // A joining replica must not receive updates from applications yet. It still checks the address
+        // now, so that it does not become a voter and then fail to start.
+        let is_joining = replica.join.is_some() && replica.follow.is_some();
+        if is_joining {
+            return api.check_address(at).map_err(failed);
         }
+
+        let server = api.listen(at).map_err(failed)?;
+        self.api_port = Some(server);
         Ok(())
     }
 
-    /// Returns the API, which the first call makes.
+    /// Returns the API, and creates it on the first call.
     pub fn api(
         &mut self,
         config: &Config,
@@ -90,6 +91,7 @@ impl HttpServers {
         if let Some(ref api) = self.api {
             return Ok(api);
         }
+
         let replica = config.replica.as_ref().expect("a server has the settings of a replica");
         let settings = Settings {
             tokens: replica.api_tokens.clone(),
@@ -101,12 +103,12 @@ impl HttpServers {
         };
         let replica = (self.replica.clone(), subscriptions.clone());
         let api = Api::new(self.service, config.clone(), &settings, Some(replica))
-            .map_err(|error| of_setting("replica.api", &error))?;
+            .map_err(|error| setting_error("replica.api", &error))?;
 
         Ok(self.api.insert(api))
     }
 
-    /// Closes the port of the API. Returns whether its requests have ended, or have had enough time.
+    /// Closes the API's port. Returns whether the requests in progress have finished or timed out.
     pub fn drain(&mut self) -> bool {
         self.api_port.as_mut().is_none_or(Listening::drain)
     }
@@ -115,7 +117,8 @@ impl HttpServers {
         pages::monitoring_router(&self.pages)
     }
 
-    /// Returns the flag by which the API passes on each request to reload, because it clears the original.
+    /// Returns the flag that the API sets to forward a reload request. The transport must watch this one,
+    /// because the API clears the original flag.
     pub fn reloaded(&self) -> Option<Arc<AtomicBool>> {
         self.api.as_ref().map(Api::reloaded)
     }
@@ -129,6 +132,7 @@ impl Drop for HttpServers {
     }
 }
 
-fn of_setting(key: &str, error: &io::Error) -> io::Error {
+/// Prefixes an error's message with the setting that caused it.
+fn setting_error(key: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{key}: {error}"))
 }

@@ -14,7 +14,7 @@ use std::{
     io::{self, ErrorKind},
     path::Path,
 };
-use tracing::info;
+use tracing::{debug, info};
 
 /// The file in a data directory with its [`Invitation`].
 const JOIN_FILE: &str = "join";
@@ -30,12 +30,13 @@ impl Invitation {
     /// Writes the invitation into a data directory, which need not exist yet.
     pub fn store(&self, directory: &Path) -> io::Result<()> {
         files::create_private_directory(directory)
-            .map_err(|error| settings::of_file(directory, &error))?;
+            .map_err(|error| settings::file_error(directory, &error))?;
         settings::store(&directory.join(JOIN_FILE), self)
     }
 }
 
-/// Returns the configuration of the member that this one describes, after it has joined if necessary.
+/// Joins the cluster if the replica is not a member yet, and returns `config` with the member's ID and
+/// addresses filled in.
 ///
 /// Errors of the kind [`ErrorKind::Interrupted`] mean that the process was asked to stop first.
 pub(super) fn join(
@@ -46,38 +47,44 @@ pub(super) fn join(
     let Some(mut replica) = config.replica.clone().filter(|own| own.follow.is_none()) else {
         return Ok(config);
     };
-    // This comes first, because it tells another format from damage.
+
+    // Read the identity before any other file, because only it can tell another storage format from damage.
     let found = files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
     let invitation = settings::read_stored::<Invitation>(&replica.data_dir.join(JOIN_FILE))?;
     let may_join = invitation.is_some() || replica.join.is_some();
+
     let moved = EarlierStarts::read(&replica)?.new_address(&config, &replica);
     replica.advertise = replica.advertise.or(moved);
     replica.advertise = replica.address(&config).map(String::from);
     replica.listen = replica.listen.or(replica.advertise.clone());
+
     let id = match found.map(|found| found.replica) {
-        // The storage refuses this directory.
+        // The directory holds no member. Opening the storage will report that.
         None | Some(ReplicaId::READER) if !may_join => return Ok(config),
         None | Some(ReplicaId::READER) => {
             let mut invitation = invitation.unwrap_or_default();
             invitation.members.extend(replica.join.iter().chain(&config.replicas).cloned());
             replica.join = invitation.members.first().cloned();
             config.replica = Some(replica.clone());
+
             let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
             serve_as_reader(service, &mut config, invitation, start)?.ok_or_else(stopped)?.id
         }
         Some(id) => {
-            // The member keeps the settings that it has got with its join.
+            // A member that has joined keeps the settings that it fetched from the cluster.
             if may_join && let Some(settings) = settings::stored_config(&replica.data_dir)? {
                 config.take_settings(settings).map_err(invalid)?;
             }
             id
         }
     };
+
     let replica = ReplicaConfig { id: id.0, ..replica };
     Ok(Config { replica: Some(replica), group: None, ..config })
 }
 
-/// Returns the name of the new member, or `None` if the process was asked to stop first.
+/// Serves as a reader until the cluster admits this replica, and then converts its data directory to a
+/// member's. Returns the new member's name, or `None` if the process was asked to stop first.
 fn serve_as_reader(
     service: &'static ServiceTable,
     config: &mut Config,
@@ -92,40 +99,38 @@ fn serve_as_reader(
                 .into(),
         ));
     }
-    let Some((member, settings)) =
-        settings::fetch_config_until(&members, config.key_file.as_deref(), &start.stop)?
-    else {
-        return Ok(None);
-    };
+
+    let fetched = settings::fetch_config_until(&members, config.key_file.as_deref(), &start.stop)?;
+    let Some((member, settings)) = fetched else { return Ok(None) };
     config.take_settings(settings).map_err(invalid)?;
+
+    debug!("following {member} as a reader until the cluster admits this replica");
     let reader = ReplicaConfig { id: ReplicaId::READER.0, follow: Some(member), ..replica.clone() };
     let as_reader = Config { replica: Some(reader.clone()), ..config.clone() };
     let name = match ErasedServer::start_as_configured(service, as_reader, start.clone())?.run() {
         Err(ServerError::Host(HostError::Joined(name))) => name,
         ended => return ended.map(|()| None),
     };
-    let storage =
-        files::open_storage(&replica.data_dir, &config.identity(service, ReplicaId::READER), false);
+
+    let reader_identity = config.identity(service, ReplicaId::READER);
+    let storage = files::open_storage(&replica.data_dir, &reader_identity, false)
+        .map_err(HostError::Storage)?;
     let manager = replica_manager(config, &reader);
-    promote_in(
-        service,
-        storage.map_err(HostError::Storage)?,
-        &manager,
-        name,
-        &config.identity(service, name.id),
-    )?;
+    promote_in(service, storage, &manager, name, &config.identity(service, name.id))?;
     info!("new replica: has joined as {name}");
     Ok(Some(name))
 }
 
-/// Returns the request of a reader with these settings and this number of its directory, if it wants to join.
+/// Returns the join request of this replica, or `None` if it is not joining. `directory` is the number that
+/// identifies its data directory.
 pub(super) fn applicant(replica: &ReplicaConfig, directory: u32) -> io::Result<Option<Applicant>> {
     let is_joining = replica.join.is_some() && replica.follow.is_some();
     if !is_joining {
         return Ok(None);
     }
     let Some(address) = replica.advertised() else { return Ok(None) };
-    // The members would refuse a mistyped name too, but only after the copy.
+
+    // Fail early on a mistyped name. The members would refuse it too, but only after all data was copied.
     if lookup(address).is_none() {
         let reason = format!("replica.advertise: {address:?} has no address at present");
         return Err(io::Error::new(ErrorKind::NotFound, reason));

@@ -12,18 +12,22 @@ use chinwag_proto::ReplicaId;
 use chinwag_reflect::erased::Earlier;
 use tracing::info;
 
-/// Migrates the data directory of this replica to this version of the service. Returns the version that its
-/// data had, if it was an earlier one. Does nothing without a data directory.
+/// Migrates the replica's data directory to the current version of the service. Returns the previous version,
+/// or `None` if there was nothing to migrate.
+///
+/// Panics if `config` has no `[replica]` section.
 pub fn migrate(service: &'static ServiceTable, config: &Config) -> Result<Option<u32>, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let id = ReplicaId(replica.id);
     let Some(found) = files::identity_in(&replica.data_dir)? else { return Ok(None) };
+
     let next = config.identity(service, id);
     let version = found.types.types().version;
-    let is_own = Identity { types: found.types.clone(), ..next.clone() } == found;
-    if !is_own || Earlier::find(service, version).is_none() {
+    let is_same_replica = Identity { types: found.types.clone(), ..next.clone() } == found;
+    if !is_same_replica || Earlier::find(service, version).is_none() {
         return Ok(None);
     }
+
     info!(
         "{id:?}: migrating its data from {} {version}; this reads all rows that change",
         service.name()

@@ -1,4 +1,5 @@
-//! A whole replica in one value: storage, socket, metrics and pages, as the configuration describes them.
+//! Assembles a replica from its configuration: storage, transport, metrics and HTTP servers. `event_loop.rs`
+//! runs it.
 
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -26,7 +27,7 @@ use crate::{
     telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
 };
 use chinwag_node::{
-    config::Config,
+    config::{Config, ReplicaConfig},
     host::{self, Host, HostError},
     transport::KeyRole,
     wire::Names,
@@ -43,7 +44,7 @@ use std::{
 };
 use tracing::{info, warn};
 
-/// A [`Server`] of any service.
+/// A [`Server`] whose service is chosen at run time, by a [`ServiceTable`].
 pub struct ErasedServer {
     config: Config,
     host: Host,
@@ -55,7 +56,8 @@ pub struct ErasedServer {
     book: AddressBook,
     #[cfg(feature = "http")]
     http: HttpServers,
-    /// The data directory of a reader without a configured one. It is deleted after the host has ended.
+    /// The temporary data directory of a reader that has none configured. It is deleted after the host is
+    /// dropped.
     temporary: Option<tempfile::TempDir>,
 }
 
@@ -66,7 +68,7 @@ pub struct ServerOptions {
     pub stop: Arc<AtomicBool>,
     /// Set this to read the key ring, the tokens and the certificate again.
     pub reload: Arc<AtomicBool>,
-    /// Gets the state of the replica in words whenever it changes.
+    /// Called with a description of the replica's state whenever that state changes.
     pub on_status: Option<fn(&str)>,
     /// The addresses at which the replica reaches its peers, instead of those in `replicas`.
     /// Clients do not learn them.
@@ -82,17 +84,20 @@ impl ErasedServer {
         start: ServerOptions,
     ) -> Result<Self, ServerError> {
         check_service(service, &config)?;
+
         let mut hints = config.replicas.clone();
         if let Some(replica) = &config.replica {
             hints.extend(replica.join.clone());
             hints.retain(|hint| Some(hint.as_str()) != replica.address(&config));
         }
+
         let config = joining::join(service, config, &start)?;
         let mut server = Self::start_as_configured(service, config, start)?;
         server.book.hints = hints;
         Ok(server)
     }
 
+    /// Opens the replica in the role that `config` gives it, member or reader, without joining first.
     fn start_as_configured(
         service: &'static ServiceTable,
         mut config: Config,
@@ -101,33 +106,20 @@ impl ErasedServer {
         let mut temporary = None;
         let mut is_new_reader = false;
         if config.replica.as_ref().is_some_and(|replica| replica.follow.is_some()) {
-            temporary = reader_directory::provide(&mut config)?;
+            temporary = reader_directory::create_temporary(&mut config)?;
             is_new_reader = reader_directory::is_new(&config)?;
             reader_directory::learn_members(&mut config, is_new_reader, &start.stop)?;
         }
+
         let Some(replica) = &config.replica.clone() else {
             let reason = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and \
                           --data-dir";
             return Err(invalid(reason.into()));
         };
-        for (key, address) in [("http_listen", &replica.http_listen), ("api", &replica.api)] {
-            if address.is_some() && !cfg!(feature = "http") {
-                let reason =
-                    format!("replica.{key}: needs the feature `http` of the crate `chinwag`");
-                return Err(invalid(reason));
-            }
-        }
+        check_http_feature(replica)?;
         let id = ReplicaId(replica.id);
-        let mut book = AddressBook::default();
-        book.aliases.extend(
-            config.replicas.iter().cloned().zip(start.peers.iter().map(ToString::to_string)),
-        );
-        // The followed member can have another address here than among its peers.
-        if let (Some(group), Some(member), Some(address)) =
-            (&config.group, config.described_by, &replica.follow)
-        {
-            book.aliases.insert(group.entries[member.index()].address.clone(), address.clone());
-        }
+        let book = address_book(&config, replica, &start.peers);
+
         let clock = SystemClock::default();
         let mut transport = listen(&config, replica)?;
         let key = transport.key();
@@ -135,6 +127,7 @@ impl ErasedServer {
             let reason = "key_file: a reader's key can only --follow. Issue one with --role member";
             return Err(invalid(reason.into()));
         }
+
         if let Some(version) = migration::migrate(service, &config)? {
             info!(
                 "this replica has migrated its data from {} {version} to {}",
@@ -147,6 +140,7 @@ impl ErasedServer {
         let storage = storage.map_err(HostError::Storage)?;
         settings::store_config(&replica.data_dir, &config)?;
         let applicant = joining::applicant(replica, storage.number())?;
+
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
         metrics.watch_engine(storage.stats());
@@ -155,12 +149,14 @@ impl ErasedServer {
         let mut telemetry = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
         telemetry.set_on_status(start.on_status);
         telemetry.set_stop_flag(Arc::clone(&start.stop));
+
         let pages = Pages { metrics, health, clock };
         // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]
         let mut http = HttpServers::start(service, replica, pages, transport.in_process())?;
         #[cfg(not(feature = "http"))]
         drop(pages);
+
         let host = event_loop::open_with(
             service,
             &config,
@@ -171,9 +167,11 @@ impl ErasedServer {
             &clock,
         )?;
         EarlierStarts::read(replica)?.accept(&config, replica, &host.group().settings)?;
+
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
         http.start_api(&config, &subscriptions, &start.reload)?;
+
         Ok(Self {
             config,
             host,
@@ -230,6 +228,7 @@ impl ErasedServer {
         #[cfg(feature = "http")]
         let reload = http.reloaded().unwrap_or(reload);
         transport.reload_when(reload);
+
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
         let id = Names::of(host.group()).get(id);
         let at = transport.address();
@@ -237,18 +236,20 @@ impl ErasedServer {
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
 
         let must_stop = || stop.load(Ordering::Relaxed);
-        // The replica takes updates until the HTTP requests in progress have their responses.
+        // The replica keeps accepting updates until the HTTP requests in progress have been answered.
         #[cfg(feature = "http")]
         let must_stop = || must_stop() && http.drain();
         let served =
             event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, must_stop);
+
         if let Err(ServerError::Host(HostError::HoldsLostUpdates)) = served
             && let Some(temporary) = self.temporary
         {
             let kept = temporary.keep();
             warn!("{id:?}: keeps its temporary data directory {}", kept.display());
         }
-        // A new member starts again with the same flag.
+        // A replica that has just joined restarts as a member with the same stop flag, so leave the flag
+        // clear.
         if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {
             stop.store(true, Ordering::Relaxed);
         }
@@ -256,6 +257,7 @@ impl ErasedServer {
             Err(ServerError::Host(left @ HostError::Left)) => info!("{id:?}: {left}"),
             served => served?,
         }
+
         for (cause, count) in transport.drops() {
             info!(count, "{id:?}: dropped: {}", cause.reason());
         }
@@ -264,6 +266,33 @@ impl ErasedServer {
         info!(dropped, "{id:?}: stopped, with timestamp {replica_ts:?}");
         Ok(())
     }
+}
+
+/// Creates an address book with an alias for each peer that is not dialed at its advertised address.
+fn address_book(config: &Config, replica: &ReplicaConfig, peers: &[SocketAddr]) -> AddressBook {
+    let mut book = AddressBook::default();
+    for (listed, peer) in config.replicas.iter().zip(peers) {
+        book.aliases.insert(listed.clone(), peer.to_string());
+    }
+
+    // A reader may reach the member that it follows at another address than the member's peers do.
+    if let (Some(group), Some(member), Some(address)) =
+        (&config.group, config.described_by, &replica.follow)
+    {
+        book.aliases.insert(group.entries[member.index()].address.clone(), address.clone());
+    }
+    book
+}
+
+/// Fails if the configuration asks for an HTTP server, but this build has none.
+fn check_http_feature(replica: &ReplicaConfig) -> Result<(), ServerError> {
+    for (key, address) in [("http_listen", &replica.http_listen), ("api", &replica.api)] {
+        if address.is_some() && !cfg!(feature = "http") {
+            let reason = format!("replica.{key}: needs the feature `http` of the crate `chinwag`");
+            return Err(invalid(reason));
+        }
+    }
+    Ok(())
 }
 
 fn check_service(service: &ServiceTable, config: &Config) -> Result<(), ServerError> {

@@ -1,18 +1,20 @@
-//! Prepares the data directory of a reader. A reader loses nothing with its data, so it makes its own.
+//! Prepares the data directory of a reader. Unlike a member, a reader may create its own, because it only
+//! holds a copy of the members' data.
 
 use crate::{files, settings};
 use chinwag_node::{config::Config, host::HostError};
 use std::{io, slice, sync::atomic::AtomicBool, time::Duration};
 use tempfile::TempDir;
 
-/// How long a reader waits for the present members before it starts with those that it knows.
+/// How long a reader waits for the current membership before it starts with the members that it knows.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Gives a reader without a data directory a temporary one, which is deleted when the result is dropped.
-pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
-    let lacks_one =
+pub(super) fn create_temporary(config: &mut Config) -> io::Result<Option<TempDir>> {
+    let without_directory =
         config.replica.as_mut().filter(|replica| replica.data_dir.as_os_str().is_empty());
-    let Some(replica) = lacks_one else { return Ok(None) };
+    let Some(replica) = without_directory else { return Ok(None) };
+
     let directory = TempDir::with_prefix("chinwag-reader-").map_err(|error| {
         let reason =
             format!("cannot create a temporary directory: {error}. Name one by --data-dir");
@@ -22,8 +24,10 @@ pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
     Ok(Some(directory))
 }
 
-/// Asks the followed member for the present members, unless the configuration has them. A reader also
-/// starts without an answer if its directory has the members, or if it follows one in `replicas`.
+/// Fetches the current membership from the followed member, unless `config` already has it.
+///
+/// A new reader that follows an address outside `replicas` retries until it gets an answer. Any other reader
+/// already knows some members, so it tries only once.
 pub(super) fn learn_members(
     config: &mut Config,
     is_new: bool,
@@ -31,17 +35,20 @@ pub(super) fn learn_members(
 ) -> io::Result<()> {
     let follow = config.replica.as_ref().and_then(|replica| replica.follow.clone());
     let Some(address) = follow else { return Ok(()) };
-    if config.group.is_none() {
-        let keys = config.key_file.as_deref();
-        let fetched = if is_new && config.followed_member().is_none() {
-            settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
-                .map(|(_, settings)| settings)
-        } else {
-            settings::fetch_config(&address, keys, MEMBERS_TIMEOUT).ok()
-        };
-        config.described_by = fetched.as_ref().and_then(|settings| settings.described_by);
-        config.group = fetched.and_then(|settings| settings.group);
+    if config.group.is_some() {
+        return Ok(());
     }
+
+    let keys = config.key_file.as_deref();
+    let fetched = if is_new && config.followed_member().is_none() {
+        settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
+            .map(|(_, settings)| settings)
+    } else {
+        settings::fetch_config(&address, keys, MEMBERS_TIMEOUT).ok()
+    };
+
+    config.described_by = fetched.as_ref().and_then(|settings| settings.described_by);
+    config.group = fetched.and_then(|settings| settings.group);
     Ok(())
 }
 

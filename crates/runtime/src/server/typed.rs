@@ -1,7 +1,8 @@
-//! The public interface of a replica, with the types of its service. It is thin, because each service
-//! compiles it again. `mod.rs` does the work.
+//! The public interface of a replica, typed by its service. This layer is thin, because it is compiled once
+//! for each service. `mod.rs` does the work.
 
 use super::{ErasedServer, ServerError, ServerOptions, creation, invalid};
+use crate::settings::file_error;
 use chinwag_node::{
     config::Config,
     host,
@@ -12,7 +13,6 @@ use chinwag_proto::{Refusal, Service};
 use std::{
     fmt,
     future::poll_fn,
-    io,
     marker::PhantomData,
     path::Path,
     slice,
@@ -64,29 +64,28 @@ impl<S: Service> Server<S> {
         })
     }
 
+    /// Reads a configuration file, calls `prepare`, and starts the replica. I/O errors name the file.
     fn read(
         path: &Path,
         prepare: fn(&Config) -> Result<(), ServerError>,
     ) -> Result<Self, ServerError> {
         let config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
-        prepare(&config).and_then(|()| Self::start(config, ServerOptions::default())).map_err(
-            |error| match error {
-                ServerError::Io(error) => {
-                    io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
-                }
-                error => error,
-            },
-        )
+
+        let started = prepare(&config).and_then(|()| Self::start(config, ServerOptions::default()));
+        match started {
+            Err(ServerError::Io(error)) => Err(file_error(path, &error).into()),
+            started => started,
+        }
     }
 
     /// Opens the replica that this configuration describes.
     ///
-    /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
-    /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
+    /// Errors of the kinds [`InvalidInput`](std::io::ErrorKind::InvalidInput) and
+    /// [`InvalidData`](std::io::ErrorKind::InvalidData) mean that the operator must fix the configuration.
     ///
-    /// With the setting `replica.join`, this returns only when the replica is a member, which takes as long
-    /// as the copy of the data. An error of the kind [`Interrupted`](io::ErrorKind::Interrupted) means that
-    /// [`ServerOptions::stop`] was set before.
+    /// With the setting `replica.join`, this blocks until the replica has copied the data and become a
+    /// member. An error of the kind [`Interrupted`](std::io::ErrorKind::Interrupted) means that
+    /// [`ServerOptions::stop`] was set first.
     pub fn start(config: Config, start: ServerOptions) -> Result<Self, ServerError> {
         let erased = ErasedServer::start(ServiceTable::of::<S>(), config, start)?;
         Ok(Self { erased, service: PhantomData })
@@ -96,7 +95,7 @@ impl<S: Service> Server<S> {
     ///
     /// The router checks the tokens of the setting `replica.api_tokens`. Without tokens, it serves only
     /// clients on this machine, and so needs [`Router::into_make_service_with_connect_info`] with a
-    /// `SocketAddr`. Your server is responsible for TLS, and for limits on connections and their heads.
+    /// `SocketAddr`. Your server is responsible for TLS, and for limits on connections and headers.
     ///
     /// Fails if the tokens or the key ring cannot be read.
     ///
@@ -145,8 +144,8 @@ impl<S: Service> Server<S> {
     }
 }
 
-/// The last notification with its typed copy. Subscribers of the same query get it one after the other, and
-/// so share the copy.
+/// Caches the typed copy of the last notification. Subscribers of the same query receive a notification one
+/// after the other, so they can share one copy.
 type LastNotification<S> = Mutex<Option<(Arc<Notification>, Arc<Notification<S>>)>>;
 
 /// Accepts subscribers inside the process of a replica. [`Server::subscriptions`] returns it.
@@ -194,10 +193,11 @@ impl<S: Service> Subscription<S> {
         self.erased.poll_next(context).map(|next| Some(self.typed(next?)))
     }
 
-    /// Blocks until the next notification. Returns `None` after this time, and when the replica has stopped.
+    /// Blocks until the next notification. Returns `None` if `at_most` elapses or the subscription has ended.
     pub fn wait(&mut self, at_most: Duration) -> Option<Arc<Notification<S>>> {
         let end = Instant::now().checked_add(at_most);
         let waker = Waker::from(Arc::new(Parked(thread::current())));
+
         loop {
             if let Poll::Ready(next) = self.poll_next(&mut Context::from_waker(&waker)) {
                 return next;
@@ -217,6 +217,7 @@ impl<S: Service> Subscription<S> {
         {
             return Arc::clone(typed);
         }
+
         let typed = Arc::new(erased.typed());
         *last = Some((erased, Arc::clone(&typed)));
         typed

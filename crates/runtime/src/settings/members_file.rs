@@ -8,22 +8,27 @@ use chinwag_node::{
 };
 use chinwag_proto::Group;
 use serde::{Deserialize, Serialize};
-use std::{env, fs, path::PathBuf};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
 
-/// The most remembered addresses. The other half of a client's list stays for the configured ones.
+/// Maximum number of remembered addresses. The other half of a client's list is left for the configured ones.
 const REMEMBERED_MAX: usize = ENTRIES_MAX / 2;
 
 /// The remembered members for one configuration.
 #[derive(Clone, Debug)]
 pub struct MembersFile {
-    /// The file beside the configuration, and one in the user's cache in case that the first is read-only.
+    /// The file beside the configuration, and then a fallback in the user's cache, used if the first is
+    /// read-only.
     paths: Vec<PathBuf>,
     content: Content,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Content {
-    /// The configuration to which the file belongs. After an edit, it can mean another cluster.
+    /// `cluster` and `replicas` are copied from the configuration. If they no longer match it, the file is
+    /// ignored, because the configuration may now describe another cluster.
     cluster: String,
     replicas: Vec<String>,
     /// The addresses of the members that `replicas` lacks.
@@ -34,19 +39,14 @@ impl MembersFile {
     /// Reads the file that a configuration names, if any, and adds its members to `replicas`.
     pub fn open(config: &mut Config) -> Option<Self> {
         let beside = std::path::absolute(config.members_file.take()?).ok()?;
-        let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".cache"));
-        let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
         let hash = ClusterId::of(&config.cluster, &beside.to_string_lossy());
-        let cached = cache.map(|cache| cache.join(format!("chinwag/{hash}.members")));
+        let cached = cache_directory().map(|cache| cache.join(format!("chinwag/{hash}.members")));
         let paths: Vec<_> = [beside].into_iter().chain(cached).collect();
 
-        let mut stored = paths
-            .iter()
-            .rev()
-            .filter_map(|path| toml::from_str::<Content>(&fs::read_to_string(path).ok()?).ok());
-        let own = stored
+        let mut stored = paths.iter().rev().filter_map(|path| read_content(path));
+        let matching = stored
             .find(|found| found.cluster == config.cluster && found.replicas == config.replicas);
-        let mut members = own.map_or(Vec::new(), |own| own.members);
+        let mut members = matching.map_or(Vec::new(), |matching| matching.members);
         members.retain(|address| address_problem(address).is_none());
         members.truncate(REMEMBERED_MAX);
 
@@ -60,14 +60,16 @@ impl MembersFile {
     /// Stores the members of a group, unless the file has them already.
     pub fn remember(&mut self, group: &Group) {
         let addresses = group.members().map(|(_, member)| member.address.clone());
-        let further = addresses.filter(|address| !self.content.replicas.contains(address));
-        let members: Vec<_> = further.take(REMEMBERED_MAX).collect();
+        let unlisted = addresses.filter(|address| !self.content.replicas.contains(address));
+        let members: Vec<_> = unlisted.take(REMEMBERED_MAX).collect();
         if members == self.content.members {
             return;
         }
+
         self.content.members = members;
         let text = toml::to_string(&self.content).expect("it has only text");
         let is_stored = replace_file(&self.paths[0], text.as_bytes()).is_ok();
+
         let Some(cached) = self.paths.get(1) else { return };
         if is_stored {
             // The cached file is read first, so an old one would hide the new members.
@@ -76,6 +78,17 @@ impl MembersFile {
             let _ = replace_file(cached, text.as_bytes());
         }
     }
+}
+
+fn cache_directory() -> Option<PathBuf> {
+    match env::var_os("XDG_CACHE_HOME") {
+        Some(cache) => Some(PathBuf::from(cache)),
+        None => Some(PathBuf::from(env::var_os("HOME")?).join(".cache")),
+    }
+}
+
+fn read_content(path: &Path) -> Option<Content> {
+    toml::from_str(&fs::read_to_string(path).ok()?).ok()
 }
 
 #[cfg(test)]

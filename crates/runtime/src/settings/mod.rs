@@ -25,6 +25,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs,
     io::{self, ErrorKind},
+    net::SocketAddr,
     path::Path,
     sync::{
         atomic::{AtomicBool, Ordering},
@@ -33,19 +34,19 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use tracing::warn;
+use tracing::{debug, warn};
 use transport::options_with_keys;
 
-/// How often the request for the settings is repeated.
-const ASK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long to wait for a reply before the request for the settings is sent again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The file in which a replica keeps the description of its cluster, so that it starts alone.
+/// The file in which a replica keeps its cluster's settings, so that it can restart without reaching a peer.
 const SETTINGS_FILE: &str = "cluster.toml";
 
 /// How long a process waits for the settings of its cluster before it checks whether it should stop.
 pub const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many of these waits pass before the first warning, and between later ones.
+/// The number of failed attempts before the first warning, and between later warnings.
 const WARN_AFTER_FETCHES: u32 = 2;
 const WARN_EVERY_FETCHES: u32 = 30;
 
@@ -64,6 +65,7 @@ pub fn fetch_config(address: &str, key_file: Option<&Path>, wait: Duration) -> i
         let reason = format!("it {role}. Name one of the members: {}", members.join(", "));
         return Err(io::Error::new(ErrorKind::InvalidInput, reason));
     }
+
     Ok(Config {
         key_file: key_file.map(Path::to_path_buf),
         group: Some(group),
@@ -72,8 +74,10 @@ pub fn fetch_config(address: &str, key_file: Option<&Path>, wait: Duration) -> i
     })
 }
 
-/// Repeats [`fetch_config`] with each of these addresses in turn, until a member answers. Also returns its
-/// address. Returns `None` if `stop` is set before.
+/// Retries [`fetch_config`] with each address in turn until a member answers, and returns that member's
+/// address and settings.
+///
+/// Returns `None` if `stop` is set first. Fails on an error that a retry cannot cure.
 pub fn fetch_config_until(
     addresses: &[String],
     key_file: Option<&Path>,
@@ -83,23 +87,25 @@ pub fn fetch_config_until(
         if stop.load(Ordering::Relaxed) {
             break;
         }
+
         let began = Instant::now();
-        let error = match fetch_config(
-            address,
-            key_file,
-            FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1),
-        ) {
+        let timeout = FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1);
+        let error = match fetch_config(address, key_file, timeout) {
             Ok(config) => return Ok(Some((address.clone(), config))),
             Err(error) => error,
         };
-        let may_pass = matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable);
-        // One of several replicas can be a reader while it joins.
-        if !may_pass
-            && (addresses.len() == 1
-                || !matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::PermissionDenied))
-        {
+
+        let should_retry = match error.kind() {
+            ErrorKind::TimedOut | ErrorKind::HostUnreachable => true,
+            // Another address may still work. For example, this replica may be a reader while it joins.
+            ErrorKind::InvalidInput | ErrorKind::PermissionDenied => addresses.len() > 1,
+            _ => false,
+        };
+        if !should_retry {
             return Err(error);
         }
+
+        debug!(attempt, "cannot fetch the cluster's settings from {address}: {error}");
         if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
             warn!(
                 "waits for {address}: {error}. If all members are lost, `chinwag restore` takes a backup \
@@ -124,57 +130,65 @@ pub fn stored_config(data_dir: &Path) -> io::Result<Option<Config>> {
     Ok(Some(config))
 }
 
-/// Writes a value as TOML to a file and to its copy, unless they have it already. So a replica can restart on
-/// a full disk.
+/// Writes a value as TOML with a checksum, to a file and to its copy. A file that is up to date is not
+/// rewritten, so that a replica can restart on a full disk.
 pub(crate) fn store(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    store_text(path, with_checksum(&toml::to_string(value).map_err(io::Error::other)?).as_bytes())
+    let text = toml::to_string(value).map_err(io::Error::other)?;
+    store_text(path, with_checksum(&text).as_bytes())
 }
 
 fn store_text(path: &Path, text: &[u8]) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     for file in [&path.with_file_name(copy_name(&name)), path] {
         if !fs::read(file).is_ok_and(|stored| stored == text) {
-            replace_file(file, text).map_err(|error| of_file(file, &error))?;
+            replace_file(file, text).map_err(|error| file_error(file, &error))?;
         }
     }
     Ok(())
 }
 
-/// Reads the value of [`store`], if there is one. It repairs the file from its copy, or the copy from the
-/// file.
+/// Reads the value that [`store`] wrote, if any. If the file or its copy is damaged, repairs it from the
+/// other.
 pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    // The storage reports an unusable directory.
+    // An unusable directory is reported later, when the storage is opened.
     if !path.parent().is_some_and(Path::is_dir) {
         return Ok(None);
     }
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let found = read_either(&name, |name| read_if_there(&path.with_file_name(name)));
-    let Some(bytes) = found.map_err(|error| of_file(path, &error))? else { return Ok(None) };
-    let intact = str::from_utf8(&bytes).ok().and_then(without_checksum).ok_or_else(|| {
-        let problem = "it and its copy are damaged, or an earlier version has written it. Use that \
-                       version, or start with an empty directory and --join";
-        problem.to_owned()
-    });
-    let other_version = |reason| {
-        format!(
-            "{reason}. Another version has written this file. Use that version, or stop all members \
-             and use `chinwag restore` with this directory"
-        )
-    };
-    let value = intact
-        .and_then(|text| from_toml(text).map_err(other_version))
-        .map_err(|reason| io::Error::new(ErrorKind::InvalidData, reason));
-    let value = value.map_err(|error| of_file(path, &error))?;
-    // The next start tries again.
+    let Some(bytes) = found.map_err(|error| file_error(path, &error))? else { return Ok(None) };
+    let value = parse_stored::<T>(&bytes)
+        .map_err(|reason| file_error(path, &io::Error::new(ErrorKind::InvalidData, reason)))?;
+
+    // If the repair fails, the next start tries again.
     let _ = store_text(path, &bytes);
     Ok(Some(value))
 }
 
-pub(crate) fn of_file(path: &Path, error: &io::Error) -> io::Error {
+/// Verifies the checksum of a stored file and parses it. The error tells the operator how to continue.
+fn parse_stored<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let Some(text) = str::from_utf8(bytes).ok().and_then(without_checksum) else {
+        let problem = "it and its copy are damaged, or an earlier version has written it. Use that \
+                       version, or start with an empty directory and --join";
+        return Err(problem.to_owned());
+    };
+
+    from_toml(text).map_err(|reason| {
+        format!(
+            "{reason}. Another version has written this file. Use that version, or stop all members \
+             and use `chinwag restore` with this directory"
+        )
+})
+}
+
+/// Prefixes an error's message with the path of its file.
+pub(crate) fn file_error(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Asks the addresses of a surveyor at the same time, until it is done. Each has the time `wait`.
+/// Calls [`describe`] in parallel for the addresses that `surveyor` wants to ask, and passes it the answers
+/// until it is done. `wait` is the timeout for each request.
 pub fn survey(surveyor: &mut Surveyor, key_file: Option<&Path>, wait: Duration) {
     let (sender, receiver) = mpsc::channel();
     let mut deadline = Instant::now();
@@ -192,6 +206,7 @@ pub fn survey(surveyor: &mut Surveyor, key_file: Option<&Path>, wait: Duration) 
         if surveyor.is_done() {
             break;
         }
+
         let left = deadline.saturating_duration_since(Instant::now());
         let Ok((address, answer)) = receiver.recv_timeout(left) else { break };
         surveyor.on_answer(address, answer);
@@ -204,6 +219,7 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
     if let Some(problem) = address_problem(address) {
         return Err(invalid(problem));
     }
+
     let no_address =
         || io::Error::new(ErrorKind::HostUnreachable, "the name has no address at present");
     let socket = locate(address).ok_or_else(no_address)?;
@@ -212,34 +228,42 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
                    cluster by --keys";
         return Err(invalid(reason.into()));
     }
+
     let options = options_with_keys(key_file)?;
     let mut transport =
         ClientTransport::open(ClientOptions { is_ipv6: socket.is_ipv6(), ..options })?;
+
     let clock = SystemClock::default();
     while clock.now() < wait {
         transport.send(socket.into(), description::request())?;
-        let Some((_, bytes)) = transport.receive(ASK_INTERVAL)? else {
-            if let Some(theirs) = transport.other_wire_version(socket) {
-                return Err(invalid(
-                    LinkError::OtherVersion { theirs, ours: WIRE_VERSION }.to_string(),
-                ));
-            }
-            if transport.is_refused(socket) {
-                let reason = "it refuses this key, which is missing, revoked or of another cluster. The key \
-                              of a removed member is revoked: issue one with a new name";
-                return Err(io::Error::new(ErrorKind::PermissionDenied, reason));
-            }
+        let Some((_, bytes)) = transport.receive(RETRY_INTERVAL)? else {
+            check_not_refused(&transport, socket)?;
             continue;
         };
         if let Some(description) = description::read_reply(&bytes) {
             return Ok(description);
         }
     }
+
     let reason = format!(
         "it does not answer. Check that the replica runs at {}, and that both keys are from one ring",
         with_addresses(address)
     );
     Err(io::Error::new(ErrorKind::TimedOut, reason))
+}
+
+/// Fails if the replica has refused the connection because of our wire version or our key.
+fn check_not_refused(transport: &ClientTransport, replica: SocketAddr) -> io::Result<()> {
+    if let Some(theirs) = transport.other_wire_version(replica) {
+        let reason = LinkError::OtherVersion { theirs, ours: WIRE_VERSION }.to_string();
+        return Err(io::Error::new(ErrorKind::InvalidInput, reason));
+    }
+    if transport.is_refused(replica) {
+        let reason = "it refuses this key, which is missing, revoked or of another cluster. The key \
+                      of a removed member is revoked: issue one with a new name";
+        return Err(io::Error::new(ErrorKind::PermissionDenied, reason));
+    }
+    Ok(())
 }
 
 fn unreadable(error: ConfigError) -> io::Error {

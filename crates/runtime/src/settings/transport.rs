@@ -10,7 +10,7 @@ pub fn key_file(config: &Config, role: Role) -> io::Result<Option<KeyFile>> {
     config.key_file.as_deref().map(|path| KeyFile::open(path, role)).transpose()
 }
 
-/// Returns the settings of a blocking client. Errors: the key ring cannot be read, or has no client key.
+/// Returns the transport options for a blocking client. Fails if the key ring cannot be read.
 pub fn client_options(config: &Config) -> io::Result<ClientOptions> {
     let congestion_control = config.congestion_control.unwrap_or_default();
     Ok(ClientOptions { congestion_control, ..options_with_keys(config.key_file.as_deref())? })
@@ -22,17 +22,23 @@ pub(super) fn options_with_keys(key_file: Option<&Path>) -> io::Result<ClientOpt
     Ok(ClientOptions { keys, ..ClientOptions::default() })
 }
 
-/// Returns the settings of a replica. Errors: the key ring cannot be read, or lacks a key.
+/// Returns the transport options for a replica. Fails if the key ring cannot be read or belongs to a client.
 pub fn replica_options(config: &Config, id: ReplicaId) -> io::Result<ReplicaOptions> {
-    // The number selects the secret that resets connections, which no two processes should share.
-    let random = || getrandom::u32().map(|bits| ReplicaId((bits >> 16) as u16 | 1 << 15));
-    let id = if id == ReplicaId::READER { random().map_err(io::Error::other)? } else { id };
+    // The secret for stateless resets is derived from the ID, and no two processes should share it. All
+    // readers have the same ID, so each uses a random one here.
+    let id = if id == ReplicaId::READER { random_reader_id()? } else { id };
     Ok(ReplicaOptions {
         id,
         keys: key_file(config, Role::Replica)?,
         congestion_control: config.congestion_control.unwrap_or_default(),
         request_bytes_max: config.request_bytes_max(),
     })
+}
+
+/// Returns a random ID with the highest bit set, which keeps it apart from the IDs of members.
+fn random_reader_id() -> io::Result<ReplicaId> {
+    let bits = getrandom::u32().map_err(io::Error::other)?;
+    Ok(ReplicaId((bits >> 16) as u16 | 1 << 15))
 }
 
 /// Begins to look up the addresses of all members and readers, and returns those that are literal.

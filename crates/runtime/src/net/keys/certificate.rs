@@ -1,7 +1,8 @@
 //! X.509 certificates, with which both ends of a connection prove their roles. `key_ring.rs` stores them.
 //!
 //! Each *root key* in the operator's ring is a certificate authority. A holder gets its own private key, its
-//! certificate and that of the root key. So it can check all others, but cannot act as them.
+//! certificate and the root certificate. It can therefore verify all other holders, but cannot impersonate
+//! them.
 //!
 //! The subject has the role, the number and the name of the key: `OU=member, UID=2817, CN=paris`.
 
@@ -34,11 +35,12 @@ const CERTIFICATE: &str = "CERTIFICATE";
 const PRIVATE_KEY: &str = "PRIVATE KEY";
 
 /// The attributes `OU`, `UID` and `CN` of a subject (RFC 4519).
-const ROLE: &[u64] = &[2, 5, 4, 11];
-const NUMBER: &[u64] = &[0, 9, 2342, 19_200_300, 100, 1, 1];
-const NAME: &[u64] = &[2, 5, 4, 3];
+const ROLE_OID: &[u64] = &[2, 5, 4, 11];
+const NUMBER_OID: &[u64] = &[0, 9, 2342, 19_200_300, 100, 1, 1];
+const NAME_OID: &[u64] = &[2, 5, 4, 3];
 
-/// One cipher and one group, because both ends are this program.
+/// The cryptography for TLS. One cipher suite and one key exchange group are enough, because both ends run
+/// this program.
 #[expect(deprecated, reason = "the other provider needs more tools than a compiler for C")]
 pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider {
@@ -64,7 +66,7 @@ pub struct Key {
 
 impl Key {
     /// Creates a root key and the operator's certificate from their key pairs.
-    pub(super) fn of_operator(id: u16, root: &KeyPair, own: &KeyPair) -> Self {
+    pub(super) fn new_operator(id: u16, root: &KeyPair, own: &KeyPair) -> Self {
         let certificate = root_params(id, root).self_signed(root).expect("the fields are valid");
         let root = Root::new(certificate.into(), Some(root.serialize_der()));
         root.expect("the certificate is new").issue(SenderKey::OPERATOR, "", own)
@@ -108,7 +110,7 @@ impl Key {
     }
 }
 
-/// The certificate determines the private key and the root key.
+/// Comparing the certificates is enough, because a certificate determines its private key and its root key.
 impl PartialEq for Key {
     fn eq(&self, other: &Self) -> bool {
         self.primary == other.primary && self.certified.cert == other.certified.cert
@@ -137,17 +139,18 @@ pub(crate) struct Root {
 }
 
 impl Root {
+    /// Returns `None` if the certificate or the private key is malformed, or if they do not belong together.
     fn new(certificate: CertificateDer<'static>, private_key: Option<Vec<u8>>) -> Option<Self> {
         let mut store = RootCertStore::empty();
         store.add(certificate.clone()).ok()?;
         let anchor = store.roots.pop()?;
 
         let (_, parsed) = parse_x509_certificate(&certificate).ok()?;
-        let id = attribute(parsed.subject(), NUMBER)?.parse().ok()?;
+        let id = attribute(parsed.subject(), NUMBER_OID)?.parse().ok()?;
 
         let key_pair = private_key.map(KeyPair::try_from).transpose().ok()?;
         if let Some(pair) = &key_pair
-            && attribute(parsed.subject(), NAME)? != root_name(pair)
+            && attribute(parsed.subject(), NAME_OID)? != root_name(pair)
         {
             return None;
         }
@@ -168,6 +171,7 @@ impl Root {
             params.subject_alt_names = vec![SanType::DnsName(server_name)];
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
+
         let issuer = Issuer::new(root_params(self.id, signer), signer);
         let certificate = params.signed_by(own, &issuer).expect("the fields are valid");
 
@@ -195,7 +199,7 @@ impl Identity {
         let (_, parsed) = parse_x509_certificate(certificate).ok()?;
         let subject = parsed.subject();
 
-        let role = match attribute(subject, ROLE)? {
+        let role = match attribute(subject, ROLE_OID)? {
             "client" => KeyRole::Client,
             "reader" => KeyRole::Reader,
             "member" => KeyRole::Member,
@@ -203,9 +207,9 @@ impl Identity {
             _ => return None,
         };
         Some(Self {
-            key: SenderKey { id: attribute(subject, NUMBER)?.parse().ok()?, role },
-            name: attribute(subject, NAME).unwrap_or_default().into(),
-            root_name: attribute(parsed.issuer(), NAME)?.into(),
+            key: SenderKey { id: attribute(subject, NUMBER_OID)?.parse().ok()?, role },
+            name: attribute(subject, NAME_OID).unwrap_or_default().into(),
+            root_name: attribute(parsed.issuer(), NAME_OID)?.into(),
         })
     }
 }
@@ -222,10 +226,10 @@ pub(crate) fn client_verifier(roots: Vec<TrustAnchor<'static>>) -> Arc<dyn Clien
 /// Returns the fields that all certificates have.
 fn params(role: &str, number: u32, name: &str) -> CertificateParams {
     let mut subject = DistinguishedName::new();
-    subject.push(DnType::from_oid(ROLE), role);
-    subject.push(DnType::from_oid(NUMBER), number.to_string());
+    subject.push(DnType::from_oid(ROLE_OID), role);
+    subject.push(DnType::from_oid(NUMBER_OID), number.to_string());
     if !name.is_empty() {
-        subject.push(DnType::from_oid(NAME), name);
+        subject.push(DnType::from_oid(NAME_OID), name);
     }
 
     // Neither a wrong clock nor a forgotten date may stop a cluster. The last second of 9999 means that a

@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-/// The last valid content of the file of a key ring. Clones share it.
+/// The key ring that was last read successfully from a file. Clones share it, and so see each reload.
 #[derive(Clone, Debug)]
 pub struct KeyFile(Arc<Shared>);
 
@@ -21,12 +21,12 @@ struct Shared {
     role: Role,
     is_reloadable: bool,
     ring: Mutex<KeyRing>,
-    /// Rises after each change of `ring`, so that a transport needs no lock to notice it.
+    /// Incremented after each change of `ring`, so that a transport notices a reload without taking the lock.
     version: AtomicU64,
 }
 
 impl KeyFile {
-    /// Reads a key ring. Errors: the file is faulty, or lacks a key that this party needs.
+    /// Reads a key ring. Fails if [`KeyRing::read`] does, or if a replica is given a client's key.
     pub fn open(path: &Path, role: Role) -> io::Result<Self> {
         Self::new(path, role, true)
     }
@@ -43,14 +43,16 @@ impl KeyFile {
         Ok(Self(Arc::new(Shared { path: path.into(), role, is_reloadable, ring, version })))
     }
 
-    /// Reads the file again, for all clients that use it. After an error, they keep their keys.
+    /// Reads the file again for all clones. After an error, they keep their current keys.
     pub fn reload(&self) -> io::Result<()> {
         let ring = read(&self.0.path, self.0.role)?;
-        // A member tells its cluster only at its start which key ends with its removal.
+        // A member registers its key with the cluster only at startup. If the key changed now, removing the
+        // member would revoke the wrong one.
         if self.0.role == Role::Replica && ring.sender_key() != self.ring().sender_key() {
             let reason = "the ring belongs to another holder now. Restart the replica to use it";
             return Err(io::Error::new(ErrorKind::InvalidData, reason));
         }
+
         *self.0.ring.lock().unwrap_or_else(PoisonError::into_inner) = ring;
         self.0.version.fetch_add(1, Ordering::Release);
         Ok(())

@@ -1,11 +1,12 @@
-//! The file of keys, in PEM (RFC 7468). `certificate.rs` issues and checks its certificates.
+//! The key ring and its file format, which is PEM (RFC 7468). `certificate.rs` issues and verifies the
+//! certificates.
 //!
 //! For each root key, the file has the holder's certificate, the holder's private key, and the certificate of
 //! the root key. The primary key comes first. The operator's ring also has the private key after each root
 //! certificate, and begins with the list of named keys in TOML, which other readers of PEM skip.
 //!
-//! Keys are changed without downtime in three rounds over all files: add the new one, make it primary, remove
-//! the old one. At every moment, every replica then accepts the connections of all others.
+//! Rotating a key without downtime takes three rounds over all files: add the new key, make it primary, and
+//! remove the old one. That way, every replica accepts the connections of all others at every step.
 
 use super::Key;
 use crate::files::directory::replace_within;
@@ -83,7 +84,7 @@ struct Preamble {
 }
 
 impl KeyRing {
-    /// Creates the operator's ring for a new cluster. Errors: the system has no random numbers.
+    /// Creates the operator's ring for a new cluster. Fails if the system provides no random numbers.
     pub fn generate() -> Result<Self, String> {
         let mut ring = Self { keys: Vec::new(), named: Vec::new() };
         ring.add()?;
@@ -94,13 +95,13 @@ impl KeyRing {
     pub(crate) fn public() -> &'static Self {
         static PUBLIC: LazyLock<KeyRing> = LazyLock::new(|| {
             let pair = key_pair(&[0; 32]);
-            let key = Key { primary: true, ..Key::of_operator(1, &pair, &pair) };
+            let key = Key { primary: true, ..Key::new_operator(1, &pair, &pair) };
             KeyRing { keys: vec![key], named: Vec::new() }
         });
         &PUBLIC
     }
 
-    /// The keys, ascending by number.
+    /// Returns the keys in ascending order of their numbers.
     pub fn keys(&self) -> &[Key] {
         &self.keys
     }
@@ -110,28 +111,33 @@ impl KeyRing {
         self.keys.iter().find(|key| key.primary).expect("one key is primary")
     }
 
-    /// Returns the key from the root key with this name.
-    pub(crate) fn key_of_root(&self, name: &str) -> Option<&Key> {
+    /// Returns the key that was issued by the root key with this name.
+    pub(crate) fn find_by_root(&self, name: &str) -> Option<&Key> {
         self.keys.iter().find(|key| key.identity.root_name == name)
     }
 
-    /// Returns the role and the number that the holder of this ring proves.
+    /// Returns the role and the key ID with which the holder of this ring authenticates.
     pub fn sender_key(&self) -> SenderKey {
         self.primary().identity.key
     }
 
-    /// Adds a random root key to the operator's ring, and returns its number.
+    /// Adds a random root key and returns its number.
+    ///
+    /// Fails if this is not the operator's ring, or if the ring is full. Discard the ring after an error,
+    /// because it may then hold too many keys.
     pub fn add(&mut self) -> Result<u16, String> {
         self.check_operator()?;
+
         let last = self.keys.last().map_or(0, |key| key.id);
         let id = last.checked_add(1).ok_or("the numbers of keys are used up")?;
 
-        let key = Key::of_operator(id, &random_key_pair()?, &random_key_pair()?);
+        let key = Key::new_operator(id, &random_key_pair()?, &random_key_pair()?);
         self.keys.push(Key { primary: self.keys.is_empty(), ..key });
-        self.problem().map_or(Ok(id), Err)
+        self.validate()?;
+        Ok(id)
     }
 
-    /// Makes this the key for new connections.
+    /// Makes key `id` the one for new connections. Fails if the ring has no such key.
     pub fn make_primary(&mut self, id: u16) -> Result<(), String> {
         self.get(id)?;
         for key in &mut self.keys {
@@ -140,7 +146,7 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Removes a key that is not primary.
+    /// Removes key `id`. Fails if it is the primary key, or if the ring has no such key.
     pub fn remove(&mut self, id: u16) -> Result<(), String> {
         if self.get(id)?.primary {
             return Err(format!("key {id} is primary; make another one primary first"));
@@ -149,11 +155,12 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Returns the key ring that clients can share. Errors: this is not the operator's ring.
+    /// Issues a key ring that all clients can share. Fails unless this is the operator's ring.
     pub fn for_clients(&self) -> Result<Self, String> {
         self.for_holder(SenderKey { id: 0, role: KeyRole::Client }, "")
     }
 
+    /// Issues a ring for `holder`, with a new certificate from each root key.
     pub(super) fn for_holder(&self, holder: SenderKey, name: &str) -> Result<Self, String> {
         self.check_operator()?;
 
@@ -179,28 +186,30 @@ impl KeyRing {
         key.ok_or_else(|| format!("there is no key {id}; there are {:?}", self.keys))
     }
 
-    /// Reads a file that other users cannot read.
+    /// Reads a key ring. Fails if the file is unreadable or invalid, or if other users have access to it.
     pub fn read(path: &Path) -> Result<Self, KeyRingError> {
-        let error = |problem: String| KeyRingError {
+        let invalid = |problem: String| KeyRingError {
             path: path.into(),
             problem,
             kind: ErrorKind::InvalidData,
         };
-        let open = |e: io::Error| KeyRingError {
+        let unreadable = |e: io::Error| KeyRingError {
             path: path.into(),
             problem: format!("the key ring cannot be read: {e}"),
             kind: e.kind(),
         };
-        let file = File::open(path).map_err(open)?;
-        if let Some(mode) = mode_if_public(&file, path).map_err(open)? {
-            return Err(error(format!(
+
+        let file = File::open(path).map_err(unreadable)?;
+        if let Some(mode) = mode_if_public(&file, path).map_err(unreadable)? {
+            return Err(invalid(format!(
                 "other users can read these keys (mode {mode:03o}): chmod 600 the file, or mount the secret \
                  with mode 440. If others may have read the keys, replace them"
             )));
         }
+
         let mut text = String::new();
-        file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(open)?;
-        Self::parse(&text).map_err(error)
+        file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(unreadable)?;
+        Self::parse(&text).map_err(invalid)
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
@@ -210,6 +219,7 @@ impl KeyRing {
                            valid";
             return Err(problem.into());
         }
+
         let start = text.find("-----BEGIN").ok_or(
             "this is no key ring, because it has no certificate in PEM. `chinwag keygen` makes a ring",
         )?;
@@ -229,26 +239,28 @@ impl KeyRing {
 
         keys.sort_by_key(|key| key.id);
         let ring = Self { keys, named };
-        ring.problem().map_or(Ok(ring), Err)
+        ring.validate()?;
+        Ok(ring)
     }
 
-    pub(super) fn problem(&self) -> Option<String> {
+    /// Checks the limits on the number of keys, and that no two root keys have the same number.
+    pub(super) fn validate(&self) -> Result<(), String> {
         if self.named.len() > NAMED_KEYS_MAX {
-            return Some(format!(
+            return Err(format!(
                 "a ring has at most {NAMED_KEYS_MAX} named keys, including the revoked ones"
             ));
         }
         if self.keys.windows(2).any(|two| two[0].id == two[1].id) {
-            return Some("two keys have the same number".into());
+            return Err("two keys have the same number".into());
         }
         if self.keys.is_empty() || self.keys.len() > KEYS_MAX {
-            return Some(format!("a ring has 1 to {KEYS_MAX} keys, not {}", self.keys.len()));
+            return Err(format!("a ring has 1 to {KEYS_MAX} keys, not {}", self.keys.len()));
         }
-        None
+        Ok(())
     }
 
-    /// Writes the file completely or not at all. Only its owner can read a new file; an existing file keeps
-    /// its owner and its group, so that the service can still read its keys.
+    /// Replaces the file atomically. Only its owner can read a new file. An existing file keeps its owner and
+    /// its group, so that the service can still read its keys.
     pub fn write(&self, path: &Path) -> Result<(), KeyRingError> {
         let mut blocks = self.primary().to_pem();
         blocks.extend(self.keys.iter().filter(|key| !key.primary).flat_map(Key::to_pem));
@@ -279,7 +291,7 @@ fn key_pair(seed: &[u8; 32]) -> KeyPair {
     KeyPair::try_from([&prefix[..], seed].concat()).expect("any 32 bytes are a seed")
 }
 
-/// The mode of a key ring that other users can read; none if it is private.
+/// Returns the file's mode if other users have access to it, and `None` if it is private.
 ///
 /// Group `root` or the group of the service may read a ring that `root` owns, as for PostgreSQL's keys:
 /// Kubernetes delivers secrets this way. systemd delivers credentials this way too, in a directory that only
@@ -287,12 +299,14 @@ fn key_pair(seed: &[u8; 32]) -> KeyPair {
 #[cfg(unix)]
 fn mode_if_public(file: &File, path: &Path) -> io::Result<Option<u32>> {
     use std::os::unix::fs::MetadataExt;
-    let found = file.metadata()?;
-    let mode = found.mode() & 0o777;
+    let metadata = file.metadata()?;
+    let mode = metadata.mode() & 0o777;
+
     let credentials = std::env::var_os("CREDENTIALS_DIRECTORY");
     let is_credential = credentials.is_some_and(|directory| path.starts_with(directory));
-    let group_may = if found.uid() == 0 || is_credential { 0o040 } else { 0 };
-    Ok((mode & 0o077 & !group_may != 0).then_some(mode))
+    let allowed_group_bits = if metadata.uid() == 0 || is_credential { 0o040 } else { 0 };
+    let is_public = mode & 0o077 & !allowed_group_bits != 0;
+    Ok(is_public.then_some(mode))
 }
 
 #[cfg(not(unix))]

@@ -14,8 +14,11 @@ impl KeyRing {
         &self.named
     }
 
-    /// Returns the key ring for the holder with this name. Adds a named key to this ring, unless the holder
-    /// has one that is not revoked.
+    /// Issues a key ring for the holder `name`, and lists the key in this ring. A holder whose key is not
+    /// revoked keeps its ID.
+    ///
+    /// Fails if the name is invalid or already has another role, if the list is full, or if this is not the
+    /// operator's ring.
     pub fn issue(&mut self, name: &str, role: KeyRole) -> Result<Self, String> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
         if !(1..=KEY_NAME_LENGTH_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
@@ -23,6 +26,7 @@ impl KeyRing {
                 "{name:?} is not a name: use 1 to {KEY_NAME_LENGTH_MAX} letters, digits or any of -_.@"
             ));
         }
+
         let id = match self.named.iter().find(|key| key.name == name && !key.revoked) {
             Some(key) if key.role == role => key.id,
             Some(key) => {
@@ -37,10 +41,12 @@ impl KeyRing {
                 id
             }
         };
-        self.problem().map_or_else(|| self.for_holder(SenderKey { id, role }, name), Err)
+
+        self.validate()?;
+        self.for_holder(SenderKey { id, role }, name)
     }
 
-    /// Notes that these keys are revoked. Returns whether the ring has changed.
+    /// Marks these keys as revoked. Returns whether the ring has changed.
     pub fn note_revoked(&mut self, revoked: &BTreeSet<KeyId>) -> bool {
         let before = self.named.clone();
         for key in &mut self.named {
@@ -49,7 +55,7 @@ impl KeyRing {
         self.named != before
     }
 
-    /// The number is random, because another copy of this ring can have issued further keys.
+    /// Picks an ID for a new key. It is random, because another copy of this ring may have issued keys too.
     fn unused_id(&self) -> Result<KeyId, String> {
         loop {
             let id = getrandom::u32().map_err(|error| format!("no randomness: {error}"))?;

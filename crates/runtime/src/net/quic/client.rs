@@ -36,9 +36,9 @@ static LAST_SESSION: AtomicU32 = AtomicU32::new(0);
 pub struct ClientOptions {
     /// The keys of the client. With `None`, only replicas without keys accept it.
     pub keys: Option<KeyFile>,
-    /// How the client finds the rate at which it sends.
+    /// The congestion control algorithm for the data that the client sends.
     pub congestion_control: CongestionControl,
-    /// Whether a replica has an address of IPv6.
+    /// Whether the client needs an IPv6 socket, because some replica has an IPv6 address.
     pub is_ipv6: bool,
     /// Whether the session never waits in [`Transport::receive`], and uses
     /// [`ClientTransport::set_waker`] instead.
@@ -47,7 +47,8 @@ pub struct ClientOptions {
     pub in_process: Option<InProcess>,
 }
 
-/// The way of one session to the replicas. The connections close with the last session that shares them.
+/// Carries the messages of one session to and from the replicas. Shared connections close when their last
+/// session is dropped.
 pub struct ClientTransport {
     driver: Arc<Driver>,
     inbox: Arc<Inbox>,
@@ -65,17 +66,19 @@ impl fmt::Debug for ClientTransport {
 }
 
 impl ClientTransport {
-    /// Prepares a session. It connects to a replica with its first message.
+    /// Opens the transport for a new session. It connects to a replica when it first sends to it.
+    ///
+    /// Fails if the system cannot provide a socket or a thread.
     pub fn open(options: ClientOptions) -> io::Result<Self> {
-        Ok(Self::of(shared_driver(&options)?, options))
+        Ok(Self::with_driver(shared_driver(&options)?, options))
     }
 
-    /// Prepares a session with connections of its own, as another process would have them.
+    /// Opens a transport that shares no connections, as if its session ran in a separate process.
     pub fn open_alone(options: ClientOptions) -> io::Result<Self> {
-        Ok(Self::of(start_driver(&options)?, options))
+        Ok(Self::with_driver(start_driver(&options)?, options))
     }
 
-    fn of(driver: Arc<Driver>, options: ClientOptions) -> Self {
+    fn with_driver(driver: Arc<Driver>, options: ClientOptions) -> Self {
         let inbox = Arc::<Inbox>::default();
         let number = loop {
             let number = LAST_SESSION.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
@@ -86,6 +89,7 @@ impl ClientTransport {
         if let Some(replica) = &options.in_process {
             lock(&replica.sessions).insert(join_channel(0, number), Arc::clone(&inbox));
         }
+
         let process = Process::current();
         Self { driver, inbox, number, options, has_queued: false, process }
     }
@@ -111,7 +115,7 @@ impl ClientTransport {
         &self.driver
     }
 
-    /// The child of a `fork` would encrypt with the nonces of its parent, and take its replies.
+    /// Fails in the child of a `fork`, which would reuse its parent's nonces and consume its replies.
     fn check_process(&self) -> io::Result<()> {
         if self.process.is_current() {
             return Ok(());
@@ -123,13 +127,15 @@ impl ClientTransport {
 impl Transport for ClientTransport {
     fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
         self.check_process()?;
+
         if let Some(in_process) = self.options.in_process.as_ref()
             && to.socket == IN_PROCESS
         {
             let from = Address { channel: join_channel(0, self.number), ..IN_PROCESS.into() };
-            let is_taken = in_process.replica.push(from, bytes);
-            return if is_taken { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
+            let is_queued = in_process.replica.push(from, bytes);
+            return if is_queued { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
         }
+
         let now = Instant::now();
         self.driver.with(|endpoint| endpoint.send_to_replica(now, self.number, to.socket, bytes));
         self.has_queued = true;
@@ -162,15 +168,16 @@ impl Transport for ClientTransport {
         self.driver.with(|endpoint| endpoint.refused(by)).is_some()
     }
 
-    fn other_wire_version(&self, of: SocketAddr) -> Option<u8> {
-        match self.driver.with(|endpoint| endpoint.refused(of))? {
+    fn other_wire_version(&self, replica: SocketAddr) -> Option<u8> {
+        match self.driver.with(|endpoint| endpoint.refused(replica))? {
             Refused::Key => None,
             Refused::Version(version) => Some(version),
         }
     }
 
     fn take_back(&mut self, from: &[SocketAddr]) -> bool {
-        !from.contains(&IN_PROCESS) && self.driver.with(|all| all.take_back(self.number, from))
+        !from.contains(&IN_PROCESS)
+            && self.driver.with(|endpoint| endpoint.take_back(self.number, from))
     }
 }
 
@@ -180,6 +187,7 @@ impl Drop for ClientTransport {
         if !self.process.is_current() {
             return mem::forget(Arc::clone(&self.driver));
         }
+
         self.driver.with(|endpoint| endpoint.remove_session(self.number));
         if let Some(replica) = &self.options.in_process {
             lock(&replica.sessions).remove(&join_channel(0, self.number));
@@ -194,11 +202,14 @@ impl ClientOptions {
             (Some(own), Some(other)) => own.is_same(other),
             (own, other) => own.is_none() && other.is_none(),
         };
-        let settings = |of: &Self| (of.congestion_control, of.is_ipv6, of.is_async);
-        has_same_keys && settings(self) == settings(other)
+        has_same_keys
+            && self.congestion_control == other.congestion_control
+            && self.is_ipv6 == other.is_ipv6
+            && self.is_async == other.is_async
     }
 }
 
+/// Returns this process's driver for these options, and starts one if there is none.
 fn shared_driver(options: &ClientOptions) -> io::Result<Arc<Driver>> {
     let process = Process::current();
     let is_child = *FIRST_PROCESS.get_or_init(|| process) != process;
@@ -209,11 +220,13 @@ fn shared_driver(options: &ClientOptions) -> io::Result<Arc<Driver>> {
         Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
         Ok(endpoints) => endpoints,
     };
+
     endpoints.retain(|(owner, _, driver)| *owner == process && driver.strong_count() > 0);
     let mut compatible = endpoints.iter().filter(|(_, other, _)| other.is_compatible(options));
     if let Some(driver) = compatible.find_map(|(.., driver)| driver.upgrade()) {
         return Ok(driver);
     }
+
     let driver = start_driver(options)?;
     let settings = ClientOptions { in_process: None, ..options.clone() };
     endpoints.push((process, settings, Arc::downgrade(&driver)));

@@ -16,25 +16,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The number of recent round trips of which the best gives the bandwidth.
+/// The bandwidth estimate is the maximum over this many recent round trips.
 const SAMPLES: usize = 8;
 
-/// A shorter round trip counts as this long, because the processor then decides when packets arrive.
+/// The shortest sampling period. Below it, CPU scheduling rather than the network decides when packets
+/// arrive.
 const ROUND_TRIP_MIN: Duration = Duration::from_millis(10);
 
-/// The part of BBR's window that needs no measurement.
+/// The bytes that BBR's window may have on top of the measured limit, so that a new connection can start.
 const WINDOW_BYTES_MIN: u64 = 32 << 10;
 
-/// A path that was short counts as long once no round trip was below this value for [`SHORT_PATH_KEPT_FOR`].
+/// A short path is reclassified as long if all round trips exceed this value for [`SHORT_PATH_KEPT_FOR`].
 const LONGER_PATH_ROUND_TRIP: Duration = SITE_ROUND_TRIP_MAX.saturating_mul(2);
 
-/// This time covers a heartbeat of an idle cluster.
+/// How long one fast round trip marks a path as short. It covers the heartbeat interval of an idle cluster.
 const SHORT_PATH_KEPT_FOR: Duration = Duration::from_millis(2_500);
 
 /// Returns whether the other end of a connection is at another site.
 ///
-/// Load raises the mean round trip, and the least one never notices that a path has become longer. If the two
-/// disagree, the recent samples decide, which only the controller gets.
+/// The smoothed round-trip time rises under load, and the minimum never reflects that a path has become
+/// longer. If the two disagree, the recent samples decide, which only the congestion controller sees.
 pub(super) fn is_distant(quic: &Connection) -> bool {
     if quic.min_rtt() > SITE_ROUND_TRIP_MAX {
         return true;
@@ -42,8 +43,10 @@ pub(super) fn is_distant(quic: &Connection) -> bool {
     if quic.rtt() <= LONGER_PATH_ROUND_TRIP {
         return false;
     }
-    let controller = quic.congestion_state().clone_box().into_any().downcast::<Corrected>();
-    controller.is_ok_and(|controller| controller.short_at.elapsed() > SHORT_PATH_KEPT_FOR)
+
+    let controller =
+        quic.congestion_state().clone_box().into_any().downcast::<CorrectedController>();
+    controller.is_ok_and(|controller| controller.last_short_at.elapsed() > SHORT_PATH_KEPT_FOR)
 }
 
 pub(super) struct Factory(pub CongestionControl);
@@ -53,50 +56,53 @@ impl ControllerFactory for Factory {
         let (inner, delivery) = match self.0 {
             CongestionControl::Cubic => (Arc::new(CubicConfig::default()).build(now, mtu), None),
             CongestionControl::Bbr => {
-                (Arc::new(BbrConfig::default()).build(now, mtu), Some(Delivery::new(now)))
+                (Arc::new(BbrConfig::default()).build(now, mtu), Some(DeliveryRate::new(now)))
             }
         };
-        Box::new(Corrected { inner, reached_at: None, short_at: now, delivery })
+        Box::new(CorrectedController { inner, reached_at: None, last_short_at: now, delivery })
     }
 }
 
-struct Corrected {
+struct CorrectedController {
     inner: Box<dyn Controller>,
     /// When the first acknowledged packet was sent.
     reached_at: Option<Instant>,
     /// When a round trip was last below [`LONGER_PATH_ROUND_TRIP`].
-    short_at: Instant,
-    delivery: Option<Delivery>,
+    last_short_at: Instant,
+    /// The measurement that limits BBR's window. `None` for Cubic.
+    delivery: Option<DeliveryRate>,
 }
 
 /// Measures how many bytes the path delivers in its shortest round trip.
 #[derive(Clone, Copy)]
-struct Delivery {
+struct DeliveryRate {
     /// The finished samples, newest first.
     samples: [u64; SAMPLES],
     since: Instant,
     bytes: u64,
 }
 
-impl Delivery {
+impl DeliveryRate {
     fn new(now: Instant) -> Self {
         Self { samples: [0; SAMPLES], since: now, bytes: 0 }
     }
 
-    /// `is_limited` says that the sender had too little to send, so a low sample means nothing.
-    fn on_ack(&mut self, now: Instant, bytes: u64, round_trip: Duration, is_limited: bool) {
+    /// Counts acknowledged bytes. With `is_app_limited`, the sender had too little data to fill the path, so
+    /// the sample may only raise the estimate.
+    fn on_ack(&mut self, now: Instant, bytes: u64, round_trip: Duration, is_app_limited: bool) {
         let elapsed = now.saturating_duration_since(self.since);
         let period = round_trip.max(ROUND_TRIP_MIN);
         if elapsed >= period {
             let sample = u128::from(self.bytes) * period.as_micros() / elapsed.as_micros();
             let sample = u64::try_from(sample).unwrap_or(self.bytes);
-            if !is_limited || self.samples.iter().all(|earlier| sample > *earlier) {
+            if !is_app_limited || self.samples.iter().all(|earlier| sample > *earlier) {
                 self.samples.rotate_right(1);
                 self.samples[0] = sample;
             }
             self.since = now;
             self.bytes = 0;
         }
+
         self.bytes += bytes;
     }
 
@@ -105,23 +111,24 @@ impl Delivery {
     }
 }
 
-impl Controller for Corrected {
+impl Controller for CorrectedController {
     fn on_ack(
         &mut self,
         now: Instant,
         sent: Instant,
         bytes: u64,
-        is_limited: bool,
+        is_app_limited: bool,
         rtt: &RttEstimator,
     ) {
         self.reached_at.get_or_insert(sent);
         if now < sent + LONGER_PATH_ROUND_TRIP {
-            self.short_at = now;
+            self.last_short_at = now;
         }
         if let Some(delivery) = &mut self.delivery {
-            delivery.on_ack(now, bytes, rtt.min(), is_limited);
+            delivery.on_ack(now, bytes, rtt.min(), is_app_limited);
         }
-        self.inner.on_ack(now, sent, bytes, is_limited, rtt);
+
+        self.inner.on_ack(now, sent, bytes, is_app_limited, rtt);
     }
 
     fn on_congestion_event(
@@ -137,8 +144,9 @@ impl Controller for Corrected {
     }
 
     fn window(&self) -> u64 {
-        let limit = |delivery: Delivery| WINDOW_BYTES_MIN + 2 * delivery.bytes_per_round_trip();
-        self.inner.window().min(self.delivery.map_or(u64::MAX, limit))
+        let window = self.inner.window();
+        let Some(delivery) = &self.delivery else { return window };
+        window.min(WINDOW_BYTES_MIN + 2 * delivery.bytes_per_round_trip())
     }
 
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
@@ -149,10 +157,10 @@ impl Controller for Corrected {
         &mut self,
         now: Instant,
         in_flight: u64,
-        is_limited: bool,
+        is_app_limited: bool,
         largest: Option<u64>,
     ) {
-        self.inner.on_end_acks(now, in_flight, is_limited, largest);
+        self.inner.on_end_acks(now, in_flight, is_app_limited, largest);
     }
 
     fn on_mtu_update(&mut self, mtu: u16) {
@@ -183,8 +191,12 @@ mod tests {
         let start = Instant::now();
         let [early, reached, late] = [1, 2, 3].map(|count| start + ROUND_TRIP * count);
         let inner = Arc::new(CubicConfig::default()).build(start, 1_200);
-        let mut controller =
-            Corrected { inner, reached_at: Some(reached), short_at: start, delivery: None };
+        let mut controller = CorrectedController {
+            inner,
+            reached_at: Some(reached),
+            last_short_at: start,
+            delivery: None,
+        };
         controller.on_congestion_event(late, early, false, 1_200);
         assert_eq!(controller.window(), controller.initial_window());
         controller.on_congestion_event(late, late, false, 1_200);
@@ -194,11 +206,11 @@ mod tests {
     #[test]
     fn bandwidth_follows_a_busy_link_and_survives_an_idle_one() {
         let mut now = Instant::now();
-        let mut delivery = Delivery::new(now);
-        let mut after = |bytes: u64, is_limited| {
+        let mut delivery = DeliveryRate::new(now);
+        let mut after = |bytes: u64, is_app_limited| {
             for _ in 0..10 * (SAMPLES + 2) {
                 now += ROUND_TRIP / 10;
-                delivery.on_ack(now, bytes / 10, ROUND_TRIP, is_limited);
+                delivery.on_ack(now, bytes / 10, ROUND_TRIP, is_app_limited);
             }
             delivery.bytes_per_round_trip()
         };

@@ -17,19 +17,20 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// On a slow link, a connection times out after this many round trips without an answer.
 const SILENCE_ROUND_TRIPS: u32 = 6;
 
-/// How often a connection that waits for an answer looks for one.
+/// How often a connection that expects an answer checks whether one has arrived.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The longest duration of a handshake, even if the other end keeps answering. It does not grow with the
-/// round trip, because a stranger could then prolong it.
+/// The timeout for a whole handshake, even if the other end keeps answering. It does not grow with the round
+/// trip, because an unauthenticated caller could then prolong it.
 const HANDSHAKE_DURATION_MAX: Duration = Duration::from_secs(10);
 
 /// A connection without any traffic ends after this number of milliseconds.
 const IDLE_TIMEOUT_MS: u32 = 30_000;
 
-/// The assumed round trip before the first measurement. On a longer link, the first packet is repeated.
+/// The assumed round trip before the first measurement. On a slower link, the first packet is retransmitted.
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 
 /// The bytes in flight that flow control permits in each stream: 200 Mbit/s at a round trip of 600 ms.
@@ -38,14 +39,14 @@ const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// The bytes in flight that flow control permits in all streams together.
 pub(super) const WINDOW_BYTES: u32 = 64 << 20;
 
-/// The window of a client's connection at a replica, in each direction, beside its long messages.
+/// The flow control window that a replica gives a client in each direction, not counting long messages.
 const CLIENT_WINDOW_BYTES: usize = 64 << 10;
 
 /// A client that has sent this number of messages gets a wider window, if enough memory is free.
 const WIDEN_AFTER_MESSAGES: u64 = 256;
 const WIDER_BY_BYTES: usize = 1 << 20;
 
-/// With fewer packets, the share of lost ones says little.
+/// The number of packets that must have been sent before the loss rate is meaningful.
 const LOSS_PACKETS_MIN: u64 = 200;
 
 /// The other end of a connection.
@@ -69,11 +70,11 @@ pub(super) struct Connection {
     pub quic: quinn_proto::Connection,
     pub streams: Streams,
     pub remote: Remote,
-    /// The address of the other end at the beginning. It stays if a NAT changes the port.
+    /// The address of the other end when the connection began. It is not updated if a NAT changes the port.
     pub address: SocketAddr,
     /// Tells this connection from earlier ones with the same address. Never zero.
     pub number: u32,
-    /// The other end, after the handshake.
+    /// The authenticated identity of the other end, once the handshake has finished.
     pub holder: Option<Identity>,
     /// Why the connection has ended, unless this end has closed it.
     pub error: Option<ConnectionError>,
@@ -83,17 +84,17 @@ pub(super) struct Connection {
     /// Whether this end has noticed the end of the connection.
     has_ended: bool,
     is_rejected: bool,
-    wait: Option<Wait>,
-    received: u64,
+    wait: Option<LivenessCheck>,
+    messages_received: u64,
     window_bytes: usize,
 }
 
-/// The wait for any answer of the other end.
+/// The state of a connection that expects a sign of life from the other end.
 #[derive(Clone, Copy)]
-struct Wait {
+struct LivenessCheck {
     since: Instant,
     check_at: Instant,
-    /// The number of frames that had arrived before.
+    /// The number of frames that had been received at `since`.
     frames: u64,
 }
 
@@ -137,7 +138,7 @@ impl Connection {
             has_ended: false,
             is_rejected: false,
             wait: None,
-            received: 0,
+            messages_received: 0,
             window_bytes: CLIENT_WINDOW_BYTES,
         };
         connection.expect_answer(now);
@@ -152,7 +153,7 @@ impl Connection {
     /// Passes the queued messages to QUIC.
     pub fn write(&mut self) {
         if self.remote == Remote::Client {
-            // Each long message counts in the memory already, so the windows can be wider by its size.
+            // Long messages are already charged to the memory limit, so the windows can grow by their size.
             let sending = self.window_bytes + self.streams.sending_bytes(None);
             let receiving = self.window_bytes + self.streams.receiving_bytes();
             self.quic.set_send_window(window(sending).into());
@@ -170,7 +171,8 @@ impl Connection {
                     self.holder = tls::identity(self.quic.crypto_session().peer_identity());
                     return Some(Change::Established);
                 }
-                // A caller that was refused relies on having had no effect.
+                // Read nothing from a rejected caller, because the rejection promises that its messages had
+                // no effect.
                 Event::Stream(_) if self.is_rejected => {}
                 Event::Stream(event) => {
                     let before = arrivals.len();
@@ -184,6 +186,7 @@ impl Connection {
                 }
             }
         }
+
         if self.quic.is_closed() && !self.has_ended {
             self.has_ended = true;
             return Some(Change::Ended);
@@ -193,15 +196,17 @@ impl Connection {
 
     fn on_arrivals(&mut self, now: Instant, count: usize) {
         self.used_at = now;
-        let was_new = self.received < WIDEN_AFTER_MESSAGES;
-        self.received += count as u64;
+
+        let was_new = self.messages_received < WIDEN_AFTER_MESSAGES;
+        self.messages_received += count as u64;
+        let has_become_busy = was_new && self.messages_received >= WIDEN_AFTER_MESSAGES;
         if self.remote == Remote::Client
-            && was_new
-            && self.received >= WIDEN_AFTER_MESSAGES
+            && has_become_busy
             && self.streams.memory.take_if_plentiful(2 * WIDER_BY_BYTES)
         {
             self.window_bytes += WIDER_BY_BYTES;
         }
+
         if self.wait.is_none() && self.streams.is_busy() {
             self.expect_answer(now);
         }
@@ -225,31 +230,34 @@ impl Connection {
         self.quic.poll_timeout().into_iter().chain(check_at).min()
     }
 
+    /// Fires QUIC's timers, and closes the connection if the other end or the handshake has timed out.
     pub fn on_timeout(&mut self, now: Instant) {
         self.quic.handle_timeout(now);
         let Some(wait) = self.wait.take_if(|wait| wait.check_at <= now) else { return };
+
         let is_handshaking = self.established_at.is_none();
         let is_silent = self.frames() == wait.frames;
-        if self.quic.is_closed()
-            || is_silent && now >= wait.since + silence_max(self.quic.rtt())
-            || is_handshaking && now >= self.began_at + HANDSHAKE_DURATION_MAX
-        {
+        let is_unresponsive = is_silent && now >= wait.since + silence_max(self.quic.rtt());
+        let is_handshake_overdue = is_handshaking && now >= self.began_at + HANDSHAKE_DURATION_MAX;
+
+        if self.quic.is_closed() || is_unresponsive || is_handshake_overdue {
             self.close(now);
         } else if is_silent {
-            self.wait = Some(Wait { check_at: now + CHECK_INTERVAL, ..wait });
+            self.wait = Some(LivenessCheck { check_at: now + CHECK_INTERVAL, ..wait });
         } else if is_handshaking || self.streams.is_busy() {
             self.expect_answer(now);
         }
     }
 
+    /// Starts the timeout for a sign of life, unless it is already running.
     fn expect_answer(&mut self, now: Instant) {
         if self.wait.is_none() {
             let frames = self.frames();
-            self.wait = Some(Wait { since: now, check_at: now + CHECK_INTERVAL, frames });
+            self.wait = Some(LivenessCheck { since: now, check_at: now + CHECK_INTERVAL, frames });
         }
     }
 
-    /// Counts the frames which show that the other end is at work.
+    /// Counts the received frames that show that the other end is making progress.
     fn frames(&self) -> u64 {
         let frames = self.quic.stats().frame_rx;
         frames.acks + frames.stream + frames.crypto
@@ -257,11 +265,12 @@ impl Connection {
 
     // ---- measurements ----
 
-    /// Returns the measurements, with the long messages of one session.
+    /// Returns the measurements of the path. The fields about long messages cover only `session`.
     pub fn link(&self, session: u32) -> Link {
         let path = self.quic.stats().path;
         let has_sample = path.sent_packets >= LOSS_PACKETS_MIN;
         let loss = if has_sample { path.lost_packets * 1_000 / path.sent_packets } else { 0 };
+
         Link {
             round_trip: path.rtt,
             window_bytes: path.cwnd,
@@ -273,10 +282,10 @@ impl Connection {
         }
     }
 
-    /// Returns a random number that both ends know.
-    pub fn shared_number(&self) -> [u8; 8] {
+    /// Returns a random number that both ends know, so that they can agree on one of two connections.
+    pub fn tie_breaker(&self) -> [u8; 8] {
         let mut number = [0; 8];
-        // Without it, two peers only keep using two connections instead of one.
+        // A failure is harmless: the two peers may then keep using two connections instead of one.
         let _ = self.quic.crypto_session().export_keying_material(&mut number, b"chinwag", b"");
         number
     }

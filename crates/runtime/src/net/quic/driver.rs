@@ -1,10 +1,12 @@
 //! The threads that wait for the socket and the timers of an endpoint.
 //!
-//! A thread that waits for a message reads the socket itself, because a change of threads would double the
-//! time of a request on a near replica. If several threads wait, one of them reads for all. If none does, a
-//! background thread takes over, so that a wait for the disk or an idle program does not stop the
-//! connections. The crate `quinn` would always change threads, and would need tokio for blocking clients.
-//! In a runtime of tokio, a task has the role of the waiting thread: see `driver/task.rs`.
+//! A thread that waits for a message reads the socket itself, because a thread switch would double the
+//! latency of a request to a nearby replica. If several threads wait, one of them, the *poller*, reads for
+//! all, and the *followers* sleep. If no thread waits, a background thread takes over, so that a slow disk or
+//! an idle program does not stall the connections.
+//!
+//! The crate `quinn` would always switch threads, and would need tokio for blocking clients. Inside a tokio
+//! runtime, a task plays the role of the waiting thread: see `driver/task.rs`.
 
 mod task;
 
@@ -22,7 +24,7 @@ use std::{
 /// The background thread reads the socket if no other thread has waited for it this long.
 const TAKE_OVER_AFTER: Duration = Duration::from_millis(10);
 
-/// A thread that always finds messages from its own process still reads the socket this often.
+/// How often a thread reads the socket if messages from its own process keep it from ever waiting.
 const READ_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The longest single wait.
@@ -42,12 +44,12 @@ struct Shared {
 
 struct State {
     endpoint: Endpoint,
-    /// When the thread that waits for the socket wakes up, if there is one.
-    reader_wakes_at: Option<Instant>,
+    /// When the poller will wake up, or `None` if no thread is waiting for the socket.
+    poller_wakes_at: Option<Instant>,
     /// The other threads that wait for a message.
     followers: Vec<Thread>,
     /// When a thread other than the background thread has last read the socket, or waited for a message.
-    attended_at: Option<Instant>,
+    last_polled_at: Option<Instant>,
     is_closed: bool,
 }
 
@@ -63,15 +65,16 @@ impl Driver {
     pub fn start(socket: Arc<UdpSocket>, endpoint: Endpoint) -> io::Result<Self> {
         let state = State {
             endpoint,
-            reader_wakes_at: None,
+            poller_wakes_at: None,
             followers: Vec::new(),
-            attended_at: None,
+            last_polled_at: None,
             is_closed: false,
         };
         let shared = Arc::new(Shared { socket, state: Mutex::new(state) });
-        let of_thread = Arc::clone(&shared);
+
+        let background = Arc::clone(&shared);
         let thread = thread::Builder::new().name("chinwag-quic".into());
-        let thread = thread.spawn(move || of_thread.run_in_background())?;
+        let thread = thread.spawn(move || background.run_in_background())?;
         Ok(Self { shared, thread: Some(thread), tasks: Mutex::default() })
     }
 
@@ -79,6 +82,7 @@ impl Driver {
         &self.shared.socket
     }
 
+    /// Calls `access` while holding the endpoint's lock.
     pub fn with<R>(&self, access: impl FnOnce(&mut Endpoint) -> R) -> R {
         access(&mut lock(&self.shared.state).endpoint)
     }
@@ -87,15 +91,20 @@ impl Driver {
     pub fn flush(&self) -> io::Result<()> {
         let state = &mut *lock(&self.shared.state);
         let now = Instant::now();
-        let is_due = state.attended_at.is_some_and(|at| now >= at + READ_INTERVAL);
+        let is_read_due = state.last_polled_at.is_some_and(|at| now >= at + READ_INTERVAL);
         state.endpoint.flush(now);
-        if is_due && state.reader_wakes_at.is_none() {
-            state.attended_at = Some(now);
+
+        if is_read_due && state.poller_wakes_at.is_none() {
+            state.last_polled_at = Some(now);
             state.handle_events(true)?;
             state.endpoint.flush(Instant::now());
         }
-        self.shared.keep_deadline(state);
-        state.endpoint.problems.send_error.take().map_or(Ok(()), Err)
+
+        self.shared.reschedule_poller(state);
+        match state.endpoint.problems.send_error.take() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Waits at most `wait` for a message in this inbox, or until the inbox is woken.
@@ -103,18 +112,21 @@ impl Driver {
         if let Some(message) = inbox.pop() {
             return Ok(Some(message));
         }
+
         let end = Instant::now() + wait.min(WAIT_MAX);
         let mut state = lock(&self.shared.state);
         let result = loop {
             let result;
             (state, result) = self.shared.wait(state, inbox, end);
             let now = Instant::now();
-            state.attended_at = Some(now);
+            state.last_polled_at = Some(now);
+
             let message = inbox.pop();
             if result.is_err() || message.is_some() || inbox.take_interruption() || now >= end {
                 break result.map(|()| message);
             }
         };
+
         state.hand_over();
         result
     }
@@ -126,6 +138,7 @@ impl Drop for Driver {
         state.is_closed = true;
         state.endpoint.close(Instant::now());
         drop(state);
+
         self.shared.socket.interrupt();
         if let Some(thread) = self.thread.take() {
             thread.thread().unpark();
@@ -140,10 +153,10 @@ impl Shared {
         let mut state = lock(&self.state);
         while !state.is_closed {
             let now = Instant::now();
-            let is_attended = state.reader_wakes_at.is_some()
+            let is_polled = state.poller_wakes_at.is_some()
                 || !state.followers.is_empty()
-                || state.attended_at.is_some_and(|at| now < at + TAKE_OVER_AFTER);
-            if !is_attended {
+                || state.last_polled_at.is_some_and(|at| now < at + TAKE_OVER_AFTER);
+            if !is_polled {
                 let result;
                 (state, result) = self.read(state, None, now + WAIT_MAX);
                 state.hand_over();
@@ -151,13 +164,14 @@ impl Shared {
                     continue;
                 }
             }
+
             drop(state);
             thread::park_timeout(TAKE_OVER_AFTER);
             state = lock(&self.state);
         }
     }
 
-    /// Waits once for a message in this inbox: by reading the socket, unless another thread does.
+    /// Waits once for a message in `inbox`: as the poller if there is none, and otherwise as a follower.
     fn wait<'a>(
         &'a self,
         mut state: MutexGuard<'a, State>,
@@ -165,30 +179,36 @@ impl Shared {
         end: Instant,
     ) -> (MutexGuard<'a, State>, io::Result<()>) {
         let now = Instant::now();
-        let has_reader = state.reader_wakes_at.is_some();
-        // Acknowledgements stay queued without a wait, because they can share a datagram with the replies.
+        let has_poller = state.poller_wakes_at.is_some();
+        // A caller that does not block skips the flush, so that acknowledgements can share a datagram with
+        // its replies.
         if now >= end {
-            let result = if has_reader { Ok(()) } else { state.handle_events(true) };
+            let result = if has_poller { Ok(()) } else { state.handle_events(true) };
             return (state, result);
         }
-        if !has_reader {
+        if !has_poller {
             return self.read(state, Some(inbox), end);
         }
+
         state.endpoint.flush(now);
-        self.keep_deadline(&mut state);
+        self.reschedule_poller(&mut state);
+
         let me = thread::current();
         state.followers.push(me.clone());
         drop(state);
+
         if inbox.set_waker(Some(Arc::new(Unpark(me.clone())).into())) {
             thread::park_timeout(end - now);
         }
         inbox.set_waker(None);
+
         let mut state = lock(&self.state);
         state.followers.retain(|follower| follower.id() != me.id());
         (state, Ok(()))
     }
 
-    /// Waits for the socket, a timer or a message in this inbox, and handles all that has happened.
+    /// Becomes the poller: waits for a datagram, a timer or a message in `inbox`, and then handles the
+    /// events.
     fn read<'a>(
         &'a self,
         mut state: MutexGuard<'a, State>,
@@ -198,10 +218,12 @@ impl Shared {
         let now = Instant::now();
         state.endpoint.flush(now);
         let wake_at = state.endpoint.deadline().map_or(end, |deadline| deadline.min(end));
-        state.reader_wakes_at = Some(wake_at);
+        state.poller_wakes_at = Some(wake_at);
         drop(state);
+
         let waker = || Waker::from(Arc::clone(&self.socket));
-        let is_readable = if inbox.is_none_or(|inbox| inbox.set_waker(Some(waker()))) {
+        let must_wait = inbox.is_none_or(|inbox| inbox.set_waker(Some(waker())));
+        let is_readable = if must_wait {
             self.socket.wait(wake_at.saturating_duration_since(now))
         } else {
             Ok(true)
@@ -209,25 +231,27 @@ impl Shared {
         if let Some(inbox) = inbox {
             inbox.set_waker(None);
         }
+
         let mut state = lock(&self.state);
-        state.reader_wakes_at = None;
+        state.poller_wakes_at = None;
         let result = is_readable.and_then(|is_readable| state.handle_events(is_readable));
         (state, result)
     }
 
-    /// Wakes the thread that waits for the socket if it would sleep beyond a new timer.
-    fn keep_deadline(&self, state: &mut State) {
-        if let (Some(wake_at), Some(deadline)) = (state.reader_wakes_at, state.endpoint.deadline())
+    /// Wakes the poller if it would otherwise sleep past a new timer.
+    fn reschedule_poller(&self, state: &mut State) {
+        if let (Some(wake_at), Some(deadline)) = (state.poller_wakes_at, state.endpoint.deadline())
             && deadline < wake_at
         {
-            state.reader_wakes_at = Some(deadline);
+            state.poller_wakes_at = Some(deadline);
             self.socket.interrupt();
         }
     }
 }
 
 impl State {
-    /// Reads the socket before the timers, because after a pause of the process it has the missing answers.
+    /// Reads the socket and then fires the timers. The order matters after a pause of the process, when the
+    /// overdue answers are already waiting in the socket.
     fn handle_events(&mut self, is_readable: bool) -> io::Result<()> {
         let now = Instant::now();
         if is_readable && !self.is_closed {
@@ -237,9 +261,9 @@ impl State {
         Ok(())
     }
 
-    /// Lets a waiting thread read the socket, if none does.
+    /// Wakes a follower to become the poller, if there is no poller.
     fn hand_over(&self) {
-        if let (None, Some(follower)) = (self.reader_wakes_at, self.followers.last()) {
+        if let (None, Some(follower)) = (self.poller_wakes_at, self.followers.last()) {
             follower.unpark();
         }
     }

@@ -1,8 +1,8 @@
 //! All connections of one socket: which ones are accepted, and which one gets a message. `driver.rs` waits
 //! for the socket and the timers.
 //!
-//! A replica dials its peers from the port on which it listens, and both ends send on the same connection.
-//! So one open direction is enough, as behind a NAT.
+//! A replica dials its peers from the port on which it listens, and both ends send on the same connection. It
+//! is therefore enough that one of two peers can dial the other, for example from behind a NAT.
 
 use super::{
     TransportDrop,
@@ -38,38 +38,41 @@ use std::{
 };
 use tracing::debug;
 
-/// Maximum number of connections of clients at one replica. A further one closes the connection that was
-/// idle longest, of the IP address with the most.
+/// Maximum number of client connections at one replica. At the limit, a new connection evicts the longest
+/// idle one of the IP address that has the most connections.
 pub const CLIENT_CONNECTIONS_MAX: usize = 4_096;
 
-/// Maximum number of unfinished handshakes at one replica. A further one ends one of them in the same way.
+/// Maximum number of unfinished handshakes at one replica. At the limit, a new one evicts another.
 const HANDSHAKES_MAX: usize = 512;
 
-/// Maximum number of connections of replicas with revoked keys, which only wait for their notice.
+/// Maximum number of connections to peers with revoked keys. They stay open only to tell those peers to stop.
 pub const REVOKED_CONNECTIONS_MAX: usize = 4;
 
-/// With this number of unfinished handshakes, a new connection must first prove its address (`Retry`).
+/// Once this many handshakes are unfinished, a new caller must first validate its address (QUIC's `Retry`).
 const HANDSHAKES_WITHOUT_RETRY_MAX: usize = 64;
 
-/// Maximum number of ended connections that stay to repeat their last packet. A stranger decides how many
-/// end, and can prolong their stay by answering slowly.
+/// Maximum number of closed connections that linger to retransmit their last packet. Without a limit, an
+/// unauthenticated caller could create any number of them, and keep them longer by answering slowly.
 pub const CLOSING_MAX: usize = 256;
 
 /// Maximum size of the messages that wait for the handshake with one replica, in bytes.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// The time from the beginning of a failed handshake to the next one. A replica refuses a wrong key at once,
-/// and each repeated request would dial again.
+/// The backoff between the start of a failed handshake and the next attempt. A replica refuses a wrong key at
+/// once, so without a backoff every retry of a request would dial again.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// With more addresses of replicas, those without a connection are forgotten.
+/// When the table of routes reaches this size, the routes without a connection are removed.
 const ROUTES_MAX: usize = 1_024;
 
 /// Maximum number of system calls that read the socket in a row, so that a flood cannot delay the timers.
 const READS_IN_A_ROW_MAX: usize = 8;
 
-/// How often at most a restarted replica tells the other end of an old connection that it has ended.
+/// The minimum interval between stateless resets, with which a restarted replica ends its old connections.
 const RESET_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The session number under which a replica itself sends and receives.
+pub(super) const REPLICA_SESSION: u32 = 0;
 
 /// The settings that only a replica has.
 #[derive(Clone, Copy)]
@@ -78,6 +81,7 @@ pub(super) struct Serving {
     pub request_bytes_max: usize,
 }
 
+/// The QUIC state of one socket, which belongs either to a replica or to the sessions of a client.
 pub(super) struct Endpoint {
     quic: quinn_proto::Endpoint,
     socket: Arc<UdpSocket>,
@@ -87,18 +91,19 @@ pub(super) struct Endpoint {
     /// The keys that the cluster of a replica has revoked.
     revoked: BTreeSet<KeyId>,
     connections: BTreeMap<ConnectionHandle, Entry>,
-    /// The open connections that were accepted: those in their handshake, and the others of clients by their
-    /// number.
+    /// The incoming connections whose handshake has not finished.
     handshakes: BTreeSet<ConnectionHandle>,
+    /// The established client connections, by their number.
     clients: BTreeMap<u32, ConnectionHandle>,
     /// The connections that have ended, oldest first.
     closing: VecDeque<ConnectionHandle>,
     routes: BTreeMap<SocketAddr, Route>,
-    /// The receivers of messages: the sessions of a client by their number, or the replica as number zero.
+    /// The receivers of messages: the sessions of a client by their number, or only [`REPLICA_SESSION`].
     sessions: BTreeMap<u32, Session>,
     /// The connections that may have something to transmit.
     changed: BTreeSet<ConnectionHandle>,
-    /// An entry can be earlier than the deadline of its connection, because most deadlines only move later.
+    /// When to wake each connection. A timer may fire early, because it is not updated when a deadline moves
+    /// later, as most do.
     timers: BTreeSet<(Instant, ConnectionHandle)>,
     client_memory: SharedMemory,
     last_number: u32,
@@ -119,13 +124,14 @@ struct Keys {
     tls: Tls,
 }
 
-/// The way to one replica.
+/// The connections and the queued messages for one replica's address.
 #[derive(Default)]
 struct Route {
     /// The established connection that gets new messages.
     current: Option<ConnectionHandle>,
     dialing: Option<ConnectionHandle>,
-    /// Messages are lost until this time, because the last handshake has failed.
+    /// The end of the backoff after a failed handshake. Until then, messages that have no connection are
+    /// dropped.
     paused_until: Option<Instant>,
     /// Why the replica has refused the last connection, if no further handshake has begun.
     refused: Option<Refused>,
@@ -138,8 +144,8 @@ struct Route {
 
 struct Session {
     inbox: Arc<Inbox>,
-    /// The replicas that may have got a message of this session, each with the number of the connection if
-    /// there was only one.
+    /// The replicas that may have received a message of this session. If all messages to a replica used the
+    /// same connection, the value is that connection's number.
     reached: BTreeMap<SocketAddr, Option<u32>>,
 }
 
@@ -165,12 +171,14 @@ impl Problems {
 impl Keys {
     pub fn read(file: Option<KeyFile>) -> Self {
         // The version is read first, so that a change in between is noticed later.
-        let file = file.map(|file| (file.version(), file)).map(|(version, file)| (file, version));
+        let version = file.as_ref().map(KeyFile::version);
+        let file = file.zip(version);
         let tls = Tls::new(file.as_ref().map(|(file, _)| file.ring()));
         Self { file, tls }
     }
 
-    /// A caller has the windows of a client until it has proved to be a peer.
+    /// Returns the settings for incoming connections. Every caller gets a client's small windows until it has
+    /// authenticated as a peer.
     fn server_config(&self, congestion: CongestionControl) -> Arc<ServerConfig> {
         let mut config = ServerConfig::with_crypto(self.tls.server_config());
         config.transport_config(settings(Remote::Client, congestion));
@@ -200,13 +208,10 @@ impl Endpoint {
                 .min_reset_interval(RESET_INTERVAL);
             server = Some(keys.server_config(congestion));
         }
+
+        let can_discover_mtu = !socket.may_fragment();
         Self {
-            quic: quinn_proto::Endpoint::new(
-                Arc::new(config),
-                server,
-                !socket.may_fragment(),
-                None,
-            ),
+            quic: quinn_proto::Endpoint::new(Arc::new(config), server, can_discover_mtu, None),
             socket,
             serving,
             congestion,
@@ -246,6 +251,7 @@ impl Endpoint {
         if from.iter().any(|address| reached.contains_key(&canonical(*address))) {
             return false;
         }
+
         for address in from {
             if let Some(route) = self.routes.get_mut(&canonical(*address)) {
                 route.waiting.retain(|(own, _)| *own != session);
@@ -265,24 +271,30 @@ impl Endpoint {
 
     // ---- sending ----
 
-    /// Queues a message of a session for a replica.
+    /// Queues a session's message for a replica, and dials the replica if necessary.
     pub fn send_to_replica(&mut self, now: Instant, session: u32, to: SocketAddr, bytes: Vec<u8>) {
-        self.follow_keys(now);
+        self.refresh_keys(now);
         let to = canonical(to);
         let route = self.route(to);
+
         if let Some(handle) = route.current {
             if let Some(own) = self.sessions.get_mut(&session) {
                 let number = self.connections[&handle].connection.number;
-                own.reached.entry(to).or_insert(Some(number)).take_if(|only| *only != number);
+                let only_connection = own.reached.entry(to).or_insert(Some(number));
+                if *only_connection != Some(number) {
+                    *only_connection = None;
+                }
             }
             return self.send_on(now, handle, session, &bytes);
         }
+
         if route.paused_until.is_some_and(|until| now < until) {
             return self.problems.count(TransportDrop::NoConnection);
         }
         if route.waiting_bytes + bytes.len() > WAITING_BYTES_MAX {
             return self.problems.count(TransportDrop::QueueFull);
         }
+
         route.waiting_bytes += bytes.len();
         route.waiting.push((session, bytes));
         if route.dialing.is_none() {
@@ -303,6 +315,7 @@ impl Endpoint {
         if self.is_revoked(&self.connections[&handle].connection) && !is_notice(bytes) {
             return self.problems.count(TransportDrop::NoConnection);
         }
+
         self.changed.insert(handle);
         if let Err(reason) = self.connection(handle).send(now, session, bytes) {
             self.problems.count(reason);
@@ -314,6 +327,7 @@ impl Endpoint {
         let segments_max = self.socket.segments_max();
         while let Some(handle) = self.changed.pop_first() {
             self.connection(handle).write();
+
             let mut buffer = mem::take(&mut self.write_buffer);
             loop {
                 buffer.clear();
@@ -324,6 +338,7 @@ impl Endpoint {
                 self.transmit(&transmit, &buffer);
             }
             self.write_buffer = buffer;
+
             self.set_timer(handle);
         }
 
@@ -342,7 +357,7 @@ impl Endpoint {
         }
     }
 
-    /// Tells the other ends that this one has ended.
+    /// Sends the queued messages as far as possible, and then closes all connections.
     pub fn close(&mut self, now: Instant) {
         self.flush(now);
         for (handle, entry) in &mut self.connections {
@@ -360,7 +375,7 @@ impl Endpoint {
     }
 
     pub fn on_timeout(&mut self, now: Instant) {
-        self.follow_keys(now);
+        self.refresh_keys(now);
         while let Some(&(at, handle)) = self.timers.first().filter(|(at, _)| *at <= now) {
             self.timers.remove(&(at, handle));
             let entry = self.connections.get_mut(&handle).expect("a timer has a connection");
@@ -386,9 +401,10 @@ impl Endpoint {
     /// Handles the datagrams that have arrived, and delivers their messages. Returns whether more may be
     /// waiting.
     pub fn read_socket(&mut self, now: Instant) -> io::Result<bool> {
-        self.follow_keys(now);
+        self.refresh_keys(now);
         let socket = Arc::clone(&self.socket);
         let mut buffer = self.read_buffer.take().unwrap_or_default();
+
         let mut has_more = true;
         for _ in 0..READS_IN_A_ROW_MAX {
             has_more =
@@ -397,6 +413,7 @@ impl Endpoint {
                 break;
             }
         }
+
         self.read_buffer = Some(buffer);
         Ok(has_more)
     }
@@ -422,6 +439,7 @@ impl Endpoint {
     /// Handles all events of a connection, and forgets the connection when QUIC has finished with it.
     fn advance(&mut self, now: Instant, handle: ConnectionHandle) {
         self.changed.insert(handle);
+
         let mut arrivals = Vec::new();
         while let Some(change) = self.connection(handle).poll(now, &mut arrivals) {
             match change {
@@ -429,11 +447,13 @@ impl Endpoint {
                 Change::Ended => self.on_ended(handle),
             }
         }
+
         for arrival in arrivals {
             if let Err(reason) = self.deliver(handle, arrival) {
                 self.problems.count(reason);
             }
         }
+
         while let Some(event) = self.connection(handle).quic.poll_endpoint_events() {
             let is_last = event.is_drained();
             if let Some(answer) = self.quic.handle_event(handle, event) {
@@ -453,25 +473,29 @@ impl Endpoint {
         self.closing.retain(|other| *other != handle);
     }
 
-    /// Passes a message to its receiver, if it has the direction of its connection. The host checks the role.
+    /// Puts a message into its receiver's inbox, if this kind of connection may carry it. The host checks the
+    /// sender's role.
     fn deliver(&self, handle: ConnectionHandle, arrival: Arrival) -> Result<(), TransportDrop> {
         let (session, bytes) = arrival?;
         let Connection { remote, address, number, holder, .. } =
             &self.connections[&handle].connection;
         let holder = holder.as_ref().ok_or(TransportDrop::NotAllowed)?;
+
         let (allowed, receiver, channel) = match remote {
-            Remote::Peer => (Direction::BetweenReplicas, 0, 0),
-            Remote::Client => (Direction::ToReplica, 0, join_channel(*number, session)),
+            Remote::Peer => (Direction::BetweenReplicas, REPLICA_SESSION, 0),
+            Remote::Client => {
+                (Direction::ToReplica, REPLICA_SESSION, join_channel(*number, session))
+            }
             Remote::Replica => (Direction::ToClient, session, 0),
         };
-        // The receiver counts a message of an unknown kind, and does nothing else with it.
+        // A message of an unknown kind may pass, because the receiver only counts and drops it.
         if Kind::peek(&bytes).is_some_and(|kind| kind.direction() != allowed) {
             return Err(TransportDrop::NotAllowed);
         }
+
         let receiver = self.sessions.get(&receiver).ok_or(TransportDrop::NoConnection)?;
-        let is_taken =
-            receiver.inbox.push(Address { socket: *address, channel, key: holder.key }, bytes);
-        if is_taken { Ok(()) } else { Err(TransportDrop::QueueFull) }
+        let from = Address { socket: *address, channel, key: holder.key };
+        if receiver.inbox.push(from, bytes) { Ok(()) } else { Err(TransportDrop::QueueFull) }
     }
 
     // ---- the beginning and the end of connections ----
@@ -480,18 +504,21 @@ impl Endpoint {
         let remote = if self.serving.is_some() { Remote::Peer } else { Remote::Replica };
         let mut config = ClientConfig::new(self.keys.tls.client_config(caller(remote)));
         config.transport_config(settings(remote, self.congestion));
+
         let name = self.keys.tls.server_name();
         let Ok((handle, quic)) = self.quic.connect(now, config, self.socket.native(to), name)
         else {
-            self.route(to).discard_waiting();
+            self.route(to).take_waiting();
             return self.report(to, TransportDrop::NotSent, LinkError::Unreachable);
         };
+
         self.add(now, handle, quic, remote);
         self.route(to).refused = None;
         self.route(to).dialing = Some(handle);
     }
 
-    /// Accepts or refuses a new connection. Returns the answer of a replica that stores nothing.
+    /// Starts the handshake of an incoming connection, or returns a stateless response: a `Retry` or a
+    /// refusal.
     fn on_incoming(
         &mut self,
         now: Instant,
@@ -504,6 +531,7 @@ impl Endpoint {
         if self.handshakes.len() >= HANDSHAKES_MAX {
             self.evict(now, self.handshakes.iter().copied().collect());
         }
+
         match self.quic.accept(incoming, now, response, None) {
             Ok((handle, quic)) => {
                 self.add(now, handle, quic, Remote::Client);
@@ -530,6 +558,7 @@ impl Endpoint {
             number = number.wrapping_add(1);
         }
         self.last_number = number;
+
         let address = canonical(quic.remote_address());
         let streams = self.streams(remote);
         let connection = Connection::new(now, quic, streams, remote, address, number);
@@ -538,16 +567,17 @@ impl Endpoint {
     }
 
     fn streams(&self, remote: Remote) -> Streams {
-        let of_client = if remote == Remote::Client { self.serving } else { None };
-        let message_bytes_max = of_client.map_or(MESSAGE_BYTES_MAX, |own| own.request_bytes_max);
-        // Peers have no common limit with clients, who could otherwise displace gossip.
+        let client_limits = if remote == Remote::Client { self.serving } else { None };
+        let message_bytes_max =
+            client_limits.map_or(MESSAGE_BYTES_MAX, |own| own.request_bytes_max);
+        // Peers do not share the clients' memory budget, because clients could otherwise crowd out gossip.
         let total =
-            if of_client.is_some() { Arc::clone(&self.client_memory) } else { Arc::default() };
+            if client_limits.is_some() { Arc::clone(&self.client_memory) } else { Arc::default() };
         let limits = Limits { message_bytes_max, has_gossip: remote == Remote::Peer };
         Streams::new(limits, total)
     }
 
-    /// Decides about a caller whose handshake has finished, and gives a peer its wider limits.
+    /// Authorises a caller whose handshake has finished. If it is a peer, raises its limits.
     fn admit(&mut self, handle: ConnectionHandle) -> Result<(), Rejection> {
         let Connection { quic, holder, .. } = &self.connections[&handle].connection;
         let hello = Hello::read(quic.crypto_session().handshake_data());
@@ -574,12 +604,15 @@ impl Endpoint {
             self.report(address, rejection.drop_reason(), rejection.link_error());
             return self.connection(handle).reject(now, rejection);
         }
+
         let connection = self.connection(handle);
         connection.streams.open(&mut connection.quic);
-        if self.must_end(&self.connections[&handle].connection) {
+        if self.has_untrusted_key(&self.connections[&handle].connection) {
             return self.connection(handle).close(now);
         }
+
         let Connection { remote, address, number, .. } = *self.connection(handle);
+        debug!(?remote, "connection {number} with {address} is established");
         if remote == Remote::Client {
             if self.clients.len() >= CLIENT_CONNECTIONS_MAX {
                 self.evict(now, self.clients.values().copied().collect());
@@ -588,39 +621,46 @@ impl Endpoint {
             return;
         }
         if self.is_revoked(&self.connections[&handle].connection) {
-            let revoked = self.connections.iter().filter(|(other, entry)| {
-                **other != handle
-                    && !entry.connection.quic.is_closed()
-                    && self.is_revoked(&entry.connection)
-            });
-            let others: Vec<_> = revoked.map(|(other, _)| *other).collect();
-            if others.len() >= REVOKED_CONNECTIONS_MAX {
-                self.evict(now, others);
-            }
+            self.make_room_for_revoked(now, handle);
         }
-        // The key has changed since this end dialed.
-        if self.route(address).dialing.take_if(|dialing| *dialing == handle).is_none()
-            && !was_accepted
-        {
+
+        // A route forgets the connection that it is dialing when the primary key changes. Such a connection
+        // has the old key, and gets no messages.
+        let was_dialing =
+            self.route(address).dialing.take_if(|dialing| *dialing == handle).is_some();
+        if !was_dialing && !was_accepted {
             return;
         }
+
         if self.route(address).current.is_none_or(|current| self.replaces(handle, current)) {
             self.route(address).current = Some(handle);
         }
-        for (session, bytes) in self.route(address).discard_waiting() {
+        for (session, bytes) in self.route(address).take_waiting() {
             self.send_to_replica(now, session, address, bytes);
+        }
+    }
+
+    /// Evicts another connection with a revoked key if `new` would exceed [`REVOKED_CONNECTIONS_MAX`].
+    fn make_room_for_revoked(&mut self, now: Instant, new: ConnectionHandle) {
+        let revoked = self.connections.iter().filter(|(other, Entry { connection, .. })| {
+            **other != new && !connection.quic.is_closed() && self.is_revoked(connection)
+        });
+        let others: Vec<_> = revoked.map(|(other, _)| *other).collect();
+        if others.len() >= REVOKED_CONNECTIONS_MAX {
+            self.evict(now, others);
         }
     }
 
     /// Returns whether a new connection to a peer takes the place of the current one.
     ///
-    /// Usually the peer has restarted or given up the current one. But if both peers have dialed at the same
-    /// time, they choose the same connection, and the other one ends when it has been idle.
+    /// Usually it does, because the peer has restarted or abandoned the current connection. If both peers
+    /// have dialed at the same time, a tie-breaker makes them choose the same connection, and the other one
+    /// times out.
     fn replaces(&self, new: ConnectionHandle, current: ConnectionHandle) -> bool {
         let [new, current] = [new, current].map(|handle| &self.connections[&handle].connection);
-        let has_crossed = new.quic.side() != current.quic.side()
+        let is_simultaneous = new.quic.side() != current.quic.side()
             && current.established_at.is_some_and(|at| at >= new.began_at);
-        !has_crossed || new.shared_number() > current.shared_number()
+        !is_simultaneous || new.tie_breaker() > current.tie_breaker()
     }
 
     fn on_ended(&mut self, handle: ConnectionHandle) {
@@ -628,11 +668,13 @@ impl Endpoint {
         if self.handshakes.remove(&handle) {
             self.on_failed_handshake(handle);
         }
+
         let Connection { address, number, quic, began_at, error, .. } =
             &self.connections[&handle].connection;
         self.clients.remove(number);
         let Some(route) = self.routes.get_mut(address) else { return };
 
+        // A replica reads nothing from a connection that it refuses, so those messages have not reached it.
         let refused =
             error.as_ref().and_then(Refused::from_error).filter(|_| quic.side().is_client());
         if refused.is_some() {
@@ -641,20 +683,21 @@ impl Endpoint {
             }
         }
         if let Some(Refused::Version(theirs)) = refused {
-            self.problems
-                .link_errors
-                .insert(*address, Rejection::OtherVersion(theirs).link_error());
+            let link_error = Rejection::OtherVersion(theirs).link_error();
+            self.problems.link_errors.insert(*address, link_error);
         }
 
         let was_current = route.current.take_if(|current| *current == handle).is_some();
         let was_dialing = route.dialing.take_if(|dialing| *dialing == handle).is_some();
         if was_current {
+            debug!("connection {number} with {address} has ended");
             route.round_trip = Some(quic.rtt());
         }
         if was_dialing || was_current && refused.is_some() {
+            debug!(?refused, "cannot connect to {address}");
             route.refused = refused;
             route.paused_until = Some(*began_at + REDIAL_INTERVAL);
-            route.discard_waiting();
+            route.take_waiting();
         }
     }
 
@@ -670,15 +713,16 @@ impl Endpoint {
         }
     }
 
-    /// Closes one of these connections: of the IP address with the most, the one that was idle longest.
+    /// Finds the IP address with the most `candidates`, and closes its longest idle connection.
     fn evict(&mut self, now: Instant, candidates: Vec<ConnectionHandle>) {
         let mut by_address = BTreeMap::<IpAddr, Vec<_>>::new();
         for handle in candidates {
             let Connection { address, used_at, .. } = self.connections[&handle].connection;
             by_address.entry(machine(address.ip())).or_default().push((used_at, handle));
         }
-        let most = by_address.into_values().max_by_key(Vec::len).unwrap_or_default();
-        if let Some((_, handle)) = most.into_iter().min() {
+
+        let busiest = by_address.into_values().max_by_key(Vec::len).unwrap_or_default();
+        if let Some((_, handle)) = busiest.into_iter().min() {
             self.problems.count(TransportDrop::ConnectionLimit);
             self.end(now, handle);
         }
@@ -689,17 +733,22 @@ impl Endpoint {
         self.advance(now, handle);
     }
 
-    /// Takes over a key ring that was read again. Connections with a removed root key end, and new
-    /// messages go to connections with the primary key.
-    fn follow_keys(&mut self, now: Instant) {
-        let has_changed = |(file, version): &&(KeyFile, u64)| file.version() != *version;
-        let Some((file, _)) = self.keys.file.as_ref().filter(has_changed) else { return };
+    /// Switches to the new key ring after a reload. Connections whose root key was removed are closed, and
+    /// new messages use connections with the primary key.
+    fn refresh_keys(&mut self, now: Instant) {
+        let Some((file, version)) = &self.keys.file else { return };
+        if file.version() == *version {
+            return;
+        }
+
+        debug!("the transport switches to the reloaded key ring");
         let keys = Keys::read(Some(file.clone()));
         let earlier = mem::replace(&mut self.keys, keys);
         if self.serving.is_some() {
             self.quic.set_server_config(Some(self.keys.server_config(self.congestion)));
         }
-        if !self.keys.tls.dials_like(&earlier.tls) {
+
+        if !self.keys.tls.has_same_primary(&earlier.tls) {
             for route in self.routes.values_mut() {
                 route.current = None;
                 route.dialing = None;
@@ -707,28 +756,32 @@ impl Endpoint {
                 route.refused = None;
             }
         }
-        self.end_without_key(now);
+        self.close_untrusted(now);
     }
 
     /// See [`Transport::set_revoked`](chinwag_node::transport::Transport::set_revoked).
     pub fn set_revoked(&mut self, now: Instant, keys: &BTreeSet<KeyId>) {
         self.revoked.clone_from(keys);
-        self.end_without_key(now);
+        self.close_untrusted(now);
     }
 
+    /// Returns why the replica at this address refused the last connection, if it did.
     pub fn refused(&self, by: SocketAddr) -> Option<Refused> {
         self.routes.get(&canonical(by))?.refused
     }
 
-    fn end_without_key(&mut self, now: Instant) {
-        let ending = self.connections.iter().filter(|(_, entry)| self.must_end(&entry.connection));
+    fn close_untrusted(&mut self, now: Instant) {
+        let ending =
+            self.connections.iter().filter(|(_, entry)| self.has_untrusted_key(&entry.connection));
         for handle in ending.map(|(handle, _)| *handle).collect::<Vec<_>>() {
+            let address = self.connection(handle).address;
+            debug!("closing the connection with {address}, whose key is no longer trusted");
             self.end(now, handle);
         }
     }
 
     /// Returns whether a replica no longer accepts the key of a connection.
-    fn must_end(&self, connection: &Connection) -> bool {
+    fn has_untrusted_key(&self, connection: &Connection) -> bool {
         let caller = caller(connection.remote);
         let is_untrusted = |holder| !self.keys.tls.trusts(caller, holder, &self.revoked);
         self.serving.is_some() && connection.holder.as_ref().is_some_and(is_untrusted)
@@ -747,6 +800,7 @@ impl Endpoint {
         }
     }
 
+    /// Returns the route to a replica, and creates it if necessary.
     fn route(&mut self, to: SocketAddr) -> &mut Route {
         if self.routes.len() >= ROUTES_MAX && !self.routes.contains_key(&to) {
             self.routes.retain(|_, route| route.current.or(route.dialing).is_some());
@@ -778,7 +832,7 @@ impl Endpoint {
 }
 
 impl Route {
-    fn discard_waiting(&mut self) -> Vec<(u32, Vec<u8>)> {
+    fn take_waiting(&mut self) -> Vec<(u32, Vec<u8>)> {
         self.waiting_bytes = 0;
         mem::take(&mut self.waiting)
     }
@@ -788,11 +842,12 @@ fn caller(remote: Remote) -> Caller {
     if remote == Remote::Peer { Caller::Peer } else { Caller::Client }
 }
 
-/// Returns the channel of a session on the connection with this number. Number zero is this process.
+/// Packs the numbers of a connection and a session into a channel. Connection zero stands for this process.
 pub(super) fn join_channel(connection: u32, session: u32) -> u64 {
     u64::from(connection) << 32 | u64::from(session)
 }
 
+/// Unpacks a channel into the numbers of its connection and its session.
 pub(super) fn split_channel(channel: u64) -> (u32, u32) {
     let [a, b, c, d, session @ ..] = channel.to_be_bytes();
     (u32::from_be_bytes([a, b, c, d]), u32::from_be_bytes(session))

@@ -17,23 +17,23 @@ pub const IN_PROCESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOS
 /// separately, so that clients cannot displace gossip.
 const INBOX_BYTES_MAX: usize = 64 << 20;
 
-/// A connection whose waiting messages have this size in bytes can add no further one.
+/// Once a connection has this many bytes in the inbox, its further messages are dropped.
 const SENDER_BYTES_MAX: usize = INBOX_BYTES_MAX / 2;
 
-/// A shorter message counts with this size, so that about 16,384 messages wait at most.
+/// Each message is charged at least this many bytes, which limits a queue to 16,384 messages.
 const MESSAGE_BYTES_MIN: usize = 4 << 10;
 
-/// A read overtakes fewer than this number of requests, because the search for it costs time.
+/// How many queued messages [`Inbox::pop_read`] searches for a read, which bounds the cost of the search.
 const SEARCHED_MESSAGES_MAX: usize = 256;
 
-/// The two kinds of senders, as indexes.
+/// The indexes of the two queues in `State::queues`.
 const REPLICAS: usize = 0;
 const CLIENTS: usize = 1;
 
-/// The messages for one receiver. As a [`Wake`], it ends the receiver's wait.
+/// The messages for one receiver. Waking it through [`Wake`] interrupts the receiver's wait.
 ///
-/// Replicas and clients take turns by their bytes, so that a query does not wait behind a whole backlog of
-/// gossip. The messages of each kind keep the order of their arrival, except in [`Inbox::pop_read`].
+/// Fair queuing gives replicas and clients an equal share of the bytes, so that a query does not wait behind
+/// a whole backlog of gossip. Each queue is first in, first out, except for [`Inbox::pop_read`].
 #[derive(Default)]
 pub(super) struct Inbox(Mutex<State>);
 
@@ -133,11 +133,13 @@ impl Inbox {
         true
     }
 
+    /// Takes the oldest message of the queue that has been served fewer bytes.
     pub fn pop(&self) -> Option<(Address, Vec<u8>)> {
         let queues = &mut lock(&self.0).queues;
         if queues.iter().any(|queue| queue.messages.is_empty()) {
             queues.iter_mut().for_each(|queue| queue.taken_bytes = 0);
         }
+
         let waiting = queues.iter_mut().filter(|queue| !queue.messages.is_empty());
         let queue = waiting.min_by_key(|queue| queue.taken_bytes)?;
         let (from, bytes) = queue.remove(0)?;
@@ -145,8 +147,8 @@ impl Inbox {
         Some((from, bytes))
     }
 
-    /// Takes the oldest read, whoever has the turn. It does not count towards the turn of the clients, or
-    /// their updates would starve behind gossip.
+    /// Takes the oldest read request out of turn. It is not charged to the clients' share, because their
+    /// updates would then starve behind gossip.
     pub fn pop_read(&self) -> Option<(Address, Vec<u8>)> {
         let queue = &mut lock(&self.0).queues[CLIENTS];
         let mut searched = queue.messages.iter().take(SEARCHED_MESSAGES_MAX);
@@ -154,7 +156,8 @@ impl Inbox {
         queue.remove(index)
     }
 
-    /// Calls `waker` for each further message and interruption. Returns false if there is one already.
+    /// Registers `waker` for future messages and interruptions. Returns false if a message or an interruption
+    /// is already pending, in which case the caller must not sleep.
     pub fn set_waker(&self, waker: Option<Waker>) -> bool {
         let mut state = lock(&self.0);
         state.waker = waker;

@@ -1,7 +1,7 @@
 //! QUIC (RFC 9000) for all traffic of replicas and clients, with the library `quinn-proto`.
 //!
-//! This layer only moves messages. The host in `chinwag-node` decides which records to send, and the
-//! sessions decide when to repeat a request. To both, a broken connection is a loss of messages.
+//! This layer only moves messages. The host in `chinwag-node` decides which records to send, and the sessions
+//! decide when to retry a request. Both treat a broken connection as message loss.
 //!
 //! | File | Subject |
 //! |---|---|
@@ -35,7 +35,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Why the transport has dropped a datagram, a connection or a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TransportDrop {
-    /// A datagram belongs to no connection, and does not begin one of chinwag.
+    /// A datagram neither belongs to a connection nor starts a valid handshake.
     InvalidDatagram,
     /// A new connection has no key, but this replica has keys.
     MissingKey,
@@ -53,11 +53,11 @@ pub enum TransportDrop {
     NotAllowed,
     /// A message is larger than `value_bytes_max` allows.
     TooLarge,
-    /// Too many bytes wait for the same receiver, or come from the same sender.
+    /// Too many bytes are queued for one receiver or from one sender.
     QueueFull,
-    /// The connection of a reply's client has ended, or the handshake with a replica has just failed.
+    /// The client has disconnected before its reply, or the handshake with a replica has just failed.
     NoConnection,
-    /// The system did not take a datagram: no route, no buffer, or a filter.
+    /// The kernel refused to send a datagram, because of a missing route, a full buffer or a firewall.
     NotSent,
 }
 

@@ -3,7 +3,7 @@
 use super::{
     InProcess, TransportDrop,
     driver::Driver,
-    endpoint::{Endpoint, Serving, split_channel},
+    endpoint::{Endpoint, REPLICA_SESSION, Serving, split_channel},
     inbox::IN_PROCESS,
     lock,
 };
@@ -31,9 +31,9 @@ use tracing::{info, warn};
 pub struct ReplicaOptions {
     /// The number of the replica.
     pub id: ReplicaId,
-    /// The keys of the replicas. With `None`, the replica accepts everyone who has no keys.
+    /// The replica's key ring. With `None`, the replica accepts every caller that has no keys either.
     pub keys: Option<KeyFile>,
-    /// How the replica finds the rate at which it sends.
+    /// The congestion control algorithm for the data that the replica sends.
     pub congestion_control: CongestionControl,
     /// Maximum size of a client's message, in bytes.
     pub request_bytes_max: usize,
@@ -61,8 +61,9 @@ impl ReplicaTransport {
         let serving = Some(Serving { id, request_bytes_max });
         let mut endpoint =
             Endpoint::new(Arc::clone(&socket), keys.clone(), congestion_control, serving);
+
         let in_process = InProcess::default();
-        endpoint.add_session(0, &in_process.replica);
+        endpoint.add_session(REPLICA_SESSION, &in_process.replica);
         Ok(Self { driver: Driver::start(socket, endpoint)?, in_process, keys, reload: None })
     }
 
@@ -71,7 +72,7 @@ impl ReplicaTransport {
         self.driver.socket().address()
     }
 
-    /// Returns the key that this end proves.
+    /// Returns the key with which this replica authenticates.
     pub fn key(&self) -> SenderKey {
         self.keys.as_ref().map_or(SenderKey::OPERATOR, |keys| keys.ring().sender_key())
     }
@@ -86,8 +87,8 @@ impl ReplicaTransport {
         Arc::clone(&self.in_process.replica).into()
     }
 
-    /// Reads the file of the keys again whenever `asked` is set. If that fails, logs the reason and keeps the
-    /// present keys.
+    /// Reloads the key ring whenever `asked` is set. If a reload fails, the transport logs the reason and
+    /// keeps its current keys.
     pub fn reload_when(&mut self, asked: Arc<AtomicBool>) {
         self.reload = Some(asked);
     }
@@ -132,14 +133,18 @@ impl Transport for ReplicaTransport {
     fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
         let now = Instant::now();
         match split_channel(to.channel) {
-            (0, 0) => self.driver.with(|all| all.send_to_replica(now, 0, to.socket, bytes)),
+            // Channel zero addresses a peer.
+            (0, 0) => self
+                .driver
+                .with(|endpoint| endpoint.send_to_replica(now, REPLICA_SESSION, to.socket, bytes)),
+            // Connection zero addresses a session in this process.
             (0, _) => {
                 let inbox = lock(&self.in_process.sessions).get(&to.channel).cloned();
                 if inbox.is_some_and(|inbox| !inbox.push(IN_PROCESS.into(), bytes)) {
-                    self.driver.with(|all| all.problems.count(TransportDrop::QueueFull));
+                    self.driver.with(|endpoint| endpoint.problems.count(TransportDrop::QueueFull));
                 }
             }
-            _ => self.driver.with(|all| all.send_to_client(now, to, &bytes)),
+            _ => self.driver.with(|endpoint| endpoint.send_to_client(now, to, &bytes)),
         }
         Ok(())
     }
@@ -158,7 +163,7 @@ impl Transport for ReplicaTransport {
     }
 
     fn link(&self, to: SocketAddr) -> Option<Link> {
-        self.driver.with(|endpoint| endpoint.link(0, to))
+        self.driver.with(|endpoint| endpoint.link(REPLICA_SESSION, to))
     }
 
     fn link_error(&mut self) -> Option<(SocketAddr, LinkError)> {

@@ -34,12 +34,14 @@ const CONNECTION_BYTES_MAX: usize = 128 << 20;
 pub(super) const CLIENT_BYTES_MAX: usize = 256 << 20;
 
 /// The bytes that a client's connection can use even if others have exhausted [`CLIENT_BYTES_MAX`].
-const FREE_BYTES: usize = 16 << 10;
+const GUARANTEED_BYTES: usize = 16 << 10;
 
-/// Short messages of this total size in bytes do not wait for the next flush.
-const JOINED_BYTES: usize = 4 << 10;
+/// A batch of short messages is passed to QUIC when it reaches this size, without waiting for the next flush.
+const BATCH_BYTES: usize = 4 << 10;
 
 const HEADER_BYTES: usize = 8;
+
+/// The indexes of the two ordered streams.
 const SHORT: usize = 0;
 const GOSSIP: usize = 1;
 
@@ -49,14 +51,14 @@ pub(super) type SharedMemory = Arc<AtomicUsize>;
 /// A message that has arrived, with the number of its session; or the reason why one was dropped.
 pub(super) type Arrival = Result<(u32, Vec<u8>), TransportDrop>;
 
-/// The other end has not followed the format.
+/// A protocol violation by the other end, which closes the connection.
 pub(super) struct Violation;
 
 pub(super) struct Streams {
-    /// The streams for short messages and for gossip, with the bytes that QUIC has not taken yet.
-    ordered: [(Option<StreamId>, VecDeque<Bytes>); 2],
-    /// The latest short messages, which QUIC gets in one piece because each piece costs time.
-    joined: Vec<u8>,
+    /// The streams for short messages and for gossip.
+    ordered: [OrderedStream; 2],
+    /// The latest short messages. They are passed to QUIC as one chunk, because each chunk has a fixed cost.
+    batch: Vec<u8>,
     /// The long messages that the other end has not acknowledged completely, oldest first.
     long: VecDeque<LongMessage>,
     incoming: BTreeMap<StreamId, Incoming>,
@@ -64,11 +66,19 @@ pub(super) struct Streams {
     limits: Limits,
 }
 
-/// The messages that the other end may send.
+/// The limits on the messages that the other end may send.
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
     pub message_bytes_max: usize,
     pub has_gossip: bool,
+}
+
+#[derive(Default)]
+struct OrderedStream {
+    /// `None` until the stream is opened, after the handshake.
+    id: Option<StreamId>,
+    /// The bytes that QUIC has not taken yet.
+    queue: VecDeque<Bytes>,
 }
 
 struct LongMessage {
@@ -88,7 +98,7 @@ struct Incoming {
     bytes: Vec<u8>,
 }
 
-/// The bytes that a connection holds. Dropping this value frees them.
+/// Accounts for the bytes that a connection holds. Dropping this value returns them to the shared budget.
 pub(super) struct Memory {
     used: usize,
     total: SharedMemory,
@@ -96,12 +106,11 @@ pub(super) struct Memory {
 
 impl Streams {
     pub fn new(limits: Limits, total: SharedMemory) -> Self {
-        let (ordered, long, incoming) = Default::default();
         Self {
-            ordered,
-            joined: Vec::new(),
-            long,
-            incoming,
+            ordered: Default::default(),
+            batch: Vec::new(),
+            long: VecDeque::new(),
+            incoming: BTreeMap::new(),
             memory: Memory { used: 0, total },
             limits,
         }
@@ -109,17 +118,17 @@ impl Streams {
 
     /// Opens the two ordered streams, before any other one.
     pub fn open(&mut self, quic: &mut Connection) {
-        for (stream, _) in &mut self.ordered {
-            *stream = quic.streams().open(Dir::Uni);
+        for stream in &mut self.ordered {
+            stream.id = quic.streams().open(Dir::Uni);
         }
-        if let Some(stream) = self.ordered[SHORT].0 {
+        if let Some(stream) = self.ordered[SHORT].id {
             let _ = quic.send_stream(stream).set_priority(1);
         }
     }
 
     // ---- sending ----
 
-    /// Queues a message. A long one that is on its way already is not sent again.
+    /// Queues a message. A retry of a long message is ignored while the original is still in flight.
     pub fn send(
         &mut self,
         quic: &mut Connection,
@@ -132,21 +141,25 @@ impl Streams {
         if is_long && self.long.iter().any(is_same) {
             return Ok(());
         }
+
         let length = u32::try_from(message.len()).map_err(|_| TransportDrop::TooLarge)?;
         if !self.memory.take(HEADER_BYTES + message.len()) {
             return Err(TransportDrop::QueueFull);
         }
+
         let parts = [&session.to_le_bytes(), &length.to_le_bytes(), message];
         if is_long {
             let whole = Bytes::from(parts.concat());
             self.long.push_back(LongMessage { session, rest: whole.clone(), whole, stream: None });
         } else if is_gossip(message) {
-            self.ordered[GOSSIP].1.push_back(parts.concat().into());
+            self.ordered[GOSSIP].queue.push_back(parts.concat().into());
             self.write_ordered(quic, GOSSIP);
         } else {
-            self.joined.reserve(HEADER_BYTES + message.len());
-            parts.iter().for_each(|part| self.joined.extend_from_slice(part));
-            if self.joined.len() >= JOINED_BYTES {
+            self.batch.reserve(HEADER_BYTES + message.len());
+            for part in parts {
+                self.batch.extend_from_slice(part);
+            }
+            if self.batch.len() >= BATCH_BYTES {
                 self.write_short(quic);
             }
         }
@@ -157,6 +170,7 @@ impl Streams {
     pub fn write(&mut self, quic: &mut Connection) {
         self.write_short(quic);
         self.write_ordered(quic, GOSSIP);
+
         for long in self.long.iter_mut().filter(|long| !long.rest.is_empty()) {
             long.stream = long.stream.or_else(|| quic.streams().open(Dir::Uni));
             let Some(stream) = long.stream else { return };
@@ -169,14 +183,14 @@ impl Streams {
     }
 
     fn write_short(&mut self, quic: &mut Connection) {
-        if !self.joined.is_empty() {
-            self.ordered[SHORT].1.push_back(std::mem::take(&mut self.joined).into());
+        if !self.batch.is_empty() {
+            self.ordered[SHORT].queue.push_back(std::mem::take(&mut self.batch).into());
         }
         self.write_ordered(quic, SHORT);
     }
 
     fn write_ordered(&mut self, quic: &mut Connection, lane: usize) {
-        let (Some(stream), queue) = &mut self.ordered[lane] else { return };
+        let OrderedStream { id: Some(stream), queue } = &mut self.ordered[lane] else { return };
         while let Some(first) = queue.front_mut() {
             self.memory.release(write(quic, *stream, first));
             if !first.is_empty() {
@@ -214,6 +228,7 @@ impl Streams {
         Ok(())
     }
 
+    /// Frees the long message of a stream that has ended. The ordered streams must never end.
     fn end_long(&mut self, id: StreamId) -> Result<(), Violation> {
         let index = self.long.iter().position(|long| long.stream == Some(id));
         if let Some(long) = index.and_then(|index| self.long.remove(index)) {
@@ -231,7 +246,8 @@ impl Streams {
         let Some(incoming) = self.incoming.get_mut(&id) else { return Ok(()) };
         let mut stream = quic.recv_stream(id);
         let Ok(mut chunks) = stream.read(true) else { return Ok(()) };
-        let limit = self.limits.of_stream(id);
+
+        let limit = self.limits.bytes_max_on(id);
         let mut refused = None;
         let has_ended = loop {
             match chunks.next(usize::MAX) {
@@ -245,8 +261,9 @@ impl Streams {
                 Ok(None) | Err(ReadError::Reset(_)) => break true,
             }
         };
-        // The caller transmits in any case.
+        // The result says whether to transmit, which the caller does in any case.
         let _ = chunks.finalize();
+
         if let Some(reason) = refused {
             let _ = stream.stop(VarInt::default());
             arrivals.push(Err(reason));
@@ -285,20 +302,21 @@ impl Streams {
     pub fn is_busy(&self) -> bool {
         !self.long.is_empty()
             || self.receiving_bytes() > 0
-            || self.ordered.iter().any(|(_, queue)| !queue.is_empty())
+            || self.ordered.iter().any(|stream| !stream.queue.is_empty())
     }
 }
 
 impl Limits {
     /// Returns the maximum size of a message on this stream.
-    fn of_stream(self, id: StreamId) -> usize {
+    fn bytes_max_on(self, id: StreamId) -> usize {
         let is_gossip = id.index() == GOSSIP as u64 && self.has_gossip;
         if is_ordered(id) && !is_gossip { SHORT_BYTES_MAX } else { self.message_bytes_max }
     }
 }
 
 impl Incoming {
-    /// Appends the next bytes of the stream. Errors: the reason to refuse the message that begins in them.
+    /// Appends the next bytes of the stream, and adds the completed messages to `arrivals`. Fails if a header
+    /// announces a message that exceeds `length_max` or the free memory.
     fn add(
         &mut self,
         mut bytes: &[u8],
@@ -314,11 +332,14 @@ impl Incoming {
             if self.bytes.len() < wanted {
                 return Ok(());
             }
+
             if let Some((session, _)) = self.header {
                 memory.release(self.reserved());
                 arrivals.push(Ok((session, std::mem::take(self).bytes)));
                 continue;
             }
+
+            // A header is complete. Check its length before allocating anything for the message.
             let (fields, _) = self.bytes.as_chunks();
             let [session, length] = [fields[0], fields[1]].map(u32::from_le_bytes);
             let length = length as usize;
@@ -328,24 +349,25 @@ impl Incoming {
             if length > SHORT_BYTES_MAX && !memory.take(length) {
                 return Err(TransportDrop::QueueFull);
             }
+
             self.header = Some((session, length));
             self.bytes.clear();
             self.bytes.reserve_exact(length);
         }
     }
 
-    /// Returns the memory that the message has taken. A short one takes none, so it is never refused.
+    /// Returns the bytes reserved for this message. A short one needs no reservation, so it always fits.
     fn reserved(&self) -> usize {
         self.header.map_or(0, |(_, length)| if length > SHORT_BYTES_MAX { length } else { 0 })
     }
 }
 
 impl Memory {
-    /// Counts further bytes. Returns false if they exceed the limit of the connection or of all clients.
+    /// Reserves `bytes`. Returns false if that would exceed the limit of the connection or of all clients.
     pub fn take(&mut self, bytes: usize) -> bool {
         let used = self.used + bytes;
         let is_exhausted = self.total.load(Relaxed) + bytes > CLIENT_BYTES_MAX;
-        if used > CONNECTION_BYTES_MAX || (is_exhausted && used > FREE_BYTES) {
+        if used > CONNECTION_BYTES_MAX || (is_exhausted && used > GUARANTEED_BYTES) {
             return false;
         }
 
@@ -354,7 +376,7 @@ impl Memory {
         true
     }
 
-    /// Counts bytes that only make the connection faster, unless half of the memory is in use.
+    /// Reserves `bytes` for an optimisation, but only while less than half of the shared budget is in use.
     pub fn take_if_plentiful(&mut self, bytes: usize) -> bool {
         self.total.load(Relaxed) < CLIENT_BYTES_MAX / 2 && self.take(bytes)
     }
@@ -380,7 +402,7 @@ fn is_ordered(id: StreamId) -> bool {
     id.index() <= GOSSIP as u64
 }
 
-/// Moves the first bytes into a stream, and returns their number.
+/// Moves as many bytes into a stream as flow control permits, and returns their number.
 fn write(quic: &mut Connection, stream: StreamId, bytes: &mut Bytes) -> usize {
     match quic.send_stream(stream).write_chunks(slice::from_mut(bytes)) {
         Ok(written) => written.bytes,

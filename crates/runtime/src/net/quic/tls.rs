@@ -33,7 +33,7 @@ use std::{any::Any, collections::BTreeSet, sync::Arc};
 /// The code with which a replica closes a new connection because of its key.
 const KEY_REFUSED: u32 = 0x100;
 
-/// The code with which a replica closes a new connection of another wire version. It adds its own version.
+/// The base of the close code for a caller with another wire version. The replica adds its own version to it.
 const VERSION_REFUSED: u32 = 0x200;
 
 /// The settings of TLS for one state of a key ring. A reload needs a new value.
@@ -93,13 +93,14 @@ impl Tls {
         &self.ring.primary().identity.root_name
     }
 
-    /// Returns whether connections that were dialed with the earlier settings may still get new messages.
-    pub fn dials_like(&self, earlier: &Self) -> bool {
+    /// Returns whether the primary identity is unchanged, so that connections dialed with `earlier` can stay
+    /// in use.
+    pub fn has_same_primary(&self, earlier: &Self) -> bool {
         self.ring.primary().identity == earlier.ring.primary().identity
     }
 
-    /// Decides about a caller whose handshake has finished. After an error, read nothing from the connection,
-    /// and close it with [`Rejection::close_code`].
+    /// Checks the key, the role and the wire version of a caller whose handshake has finished. After an
+    /// error, read nothing from the connection, and close it with [`Rejection::close_code`].
     pub fn admit(
         &self,
         hello: &Hello,
@@ -119,10 +120,10 @@ impl Tls {
     }
 
     /// Returns whether a replica keeps a connection after a reload or a revocation. A revoked peer stays
-    /// connected, because it would keep serving without a notice.
+    /// connected so that it can be told to stop. Otherwise it would keep serving.
     pub fn trusts(&self, caller: Caller, identity: &Identity, revoked: &BTreeSet<KeyId>) -> bool {
         let is_revoked_client = caller == Caller::Client && revoked.contains(&identity.key.id);
-        self.ring.key_of_root(&identity.root_name).is_some() && !is_revoked_client
+        self.ring.find_by_root(&identity.root_name).is_some() && !is_revoked_client
     }
 
     /// Explains why the handshake of a caller has failed, unless the reason is unrelated to keys.
@@ -131,15 +132,16 @@ impl Tls {
             None
         } else if !self.has_keys {
             Some(Rejection::UnexpectedKey)
-        } else if KeyRing::public().key_of_root(&hello.root_name).is_some() {
+        } else if KeyRing::public().find_by_root(&hello.root_name).is_some() {
             Some(Rejection::MissingKey)
         } else {
             Some(Rejection::UnknownKey)
         }
     }
 
-    /// Returns a secret for this purpose that survives a restart, so that a replica can reset its earlier
-    /// connections. No other replica may have it, or that one could be made to reset a live connection.
+    /// Derives a secret that survives a restart, so that a replica can send stateless resets for its earlier
+    /// connections. Replicas must not share it, because an attacker could then make one reset the live
+    /// connections of another.
     pub fn restart_secret(&self, id: ReplicaId, purpose: &str) -> [u8; 32] {
         let own = if self.has_keys { id.0 } else { 0 };
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.ring.primary().private_key);
@@ -148,7 +150,7 @@ impl Tls {
     }
 }
 
-/// Returns the other end of a connection, from the `peer_identity` of its finished handshake.
+/// Returns the identity of the other end, from the `peer_identity` of a finished handshake.
 pub(super) fn identity(peer_identity: Option<Box<dyn Any>>) -> Option<Identity> {
     let chain = peer_identity?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     Identity::read(chain.first()?)
@@ -288,7 +290,7 @@ struct CertificateByRoot(KeyRing);
 
 impl ResolvesServerCert for CertificateByRoot {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let named = hello.server_name().and_then(|name| self.0.key_of_root(name));
+        let named = hello.server_name().and_then(|name| self.0.find_by_root(name));
         Some(Arc::clone(&named.unwrap_or(self.0.primary()).certified))
     }
 }

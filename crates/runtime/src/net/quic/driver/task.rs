@@ -1,6 +1,6 @@
-//! Reads and writes the socket of an endpoint in a task of tokio, so that a reply needs no change of threads,
-//! and so that the requests of all ready tasks share their datagrams. If the runtime is blocked, the
-//! background thread of `driver.rs` takes over.
+//! Drives the socket of an endpoint from a tokio task, so that a reply needs no thread switch and the
+//! requests of all ready tasks share datagrams. If the runtime is blocked, the background thread of
+//! `driver.rs` takes over.
 
 use super::{Driver, Shared, lock};
 use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Instant};
@@ -12,8 +12,8 @@ use tokio::{
     task::{AbortHandle, yield_now},
 };
 
-/// The number of messages that do not wait for further ready tasks. With more, the replica would be idle
-/// while the tasks run, and the tasks while the replica works.
+/// After this many messages, a batch is sent without waiting for other ready tasks. With larger batches, the
+/// client and the replica would take turns instead of working in parallel.
 const BATCH_MESSAGES: usize = 8;
 
 /// The task of one runtime. Dropping this value ends it.
@@ -21,6 +21,7 @@ pub(super) struct Task {
     runtime: Id,
     has_output: Arc<Notify>,
     handle: AbortHandle,
+    /// The number of messages so far, modulo [`BATCH_MESSAGES`].
     messages: usize,
 }
 
@@ -31,6 +32,7 @@ impl Driver {
         let Ok(runtime) = Handle::try_current() else { return self.flush() };
         let mut tasks = lock(&self.tasks);
         tasks.retain(|task| !task.handle.is_finished());
+
         if let Some(task) = tasks.iter_mut().find(|task| task.runtime == runtime.id()) {
             task.has_output.notify_one();
             task.messages = (task.messages + 1) % BATCH_MESSAGES;
@@ -40,11 +42,12 @@ impl Driver {
         } else if let Ok(socket) = self.socket().duplicate().and_then(UdpSocket::from_std) {
             let shared = Arc::clone(&self.shared);
             let has_output = Arc::new(Notify::new());
-            let of_task = Arc::clone(&has_output);
+            let wakeup = Arc::clone(&has_output);
             let handle =
-                runtime.spawn(async move { shared.attend(&socket, &of_task).await }).abort_handle();
+                runtime.spawn(async move { shared.drive(&socket, &wakeup).await }).abort_handle();
             tasks.push(Task { runtime: runtime.id(), has_output, handle, messages: 0 });
         }
+
         self.flush()
     }
 }
@@ -56,9 +59,9 @@ impl Drop for Task {
 }
 
 impl Shared {
-    /// Runs until the socket fails or the runtime ends. `socket` is a duplicate, which only reports
-    /// datagrams.
-    async fn attend(&self, socket: &UdpSocket, has_output: &Notify) -> io::Result<()> {
+    /// Drives the endpoint until the socket fails or the runtime shuts down. `socket` is a duplicate
+    /// descriptor, used only to learn when datagrams arrive.
+    async fn drive(&self, socket: &UdpSocket, has_output: &Notify) -> io::Result<()> {
         loop {
             let mut output = pin!(has_output.notified());
             poll_fn(|cx| match socket.poll_recv_ready(cx) {
@@ -66,6 +69,7 @@ impl Shared {
                 readable => readable,
             })
             .await?;
+
             let read = socket.try_io(Interest::READABLE, || {
                 let state = &mut *lock(&self.state);
                 let has_more = !state.is_closed && state.endpoint.read_socket(Instant::now())?;
@@ -74,14 +78,17 @@ impl Shared {
             if read.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
                 return read;
             }
-            // The sessions that have got a reply can add their next requests to the acknowledgements.
+
+            // Let the sessions that received a reply run first, so that their next requests share a datagram
+            // with the acknowledgements.
             yield_now().await;
+
             let state = &mut *lock(&self.state);
             let now = Instant::now();
-            state.attended_at = Some(now);
+            state.last_polled_at = Some(now);
             state.endpoint.on_timeout(now);
             state.endpoint.flush(now);
-            self.keep_deadline(state);
+            self.reschedule_poller(state);
         }
     }
 }
