@@ -1,7 +1,8 @@
 //! `chinwag backup`, `chinwag init` and `chinwag restore`.
 
 use crate::{
-    CliError, config_with, contents, keys, progress::Bar, serve, services, status, terminal,
+    CliError, config_with, contents, error::exit, keys, progress::Bar, serve, services, status,
+    terminal,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
@@ -43,7 +44,7 @@ pub const STEPS: &str = "To restore a cluster whose majority is lost:
 The command needs the operator's key ring. The old members must stay stopped.
 To replace one replica of a cluster that still works, use `chinwag remove` and `chinwag serve --join`.";
 
-/// The risks of a restore that the command cannot see.
+/// Warns about the risks of a restore that the command cannot detect by itself.
 const RESTORE_WARNING: &str = "warning: all updates that these data lack are lost, even acknowledged ones, \
     and locks can be granted again. The old members must stay stopped: if a majority of them runs, there are \
     two clusters. Revoke the keys of lost machines with `chinwag keys revoke`";
@@ -101,13 +102,14 @@ pub struct FirstMemberArgs {
     json: bool,
 }
 
-/// Takes a backup.
+/// Backs up a running replica, and prints a summary.
 pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     if args.file.symlink_metadata().is_ok() {
         let file = args.file.display();
         return Err(CliError::usage(format!("{file}: already exists; name another file")));
     }
+
     let service = services::select_for(&config, &args.config)?.table;
     let wait = Duration::from_millis(args.timeout_ms);
     let mut client = status::data_client(service, &config, wait)?;
@@ -118,7 +120,9 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
             most_advanced(&status::with_replicas(&mut client, &statuses))?
         }
     };
+
     let (header, bytes) = save(&mut client, &config, at, &args.file, wait)?;
+
     let at = status::names(&client).get(at);
     let file = args.file.display();
     let summary = if args.json {
@@ -134,8 +138,8 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Writes the backup of a replica to a new file, or to standard output for `-`. Also returns its size in
-/// bytes.
+/// Writes the backup of a replica to a new file, or to standard output if the path is `-`. Returns the
+/// backup's header and its size in bytes.
 fn save(
     client: &mut QuicConnection,
     config: &Config,
@@ -145,6 +149,7 @@ fn save(
 ) -> Result<(BackupHeader, u64), CliError> {
     let bar = Bar::new();
     bar.begin(format!("backup of {}", status::names(client).get(at)), 0);
+
     let service = client.service();
     let mut bytes = 0;
     let mut fetch = |out: &mut dyn Write| {
@@ -154,8 +159,9 @@ fn save(
             bar.set(done, total);
         })
     };
-    let to_output = path == Path::new("-");
-    let header = if to_output {
+
+    let is_stdout = path == Path::new("-");
+    let header = if is_stdout {
         fetch(&mut io::stdout().lock())
     } else {
         BackupFile::create(path).and_then(|mut file| {
@@ -164,39 +170,44 @@ fn save(
         })
     };
     let header = header.map_err(|error| to_cli_error(&error))?;
+
     bar.clear();
     Ok((header, bytes))
 }
 
 /// Returns the ready member that holds the most updates.
 fn most_advanced(statuses: &[(KnownReplica, Option<Status>)]) -> Result<ReplicaId, CliError> {
-    let found = statuses.iter().filter(|(replica, _)| !replica.is_reader);
-    let found = found.filter_map(|(replica, status)| Some((replica.name.id, status.as_ref()?)));
-    let ready = found.filter(|(_, status)| {
+    let members = statuses.iter().filter(|(replica, _)| !replica.is_reader);
+    let reachable =
+        members.filter_map(|(replica, status)| Some((replica.name.id, status.as_ref()?)));
+    let ready = reachable.filter(|(_, status)| {
         !matches!(status.readiness(), Readiness::Recovering | Readiness::Diverged)
     });
+
     let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
     most.map(|(id, _)| id)
-        .ok_or_else(|| CliError::new(1, "no replica is reachable and ready; see `chinwag status`"))
+        .ok_or_else(|| CliError::failed("no replica is reachable and ready; see `chinwag status`"))
 }
 
 fn to_cli_error(error: &BackupError) -> CliError {
     let code = match error {
-        BackupError::Silent(_) | BackupError::BrokenOff(_) | BackupError::State(_) => 1,
-        _ => 2,
+        BackupError::Silent(_) | BackupError::BrokenOff(_) | BackupError::State(_) => exit::FAILED,
+        _ => exit::USAGE,
     };
     CliError::new(code, error)
 }
 
-/// Makes the data directories of a new cluster.
+/// Creates the data directories of a new cluster.
 pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
     let failed = |error| serve::to_cli_error(&args.config[0], error);
     let configs = args.configs()?;
     let service = services::select_for(&configs[0], &args.config[0])?.table;
+
     let replicas = creation::empty_replicas(&configs).map_err(failed)?;
     if configs.iter().any(creation::is_first) {
         creation::check_stopped(&configs[0]).map_err(failed)?;
     }
+
     let members = creation::create(service, &configs).map_err(failed)?;
     for replica in replicas {
         let directory = replica.data_dir.display().to_string();
@@ -212,8 +223,10 @@ pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Makes the data directory of the only member of a new timeline, and those of replicas that join it. If
-/// anything is wrong with one of them, none is made.
+/// Restores a backup as the only member of a new timeline, using the first configuration file. The replicas
+/// of any further files join that member when they start.
+///
+/// All directories are checked before any of them is written.
 pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(), CliError> {
     let failed = |error| serve::to_cli_error(&args.config[0], error);
     let configs = args.configs()?;
@@ -222,25 +235,29 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
     let replicas = creation::empty_replicas(&configs).map_err(failed)?;
     let (replica, others) = replicas.split_first().expect("one file is required");
     let service = services::select_for(config, &args.config[0])?.table;
+
     let bar = Bar::new();
-    let backup = read(service, backup, &bar)?;
+    let backup = load_backup(service, backup, &bar)?;
     backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
     let saved = backup.replica(service).map_err(|error| to_cli_error(&error))?;
+
     let running = creation::check_stopped(config).map_err(failed)?;
     let losses = known_losses(&saved, &running);
     drop(saved);
 
-    // The file of a member that has joined has no number.
+    // A member that joined later has no index into `replicas` in its file, so it becomes replica 0.
     let id =
         ReplicaId(if usize::from(replica.id) < config.replicas.len() { replica.id } else { 0 });
     let address = replica.address(config).expect("a checked configuration has it");
-    let secret = files::new_secret().map_err(|error| CliError::new(1, error))?;
+    let secret = files::new_secret().map_err(CliError::failed)?;
     let mut first = FirstMember { address, settings: replica.shared_settings(), secret };
     first.settings.revoked.extend(keys::revoked_in(config).iter().map(|key| key.id));
+
     bar.begin("restoring", backup.bytes());
     files::restore(service, &backup, &config.identity(service, id), &replica.data_dir, &first)
         .map_err(|error| to_cli_error(&error))?;
     bar.clear();
+
     for other in others {
         let invitation = Invitation { members: vec![address.into()] };
         invitation.store(&other.data_dir).map_err(CliError::usage)?;
@@ -250,6 +267,7 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
         eprintln!("warning: {loss}");
     }
     eprintln!("{RESTORE_WARNING}");
+
     let header = backup.header;
     let directory = replica.data_dir.display().to_string();
     if args.json {
@@ -259,6 +277,7 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
         );
         return Ok(());
     }
+
     println!(
         "{directory}: the only member of cluster {:?}, with {:?}",
         config.cluster, header.holds
@@ -270,7 +289,7 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
     Ok(())
 }
 
-/// Describes the losses that the restored data and the running readers show.
+/// Returns a warning for each loss that is evident from the restored data or from the running readers.
 fn known_losses(saved: &Replica, running: &[(String, Description)]) -> Vec<String> {
     let mut losses = Vec::new();
     for (address, reader) in running {
@@ -294,13 +313,14 @@ fn known_losses(saved: &Replica, running: &[(String, Description)]) -> Vec<Strin
 }
 
 impl FirstMemberArgs {
-    /// Reads the files, and applies the options to each.
+    /// Reads the configuration files, and overrides their settings with the command-line options.
     fn configs(&self) -> Result<Vec<Config>, CliError> {
         let mut configs = Vec::new();
         for path in &self.config {
             let mut config = config_with(path, self.keys.as_ref())?;
             if self.id.is_some() || self.data_dir.is_some() {
-                // With a default among several places, each machine would create a cluster.
+                // Default to replica 0 only if it is the only one. Otherwise, every machine would consider
+                // itself the first replica and create a cluster of its own.
                 let id = if config.replicas.len() == 1 { 0 } else { ReplicaId::READER.0 };
                 let replica = config.replica.get_or_insert(ReplicaConfig::new(id, PathBuf::new()));
                 replica.id = self.id.unwrap_or(replica.id);
@@ -313,8 +333,8 @@ impl FirstMemberArgs {
     }
 }
 
-/// A backup from a file, or made of a copy of a data directory.
-fn read(service: &'static ServiceTable, path: &Path, bar: &Bar) -> Result<Backup, CliError> {
+/// Reads a backup file, or builds a backup from a data directory.
+fn load_backup(service: &'static ServiceTable, path: &Path, bar: &Bar) -> Result<Backup, CliError> {
     let backup = if path.is_dir() {
         bar.begin_without_end("verifying the files");
         files::backup_of_directory(service, path, &bar.progress())
@@ -331,25 +351,28 @@ fn read_file(path: &Path, bar: &Bar) -> Result<Backup, BackupError> {
     backup
 }
 
-/// Checks a backup and prints its content.
+/// Verifies a backup file and prints a summary, or its whole content if `all` is set.
 pub fn inspect(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
     let bar = Bar::new();
     let backup = read_file(path, &bar).map_err(|error| match error {
-        BackupError::Damaged(..) => CliError::new(1, error),
+        BackupError::Damaged(..) => CliError::failed(error),
         error => CliError::usage(error),
     })?;
+
     let service = services::select(&backup.header.service)
         .map_err(|problem| CliError::usage(format!("{}: service: {problem}", path.display())))?
         .table;
+
     let header = &backup.header;
     contents::print(json, "backup", &json!(header), || {
-        let of = ReplicaId(header.replica);
+        let source = ReplicaId(header.replica);
         let cluster = &header.cluster;
         format!(
-            "backup of {of:?} of cluster {cluster:?}, service {}, made {}",
+            "backup of {source:?} of cluster {cluster:?}, service {}, made {}",
             header.service, header.made
         )
     });
-    let replica = backup.replica(service).map_err(|error| CliError::new(1, error))?;
+
+    let replica = backup.replica(service).map_err(CliError::failed)?;
     contents::verify_and_print(replica, &bar, backup.bytes(), json, all)
 }

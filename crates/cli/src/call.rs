@@ -1,7 +1,9 @@
-//! `chinwag update` and `chinwag query`.
+//! `chinwag update`, `chinwag query` and `chinwag watch`. The module `syntax` parses their requests.
 
 use crate::{
-    CliError, config_with, lock,
+    CliError, config_with,
+    error::exit,
+    lock,
     output::{self, program_name},
     services::{self, ErasedSyntax, IfOffered, ServiceArgs},
     stop_flag,
@@ -34,10 +36,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How much of standard input is read. No update may be that long, so the rest makes no difference.
+/// Maximum number of bytes to read from standard input. A request of this size is rejected anyway.
 const INPUT_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64;
 
-/// How often to look whether another process has released a session file.
+/// How often to check whether another process has released a session file.
 const SESSION_POLL: Duration = Duration::from_millis(5);
 
 /// How long to look for a replica that the configuration does not list.
@@ -158,35 +160,49 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
     let UpdateArgs { call: args, store: IfOffered(options) } = options;
     let config = config_with(&args.config, args.keys.as_ref())?;
     let service = services::select_for(&config, &args.config)?;
+
     let words = with_input(&args.words, io::stdin())?;
     let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let mut op = service.parse_update(&words).map_err(CliError::usage)?;
-    if let Some(ttl) = options.ttl {
-        only_for_store(service.table, "--ttl")?;
-        op = ErasedOp::new::<Store>(with_ttl(op.get::<Store>(), ttl).map_err(CliError::usage)?);
-    }
-    if let Some(version) = options.if_version {
-        only_for_store(service.table, "--if-version")?;
-        op = ErasedOp::new::<Store>(
-            if_version(op.get::<Store>(), version).map_err(CliError::usage)?,
-        );
-    }
-    if let Some(context) = options.context.clone() {
-        only_for_store(service.table, "--context")?;
-        op = ErasedOp::new::<Store>(op.into_typed::<Store>().with_context(context));
-    }
+    let op = service.parse_update(&words).map_err(CliError::usage)?;
+    let mut op = with_store_options(service.table, op, options)?;
+
     let guards = if service.table.is::<Store>() { lock::inherited_guards()? } else { Vec::new() };
     for guard in &guards {
         op = ErasedOp::new::<Store>(op.into_typed::<Store>().only_if(guard.clone()));
     }
-    let (mut client, session) = session(service.table, args, &config)?;
+
+    let (mut client, session) = connect(service.table, args, &config)?;
     if args.catch_up {
         let order = Some(ErasedService::order(&op));
         client.catch_up_with(order, Scope::Cluster).map_err(|error| to_cli_error(&error))?;
     }
+
     let result = send_update(service, &mut client, op, args.json)
         .map_err(|error| lock::explain(&error, &guards));
     save_session(&mut client, session).and(result)
+}
+
+/// Applies `--ttl`, `--if-version` and `--context` to an update. Only the store accepts them.
+fn with_store_options(
+    service: &ServiceTable,
+    mut op: ErasedOp,
+    options: &StoreUpdateArgs,
+) -> Result<ErasedOp, CliError> {
+    if let Some(ttl) = options.ttl {
+        only_for_store(service, "--ttl")?;
+        let expiring = with_ttl(op.get::<Store>(), ttl).map_err(CliError::usage)?;
+        op = ErasedOp::new::<Store>(expiring);
+    }
+    if let Some(version) = options.if_version {
+        only_for_store(service, "--if-version")?;
+        let conditional = if_version(op.get::<Store>(), version).map_err(CliError::usage)?;
+        op = ErasedOp::new::<Store>(conditional);
+    }
+    if let Some(context) = options.context.clone() {
+        only_for_store(service, "--context")?;
+        op = ErasedOp::new::<Store>(op.into_typed::<Store>().with_context(context));
+    }
+    Ok(op)
 }
 
 /// Sends a query, and prints its answer.
@@ -212,21 +228,26 @@ pub fn queries_help() -> String {
     requests_help("Queries", "query ", "update ", "query")
 }
 
-/// Leaves out the lines that concern only the other kind of request. `part` names its type in the schema.
+/// Returns the help on one kind of request, with a section for each service.
+///
+/// `own` is the command for this kind, and usage lines that concern only the command `other` are left out.
+/// `part` is the name of the request's type in the schema.
 fn requests_help(heading: &str, own: &str, other: &str, part: &str) -> String {
-    let of_service = |service: &ErasedSyntax| {
+    let section = |service: &ErasedSyntax| {
         let lines = service.usage.lines();
         let lines = lines.filter(|line| !line.starts_with(other) || line.contains(own));
         let mut lines: Vec<_> = lines.map(str::to_owned).collect();
-        // Every command builds this text, and only the help should run the code of the samples.
+
+        // Every command builds this text, so run the service's sample code only if the help is requested.
         let is_shown =
             std::env::args_os().any(|word| word == "--help" || word == "-h" || word == "help");
         if service.usage == JSON_USAGE && is_shown {
             lines.extend(json_forms(service.table, part));
         }
+
         format!("{heading} of the service {}:\n  {}", service.table.name(), lines.join("\n  "))
     };
-    services::all().iter().map(of_service).collect::<Vec<_>>().join("\n\n")
+    services::all().iter().map(section).collect::<Vec<_>>().join("\n\n")
 }
 
 /// Returns the structure of the operations or the queries of a service, and its samples.
@@ -248,18 +269,22 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
     let QueryArgs { call: args, fence: IfOffered(fence), store: IfOffered(options) } = options;
     let config = config_with(&args.config, args.keys.as_ref())?;
     let service = services::select_for(&config, &args.config)?;
+
     let mut words = with_input(&args.words, io::stdin())?;
     let limit = options.limit.map(|limit| limit.to_string());
     let page = [("--prefix", &options.prefix), ("--after", &options.after), ("--limit", &limit)];
     for (name, value) in page {
-        words.extend(value.iter().flat_map(|value| [name.to_owned(), value.clone()]));
+        if let Some(value) = value {
+            words.extend([name.to_owned(), value.clone()]);
+        }
     }
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     let query = service.parse_query(&words).map_err(CliError::usage)?;
     if options.raw {
         only_for_store(service.table, "--raw")?;
     }
-    let (mut client, session) = session(service.table, args, &config)?;
+
+    let (mut client, session) = connect(service.table, args, &config)?;
     if fence.fresh {
         // The selected replica may be a reader, so any replica can take the fence.
         client.set_route(Route::Fastest);
@@ -268,9 +293,10 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
     } else if args.catch_up {
         client.catch_up().map_err(|error| to_cli_error(&error))?;
     } else if args.session.is_none() && args.token.is_none() && args.at.is_none() {
-        // Otherwise, the first answer of a watch could miss an update directly before it.
+        // A new session catches up, so that its first answer does not miss an update made just before.
         client.catch_up_with(None, Scope::Site).map_err(|error| to_cli_error(&error))?;
     }
+
     let result = match since {
         Some(_) if options.raw => Err(CliError::usage("--raw is only for `query get KEY`")),
         None if options.raw => print_raw(&mut client, query),
@@ -296,47 +322,49 @@ fn print_raw(client: &mut QuicConnection, query: ErasedQuery) -> Result<(), CliE
     let StoreQuery::Get(key) = query.get::<Store>().clone() else {
         return Err(CliError::usage("--raw is only for `query get KEY`"));
     };
+
     let answer = client.query(query).map_err(|error| to_cli_error(&error))?;
     let bytes = match answer.get::<Store>() {
         StoreAnswer::Value(Some(StoreValue::Text(text))) => text.as_bytes(),
         StoreAnswer::Value(Some(StoreValue::Bytes(bytes))) => bytes,
-        _ => return Err(CliError::new(1, format!("key {key:?} has no text and no bytes"))),
+        _ => return Err(CliError::failed(format!("key {key:?} has no text and no bytes"))),
     };
     output::bytes(&mut io::stdout(), bytes);
     Ok(())
 }
 
 fn save_session(client: &mut QuicConnection, session: Option<SessionFile>) -> Result<(), CliError> {
-    // A false token of `--token` must not enter the file.
+    // Check the tokens first, because an invalid `--token` must not end up in the session file.
     if let Some(session) = session
         && client.check_tokens().is_ok()
     {
         let saved = session.save(&client.token());
         saved.map_err(|error| {
-            CliError::new(
-                1,
-                format!("the request succeeded, but the session was not saved: {error}"),
-            )
+            CliError::failed(format!(
+                "the request succeeded, but the session was not saved: {error}"
+            ))
         })?;
     }
     Ok(())
 }
 
-/// The words, with the text of `input` in the place of a `-`.
+/// Returns the words with `-` replaced by the text of `input`, provided that exactly one word is `-`.
 fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, CliError> {
     let mut words = words.to_vec();
-    let mut places = words.iter_mut().filter(|word| *word == "-");
-    let (Some(place), None) = (places.next(), places.next()) else { return Ok(words) };
-    place.clear();
-    let read = input.take(INPUT_BYTES_MAX).read_to_string(place);
+    let mut dashes = words.iter_mut().filter(|word| *word == "-");
+    let (Some(dash), None) = (dashes.next(), dashes.next()) else { return Ok(words) };
+
+    dash.clear();
+    let read = input.take(INPUT_BYTES_MAX).read_to_string(dash);
     read.map_err(|error| CliError::usage(format!("-: cannot read standard input: {error}")))?;
     // The final newline comes from the shell and is not part of the value.
-    if place.ends_with('\n') {
-        place.pop();
+    if dash.ends_with('\n') {
+        dash.pop();
     }
     Ok(words)
 }
 
+/// Sends an update, and prints its timestamp, its outcome and any warning from the service.
 fn send_update(
     service: &ErasedSyntax,
     client: &mut QuicConnection,
@@ -344,12 +372,15 @@ fn send_update(
     as_json: bool,
 ) -> Result<(), ClientError> {
     let Acknowledged { id, ts, outcome } = client.update(op.clone())?;
-    // The update is recorded, so an error of this query does not matter. The token must still cover it.
+
+    // The update is already recorded, so a failure of the follow-up query is ignored. In that case, we print
+    // the token from before the query, which covers the update.
     let token = client.token();
     let answer = (service.follow_up_query)(&op).and_then(|query| client.query(query).ok());
     let remark = answer.as_ref().and_then(|answer| (service.warning)(&op, answer));
     let position = (ErasedService::order(&op) != Order::Causal).then(|| ts.ordered());
     let outcome = outcome.filter(|decided| *decided != op);
+
     match (as_json, position) {
         (true, _) => {
             let token = if answer.is_some() { client.token() } else { token };
@@ -362,6 +393,7 @@ fn send_update(
         (false, Some(position)) => println!("recorded at {ts:?}, position {position}"),
         (false, None) => println!("recorded at {ts:?}"),
     }
+
     if let Some(outcome) = outcome
         && !as_json
     {
@@ -375,6 +407,7 @@ fn send_update(
     Ok(())
 }
 
+/// Sends a query, and prints every page of its answer.
 fn print_answer(
     service: &ErasedSyntax,
     client: &mut QuicConnection,
@@ -391,10 +424,12 @@ fn print_answer(
             let answer = serde_json::to_value(&answer)
                 .map(|value| value.to_string())
                 .or_else(|_| serde_json::to_string(&answer))
-                .map_err(|error| CliError::new(1, format!("--json: {error}")))?;
-            let context =
-                service.table.is::<Store>().then(|| format!(r#","context":"{}""#, Context::of(ts)));
-            let context = context.unwrap_or_default();
+                .map_err(|error| CliError::failed(format!("--json: {error}")))?;
+            let context = if service.table.is::<Store>() {
+                format!(r#","context":"{}""#, Context::of(ts))
+            } else {
+                String::new()
+            };
             println!(r#"{{"answer":{answer}{context},"token":{}}}"#, json!(client.token()));
         } else if !(service.is_empty)(&answer) {
             println!("{}", (service.render)(&answer));
@@ -402,6 +437,7 @@ fn print_answer(
             // Print this to standard error, because a line of output would look like a value.
             eprintln!("{}: no value found", program_name());
         }
+
         next = (service.next_page)(&query, &answer);
         is_first = false;
     }
@@ -418,40 +454,44 @@ fn print_changes(
 ) -> Result<(), CliError> {
     let stop = stop_flag()?;
     client.subscribe(query, since).map_err(CliError::usage)?;
+
     let is_prefix =
         service.table.is::<Store>() && matches!(query.get::<Store>(), StoreQuery::Changes(_));
-    let (mut has_begun, mut is_lost) = (false, false);
+    let (mut has_begun, mut is_interrupted) = (false, false);
     while !stop.load(Ordering::Relaxed) {
-        let news = match client.next_notification(STOP_POLL) {
-            Ok(Some(news)) => news,
+        let notification = match client.next_notification(STOP_POLL) {
+            Ok(Some(notification)) => notification,
             Ok(None) => continue,
             Err(error) if !has_begun || ends_watch(&error) => return Err(to_cli_error(&error)),
             Err(error) => {
                 let begins_again = matches!(error, ClientError::SessionLost { .. });
-                if !std::mem::replace(&mut is_lost, true) || begins_again {
+                if !is_interrupted || begins_again {
                     eprintln!(
                         "{}: the watch is interrupted, and keeps trying: {error}",
                         program_name()
                     );
                 }
+                is_interrupted = true;
                 continue;
             }
         };
+
         has_begun = true;
-        if std::mem::take(&mut is_lost) {
+        if std::mem::take(&mut is_interrupted) {
             eprintln!("{}: the watch continues", program_name());
         }
-        let is_contact =
-            matches!(news.kind, NotificationKind::Isolated | NotificationKind::Connected);
-        if as_json && !(is_prefix && is_contact) {
+
+        let is_connectivity =
+            matches!(notification.kind, NotificationKind::Isolated | NotificationKind::Connected);
+        if as_json && !(is_prefix && is_connectivity) {
             let line = if is_prefix {
-                serde_json::to_string(&PrefixEvent::of(&news))
+                serde_json::to_string(&PrefixEvent::of(&notification))
             } else {
-                serde_json::to_string(&news)
+                serde_json::to_string(&notification)
             };
-            println!("{}", line.map_err(|error| CliError::new(1, format!("--json: {error}")))?);
-        } else if let Some(answer) = &news.answer {
-            if news.kind == NotificationKind::TooOld {
+            println!("{}", line.map_err(|error| CliError::failed(format!("--json: {error}")))?);
+        } else if let Some(answer) = &notification.answer {
+            if notification.kind == NotificationKind::TooOld {
                 eprintln!(
                     "{}: some changes are skipped; this is the current answer",
                     program_name()
@@ -460,19 +500,19 @@ fn print_changes(
             if !(is_prefix && (service.is_empty)(answer)) {
                 println!("{}", (service.render)(answer));
             }
-        } else if news.kind == NotificationKind::Isolated {
+        } else if notification.kind == NotificationKind::Isolated {
             eprintln!(
                 "{}: the replica has no contact with a majority, so changes can arrive late",
                 program_name()
             );
-        } else if news.kind == NotificationKind::Connected {
+        } else if notification.kind == NotificationKind::Connected {
             eprintln!("{}: the replica has contact with a majority again", program_name());
         }
     }
     Ok(())
 }
 
-/// Returns whether the error of a subscription stays even if all replicas are reachable.
+/// Returns whether the error of a subscription is permanent, so that retrying cannot help.
 fn ends_watch(error: &ClientError) -> bool {
     !matches!(
         error,
@@ -487,20 +527,23 @@ fn ends_watch(error: &ClientError) -> bool {
 /// Adds the exit code to the error of a request.
 pub fn to_cli_error(error: &ClientError) -> CliError {
     let code = match error {
-        _ if !error.had_no_effect() => 3,
+        _ if !error.had_no_effect() => exit::OUTCOME_UNKNOWN,
         ClientError::TooLarge(_)
         | ClientError::UnencodableRequest(_)
         | ClientError::Invalid(_)
-        | ClientError::Refused(Refusal::Invalid) => 2,
+        | ClientError::Refused(Refusal::Invalid) => exit::USAGE,
         ClientError::DependencyUnavailable(_)
         | ClientError::SessionLost { .. }
-        | ClientError::Refused(Refusal::Restored | Refusal::UnknownSession) => 6,
-        _ => 1,
+        | ClientError::Refused(Refusal::Restored | Refusal::UnknownSession) => {
+            exit::SESSION_UNAVAILABLE
+        }
+        _ => exit::FAILED,
     };
     CliError::new(code, error)
 }
 
-fn session(
+/// Connects a client that continues the sessions of `--session` and `--token`, and obeys `--replica`.
+fn connect(
     service: &'static ServiceTable,
     args: &CallArgs,
     config: &Config,
@@ -509,22 +552,25 @@ fn session(
     let (seen, file) = match &args.session {
         None => (None, None),
         Some(path) => {
-            let patience = timeout.unwrap_or(REQUEST_TIMEOUT);
-            let (file, seen) = open_session(path, config.codec(service), patience)?;
+            let lock_timeout = timeout.unwrap_or(REQUEST_TIMEOUT);
+            let (file, seen) = open_session(path, config.codec(service), lock_timeout)?;
             (Some(seen), Some(file))
         }
     };
+
     let mut client = QuicConnection::builder(service, config).connect().map_err(CliError::usage)?;
     if let Some(timeout) = timeout {
         client.set_timeout(timeout);
     }
+
     if let Some(seen) = &seen {
         client.merge_token(seen).map_err(|error| CliError::usage(format!("--session: {error}")))?;
     }
     if let Some(token) = &args.token {
-        let joined = token.parse().and_then(|token: SessionToken| client.merge_token(&token));
-        joined.map_err(|error| CliError::usage(format!("--token: {error}")))?;
+        let merged = token.parse().and_then(|token: SessionToken| client.merge_token(&token));
+        merged.map_err(|error| CliError::usage(format!("--token: {error}")))?;
     }
+
     if let Some(at) = args.at {
         if at >= config.replica_count() {
             crate::status::find_replica(&mut client, at, timeout.unwrap_or(FIND_TIMEOUT))?;
@@ -538,16 +584,17 @@ fn session(
 fn open_session(
     path: &Path,
     codec: Codec,
-    patience: Duration,
+    lock_timeout: Duration,
 ) -> Result<(SessionFile, SessionToken), CliError> {
     let start = Instant::now();
     loop {
         match SessionFile::open(path, codec) {
-            Err(SessionFileError::InUse) if start.elapsed() < patience => {
+            Err(SessionFileError::InUse) if start.elapsed() < lock_timeout => {
                 thread::sleep(SESSION_POLL)
             }
             Err(error) => {
-                let code = if matches!(error, SessionFileError::InUse) { 1 } else { 2 };
+                let is_in_use = matches!(error, SessionFileError::InUse);
+                let code = if is_in_use { exit::FAILED } else { exit::USAGE };
                 return Err(CliError::new(code, format!("{}: {error}", path.display())));
             }
             Ok(opened) => return Ok(opened),

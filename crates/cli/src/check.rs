@@ -1,6 +1,7 @@
-//! The command `check` of a service's program. `chinwag::testing` has the search, and this module its report.
+//! The command `check` of a service's program. `chinwag::testing` runs the search, and this module reports
+//! the result.
 
-use crate::{CliError, output, services};
+use crate::{CliError, error::exit, output, services};
 use chinwag_proto::{Samples, Service};
 use chinwag_reflect::erased::ErasedService;
 use chinwag_search::{
@@ -29,6 +30,9 @@ pub const EXIT_CODES: &str = "Exit codes:
   3  cut off: the timeout has expired, or a model is too large
   4  internal error, or the output could not be written";
 
+const EXIT_MISTAKE: u8 = 1;
+const EXIT_CUT_OFF: u8 = 3;
+
 /// The name and the version of the format of `--json`.
 const JSON_FORMAT: &str = "chinwag-check/1";
 
@@ -38,7 +42,7 @@ const BOLD_RED: &str = "1;31";
 const YELLOW: &str = "33";
 const DIM: &str = "2";
 
-/// The place and the message of the first panic.
+/// The location and the message of the first panic.
 static PANIC: OnceLock<String> = OnceLock::new();
 
 /// Options of `check`.
@@ -84,6 +88,7 @@ pub fn check(args: &CheckArgs) -> Result<ExitCode, CliError> {
         ));
     };
     let printer = Printer::new(args)?;
+
     // The search catches the panics of the service, and repeats them to shorten the counterexample.
     panic::set_hook(Box::new(|info| {
         PANIC.get_or_init(|| info.to_string().replace('\n', " "));
@@ -91,19 +96,23 @@ pub fn check(args: &CheckArgs) -> Result<ExitCode, CliError> {
     let searched = panic::catch_unwind(AssertUnwindSafe(|| {
         service.table.scope(|| search_and_print(args, &printer))
     }));
-    let code = searched.map_err(|_| CliError::new(4, format!("internal: {}", first_panic())))??;
+    let code = searched
+        .map_err(|_| CliError::new(exit::INTERNAL, format!("internal: {}", first_panic())))??;
+
     // Other commands exit with 1 if their output is lost, but here that code means a mistake.
-    output::check().map_err(|error| CliError::new(if code == 0 { 4 } else { code }, error))?;
+    let lost_output_code = if code == exit::SUCCESS { exit::INTERNAL } else { code };
+    output::check().map_err(|error| CliError::new(lost_output_code, error))?;
     Ok(ExitCode::from(code))
 }
 
-/// Returns the exit code.
+/// Runs the search, prints its progress and its verdict, and returns the exit code.
 fn search_and_print(args: &CheckArgs, printer: &Printer) -> Result<u8, CliError> {
     let samples = chosen_samples(args)?;
     let began = Instant::now();
     let service = ErasedService::name();
     let searches = Mutex::new(Vec::new());
     let searches = || searches.lock().unwrap_or_else(PoisonError::into_inner);
+
     let mut print = |searched: &Searched, took: Duration| {
         if searches().is_empty() {
             printer.row(["search", "updates", "histories", "values", "stored", "time"]);
@@ -117,6 +126,7 @@ fn search_and_print(args: &CheckArgs, printer: &Printer) -> Result<u8, CliError>
             "stored_values": stored_values,
         }));
     };
+
     let conclude = |result: Result<Coverage, Failure>| {
         if !searches().is_empty() {
             printer.line("");
@@ -128,8 +138,10 @@ fn search_and_print(args: &CheckArgs, printer: &Printer) -> Result<u8, CliError>
         }));
         Ok(code)
     };
-    let on_hang =
-        |found: Counterexample| process::exit(conclude(Err(found.into())).unwrap_or(1).into());
+    let on_hang = |found: Counterexample| {
+        process::exit(conclude(Err(found.into())).unwrap_or(EXIT_MISTAKE).into())
+    };
+
     let deadline = args.timeout.and_then(|timeout| began.checked_add(timeout));
     let options = Options { deadline, on_searched: Some(&mut print), on_hang: Some(&on_hang) };
     conclude(search::check(samples, options))
@@ -145,17 +157,19 @@ fn chosen_samples(args: &CheckArgs) -> Result<Samples<ErasedService>, CliError> 
     if args.models.is_empty() {
         return Ok(samples);
     }
+
     let names: Vec<_> = samples.models.iter().map(|model| model.name.clone()).collect();
     if let Some(unknown) = args.models.iter().find(|name| !names.contains(name)) {
         return Err(CliError::usage(format!(
             "--model {unknown}: the samples have only the models {names:?}"
         )));
     }
+
     samples.models.retain(|model| args.models.contains(&model.name));
     Ok(search::only_models(samples))
 }
 
-/// Prints the report for people, and writes that of `--json`.
+/// Prints the human-readable report, and writes the JSON report if `--json` is given.
 struct Printer {
     json_file: Option<File>,
     is_verbose: bool,
@@ -172,12 +186,14 @@ impl Printer {
             if uses_stderr { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
         let no_color =
             args.no_color || env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        // The file is created before the search, which can take minutes.
+
+        // Create the file now, so that a wrong path is reported before a search that can take minutes.
         let json_file = args.json.as_ref().filter(|_| !uses_stderr).map(|path| {
             File::create(path)
                 .map_err(|error| CliError::usage(format!("--json {}: {error}", path.display())))
         });
         let json_file = json_file.transpose()?;
+
         Ok(Self {
             json_file,
             is_verbose: args.verbose,
@@ -202,7 +218,7 @@ impl Printer {
                 let passed = self.coloured(GREEN, "PASSED");
                 let took = duration_text(took);
                 self.line(&format!("{passed} in {took}: {service} has no mistake in these runs."));
-                Ok((0, json!({ "notes": notes, "untried": untried })))
+                Ok((exit::SUCCESS, json!({ "notes": notes, "untried": untried })))
             }
             Err(Failure::Mistake(found)) => {
                 let text = if self.is_verbose { format!("{found:#}") } else { found.to_string() };
@@ -210,21 +226,22 @@ impl Printer {
                 if found.mistake == Mistake::Panic {
                     self.line(&self.coloured(DIM, &format!("({})", first_panic())));
                 }
+
                 let Counterexample { mistake, updates, observations, steps, remedy } = found;
                 let details = json!({
                     "mistake": mistake.title(), "updates": updates, "observations": observations,
                     "steps": steps, "remedy": remedy,
                 });
-                Ok((1, details))
+                Ok((EXIT_MISTAKE, details))
             }
             Err(ref failure @ Failure::Untried { ref variants, .. }) => {
                 let text = search::wrapped(&failure.to_string());
                 self.line(&format!("{} {text}", self.coloured(YELLOW, "INCOMPLETE:")));
-                Ok((2, json!({ "untried_variants": variants })))
+                Ok((exit::USAGE, json!({ "untried_variants": variants })))
             }
             Err(Failure::CutOff(reason)) => {
                 self.line(&format!("{} {reason}", self.coloured(YELLOW, "CUT OFF:")));
-                Ok((3, json!({ "cut_off": reason })))
+                Ok((EXIT_CUT_OFF, json!({ "cut_off": reason })))
             }
             Err(Failure::Description(problem)) => Err(CliError::usage(problem)),
         }

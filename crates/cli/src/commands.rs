@@ -103,7 +103,7 @@ commands! {
     Man(generate::ManArgs) => generate::man;
 }
 
-/// The headings in the help, each after the name of the first command below it.
+/// The groups of commands in the help: the name of each group's first command, and its heading.
 const HEADINGS: [(&str, &str); 5] = [
     ("cluster", "Run"),
     ("update", "Read and write"),
@@ -130,12 +130,13 @@ pub fn command_line() -> clap::Command {
         "bench" => with_own_commands("bench", &own),
         _ => own,
     });
+
     let help = help_template(&command);
     output::with_program_name(command.help_template(help))
 }
 
-/// Returns a group of commands without those of other programs. A hidden command would still have a help
-/// page and completions.
+/// Returns a copy of `group` without the commands that this program does not offer. Hiding them is not
+/// enough, because a hidden command still has a help page and completions.
 fn with_own_commands(name: &'static str, group: &clap::Command) -> clap::Command {
     let is_own = |name| services::has_store() || !STORE_COMMANDS.contains(&name);
     clap::Command::new(name)
@@ -145,10 +146,11 @@ fn with_own_commands(name: &'static str, group: &clap::Command) -> clap::Command
         .arg_required_else_help(true)
 }
 
-/// Returns the layout of the help with the commands in groups, which clap cannot make.
+/// Returns a help template that lists the commands under [`HEADINGS`], because clap cannot group them.
 fn help_template(program: &clap::Command) -> String {
     let header = program.get_styles().get_header();
     let literal = program.get_styles().get_literal();
+
     let mut text = String::from("{about}\n\n{usage-heading} {usage}\n");
     for command in program.get_subcommands().filter(|command| !command.is_hide_set()) {
         let name = command.get_name();

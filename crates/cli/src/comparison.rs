@@ -25,9 +25,10 @@ pub fn compare(
         if requests.is_empty() {
             return comparison.verdicts();
         }
-        // The wait for a silent replica must not cost the others their captures.
-        for (from, report) in client.value_reports(&requests, within.min(CAPTURE_IDLE_TIMEOUT / 4))
-        {
+
+        // Keep the timeout short, so that the others' captures do not expire while one replica is silent.
+        let timeout = within.min(CAPTURE_IDLE_TIMEOUT / 4);
+        for (from, report) in client.value_reports(&requests, timeout) {
             comparison.on_report(began.elapsed(), from, report);
         }
         thread::sleep(REQUEST_INTERVAL);

@@ -13,7 +13,9 @@ use std::{
     io::{self, BufWriter, Write},
 };
 
-/// Decodes all rows of a replica, which take about this number of bytes, and prints its content.
+/// Decodes all rows of a replica, and prints a summary, or its whole content if `all` is set.
+///
+/// `bytes` is the approximate size of the rows, for the progress bar.
 pub fn verify_and_print(
     mut replica: Replica,
     bar: &Bar,
@@ -22,16 +24,17 @@ pub fn verify_and_print(
     all: bool,
 ) -> Result<(), CliError> {
     bar.begin("decoding the rows", bytes);
-    verify_tables(&mut replica).map_err(|error| CliError::new(1, error))?;
+    verify_tables(&mut replica).map_err(CliError::failed)?;
     bar.clear();
+
     let mut out = BufWriter::new(io::stdout().lock());
     let write = || {
         if json { write_json(&mut out, &replica, all) } else { write_text(&mut out, &replica, all) }
     };
-    let written = catch_read_failure(write).map_err(|error| CliError::new(1, error))?;
+    let written = catch_read_failure(write).map_err(CliError::failed)?;
     match written.and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(CliError::new(1, format!("standard output: {error}")))
+            Err(CliError::failed(format!("standard output: {error}")))
         }
         _ => Ok(()),
     }
@@ -56,6 +59,7 @@ fn write_json(out: &mut impl Write, replica: &Replica, all: bool) -> io::Result<
         out,
         r#"{{"replica":{{"replica_ts":{replica_ts},"value_ts":{value_ts},"discarded":{discarded}"#
     )?;
+
     if all {
         write_list(out, "log", replica.log())?;
         write_list(out, "dedup_entries", replica.executed())?;
@@ -89,18 +93,21 @@ fn write_list(
 
 /// Writes data as JSON, or as text if JSON cannot represent them, such as a map with tuples as keys.
 fn write_json_or_text(out: &mut impl Write, data: &(impl Serialize + Debug)) -> io::Result<()> {
+    // Try without output first, because half-written JSON cannot be taken back.
     if serde_json::to_writer(io::sink(), data).is_ok() {
         return Ok(serde_json::to_writer(out, data)?);
     }
+
     let text = fmt::from_fn(|f| data.fmt(f));
     Ok(serde::Serializer::collect_str(&mut serde_json::Serializer::new(out), &text)?)
 }
 
-/// Returns small data as [`write_json_or_text`] writes them.
+/// Converts data to JSON in memory, or to their `Debug` text if JSON cannot represent them.
 pub fn json_or_text(data: &impl Datum) -> Value {
     serde_json::to_value(data).unwrap_or_else(|_| format!("{data:?}").into())
 }
 
-pub fn print(as_json: bool, kind: &str, value: &Value, words: impl FnOnce() -> String) {
-    if as_json { println!("{}", json!({ kind: value })) } else { println!("{}", words()) }
+/// Prints `value` as a JSON object with the single field `kind`, or else the result of `text`.
+pub fn print(as_json: bool, kind: &str, value: &Value, text: impl FnOnce() -> String) {
+    if as_json { println!("{}", json!({ kind: value })) } else { println!("{}", text()) }
 }

@@ -3,6 +3,7 @@
 use crate::{
     CliError, backup,
     contents::{print, verify_and_print},
+    error::exit,
     progress::Bar,
     services,
 };
@@ -41,46 +42,51 @@ pub fn dump(args: &DirectoryArgs) -> Result<(), CliError> {
     check_path(args, true)
 }
 
+/// Verifies a data directory or a backup, and prints a summary, or its whole content if `all` is set.
 fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     if args.directory.is_file() {
         return backup::inspect(&args.directory, args.json, all);
     }
+
     let bar = Bar::new();
     bar.begin_without_end("verifying the files");
-    let found = inspect(&args.directory, &bar.progress()).map_err(|error| {
-        CliError::new(if matches!(error, StorageError::Corrupt { .. }) { 1 } else { 2 }, error)
+    let inspection = inspect(&args.directory, &bar.progress()).map_err(|error| {
+        let is_corrupt = matches!(error, StorageError::Corrupt { .. });
+        CliError::new(if is_corrupt { exit::FAILED } else { exit::USAGE }, error)
     })?;
     bar.clear();
-    let service = services::select(&found.identity.service).map_err(CliError::usage)?.table;
+
+    let service = services::select(&inspection.identity.service).map_err(CliError::usage)?.table;
     let json = args.json;
-    self::print(json, "directory", &summary_json(&found), || summary_text(&found));
+    print(json, "directory", &summary_json(&inspection), || summary_text(&inspection));
     if all {
-        dump_all(service, &found, json)?;
+        dump_journal(service, &inspection, json)?;
     }
-    if let Some(damage) = &found.damage {
-        return Err(CliError::new(1, damage));
+    if let Some(damage) = &inspection.damage {
+        return Err(CliError::failed(damage));
     }
-    let replica =
-        found.replica(service, &bar.progress()).map_err(|error| CliError::new(1, error))?;
-    verify_and_print(replica, &bar, found.table_bytes(), json, all)?;
-    let files: Vec<_> = found.repairable.iter().map(|file| file.display().to_string()).collect();
+
+    let replica = inspection.replica(service, &bar.progress()).map_err(CliError::failed)?;
+    verify_and_print(replica, &bar, inspection.table_bytes(), json, all)?;
+
+    let files: Vec<_> =
+        inspection.repairable.iter().map(|file| file.display().to_string()).collect();
     if files.is_empty() {
         return Ok(());
     }
     let files = files.join(", ");
-    Err(CliError::new(
-        1,
-        format!("{files}: damaged, but nothing is lost: the replica repairs this by itself"),
-    ))
+    Err(CliError::failed(format!(
+        "{files}: damaged, but nothing is lost: the replica repairs this by itself"
+    )))
 }
 
-fn dump_all(
+fn dump_journal(
     service: &'static ServiceTable,
-    found: &Inspection,
+    inspection: &Inspection,
     json: bool,
 ) -> Result<(), CliError> {
-    for batch in &found.batches {
-        let changes = found.changes(service, batch).map_err(|error| CliError::new(1, error))?;
+    for batch in &inspection.batches {
+        let changes = inspection.changes(service, batch).map_err(CliError::failed)?;
         let sequence = batch.sequence;
         let offset = batch.offset;
         let file = journal_name(batch.file);
@@ -96,6 +102,7 @@ fn dump_all(
     Ok(())
 }
 
+/// Returns one line for a change in the journal, followed by one line for each of its records.
 fn describe(change: &Change) -> Vec<String> {
     let (first, records) = match change {
         Change::Log { replica_ts, records } => (format!("log up to {replica_ts:?}"), &records[..]),
@@ -112,39 +119,41 @@ fn describe(change: &Change) -> Vec<String> {
             (format!("accept under {:?}", proposal.ballot), &proposal.records[..])
         }
     };
+
     let records = records.iter().map(|record| format!("    {record:?}"));
     [format!("  {first}")].into_iter().chain(records).collect()
 }
 
-fn summary_json(found: &Inspection) -> Value {
-    let identity = &found.identity;
+fn summary_json(inspection: &Inspection) -> Value {
+    let identity = &inspection.identity;
     json!({
         "cluster": identity.cluster,
         "cluster_id": identity.cluster_id.to_string(),
         "service": identity.service,
         "replica": identity.replica.0,
-        "checkpoint": found.snapshot.as_ref().map(|(number, root)| {
-            json!({ "number": number, "bytes": found.table_bytes(), "root_bytes": root.len() })
+        "checkpoint": inspection.snapshot.as_ref().map(|(number, root)| {
+            json!({ "number": number, "bytes": inspection.table_bytes(), "root_bytes": root.len() })
         }),
-        "batches": found.batches.len(),
-        "last_batch": found.batches.last().map(|batch| batch.sequence),
-        "torn_bytes": found.torn_bytes,
-        "damage": found.damage.as_ref().map(ToString::to_string),
+        "batches": inspection.batches.len(),
+        "last_batch": inspection.batches.last().map(|batch| batch.sequence),
+        "torn_bytes": inspection.torn_bytes,
+        "damage": inspection.damage.as_ref().map(ToString::to_string),
     })
 }
 
-fn summary_text(found: &Inspection) -> String {
-    let snapshot = match &found.snapshot {
-        None if found.damage.is_some() => "no readable checkpoint".into(),
+fn summary_text(inspection: &Inspection) -> String {
+    let snapshot = match &inspection.snapshot {
+        None if inspection.damage.is_some() => "no readable checkpoint".into(),
         None => "no checkpoint yet".into(),
-        Some((number, _)) => format!("checkpoint {number} of {} bytes", found.table_bytes()),
+        Some((number, _)) => format!("checkpoint {number} of {} bytes", inspection.table_bytes()),
     };
-    let batches = match (found.batches.first(), found.batches.last()) {
+    let batches = match (inspection.batches.first(), inspection.batches.last()) {
         (Some(first), Some(last)) => {
             format!("batches {} to {} in the journal", first.sequence, last.sequence)
         }
         _ => "no batch in the journal".into(),
     };
-    let torn = found.torn_bytes;
-    format!("{}\n{snapshot}, {batches}, {torn} bytes of a torn end", found.identity.describe())
+
+    let torn = inspection.torn_bytes;
+    format!("{}\n{snapshot}, {batches}, {torn} bytes of a torn end", inspection.identity.describe())
 }

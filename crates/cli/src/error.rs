@@ -17,11 +17,25 @@ pub const LOCK_EXIT_CODES: &str = "
   7  `lock` has lost its lease
   75 `lock` has not got the lock in time";
 
+/// Names for the codes that [`EXIT_CODES`] and [`LOCK_EXIT_CODES`] explain.
+pub mod exit {
+    pub const SUCCESS: u8 = 0;
+    pub const FAILED: u8 = 1;
+    pub const USAGE: u8 = 2;
+    pub const OUTCOME_UNKNOWN: u8 = 3;
+    pub const INTERNAL: u8 = 4;
+    pub const DATA_LOST: u8 = 5;
+    pub const SESSION_UNAVAILABLE: u8 = 6;
+    pub const LEASE_LOST: u8 = 7;
+    /// This is `EX_TEMPFAIL`. `lock` passes on the exit code of its command, and few commands use this one.
+    pub const LOCK_NOT_TAKEN: u8 = 75;
+}
+
 /// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct CliError {
-    /// One of [`EXIT_CODES`] and [`LOCK_EXIT_CODES`].
+    /// The exit code of the process, usually one of the constants in [`exit`].
     pub code: u8,
     message: String,
 }
@@ -32,8 +46,13 @@ impl CliError {
         Self { code, message: message.to_string() }
     }
 
+    /// Returns an ordinary failure, for which there is no more specific exit code.
+    pub fn failed(message: impl fmt::Display) -> Self {
+        Self::new(exit::FAILED, message)
+    }
+
     /// Returns an error in the command line, the configuration or the data directory.
     pub fn usage(message: impl fmt::Display) -> Self {
-        Self::new(2, message)
+        Self::new(exit::USAGE, message)
     }
 }

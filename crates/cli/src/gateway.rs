@@ -1,6 +1,6 @@
 //! `chinwag gateway`: the HTTP API without a replica.
 
-use crate::{CliError, config_with, reload_flag, services, stop_flag};
+use crate::{CliError, config_with, error::exit, reload_flag, services, stop_flag};
 use chinwag_node::config::Origin;
 use chinwag_runtime::{
     http::{Api, Settings},
@@ -54,15 +54,18 @@ pub fn run(args: &GatewayArgs) -> Result<(), CliError> {
         reload: reload_flag()?,
         pages: None,
     };
+
     let failed = |error: std::io::Error| {
         let is_misconfigured =
             matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData);
-        CliError::new(if is_misconfigured { 2 } else { 1 }, format!("--listen: {error}"))
+        let code = if is_misconfigured { exit::USAGE } else { exit::FAILED };
+        CliError::new(code, format!("--listen: {error}"))
     };
     let api = Api::new(service, config, &settings, None).map_err(failed)?;
     let metrics = args.http.map(|at| api.serve_metrics(at)).transpose();
-    let _metrics = metrics.map_err(|error| CliError::new(1, format!("--http: {error}")))?;
+    let _metrics = metrics.map_err(|error| CliError::failed(format!("--http: {error}")))?;
     let mut server = api.listen(args.listen).map_err(failed)?;
+
     while !stop.load(Ordering::Relaxed) || !server.drain() {
         thread::sleep(STOP_POLL);
     }

@@ -22,7 +22,8 @@ use clap::Args;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// With this loss on a link with this round trip, Cubic reaches only a few Mbit/s.
+/// A link counts as lossy from this packet loss and this round-trip time on. On such a link, the congestion
+/// control Cubic reaches only a few Mbit/s.
 const LOSSY_PERMILLE_MIN: u16 = 10;
 const LOSSY_ROUND_TRIP_MIN: Duration = Duration::from_millis(20);
 
@@ -51,97 +52,105 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let wait = Duration::from_millis(args.timeout_ms);
     let json = args.json;
     let mut client = status::client(&config, wait)?;
-    // Connects and measures the round trips, so that neither counts against the first replica.
+
+    // Connect and measure the round trips first, so that this does not add to the first replica's latency.
     status::ask_all(&mut client, wait / 2);
     let known = client.known_replicas();
     let names = status::names(&client);
     let mut terminal = Terminal::open(args, false)?;
     let survey = Survey::of_all(&mut terminal);
     let is_displaced = |name| survey.as_ref().is_ok_and(|survey| survey.is_displaced(name));
-    let asked = known.iter().map(|KnownReplica { name, address, .. }| {
+
+    let probes = known.iter().map(|KnownReplica { name, address, .. }| {
         let start = Instant::now();
         let status = client.status(name.id, wait).filter(|_| !is_displaced(*name));
         Probe {
             replica: name.id,
             member: *name,
             names,
-            name: address,
+            address,
             status,
             took: start.elapsed(),
             refusal: client.explain_refusal(name.id),
         }
     });
-    let asked: Vec<_> = asked.collect();
+    let probes: Vec<_> = probes.collect();
+
     let mut problems = Vec::new();
-    for one in &asked {
-        let name = one.member;
+    for probe in &probes {
+        let name = probe.member;
         let found = if is_displaced(name) {
             vec![format!(
                 "another replica has its address. If its data are lost, run `chinwag remove {name}`"
             )]
         } else {
-            one.problems(&asked, wait)
+            probe.problems(&probes, wait)
         };
         if !json && found.is_empty() {
-            println!("{:?} is healthy, and answers in {:.1?}", one.member, one.took);
+            println!("{:?} is healthy, and answers in {:.1?}", probe.member, probe.took);
         }
-        for note in one.note().into_iter().chain(one.lossy_link(&config)) {
-            let who = one.member.to_string();
-            if json {
-                println!("{}", json!({ "of": who, "note": note }));
-            } else {
-                println!("{who}: note: {note}");
-            }
-        }
-        problems.extend(found.into_iter().map(|problem| (Some(one.replica), problem)));
+        probe.print_notes(&config, json);
+        problems.extend(found.into_iter().map(|problem| (Some(probe.replica), problem)));
     }
-    let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
+
+    let statuses = probes.iter().filter_map(|probe| Some((probe.replica, probe.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
     if let Ok(survey) = survey {
-        let mut found = missed_revocations(&config, &survey);
-        if let Err(error) = survey.check_one_cluster() {
-            found.push(error.message);
-        } else {
-            found.extend(survey.second_clusters());
-            if let Some(advice) = RestoreAdvice::find(&mut terminal, survey.clone()) {
-                found.push(restore_steps::explain(&config, &survey, &advice));
-            }
-        }
+        let found = cluster_problems(&config, &mut terminal, &survey);
         problems.extend(found.into_iter().map(|problem| (None, problem)));
     }
     problems
         .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));
+
     for (replica, problem) in &problems {
-        let probe = asked.iter().find(|one| Some(one.replica) == *replica);
-        let who = probe.map_or("all".into(), |one| one.member.to_string());
+        let probe = probes.iter().find(|probe| Some(probe.replica) == *replica);
+        let who = probe.map_or("all".into(), |probe| probe.member.to_string());
         if json {
             println!("{}", json!({ "of": who, "problem": problem }))
         } else {
             println!("{who}: {}", rename_program(problem))
         }
     }
-    let verdicts = compare(&mut client, &asked, Duration::from_millis((*compare_ms).into()));
+
+    let verdicts = compare(&mut client, &probes, Duration::from_millis((*compare_ms).into()));
     for verdict in &verdicts {
         print_verdict(verdict, &names, json);
     }
+
     let differences = verdicts.iter().filter(|verdict| matches!(verdict, Verdict::Different(..)));
     match problems.len() + differences.count() {
         0 => Ok(()),
-        1 => Err(CliError::new(1, "1 problem")),
-        n => Err(CliError::new(1, format!("{n} problems"))),
+        1 => Err(CliError::failed("1 problem")),
+        n => Err(CliError::failed(format!("{n} problems"))),
     }
 }
 
+/// Finds the problems that concern the whole cluster: missed revocations, a split, or a lost quorum.
+fn cluster_problems(config: &Config, terminal: &mut Terminal, survey: &Survey) -> Vec<String> {
+    let mut found = missed_revocations(config, survey);
+    if let Err(error) = survey.check_one_cluster() {
+        found.push(error.message);
+        return found;
+    }
+
+    found.extend(survey.second_clusters());
+    if let Some(advice) = RestoreAdvice::find(terminal, survey.clone()) {
+        found.push(restore_steps::explain(config, survey, &advice));
+    }
+    found
+}
+
 /// Compares the values of the replicas that have answered.
-fn compare(client: &mut QuicConnection, asked: &[Probe<'_>], within: Duration) -> Vec<Verdict> {
+fn compare(client: &mut QuicConnection, probes: &[Probe<'_>], within: Duration) -> Vec<Verdict> {
     let ids = |is_wanted: fn(&&Probe<'_>) -> bool| -> Vec<_> {
-        asked.iter().filter(is_wanted).map(|one| one.replica).collect()
+        probes.iter().filter(is_wanted).map(|probe| probe.replica).collect()
     };
     if within.is_zero() {
         return vec![Verdict::NotCompared(ids(|_| true), "--compare-ms is 0".into())];
     }
-    let mut verdicts = comparison::compare(client, &ids(|one| one.status.is_some()), within);
-    let silent = ids(|one| one.status.is_none());
+
+    let mut verdicts = comparison::compare(client, &ids(|probe| probe.status.is_some()), within);
+    let silent = ids(|probe| probe.status.is_none());
     if !silent.is_empty() {
         verdicts.push(Verdict::NotCompared(silent, "no answer".into()));
     }
@@ -165,6 +174,7 @@ fn print_verdict(verdict: &Verdict, names: &Names, json: bool) {
             })
         }
     };
+
     if json {
         println!("{object}");
     } else {
@@ -172,20 +182,33 @@ fn print_verdict(verdict: &Verdict, names: &Names, json: bool) {
     }
 }
 
-/// A replica that was asked for its status.
+/// The result of asking one replica for its status.
 struct Probe<'a> {
     replica: ReplicaId,
     member: MemberName,
     names: Names,
-    name: &'a str,
+    address: &'a str,
+    /// `None` if the replica did not answer, or if another replica has taken over its address.
     status: Option<Status>,
     took: Duration,
     refusal: Option<String>,
 }
 
 impl Probe<'_> {
-    /// Returns the last panic that has failed a request. It is no problem of the replica.
-    fn note(&self) -> Option<String> {
+    /// Prints the observations that do not count as problems.
+    fn print_notes(&self, config: &Config, json: bool) {
+        let who = self.member.to_string();
+        for note in self.request_panic().into_iter().chain(self.lossy_link(config)) {
+            if json {
+                println!("{}", json!({ "of": who, "note": note }));
+            } else {
+                println!("{who}: note: {note}");
+            }
+        }
+    }
+
+    /// Describes the last panic if it only failed a request, which leaves the replica healthy.
+    fn request_panic(&self) -> Option<String> {
         let report = self.status.as_ref()?.panic.as_deref()?;
         matches!(report, PanicReport::Request(_)).then(|| report.to_string())
     }
@@ -206,8 +229,10 @@ impl Probe<'_> {
         })
     }
 
+    /// Returns the problems of this replica with their remedies. `all` holds the probes of all replicas.
     fn problems(&self, all: &[Self], wait: Duration) -> Vec<String> {
         let Some(status) = &self.status else { return vec![self.explain_no_answer(all, wait)] };
+
         let mut found = Vec::new();
         if status.full || status.was_full {
             let since = if status.full { "is full" } else { "was full within the last minute" };
@@ -229,22 +254,25 @@ impl Probe<'_> {
                 chinwag_proto::CLOCK_TOLERANCE_MS / 1_000
             ));
         }
+
         found.extend(status.data_problem.clone());
         found.extend(status.divergence.as_ref().map(|found| found.explain(&self.names)));
         let lasting =
             status.panic.as_deref().filter(|report| !matches!(report, PanicReport::Request(_)));
         found.extend(lasting.map(PanicReport::to_string));
+
         // If all peers answer, recovering takes only a moment and is no problem.
-        if status.recovering && all.iter().any(|one| one.status.is_none()) {
+        if status.recovering && all.iter().any(|probe| probe.status.is_none()) {
             found.push(
                 "it takes no updates yet, because it waits until its peers have said which updates they know \
                  from it. Start the peers that do not run"
                     .into(),
             );
         }
-        // The silence of a replica that does not answer here either is reported once, by `silence`.
+
+        // Skip peers that do not answer this command either, because `explain_no_answer` reports them.
         let answers = |lost: &&LostPeer| {
-            all.iter().any(|one| one.replica == lost.peer && one.status.is_some())
+            all.iter().any(|probe| probe.replica == lost.peer && probe.status.is_some())
         };
         found.extend(status.lost.iter().filter(answers).map(|lost| {
             match status.lag.get(lost.peer.index()) {
@@ -258,12 +286,14 @@ impl Probe<'_> {
         found.extend(
             status.conflicts.iter().map(|(peer, conflict)| conflict.explain(self.names.get(*peer))),
         );
+
         if matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. })) {
             return found;
         }
-        // No contact can help if all replicas answer, and none has further records.
-        let has_no_more = |one: &Self| {
-            one.status.as_ref().is_some_and(|theirs| status.replica_ts.covers(&theirs.replica_ts))
+
+        // If all replicas answer and none has further records, gossip cannot supply what is missing.
+        let has_no_more = |probe: &Self| {
+            probe.status.as_ref().is_some_and(|theirs| status.replica_ts.covers(&theirs.replica_ts))
         };
         if status.pending > 0 && all.iter().all(has_no_more) {
             found.push(format!(
@@ -285,7 +315,7 @@ impl Probe<'_> {
 
     /// Explains why the replica does not answer, and for how long it has not answered its peers.
     fn explain_no_answer(&self, all: &[Self], wait: Duration) -> String {
-        let name = self.name;
+        let name = self.address;
         if net::lookup(name).is_none() {
             return format!(
                 "its name {name:?} has no address here. Correct `replicas` or the name server"
@@ -293,22 +323,24 @@ impl Probe<'_> {
         }
 
         let name = net::with_addresses(name);
-        let statuses = all.iter().filter_map(|one| Some((one.member, one.status.as_ref()?)));
+        let statuses = all.iter().filter_map(|probe| Some((probe.member, probe.status.as_ref()?)));
         let reports =
             statuses.flat_map(|(by, status)| status.lost.iter().map(move |lost| (by, lost)));
         let reports: Vec<_> = reports.filter(|(_, lost)| lost.peer == self.replica).collect();
-        // A peer that hears something of the replica knows more than one that hears nothing.
-        let knows = |(_, lost): &&(MemberName, &LostPeer)| lost.link_error != LinkError::Silent;
-        if let Some((by, lost)) = reports.iter().find(knows) {
+        // Prefer the report of a peer that has seen a specific error to one that has only seen silence.
+        let is_specific =
+            |(_, lost): &&(MemberName, &LostPeer)| lost.link_error != LinkError::Silent;
+        if let Some((by, lost)) = reports.iter().find(is_specific) {
             return format!("does not answer at {name} within {wait:?}. {by:?} reports: {lost}");
         }
         if let Some(refusal) = &self.refusal {
             return refusal.clone();
         }
+
         let since = reports.first().map_or(String::new(), |(by, lost)| {
             format!(", and has not answered {by:?} for {} s", lost.seconds)
         });
-        let remedy = if all.iter().any(|one| one.status.is_some()) {
+        let remedy = if all.iter().any(|probe| probe.status.is_some()) {
             "If a member is gone for good and a majority is left, run `chinwag remove`"
         } else {
             "If all members are gone for good, run `chinwag restore` with a data directory or a backup"

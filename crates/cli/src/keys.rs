@@ -24,8 +24,10 @@ pub const ROTATION: &str =
 After each step, write the file of each replica again with `issue`, and send SIGHUP.
 Between steps 2 and 3, clients need a new file from `for-clients` or `issue`.";
 
-/// How long a revocation waits for each reply, and for its outcome.
+/// How long a revocation waits for each reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a revocation waits for its outcome.
 const REVOCATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of `chinwag keygen`.
@@ -121,13 +123,13 @@ enum Role {
     Member,
 }
 
-/// Returns the keys that are revoked in the ring of a configuration, if that is the operator's.
+/// Returns the keys that the configuration's ring lists as revoked. Only the operator's ring lists any.
 pub fn revoked_in(config: &Config) -> Vec<NamedKey> {
     let ring = config.key_file.as_ref().and_then(|path| KeyRing::read(path).ok());
     ring.iter().flat_map(KeyRing::named_keys).filter(|key| key.revoked).cloned().collect()
 }
 
-/// Makes a ring.
+/// Creates the operator's key ring, and a key file for each member in `--members`.
 pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
     let KeygenArgs { ring: path, members, json } = args;
     if path.exists() {
@@ -135,6 +137,7 @@ pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
         let reason = format!("{path}: already exists. `chinwag keys add` adds a key to it");
         return Err(CliError::usage(reason));
     }
+
     let mut ring = KeyRing::generate().map_err(CliError::usage)?;
     for name in members {
         let own = ring.issue(name, KeyRole::Member).map_err(CliError::usage)?;
@@ -143,6 +146,7 @@ pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
         own.write(&file).map_err(CliError::usage)?;
     }
     ring.write(path).map_err(CliError::usage)?;
+
     if *json {
         list(ring.keys(), true);
         return Ok(());
@@ -157,7 +161,7 @@ pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Lists or changes a ring.
+/// Runs a subcommand of `chinwag keys`.
 pub fn run(args: &KeysArgs) -> Result<(), CliError> {
     let (KeysCommand::List { ring: path }
     | KeysCommand::Add { ring: path, .. }
@@ -168,6 +172,7 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
     | KeysCommand::ForClients { ring: path, .. }) = &args.action;
     let mut ring = KeyRing::read(path).map_err(CliError::usage)?;
     let problem = |reason: String| CliError::usage(format!("{}: {reason}", path.display()));
+
     let mut added = None;
     match &args.action {
         KeysCommand::List { .. } => {
@@ -188,13 +193,12 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
                 Role::Member => KeyRole::Member,
             };
             let own = ring.issue(name, role).map_err(problem)?;
-            // A wrong path must not leave the name in the ring.
+
+            // Write the holder's file first, so that a wrong path does not leave an unused key in the ring.
             own.write(file).map_err(CliError::usage)?;
             ring.write(path).map_err(CliError::usage)?;
-            list_named(
-                ring.named_keys().iter().filter(|key| key.id == own.sender_key().id),
-                args.json,
-            );
+            let issued = ring.named_keys().iter().filter(|key| key.id == own.sender_key().id);
+            list_named(issued, args.json);
             return Ok(());
         }
         KeysCommand::Revoke { name, config, again, .. } => {
@@ -219,7 +223,7 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
     save_ring(&ring, path, args.json, added)
 }
 
-/// Revokes these keys of one name in the ring and in the cluster, except for that of a present member.
+/// Revokes the keys of one holder in the ring and in the cluster. A key that a current member uses is kept.
 fn revoke(
     ring: &mut KeyRing,
     path: &Path,
@@ -237,12 +241,12 @@ fn revoke(
             let reason = format!(
                 "this is the key of {member}. Run `chinwag remove {member}`, or give it another key"
             );
-            return Err(CliError::new(1, reason));
+            return Err(CliError::failed(reason));
         }
         eprintln!("{member} keeps its present key, which ends with its removal");
     }
 
-    // With this note, `doctor` reports a revocation that does not reach the cluster.
+    // Update the ring first, so that `doctor` can report a revocation that never reached the cluster.
     ring.note_revoked(&ids);
     ring.write(path).map_err(CliError::usage)?;
     for id in ids {
@@ -263,21 +267,16 @@ fn check_replaceable(file: &Path) -> Result<(), CliError> {
     Err(CliError::usage(format!("{}: {problem}", file.display())))
 }
 
-/// Writes the key ring, and prints the new key.
+/// Writes the key ring, and prints the key that was `added`. If there is none, `json` prints all keys.
 fn save_ring(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Result<(), CliError> {
     ring.write(path).map_err(CliError::usage)?;
-    print_saved(ring, json, added);
-    Ok(())
-}
 
-fn print_saved(ring: &KeyRing, json: bool, added: Option<u16>) {
-    match added {
-        Some(id) if !json => println!("key {id}"),
-        _ if !json => {}
-        added => {
-            list(ring.keys().iter().filter(|key| added.is_none_or(|id| key.id == id)), true);
-        }
+    if json {
+        list(ring.keys().iter().filter(|key| added.is_none_or(|id| key.id == id)), true);
+    } else if let Some(id) = added {
+        println!("key {id}");
     }
+    Ok(())
 }
 
 fn list<'a>(keys: impl IntoIterator<Item = &'a Key>, as_json: bool) {

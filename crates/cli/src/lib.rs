@@ -3,8 +3,8 @@
 //! The `main` of a service's program calls [`run`]. The commands are compiled with this crate, so an edit of
 //! the service compiles only the service again.
 
-/// As the standard macro, but a closed output (`chinwag status | head -1`) causes no panic, and the command
-/// finishes.
+/// Prints a line like the standard macro, but does not panic if the output is closed, as in
+/// `chinwag status | head -1`. The command then still runs to its end.
 macro_rules! println {
     ($($arguments:tt)*) => { $crate::output::line(&mut std::io::stdout(), format_args!($($arguments)*)) };
 }
@@ -90,14 +90,12 @@ pub fn run_ready_made() -> ExitCode {
 fn run_program(services: Vec<ErasedSyntax>) -> ExitCode {
     services::register(services);
     let _log = logs::FinishOnDrop;
+
     let result = commands::run().and_then(|code| output::check().map(|()| code));
     result.unwrap_or_else(|error| {
         if logs::is_enabled() {
-            tracing::error!(
-                exit_code = error.code,
-                "{}",
-                output::rename_program(&error.to_string())
-            );
+            let message = output::rename_program(&error.to_string());
+            tracing::error!(exit_code = error.code, "{message}");
         } else {
             eprintln!("{}: {error}", output::program_name());
         }
@@ -117,21 +115,20 @@ fn read_config(path: &Path) -> Result<Config, CliError> {
     Config::read(path).map_err(CliError::usage)
 }
 
-/// Set when the process is asked to stop: by SIGTERM, or by SIGINT from a terminal. Further signals are
-/// ignored, so that the process can save its data before it ends.
+/// Returns a new flag that SIGTERM and SIGINT set to request a shutdown. Further signals are ignored, so that
+/// the process can save its data before it exits.
 fn stop_flag() -> Result<Arc<AtomicBool>, CliError> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
-        signal_hook::flag::register(signal, Arc::clone(&stop))
-            .map_err(|error| CliError::new(1, error))?;
+        signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(CliError::failed)?;
     }
     Ok(stop)
 }
 
-/// Returns a new flag that SIGHUP sets, to read credentials again. Without one, SIGHUP would end the process.
+/// Returns a new flag that SIGHUP sets to request a reload of credentials, instead of ending the process.
 fn reload_flag() -> Result<Arc<AtomicBool>, CliError> {
-    let asked = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&asked))
-        .map_err(|error| CliError::new(1, error))?;
-    Ok(asked)
+    let reload = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&reload))
+        .map_err(CliError::failed)?;
+    Ok(reload)
 }

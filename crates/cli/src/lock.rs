@@ -1,9 +1,9 @@
 //! `chinwag lock`: runs a command while this process holds a lease.
 //!
-//! A process that is killed cannot stop its command. So a second process, the *guardian*, gets the end of the
-//! lease through a pipe, and stops the command when the pipe closes or the end comes.
+//! A process that is killed cannot stop its command. So a second process, the *guardian*, receives the
+//! lease's deadline through a pipe, and stops the command when the pipe closes or the deadline approaches.
 
-use crate::{CliError, call::to_cli_error, stop_flag, store::ClusterArgs};
+use crate::{CliError, call::to_cli_error, error::exit, stop_flag, store::ClusterArgs};
 use chinwag_node::{lease::is_declined_by, session::ClientError};
 use chinwag_runtime::client::{LeaseError, blocking::Lease};
 use chinwag_services::Condition;
@@ -38,21 +38,23 @@ follows after two seconds or a fifth of --ttl, before the lease ends, or at once
 Exit codes: that of the command, 3 if the release is not confirmed, 7 if the lease is lost, 75 if the lock \
 was not taken in time.";
 
-/// The variable with the conditions that the updates of the command get, as JSON.
+/// The environment variable that passes the locks' conditions, as JSON, to the updates of the command.
 const GUARDS: &str = "CHINWAG_GUARDS";
 
-/// The name of the guardian. `pkill -9 chinwag` must not find it.
+/// The process name of the guardian, chosen so that `pkill -9 chinwag` does not match it.
 const GUARDIAN: &str = "lease-guardian";
 
-/// How long a command can take to end, at most and as a part of the time to live.
+/// The longest grace period that a command gets between SIGTERM and SIGKILL.
 const GRACE_MAX: Duration = Duration::from_secs(2);
+
+/// The grace period is also limited to the lease's time to live divided by this number.
 const GRACES_PER_TTL: u32 = 5;
 
-/// How often `lock` looks at its command and at its lease.
+/// How often `lock` checks its command and its lease.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// `EX_TEMPFAIL`, which few commands use.
-const NOT_TAKEN: u8 = 75;
+/// As in a shell, a command that a signal has killed reports this code plus the signal's number.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// Options of `chinwag lock`.
 #[derive(Args)]
@@ -82,9 +84,9 @@ pub struct GuardianArgs {
     grace_ms: u64,
 }
 
-/// A line for the guardian.
+/// The message that tells the guardian when to stop which process. It is sent as one line of JSON.
 #[derive(Serialize, Deserialize)]
-struct Order {
+struct Deadline {
     /// The time until the command must have ended.
     remaining: Duration,
     /// The command, once it runs.
@@ -105,18 +107,21 @@ pub fn lock(args: &LockArgs) -> Result<ExitCode, CliError> {
     let lease =
         Lease::acquire(&config, &client, &args.key, args.ttl, args.wait).map_err(lease_error)?;
     guards.push(lease.guard());
+
     let stop = stop_flag()?;
-    signal_hook::flag::register(SIGHUP, Arc::clone(&stop))
-        .map_err(|error| CliError::new(1, error))?;
+    signal_hook::flag::register(SIGHUP, Arc::clone(&stop)).map_err(CliError::failed)?;
     let status = run(args, &lease, &guards, &stop)
         .map_err(|error| CliError::usage(format!("cannot run {:?}: {error}", args.command[0])))?;
     let Some(status) = status else { return Err(lease_error(LeaseError::Lost(args.key.clone()))) };
-    // The next holder then also sees the updates that the command has sent through other clients.
+
+    // Catch up before the release, so that the next holder also sees the updates that the command has sent
+    // through other clients.
     let caught_up = client.catch_up();
     lease.release(&client).map_err(lease_error)?;
     caught_up
         .map_err(|cause| lease_error(LeaseError::Unconfirmed(args.key.clone(), cause.into())))?;
-    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+
+    let code = status.code().or(status.signal().map(|signal| SIGNAL_EXIT_BASE + signal));
     Ok(code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from))
 }
 
@@ -135,7 +140,7 @@ pub fn explain(error: &ClientError, guards: &[Condition]) -> CliError {
     let remedy = format!("For an update that needs no lock, run `env -u {GUARDS} chinwag update`");
     match guards.iter().find(|guard| is_declined_by(error, guard)) {
         Some(guard) => CliError::new(
-            7,
+            exit::LEASE_LOST,
             format!(
                 "declined, without effect: this command does not hold the lock {:?}. {remedy}",
                 guard.key()
@@ -148,7 +153,7 @@ pub fn explain(error: &ClientError, guards: &[Condition]) -> CliError {
     }
 }
 
-/// Runs the command. Returns `None` if it was stopped, because the lease was about to end.
+/// Runs the command. Returns `None` if the lease was about to expire, or the guardian died, before it ended.
 fn run(
     args: &LockArgs,
     lease: &Lease,
@@ -156,8 +161,9 @@ fn run(
     stop: &AtomicBool,
 ) -> io::Result<Option<ExitStatus>> {
     let grace = GRACE_MAX.min(args.ttl / GRACES_PER_TTL);
-    // Under an outer lock, this process can be killed at the very end of that lease.
+    // An outer lock can kill this process at the very end of its lease, which leaves no grace period.
     let mut guardian = Guardian::start(if guards.len() > 1 { Duration::ZERO } else { grace })?;
+
     let mut command = Command::new(&args.command[0]);
     command.args(&args.command[1..]).env("CHINWAG_FENCE", lease.fence().to_string());
     command.env(GUARDS, serde_json::to_string(guards)?);
@@ -168,15 +174,17 @@ fn run(
             command.stdin(Stdio::null());
         }
     }
-    // This process gives up a little before the guardian, so that it never takes a stopped command for one
-    // that has ended by itself.
+
+    // Give up a little before the guardian does. Otherwise, a command that the guardian has stopped could be
+    // mistaken for one that has finished by itself.
     let remaining = || lease.remaining().filter(|remaining| *remaining > grace + grace / 2);
-    let Some(mut known) = remaining() else { return Ok(None) };
-    guardian.tell(known)?;
+    let Some(mut previous) = remaining() else { return Ok(None) };
+    guardian.send_deadline(previous)?;
     let mut child = command.spawn()?;
     guardian.pid = Some(Pid::from_child(&child));
-    let mut told = remaining().map_or(Ok(()), |remaining| guardian.tell(remaining));
-    while let (Some(remaining), Ok(())) = (remaining(), &told) {
+
+    let mut sent = remaining().map_or(Ok(()), |remaining| guardian.send_deadline(remaining));
+    while let (Some(remaining), Ok(())) = (remaining(), &sent) {
         if guardian.process.try_wait()?.is_some() {
             break;
         }
@@ -184,16 +192,20 @@ fn run(
             guardian.process.kill()?;
             return Ok(Some(status));
         }
+
         if stop.swap(false, Ordering::Relaxed) {
             guardian.signal(Signal::TERM);
         }
-        // Only a renewal makes the time longer.
-        if remaining > std::mem::replace(&mut known, remaining) {
-            told = guardian.tell(remaining);
+        // The remaining time grows only when the lease is renewed.
+        if remaining > previous {
+            sent = guardian.send_deadline(remaining);
         }
+        previous = remaining;
         thread::sleep(POLL_INTERVAL);
     }
-    // This closes the pipe. The further signal is for the case that somebody has killed the guardian.
+
+    // `wait` closes the pipe, which makes the guardian stop the command. We also send SIGKILL ourselves, in
+    // case somebody has killed the guardian.
     guardian.process.wait()?;
     guardian.signal(Signal::KILL);
     child.wait()?;
@@ -201,21 +213,22 @@ fn run(
 }
 
 impl Guardian {
-    /// Starts the guardian, and waits until no signal for the command can end it.
+    /// Starts the guardian, and waits until it ignores the signals that are meant for the command.
     fn start(grace: Duration) -> io::Result<Self> {
         let mut command = Command::new(env::current_exe()?);
         command.arg0(GUARDIAN).args([GUARDIAN, &grace.as_millis().to_string()]).process_group(0);
         let mut process =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+
         let output = process.stdout.take().expect("it is a pipe");
         BufReader::new(output).read_line(&mut String::new())?;
         Ok(Self { process, pid: None })
     }
 
-    fn tell(&mut self, remaining: Duration) -> io::Result<()> {
-        let order = Order { remaining, pid: self.pid.map(Pid::as_raw_pid) };
+    fn send_deadline(&mut self, remaining: Duration) -> io::Result<()> {
+        let deadline = Deadline { remaining, pid: self.pid.map(Pid::as_raw_pid) };
         let input = self.process.stdin.as_mut().expect("it is a pipe");
-        writeln!(input, "{}", serde_json::to_string(&order)?)
+        writeln!(input, "{}", serde_json::to_string(&deadline)?)
     }
 
     fn signal(&self, signal: Signal) {
@@ -223,8 +236,9 @@ impl Guardian {
     }
 }
 
-/// Sends a signal once to the command and to its children. These are in the group of the guardian, unless the
-/// command has made its own one, as `timeout` does. An error means that a process has ended.
+/// Sends a signal once to the command and to its children. They are in the guardian's process group, unless
+/// the command has created its own, as `timeout` does. Errors are ignored, because they mean that a process
+/// has already exited.
 fn signal_command(command: Option<Pid>, guardian: Pid, signal: Signal) {
     if let Some(command) = command {
         if getpgid(Some(command)).is_ok_and(|group| group != command && group != guardian) {
@@ -235,35 +249,37 @@ fn signal_command(command: Option<Pid>, guardian: Pid, signal: Signal) {
     let _ = kill_process_group(guardian, signal);
 }
 
-/// Runs the guardian.
+/// Runs the guardian, which reads deadlines from standard input and stops the command before the last one.
 pub fn guard(args: &GuardianArgs) -> Result<(), CliError> {
     // Only Linux has this file.
     let _ = std::fs::write("/proc/self/comm", GUARDIAN);
     for signal in [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU] {
-        signal_hook::flag::register(signal, Arc::default())
-            .map_err(|error| CliError::new(1, error))?;
+        signal_hook::flag::register(signal, Arc::default()).map_err(CliError::failed)?;
     }
     println!("ready");
-    let (sender, orders) = mpsc::channel::<Order>();
+
+    let (sender, deadlines) = mpsc::channel::<Deadline>();
     thread::spawn(move || {
         let lines = io::stdin().lines().map_while(|line| serde_json::from_str(&line.ok()?).ok());
-        lines.for_each(|order| _ = sender.send(order));
+        lines.for_each(|deadline| _ = sender.send(deadline));
     });
-    let Ok(mut order) = orders.recv() else { return Ok(()) };
+
+    let Ok(mut deadline) = deadlines.recv() else { return Ok(()) };
     let grace = Duration::from_millis(args.grace_ms);
-    let mut end = Instant::now() + order.remaining;
-    while let Ok(next) = orders.recv_timeout(end.saturating_duration_since(Instant::now() + grace))
+    let mut end = Instant::now() + deadline.remaining;
+    while let Ok(next) =
+        deadlines.recv_timeout(end.saturating_duration_since(Instant::now() + grace))
     {
-        order = next;
-        end = Instant::now() + order.remaining;
+        deadline = next;
+        end = Instant::now() + deadline.remaining;
     }
-    let signal = |signal| signal_command(order.pid.and_then(Pid::from_raw), getpid(), signal);
+
+    let signal = |signal| signal_command(deadline.pid.and_then(Pid::from_raw), getpid(), signal);
     signal(Signal::TERM);
     // This lets a suspended command handle SIGTERM.
     signal(Signal::CONT);
-    thread::sleep(
-        end.saturating_duration_since(Instant::now()).min(grace).saturating_sub(POLL_INTERVAL),
-    );
+    let remaining_grace = end.saturating_duration_since(Instant::now()).min(grace);
+    thread::sleep(remaining_grace.saturating_sub(POLL_INTERVAL));
     signal(Signal::KILL);
     Ok(())
 }
@@ -271,9 +287,11 @@ pub fn guard(args: &GuardianArgs) -> Result<(), CliError> {
 fn lease_error(error: LeaseError) -> CliError {
     match error {
         LeaseError::Request(error) => to_cli_error(&error),
-        LeaseError::Lost(_) => CliError::new(7, error),
-        LeaseError::Unconfirmed(..) => CliError::new(3, error),
-        LeaseError::Taken(_) | LeaseError::NoMajority(_) => CliError::new(NOT_TAKEN, error),
-        _ => CliError::new(1, error),
+        LeaseError::Lost(_) => CliError::new(exit::LEASE_LOST, error),
+        LeaseError::Unconfirmed(..) => CliError::new(exit::OUTCOME_UNKNOWN, error),
+        LeaseError::Taken(_) | LeaseError::NoMajority(_) => {
+            CliError::new(exit::LOCK_NOT_TAKEN, error)
+        }
+        _ => CliError::failed(error),
     }
 }

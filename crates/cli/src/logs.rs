@@ -1,4 +1,4 @@
-//! Where the log of a replica goes, and how it looks.
+//! Sets up logging to standard error, and sends notifications to systemd.
 
 use crate::CliError;
 use clap::{Args, ValueEnum};
@@ -49,7 +49,7 @@ pub struct LogArgs {
 }
 
 impl LogArgs {
-    /// Starts logging.
+    /// Starts logging, including that of panics. Fails if the filter in `--log` is invalid.
     pub fn start(&self) -> Result<(), CliError> {
         let filter: Targets = self.log.parse().map_err(|error| {
             let levels = "error, warn, info, debug, trace or off";
@@ -71,6 +71,7 @@ impl LogArgs {
                 registry.with(layer.json().flatten_event(true).with_filter(filter)).init();
             }
         }
+
         std::panic::set_hook(Box::new(log_panic));
         Ok(())
     }
@@ -84,22 +85,25 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     if logged_at.is_some_and(|at| at.elapsed() < PANIC_LOGGED_INTERVAL) {
         return;
     }
+
     let backtrace = Backtrace::capture();
     match backtrace.status() {
         BacktraceStatus::Captured => tracing::error!("{panic}\n{backtrace}"),
         _ => tracing::error!("{panic}"),
     }
     *logged_at = Some(Instant::now());
+
     if cfg!(panic = "abort") {
         finish();
     }
 }
 
-/// Waits until the log is written, if that is possible soon.
+/// Flushes the log, and waits for at most [`FINISH_TIMEOUT`].
 fn finish() {
     let Some(guard) = WRITER.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
 
-    // If the log is blocked, the guard complains on standard output, which can be the same blocked pipe.
+    // Drop the guard on another thread. If the log is blocked, the guard prints a complaint to standard
+    // output, which can be the same blocked pipe.
     let (finished, is_finished) = mpsc::channel();
     let _ = thread::Builder::new().spawn(move || {
         drop(guard);

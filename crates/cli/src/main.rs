@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// With the allocator of glibc, a busy replica takes about a tenth fewer updates.
+/// We use mimalloc because a busy replica handles about 10 % fewer updates with the allocator of glibc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

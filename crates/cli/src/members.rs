@@ -38,6 +38,7 @@ pub struct RemoveArgs {
 pub fn members(args: &StatusArgs) -> Result<(), CliError> {
     let survey = Survey::take(&mut Terminal::open(args, false)?)?;
     survey.check_one_cluster()?;
+
     let group = &survey.group;
     if !args.json {
         println!("epoch {}", group.epoch);
@@ -49,7 +50,9 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
         let is_lost = member.state == MemberState::Lost;
         let waits_for = if is_lost { survey.unconfirmed() } else { Vec::new() };
         let (state, text) = match answer {
-            _ if is_lost => ("lost", format!("was removed as lost; {}", closing(&waits_for))),
+            _ if is_lost => {
+                ("lost", format!("was removed as lost; {}", explain_open_entry(&waits_for)))
+            }
             None => ("member", "does not answer".into()),
             Some(own) if own.is_leaving => ("leaving", "answers, and leaves".into()),
             Some(own) if own.group.epoch < group.epoch => {
@@ -57,6 +60,7 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
             }
             Some(_) => ("member", "answers".into()),
         };
+
         let object = json!({
             "name": name.to_string(), "replica": id.0, "address": address, "state": state,
             "answers": answer.is_some(), "epoch": group.epoch, "waits_for": texts(&waits_for),
@@ -71,28 +75,31 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, args.yes)?;
     let survey = Survey::of_all(&mut terminal)?;
     check_keys(&survey.settings)?;
+
     let name = survey.find(&args.member)?;
     let is_gone = !survey.members().contains(&name);
     let is_lost = survey.answer_of(name).is_none();
-    // In a repetition, the address of a lost member can be that of its successor.
+    // If the command is retried, the address of a lost member may already belong to its replacement.
     if args.yes && !is_lost && !is_gone && args.member != name.to_string() {
-        return Err(CliError::new(
-            1,
-            format!("{name} answers at this address. To let it leave, run `chinwag remove {name}`"),
-        ));
+        return Err(CliError::failed(format!(
+            "{name} answers at this address. To let it leave, run `chinwag remove {name}`"
+        )));
     }
+
     let key = survey.group.entries[name.id.index()].key;
     let patience = Duration::from_secs(args.wait_s.into());
     let survey = Remove { name, patience }.run(&mut terminal, survey)?;
     after_removal(&survey);
+
     let group = &survey.group;
-    let has_key_ended = key.is_some_and(|key| group.settings.revoked.contains(&key));
-    if !is_gone && !has_key_ended && survey.settings.key_file.is_some() {
+    let is_key_revoked = key.is_some_and(|key| group.settings.revoked.contains(&key));
+    if !is_gone && !is_key_revoked && survey.settings.key_file.is_some() {
         eprintln!(
             "{name} never announced a key of its own, so its key still works. Use `chinwag keys revoke`. \
              If it had the operator's ring, delete that copy, or rotate the keys"
         );
     }
+
     if args.cluster.json {
         let object = json!({
             "removed": name.to_string(), "already": is_gone, "epoch": group.epoch,
@@ -101,6 +108,7 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
         println!("{object}");
         return Ok(());
     }
+
     let outcome = if is_gone {
         "is no member any more"
     } else if is_lost {
@@ -111,13 +119,13 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     println!("{name} {outcome}. The members are {}", texts(&survey.members()).join(", "));
     let unconfirmed = survey.unconfirmed();
     if group.membership().is_lost(name.id) && !unconfirmed.is_empty() {
-        println!("{name}: {}", closing(&unconfirmed));
+        println!("{name}: {}", explain_open_entry(&unconfirmed));
     }
     Ok(())
 }
 
-/// Notes the ended keys in the operator's ring, so that the restore of an earlier backup does not revive
-/// them. Warns if too few members remain.
+/// Records the revoked keys in the operator's ring, so that restoring an earlier backup does not make them
+/// valid again. Warns if too few members remain to acknowledge an update.
 fn after_removal(survey: &Survey) {
     let settings = &survey.group.settings;
     if let Some(path) = &survey.settings.key_file
@@ -127,6 +135,7 @@ fn after_removal(survey: &Survey) {
     {
         eprintln!("{error}. A restore of an earlier backup would accept the removed keys again");
     }
+
     let members = survey.members().len();
     if members < settings.ack_replicas().into() {
         eprintln!(
@@ -136,7 +145,7 @@ fn after_removal(survey: &Survey) {
 }
 
 /// Explains why the entry of a lost member is still open.
-fn closing(waits_for: &[MemberName]) -> String {
+fn explain_open_entry(waits_for: &[MemberName]) -> String {
     match waits_for {
         [] => "the members are closing its entry".into(),
         names => format!("its entry stays open until {} confirms this", texts(names).join(" and ")),

@@ -1,4 +1,4 @@
-//! Writes to standard output without a panic if the reader has closed the pipe.
+//! Writes output without panicking on a closed pipe, and puts the name of this program into help texts.
 
 use crate::CliError;
 use clap::{Command, builder::StyledStr};
@@ -9,7 +9,7 @@ use std::{
     sync::OnceLock,
 };
 
-/// The name in our texts, which is that of the ready-made program.
+/// The program name that all help texts and messages are written with.
 const NAME: &str = "chinwag";
 
 /// Returns the name by which this program was started.
@@ -22,57 +22,64 @@ pub fn program_name() -> &'static str {
     })
 }
 
-/// The text with this program's name in the commands that it recommends, such as `chinwag doctor`.
+/// Replaces `chinwag` by this program's name in the commands that a text recommends.
 pub fn rename_program(text: &str) -> String {
     let name = program_name();
     text.replace("`chinwag ", &format!("`{name} ")).replace("    chinwag ", &format!("    {name} "))
 }
 
-/// The command line with this program's name in its help.
+/// Replaces `chinwag` by this program's name in the help of a command and of its subcommands.
 pub fn with_program_name(command: Command) -> Command {
     if program_name() == NAME {
         return command;
     }
-    with_name(command.name(program_name()))
+    rename_in_help(command.name(program_name()))
 }
 
-fn with_name(mut command: Command) -> Command {
-    let ours = |text: &StyledStr| {
+fn rename_in_help(mut command: Command) -> Command {
+    let renamed = |text: &StyledStr| {
         text.to_string().replace(&format!("{NAME} "), &format!("{} ", program_name()))
     };
-    if let Some(text) = command.get_after_help().map(ours) {
+    if let Some(text) = command.get_after_help().map(renamed) {
         command = command.after_help(text);
     }
-    command = command.mut_args(|arg| match arg.get_help().map(ours) {
+    command = command.mut_args(|arg| match arg.get_help().map(renamed) {
         Some(text) => arg.help(text),
         None => arg,
     });
+
     let names: Vec<_> = command.get_subcommands().map(|c| c.get_name().to_owned()).collect();
-    names.into_iter().fold(command, |command, name| command.mut_subcommand(name, with_name))
+    for name in names {
+        command = command.mut_subcommand(name, rename_in_help);
+    }
+    command
 }
 
-static PROBLEM: OnceLock<String> = OnceLock::new();
+/// The first failure to write output, which [`check`] reports.
+static WRITE_ERROR: OnceLock<String> = OnceLock::new();
 
 /// Writes a line. [`check`] reports a failure at the end, unless the reader closed the pipe.
 pub fn line(to: &mut impl Write, text: fmt::Arguments<'_>) {
-    note(writeln!(to, "{text}"));
+    record_error(writeln!(to, "{text}"));
 }
 
 /// Writes bytes, and treats a failure as [`line()`] does.
 pub fn bytes(to: &mut impl Write, bytes: &[u8]) {
-    note(to.write_all(bytes).and_then(|()| to.flush()));
+    record_error(to.write_all(bytes).and_then(|()| to.flush()));
 }
 
-fn note(result: std::io::Result<()>) {
-    match result {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            let _ = PROBLEM.set(format!("done, but the output is incomplete: {error}"));
-        }
-        _ => {}
+fn record_error(result: std::io::Result<()>) {
+    if let Err(error) = result
+        && error.kind() != ErrorKind::BrokenPipe
+    {
+        let _ = WRITE_ERROR.set(format!("done, but the output is incomplete: {error}"));
     }
 }
 
 /// Fails if output was lost for a reason other than a closed pipe.
 pub fn check() -> Result<(), CliError> {
-    PROBLEM.get().map_or(Ok(()), |problem| Err(CliError::new(1, problem)))
+    match WRITE_ERROR.get() {
+        Some(problem) => Err(CliError::failed(problem)),
+        None => Ok(()),
+    }
 }

@@ -16,29 +16,30 @@ impl Bar {
     }
 
     /// Begins a pass over about this number of bytes.
-    pub fn begin(&self, doing: impl Into<String>, bytes: u64) {
+    pub fn begin(&self, label: impl Into<String>, bytes: u64) {
         self.begin_with(
             "{msg} {wide_bar} {binary_bytes} of {binary_total_bytes}, {eta} left",
-            doing.into(),
+            label.into(),
             bytes,
         );
     }
 
-    fn begin_with(&self, template: &str, doing: String, bytes: u64) {
-        // Each call can draw the bar, and a hidden one is drawn nowhere.
+    fn begin_with(&self, template: &str, label: String, bytes: u64) {
+        // Hide the bar while it is set up, because each of these calls can redraw it.
         self.0.set_draw_target(ProgressDrawTarget::hidden());
         self.0
             .set_style(ProgressStyle::with_template(template).expect("the template is a constant"));
         self.0.reset();
         self.0.set_length(bytes);
-        self.0.set_message(doing);
+        self.0.set_message(label);
+
         self.0.set_draw_target(ProgressDrawTarget::stderr());
         self.0.tick();
     }
 
     /// Begins a pass over an unknown number of bytes.
-    pub fn begin_without_end(&self, doing: &str) {
-        self.begin_with("{msg} {spinner} {binary_bytes}, {binary_bytes_per_sec}", doing.into(), 0);
+    pub fn begin_without_end(&self, label: &str) {
+        self.begin_with("{msg} {spinner} {binary_bytes}, {binary_bytes_per_sec}", label.into(), 0);
     }
 
     /// Returns a reader that advances the bar.

@@ -1,7 +1,7 @@
 //! Forwards datagrams on loopback, at once or after a delay.
 //!
 //! The caller decides the fate of each datagram: `cluster/links.rs` cuts and delays the links of a local
-//! cluster, and the tests with real processes also lose and repeat datagrams.
+//! cluster, and the tests with real processes also drop and duplicate datagrams.
 
 use std::{
     collections::BTreeMap,
@@ -16,25 +16,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// More than the size of any datagram.
+/// The size of a receive buffer that fits any datagram.
 pub const BUFFER_BYTES: usize = 65_536;
 
 /// The longest time until a thread checks whether it should end.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Maximum number of delayed datagrams. Further ones are lost.
-const FLIGHTS_MAX: usize = 32_768;
+/// Maximum number of delayed datagrams. Further ones are dropped.
+const DELAYED_MAX: usize = 32_768;
 
 /// A handle to the threads that receive and delay datagrams. They run until [`Relay::stop`].
 #[derive(Clone)]
 pub struct Relay {
-    flights: SyncSender<Flight>,
+    delayed: SyncSender<Datagram>,
     stop: Arc<AtomicBool>,
 }
 
-/// A delayed datagram.
-struct Flight {
-    leaves_at: Instant,
+/// A datagram that waits for its delay to pass.
+struct Datagram {
+    due_at: Instant,
     out: Arc<UdpSocket>,
     to: SocketAddr,
     bytes: Vec<u8>,
@@ -50,14 +50,16 @@ pub fn bind() -> io::Result<Arc<UdpSocket>> {
 impl Relay {
     /// Starts the thread that sends delayed datagrams.
     pub fn start() -> Self {
-        let (flights, taken_off) = sync_channel(FLIGHTS_MAX);
+        let (delayed, incoming) = sync_channel(DELAYED_MAX);
         let stop = Arc::<AtomicBool>::default();
         let stopped = Arc::clone(&stop);
-        thread::spawn(move || fly(&taken_off, &stopped));
-        Self { flights, stop }
+        thread::spawn(move || send_when_due(&incoming, &stopped));
+        Self { delayed, stop }
     }
 
-    /// Passes each datagram that arrives at a socket of [`bind`] to `handle`, with its sender.
+    /// Starts a thread that calls `handle` with the sender and the bytes of each datagram that arrives.
+    ///
+    /// The socket must come from [`bind`], whose read timeout lets the thread notice [`Self::stop`].
     pub fn listen(
         &self,
         socket: Arc<UdpSocket>,
@@ -67,8 +69,8 @@ impl Relay {
         thread::spawn(move || {
             let mut buffer = vec![0; BUFFER_BYTES];
             while !stop.load(Relaxed) {
-                // After an error, no datagram arrived in time, or the system reported an absent receiver of
-                // an earlier one (ICMP).
+                // Errors are harmless: either the read timed out, or ICMP reported that an earlier datagram
+                // had no receiver.
                 if let Ok((length, from)) = socket.recv_from(&mut buffer) {
                     handle(from, &buffer[..length]);
                 }
@@ -76,38 +78,41 @@ impl Relay {
         });
     }
 
-    /// Sends a datagram through the socket `out`. A full buffer or an absent receiver loses it.
+    /// Sends a datagram through the socket `out` after `delay`. The datagram is silently dropped if a buffer
+    /// is full or nobody listens.
     pub fn send(&self, out: &Arc<UdpSocket>, to: SocketAddr, bytes: &[u8], delay: Duration) {
         if delay.is_zero() {
             let _ = out.send_to(bytes, to);
         } else {
-            let leaves_at = Instant::now() + delay;
-            let flight = Flight { leaves_at, out: Arc::clone(out), to, bytes: bytes.to_vec() };
-            let _ = self.flights.try_send(flight);
+            let due_at = Instant::now() + delay;
+            let datagram = Datagram { due_at, out: Arc::clone(out), to, bytes: bytes.to_vec() };
+            let _ = self.delayed.try_send(datagram);
         }
     }
 
-    /// Lets all threads end.
+    /// Asks all threads to exit, without waiting for them.
     pub fn stop(&self) {
         self.stop.store(true, Relaxed);
     }
 }
 
 /// Sends each datagram when its delay is over.
-fn fly(taken_off: &Receiver<Flight>, stop: &AtomicBool) {
-    let mut flights = BTreeMap::new();
-    for place in (0_u64..).take_while(|_| !stop.load(Relaxed)) {
-        let next = flights.first_key_value().map(|((at, _), _)| *at);
+fn send_when_due(incoming: &Receiver<Datagram>, stop: &AtomicBool) {
+    // The key includes a sequence number, because two datagrams can be due at the same instant.
+    let mut delayed = BTreeMap::new();
+    for sequence in (0_u64..).take_while(|_| !stop.load(Relaxed)) {
+        let next = delayed.first_key_value().map(|((at, _), _)| *at);
         let wait = next.map_or(POLL, |at: Instant| at.saturating_duration_since(Instant::now()));
-        if let Ok(flight) = taken_off.recv_timeout(wait.min(POLL))
-            && flights.len() < FLIGHTS_MAX
+        if let Ok(datagram) = incoming.recv_timeout(wait.min(POLL))
+            && delayed.len() < DELAYED_MAX
         {
-            flights.insert((flight.leaves_at, place), flight);
+            delayed.insert((datagram.due_at, sequence), datagram);
         }
-        while let Some(flight) = flights.first_entry()
-            && flight.key().0 <= Instant::now()
+
+        while let Some(datagram) = delayed.first_entry()
+            && datagram.key().0 <= Instant::now()
         {
-            let Flight { out, to, bytes, .. } = flight.remove();
+            let Datagram { out, to, bytes, .. } = datagram.remove();
             let _ = out.send_to(&bytes, to);
         }
     }

@@ -22,7 +22,7 @@ pub fn explain(config: &Config, survey: &Survey, advice: &RestoreAdvice) -> Stri
         return format!("{}\n  {remedy}", lines[0]);
     };
 
-    // The next restore gets another name, so that it overwrites nothing.
+    // The suffix includes the epoch, so that a later restore does not overwrite this old directory.
     let suffix = format!("old{}", survey.group.epoch);
     let address = if let Some(name) = best.group.name_of(best.replica) {
         lines.push(format!("The best data directory is that of {name} at {source}."));
@@ -52,6 +52,7 @@ pub fn explain(config: &Config, survey: &Survey, advice: &RestoreAdvice) -> Stri
     lines.join("\n  ")
 }
 
+/// Returns the steps for replicas that run directly on their machines.
 fn on_machines(address: &str, id: usize, suffix: &str) -> String {
     format!(
         "Stop the clients and all members. At {address}, with its data directory DIR:

@@ -1,4 +1,4 @@
-//! `chinwag salvage`: makes a backup from all that is readable in damaged data directories.
+//! `chinwag salvage`: builds a backup from whatever is still readable in damaged data directories.
 
 use crate::{CliError, progress::Bar, services};
 use chinwag_node::storage::{
@@ -38,12 +38,13 @@ pub struct SalvageArgs {
     json: bool,
 }
 
-/// Writes the backup, and names its losses.
+/// Writes the backup, and lists the data that could not be recovered. Fails if there are any.
 pub fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
     let path = args.to.display();
     if args.to.symlink_metadata().is_ok() {
         return Err(CliError::usage(format!("{path}: already exists; name another file")));
     }
+
     let bar = Bar::new();
     bar.begin_without_end("reading the files");
     let mut directories = Vec::new();
@@ -54,6 +55,7 @@ pub fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
         directories.push(remains);
         guards.push(guard);
     }
+
     let service =
         services::select(&directories[0].identity.service).map_err(CliError::usage)?.table;
     let Salvaged { identity, mut stream, losses } =
@@ -63,24 +65,26 @@ pub fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
         let mut writer =
             BackupWriter::new(service, identity, BackupFile::create(&args.to)?, &args.to);
         loop {
-            if let Some(header) = writer.push(&catch_panic(|| stream.read(PART_BYTES))?)? {
+            let part = catch_panic(|| stream.read(PART_BYTES))?;
+            if let Some(header) = writer.push(&part)? {
                 return writer.into_inner().commit().map(|()| header);
             }
         }
     };
     let header = write().map_err(|error: BackupError| CliError::usage(error))?;
     bar.clear();
+
     if args.json {
         println!("{}", json!({ "file": path.to_string(), "backup": header, "losses": losses }));
     } else {
         losses.iter().for_each(|loss| println!("lost: {loss}"));
         println!("{path}: backup at {:?}", header.holds);
     }
+
     if losses.is_empty() {
         return Ok(());
     }
-    Err(CliError::new(
-        1,
+    Err(CliError::failed(
         "the backup is incomplete. Another directory or an earlier backup may have the lost parts",
     ))
 }

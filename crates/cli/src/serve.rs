@@ -1,6 +1,6 @@
 //! `chinwag serve`: serves as one replica until it is asked to stop.
 
-use crate::{CliError, logs, read_config, reload_flag, services, stop_flag};
+use crate::{CliError, error::exit, logs, read_config, reload_flag, services, stop_flag};
 use chinwag_node::{
     config::{Config, ReplicaConfig, advertise_problem},
     host::HostError,
@@ -81,36 +81,43 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
         let stop = Arc::clone(&stop);
         std::thread::spawn(move || {
             let _ = io::copy(&mut io::stdin(), &mut io::sink());
+            tracing::debug!("stopping, because standard input has ended");
             stop.store(true, Ordering::Relaxed);
         });
     }
-    let on_status =
-        Some((|state: &str| logs::notify_supervisor(&NotifyState::Status(state))) as fn(&str));
-    let start = ServerOptions { stop, reload, on_status, peers: args.peers.clone() };
-    let (place, config) = match &args.config {
+
+    let on_status: fn(&str) = |state| logs::notify_supervisor(&NotifyState::Status(state));
+    let options =
+        ServerOptions { stop, reload, on_status: Some(on_status), peers: args.peers.clone() };
+
+    let (source, config) = match &args.config {
         Some(path) => {
-            // A file that is not there yet can come later, for example with a mount: not exit code 2.
+            // A missing file can still appear, for example when a volume is mounted. So this is not a usage
+            // error, after which systemd would not restart the replica.
             File::open(path)
-                .map_err(|error| CliError::new(1, format!("{}: {error}", path.display())))?;
+                .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;
             (path.clone(), read_config(path)?)
         }
-        None => match args.settings_of_cluster(&start.stop)? {
+        None => match args.config_without_file(&options.stop)? {
             Some(found) => found,
             None => return Ok(()),
         },
     };
-    let config = args.applied_to(config, &place)?;
-    let service = services::select_for(&config, &place)?.table;
-    match run_server(service, config, start) {
+    let config = args.override_config(config, &source)?;
+    let service = services::select_for(&config, &source)?.table;
+
+    match run_server(service, config, options) {
         Err(ServerError::Io(error)) if error.kind() == ErrorKind::Interrupted => Ok(()),
-        served => served.map_err(|error| to_cli_error(&place, error)),
+        served => served.map_err(|error| to_cli_error(&source, error)),
     }
 }
 
 impl ReplicaArgs {
-    /// Returns the settings without a file, and the option that has led to them. Returns `None` if the
-    /// process should stop first.
-    fn settings_of_cluster(
+    /// Gets the configuration for `--join` or `--follow` from the data directory or from the cluster.
+    ///
+    /// Also returns the option, which error messages show in place of a file name. Returns `None` if the
+    /// process is asked to stop while it waits for the cluster.
+    fn config_without_file(
         &self,
         stop: &AtomicBool,
     ) -> Result<Option<(PathBuf, Config)>, CliError> {
@@ -128,10 +135,11 @@ impl ReplicaArgs {
         if self.join.is_some() && self.data_dir.is_none() {
             return Err(CliError::usage("--data-dir: missing; a member needs a data directory"));
         }
-        let place = PathBuf::from(format!("{option} {address}"));
+
+        let source = PathBuf::from(format!("{option} {address}"));
         let stored = self.data_dir.as_deref().map_or(Ok(None), settings::stored_config);
         let found = stored.and_then(|stored| match stored {
-            // A reader takes the present settings if it can, because its cluster can be a new one.
+            // A reader prefers the current configuration, because its cluster may have been recreated.
             Some(stored) if self.follow.is_some() => Ok(Some(
                 settings::fetch_config(address, self.keys.as_deref(), settings::FETCH_TIMEOUT)
                     .unwrap_or(stored),
@@ -142,11 +150,12 @@ impl ReplicaArgs {
                     .map(|found| found.map(|(_, config)| config))
             }
         });
-        let config = found.map_err(|error| to_cli_error(&place, error.into()))?;
-        Ok(config.map(|config| (place, config)))
+        let config = found.map_err(|error| to_cli_error(&source, error.into()))?;
+        Ok(config.map(|config| (source, config)))
     }
 
-    fn applied_to(&self, mut config: Config, path: &Path) -> Result<Config, CliError> {
+    /// Overrides the configuration with the command-line options, and validates the result.
+    fn override_config(&self, mut config: Config, path: &Path) -> Result<Config, CliError> {
         if let (None, Some(id), Some(data_dir)) = (&config.replica, self.id, &self.data_dir) {
             config.replica = Some(ReplicaConfig::new(id, data_dir.clone()));
         }
@@ -156,37 +165,44 @@ impl ReplicaArgs {
         if let (None, Some(member)) = (&config.replica, &self.join) {
             config.replica = Some(ReplicaConfig::joining(member.clone(), PathBuf::new()));
         }
+
         config.key_file = self.keys.clone().or(config.key_file);
         if let Some(replica) = &mut config.replica {
             replica.id = self.id.unwrap_or(replica.id);
-            let text =
-                |new: &Option<String>, old: &mut Option<String>| *old = new.clone().or(old.take());
-            text(&self.follow, &mut replica.follow);
-            text(&self.join, &mut replica.join);
-            text(&self.advertise, &mut replica.advertise);
-            // The file can be that of another member, whose `id` names another address.
+            override_setting(&mut replica.follow, &self.follow);
+            override_setting(&mut replica.join, &self.join);
+            override_setting(&mut replica.advertise, &self.advertise);
+            // Advertise our own address, because the file may be a copy whose `id` refers to another member.
             if self.join.is_some() && replica.advertise.is_none() {
                 replica.advertise =
                     self.listen.clone().filter(|own| advertise_problem(own).is_none());
             }
-            text(&self.listen, &mut replica.listen);
-            text(&self.http, &mut replica.http_listen);
-            text(&self.api, &mut replica.api);
+            override_setting(&mut replica.listen, &self.listen);
+            override_setting(&mut replica.http_listen, &self.http);
+            override_setting(&mut replica.api, &self.api);
             if let Some(data_dir) = &self.data_dir {
                 replica.data_dir = data_dir.clone();
             }
         }
+
         config.check(path).map_err(CliError::usage)?;
         Ok(config)
+    }
+}
+
+/// Replaces a setting by the value of its command-line option, if that was given.
+fn override_setting(setting: &mut Option<String>, option: &Option<String>) {
+    if option.is_some() {
+        setting.clone_from(option);
     }
 }
 
 fn run_server(
     service: &'static ServiceTable,
     config: Config,
-    start: ServerOptions,
+    options: ServerOptions,
 ) -> Result<(), ServerError> {
-    let server = ErasedServer::start(service, config, start)?;
+    let server = ErasedServer::start(service, config, options)?;
     // Report readiness before the replica accepts updates, because that may need peers which start later.
     logs::notify_supervisor(&NotifyState::Ready);
     let served = server.run();
@@ -194,33 +210,35 @@ fn run_server(
     served
 }
 
-/// Gives the error of a server its exit code. `path` is the place of its configuration.
+/// Adds the exit code to the error of a server. `path` says where its configuration came from.
 pub fn to_cli_error(path: &Path, error: ServerError) -> CliError {
     match error {
         ServerError::Host(error) => CliError::new(exit_code(&error), error),
         ServerError::Io(error) => {
             let code = match error.kind() {
-                ErrorKind::InvalidInput | ErrorKind::InvalidData => 2,
+                ErrorKind::InvalidInput | ErrorKind::InvalidData => exit::USAGE,
                 // For example, an address or a key ring that is not there yet.
-                _ => 1,
+                _ => exit::FAILED,
             };
             CliError::new(code, format!("{}: {error}", path.display()))
         }
-        error => CliError::new(1, error),
+        error => CliError::failed(error),
     }
 }
 
-/// The exit code for the end of a replica. packaging/chinwag.service never restarts a replica that exits with
-/// 2 or 5, so these are only for conditions that cannot pass by themselves.
+/// Returns the exit code of a replica that has stopped with this error.
+///
+/// `packaging/chinwag.service` never restarts a replica that exits with [`exit::USAGE`] or
+/// [`exit::DATA_LOST`], so these codes are only for permanent conditions.
 fn exit_code(error: &HostError) -> u8 {
     match error {
         HostError::Storage(error) => match error {
-            // Another process that still stops, a full disk, a disk that is not mounted yet.
+            // These can be temporary: another process is still stopping, or the disk is full or not mounted.
             StorageError::Locked { .. }
             | StorageError::NoSpace { .. }
             | StorageError::TooLarge { .. }
-            | StorageError::Uninitialised { .. } => 1,
-            StorageError::Unreadable(failure) if failure.is_transient => 4,
+            | StorageError::Uninitialised { .. } => exit::FAILED,
+            StorageError::Unreadable(failure) if failure.is_transient => exit::INTERNAL,
             StorageError::Corrupt { .. }
             | StorageError::Unreadable(_)
             | StorageError::State(_)
@@ -229,32 +247,32 @@ fn exit_code(error: &HostError) -> u8 {
             | StorageError::NotEmpty { .. }
             | StorageError::NoReplica { .. }
             | StorageError::Types { .. }
-            | StorageError::Version { .. } => 2,
+            | StorageError::Version { .. } => exit::USAGE,
             StorageError::Io { .. }
             | StorageError::EngineFailed { .. }
-            | StorageError::FailedBefore { .. } => 4,
+            | StorageError::FailedBefore { .. } => exit::INTERNAL,
         },
         HostError::State(error) => match error {
             StateError::Unreadable { .. }
             | StateError::OtherVersion { .. }
             | StateError::ChangedTypes { .. }
-            | StateError::Incompatible { .. } => 2,
+            | StateError::Incompatible { .. } => exit::USAGE,
             StateError::Unwritable(_)
             | StateError::Panicked { .. }
-            | StateError::ServiceFailed(_) => 4,
+            | StateError::ServiceFailed(_) => exit::INTERNAL,
         },
-        HostError::OpaqueType(_) | HostError::KeyRevoked | HostError::KeyInUse(_) => 2,
-        // A name or a route can appear later.
-        HostError::Unreached { .. } | HostError::Joined(_) => 1,
-        HostError::Left => 0,
+        HostError::OpaqueType(_) | HostError::KeyRevoked | HostError::KeyInUse(_) => exit::USAGE,
+        // A DNS name or a route can appear later.
+        HostError::Unreached { .. } | HostError::Joined(_) => exit::FAILED,
+        HostError::Left => exit::SUCCESS,
         // The other process may be about to end, so a supervisor should try again.
-        HostError::SecondProcess { .. } => 1,
+        HostError::SecondProcess { .. } => exit::FAILED,
         HostError::OtherCluster { .. }
         | HostError::Removed { .. }
         | HostError::NumbersReused { .. }
         | HostError::HoldsLostUpdates
         | HostError::Superseded { .. }
         | HostError::VotesLost { .. }
-        | HostError::StateLost { .. } => 5,
+        | HostError::StateLost { .. } => exit::DATA_LOST,
     }
 }

@@ -15,7 +15,7 @@ use std::{path::Path, sync::OnceLock};
 
 static SERVICES: OnceLock<Vec<ErasedSyntax>> = OnceLock::new();
 
-/// A service, with the methods of its [`Syntax`] for erased data.
+/// A service and the methods of its [`Syntax`], with the service's types erased.
 pub struct ErasedSyntax {
     pub table: &'static ServiceTable,
     pub usage: &'static str,
@@ -45,11 +45,13 @@ impl ErasedSyntax {
         }
     }
 
+    /// Parses an update from the words of the command line. The error is a message for the user.
     pub fn parse_update(&self, words: &[&str]) -> Result<ErasedOp, String> {
         let parsed = self.table.scope(|| (self.parse_update)(words));
         parsed.map_err(|error| self.table.without_decisions(error))
     }
 
+    /// Parses a query from the words of the command line. The error is a message for the user.
     pub fn parse_query(&self, words: &[&str]) -> Result<ErasedQuery, String> {
         self.table.scope(|| (self.parse_query)(words))
     }
@@ -80,7 +82,8 @@ pub trait ServiceArgs: Args + Default {
     }
 }
 
-/// The values of such options. Any other program refuses them as unknown, and has their defaults here.
+/// The values of some [`ServiceArgs`]. A program that does not offer these options rejects them as unknown,
+/// and finds their defaults here.
 pub struct IfOffered<T>(pub T);
 
 impl<T: ServiceArgs> Args for IfOffered<T> {

@@ -28,14 +28,15 @@ fn parse_setting(name: &str) -> Result<Setting, String> {
     found.ok_or(format!("use one of {all}. Each process takes other settings from its file"))
 }
 
-/// Changes a setting, and waits until all members obey it.
+/// Changes a setting and waits until all members use it, or prints all settings if none is named.
 pub fn set(args: &SetArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, false)?;
     let mut survey = Survey::take(&mut terminal)?;
     if let (Some(setting), Some(value)) = (args.setting, args.value) {
-        let patience = Duration::from_secs(args.wait_s.into());
-        survey = Configure::Set(setting, value).run(&mut terminal, survey, patience)?;
+        let timeout = Duration::from_secs(args.wait_s.into());
+        survey = Configure::Set(setting, value).run(&mut terminal, survey, timeout)?;
     }
+
     for setting in args.setting.map_or(Setting::ALL.to_vec(), |changed| vec![changed]) {
         let value = survey.group.settings.get(setting);
         if args.cluster.json {

@@ -30,8 +30,10 @@ pub struct StatusArgs {
     pub json: bool,
 }
 
-/// Returns the status of each replica that answers. The first answer gives the round trips, which extend
-/// `wait`. If there is none, all replicas may be far away, so they get twice that time in addition.
+/// Returns the status of each replica, or `None` for one that does not answer.
+///
+/// The first answer extends `wait` according to the round-trip times. If nobody answers, all replicas may
+/// just be far away, so the request is retried once with twice the timeout.
 pub fn ask_all(client: &mut QuicConnection, wait: Duration) -> Vec<Option<Status>> {
     let statuses = client.statuses(wait);
     if statuses.iter().any(Option::is_some) { statuses } else { client.statuses(wait * 2) }
@@ -54,7 +56,7 @@ pub fn names(client: &QuicConnection) -> Names {
     client.known_replicas().iter().map(|replica| replica.name).collect()
 }
 
-/// Returns the replica in `--replica`. Asks the cluster first, because it can have other members by now.
+/// Validates the number in `--replica`. Asks the cluster first, because the membership may have changed.
 pub fn find_replica(
     client: &mut QuicConnection,
     number: u16,
@@ -62,8 +64,11 @@ pub fn find_replica(
 ) -> Result<ReplicaId, CliError> {
     client.status(ReplicaId(number), wait);
     let known: Vec<_> = client.known_replicas().iter().map(|replica| replica.name.id.0).collect();
+    if known.contains(&number) {
+        return Ok(ReplicaId(number));
+    }
+
     let allowed = match known[..] {
-        _ if known.contains(&number) => return Ok(ReplicaId(number)),
         [.., last] if usize::from(last) + 1 == known.len() => format!("0 to {last}"),
         _ => format!("one of {known:?}"),
     };
@@ -78,6 +83,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
     let mut client = client(&config, wait)?;
     let statuses = ask_all(&mut client, wait);
     let members = with_replicas(&mut client, &statuses);
+
     for (KnownReplica { name, address, is_reader }, status) in &members {
         let reader = if *is_reader { " (reader)" } else { "" };
         match status {
@@ -93,34 +99,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                     println!("{name} {}{reader} does not answer", client.with_addresses(address))
                 }
             },
-            Some(s) => println!(
-                "{name} {address}{reader} received {:?} applied {:?} on all replicas {:?} \
-                 log {} blocked updates {} blocked queries {} known requests {} dropped {} \
-                 ack_replicas {}{}{}{}{}{}{}{}",
-                s.replica_ts,
-                s.value_ts,
-                s.discarded,
-                s.log,
-                s.pending,
-                s.waiting,
-                s.dedup_entries,
-                s.dropped,
-                s.ack_replicas,
-                if s.leads { " LEADER" } else { "" },
-                if s.recovering { " RECOVERING" } else { "" },
-                if s.full { " DISK FULL" } else { "" },
-                if s.divergence.is_some() { " VALUES DIFFER (see `chinwag doctor`)" } else { "" },
-                if s.conflicts.is_empty() {
-                    ""
-                } else {
-                    " IDENTITY CONFLICT (see `chinwag doctor`)"
-                },
-                match s.other_versions {
-                    0 => String::new(),
-                    count => format!(" ({count} dropped messages have another service version)"),
-                },
-                s.lost.iter().map(|lost| format!("; {lost}")).collect::<String>()
-            ),
+            Some(status) => println!("{name} {address}{reader} {}", summary(status)),
         }
         if let Some(status) = &status
             && !json
@@ -128,15 +107,53 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
             print_links(status, &names(&client));
         }
     }
+
     let lost: usize = statuses.iter().flatten().map(|status| status.lost.len()).sum();
     match members.iter().filter(|(_, status)| status.is_none()).count() {
         0 if lost == 0 => Ok(()),
-        0 => Err(CliError::new(1, "some replicas have no contact; `chinwag doctor` says more")),
-        n => Err(CliError::new(1, format!("{n} of {} do not answer", members.len()))),
+        0 => Err(CliError::failed("some replicas have no contact; `chinwag doctor` says more")),
+        n => Err(CliError::failed(format!("{n} of {} do not answer", members.len()))),
     }
 }
 
-/// Prints one line for the link to each peer, and the changes of the leader.
+/// Formats the timestamps, counters and warnings of a replica as one line.
+fn summary(status: &Status) -> String {
+    let mut line = format!(
+        "received {:?} applied {:?} on all replicas {:?} log {} blocked updates {} blocked queries {} \
+         known requests {} dropped {} ack_replicas {}",
+        status.replica_ts,
+        status.value_ts,
+        status.discarded,
+        status.log,
+        status.pending,
+        status.waiting,
+        status.dedup_entries,
+        status.dropped,
+        status.ack_replicas,
+    );
+
+    let flags = [
+        (status.leads, " LEADER"),
+        (status.recovering, " RECOVERING"),
+        (status.full, " DISK FULL"),
+        (status.divergence.is_some(), " VALUES DIFFER (see `chinwag doctor`)"),
+        (!status.conflicts.is_empty(), " IDENTITY CONFLICT (see `chinwag doctor`)"),
+    ];
+    for (is_set, flag) in flags {
+        if is_set {
+            line += flag;
+        }
+    }
+
+    if status.other_versions > 0 {
+        let count = status.other_versions;
+        line += &format!(" ({count} dropped messages have another service version)");
+    }
+    line.extend(status.lost.iter().map(|lost| format!("; {lost}")));
+    line
+}
+
+/// Prints one line for the link to each peer, and the number of leader changes.
 fn print_links(status: &Status, names: &Names) {
     for link in &status.links {
         let lag = status.lag.get(link.peer.index()).copied().unwrap_or_default();
@@ -151,7 +168,7 @@ fn print_links(status: &Status, names: &Names) {
     println!("  changes of the leader: {}", status.leader_changes);
 }
 
-/// Returns a client for the status of replicas with any service.
+/// Returns a client for status requests, which works whichever service the cluster runs.
 pub fn client(config: &Config, wait: Duration) -> Result<QuicConnection, CliError> {
     // The status is the same for every service, so any one will do.
     data_client(ServiceTable::of::<Counter>(), config, wait)
@@ -163,8 +180,5 @@ pub fn data_client(
     config: &Config,
     wait: Duration,
 ) -> Result<QuicConnection, CliError> {
-    QuicConnection::builder(service, config)
-        .timeout(wait)
-        .connect()
-        .map_err(|error| CliError::new(1, error))
+    QuicConnection::builder(service, config).timeout(wait).connect().map_err(CliError::failed)
 }

@@ -1,6 +1,6 @@
 //! The clock, the sockets and the terminal for the commands of [`chinwag_node::operator`].
 
-use crate::{CliError, config_with, status::StatusArgs};
+use crate::{CliError, config_with, error::exit, status::StatusArgs};
 use chinwag_node::{
     config::Config,
     operator::{CommandError, Environment, Survey, Surveyor},
@@ -21,7 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The surroundings of a command.
+/// The real [`Environment`] of an operator's command, with the system's clock, network and terminal.
 pub struct Terminal {
     config: Config,
     /// How long to wait for each reply.
@@ -33,18 +33,21 @@ pub struct Terminal {
     members_file: Option<MembersFile>,
 }
 
-/// Finds the present members. Each address has the time `wait` for its answer.
+/// Asks the cluster for its current members. `wait` is the timeout for each address.
 pub fn survey(config: &Config, wait: Duration) -> Result<Survey, CliError> {
     Ok(Survey::take(&mut Terminal::new(config.clone(), wait, false))?)
 }
 
 /// Checks that the key ring is the operator's, so that a command fails before it asks or does anything.
 pub fn check_keys(config: &Config) -> Result<(), CommandError> {
-    let Some(keys) = key_file(config, Role::Client).map_err(unusable)? else { return Ok(()) };
-    keys.ring().check_operator().map_err(|reason| CommandError::new(2, format!("--keys: {reason}")))
+    let Some(keys) = key_file(config, Role::Client).map_err(setup_error)? else { return Ok(()) };
+    keys.ring()
+        .check_operator()
+        .map_err(|reason| CommandError::new(exit::USAGE, format!("--keys: {reason}")))
 }
 
 impl Terminal {
+    /// Reads the configuration that the options name. With `yes`, the command asks for no confirmation.
     pub fn open(args: &StatusArgs, yes: bool) -> Result<Self, CliError> {
         let config = config_with(&args.config, args.keys.as_ref())?;
         Ok(Self::new(config, Duration::from_millis(args.timeout_ms), yes))
@@ -101,6 +104,7 @@ impl Environment for Terminal {
         if !io::stdin().is_terminal() {
             return Err("add --yes to accept this loss");
         }
+
         eprintln!("{question} [yes/no]");
         let mut answer = String::new();
         let is_read = io::stdin().read_line(&mut answer).is_ok();
@@ -134,20 +138,24 @@ impl Link {
         };
         let transport = replica_options(settings, ReplicaId::READER)
             .and_then(|options| ReplicaTransport::bind((own, 0).into(), options))
-            .map_err(unusable)?;
+            .map_err(setup_error)?;
+
         // The messages are the same for every service, so any one will do.
         Ok(Self { transport, codec: settings.codec(ServiceTable::of::<Counter>()) })
     }
 
+    /// Returns whether this socket is bound to the right kind of address to send to `to`.
     fn reaches(&self, to: SocketAddr) -> bool {
         let own = self.transport.address();
         own.is_ipv6() == to.is_ipv6() && own.ip().is_loopback() == to.ip().is_loopback()
     }
 
+    /// Sends a request. Returns `None` if that fails, or if no reply arrives within `wait`.
     fn ask(&mut self, to: SocketAddr, request: GroupRequest, wait: Duration) -> Option<GroupReply> {
         let request = Packet::GroupRequest(request);
         let bytes = self.codec.encode(Sender::Replica(ReplicaId::READER), &request);
         self.transport.send(to.into(), bytes.expect("the request is short")).ok()?;
+
         let deadline = Instant::now() + wait;
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             if let Ok(Some((_, bytes))) = self.transport.receive(left)
@@ -160,6 +168,6 @@ impl Link {
     }
 }
 
-fn unusable(error: io::Error) -> CommandError {
-    CommandError::new(2, format!("cannot ask the members for a change: {error}"))
+fn setup_error(error: io::Error) -> CommandError {
+    CommandError::new(exit::USAGE, format!("cannot ask the members for a change: {error}"))
 }

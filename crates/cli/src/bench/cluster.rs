@@ -1,4 +1,4 @@
-//! A cluster in this process, whose messages between replicas are counted.
+//! Runs a cluster inside this process, and counts the messages between its replicas.
 
 use chinwag_node::{
     host::{Counters, Host, HostConfig},
@@ -30,21 +30,21 @@ use std::{
     time::Duration,
 };
 
-/// How long a client waits for anything.
+/// The timeout of each request, and of the wait for the replicas to converge.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The size and the gossip settings of the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct GossipSettings {
-    /// Replicas.
+    /// The number of replicas.
     pub replicas: u16,
     /// The gossip interval for each peer.
-    pub every: Duration,
+    pub interval: Duration,
     /// Also gossip after this number of updates.
     pub batch: u32,
 }
 
-/// Messages to other replicas, and their bytes.
+/// The number and the total size of the messages that replicas have sent to each other.
 #[derive(Debug, Default)]
 pub struct Counts {
     pub messages: AtomicU64,
@@ -57,17 +57,19 @@ pub struct Cluster {
     pub addresses: Vec<SocketAddr>,
     pub counts: Arc<Counts>,
     stop: Arc<AtomicBool>,
-    tell: Vec<Sender<(ReplicaId, SocketAddr)>>,
+    /// One channel to each replica, through which it learns the addresses of its peers.
+    address_senders: Vec<Sender<(ReplicaId, SocketAddr)>>,
     running: Vec<JoinHandle<Result<Counters, String>>>,
 }
 
 impl Cluster {
-    /// Starts the replicas, without the addresses of their peers.
+    /// Starts the replicas. They cannot reach each other until you call [`Self::connect`].
     pub fn start(gossip: GossipSettings, directory: &Path) -> Result<Self, Box<dyn Error>> {
         let membership = Membership::of(gossip.replicas);
         // All replicas run in this program, so their types are equal.
         let codec =
             Codec::new(ClusterId::of("bench", "kv"), membership, ServiceTable::of::<Store>());
+
         let bind = |id| {
             let request_bytes_max = codec.request_bytes_max();
             let options = ReplicaOptions {
@@ -80,22 +82,24 @@ impl Cluster {
         };
         let sockets = membership.members().map(bind).collect::<io::Result<Vec<_>>>()?;
         let addresses = sockets.iter().map(ReplicaTransport::address).collect();
+
         let counts = Arc::default();
         let mut cluster = Self {
             codec,
             addresses,
             counts,
             stop: Arc::default(),
-            tell: Vec::new(),
+            address_senders: Vec::new(),
             running: Vec::new(),
         };
         for (replica, socket) in membership.members().zip(sockets) {
-            cluster.run(replica, socket, gossip, directory)?;
+            cluster.spawn_replica(replica, socket, gossip, directory)?;
         }
         Ok(cluster)
     }
 
-    fn run(
+    /// Creates the data directory of a replica, and serves it on a new thread.
+    fn spawn_replica(
         &mut self,
         replica: ReplicaId,
         socket: ReplicaTransport,
@@ -106,41 +110,42 @@ impl Cluster {
         let mut manager = ReplicaManager::new(replica, membership);
         manager.batch = gossip.batch;
         let config = HostConfig {
-            gossip_interval: gossip.every,
+            gossip_interval: gossip.interval,
             grace: Duration::ZERO,
             ..HostConfig::new(manager, self.codec)
         };
-        let name = "bench".into();
-        let service = "kv".into();
+
         let identity = Identity {
-            cluster: name,
-            service,
+            cluster: "bench".into(),
+            service: "kv".into(),
             cluster_id: cluster,
             replica,
             types: Schema::of::<Store>(),
         };
         let data = directory.join(format!("rm{}", replica.0));
         let storage = files::open_storage(&data, &identity, true)?;
-        let (tell, told) = channel();
-        self.tell.push(tell);
+
+        let (sender, peer_addresses) = channel();
+        self.address_senders.push(sender);
         let stop = Arc::clone(&self.stop);
         let counts = Arc::clone(&self.counts);
         let transport = CountingTransport { socket, counts };
-        self.running.push(thread::spawn(move || serve(config, storage, transport, &told, &stop)));
+        self.running
+            .push(thread::spawn(move || serve(config, storage, transport, &peer_addresses, &stop)));
         Ok(())
     }
 
     /// Gives each replica the addresses of its peers.
     pub fn connect(&self) {
-        for tell in &self.tell {
+        for sender in &self.address_senders {
             for (peer, address) in self.codec.membership.members().zip(&self.addresses) {
                 // A stopped replica reports its error at the end.
-                let _ = tell.send((peer, *address));
+                let _ = sender.send((peer, *address));
             }
         }
     }
 
-    /// A client that has seen nothing.
+    /// Returns a client with a new session.
     pub fn client(&self) -> io::Result<QuicConnection> {
         let setup = ClientSetup {
             client: client::random_client_id()?,
@@ -158,15 +163,18 @@ impl Cluster {
     /// Waits until all replicas have applied the same updates and their logs are empty.
     pub fn settle(&self) -> Result<(), Box<dyn Error>> {
         let mut client = self.client()?;
-        let clock = std::time::Instant::now();
+        let start = std::time::Instant::now();
+
         loop {
             let ask = |replica| client.status(replica, TIMEOUT);
-            let all: Option<Vec<_>> = self.codec.membership.members().map(ask).collect();
-            let all = all.ok_or("a replica does not answer")?;
-            if all.iter().all(|one| one.value_ts == all[0].replica_ts && one.log == 0) {
+            let statuses: Option<Vec<_>> = self.codec.membership.members().map(ask).collect();
+            let statuses = statuses.ok_or("a replica does not answer")?;
+
+            let latest = &statuses[0].replica_ts;
+            if statuses.iter().all(|status| status.value_ts == *latest && status.log == 0) {
                 return Ok(());
             }
-            if clock.elapsed() > TIMEOUT {
+            if start.elapsed() > TIMEOUT {
                 return Err("the replicas do not agree in time".into());
             }
             thread::sleep(Duration::from_millis(10));
@@ -195,14 +203,16 @@ fn serve(
     config: HostConfig,
     storage: DirectoryStorage,
     mut transport: CountingTransport,
-    told: &Receiver<(ReplicaId, SocketAddr)>,
+    peer_addresses: &Receiver<(ReplicaId, SocketAddr)>,
     stop: &AtomicBool,
 ) -> Result<Counters, String> {
     let clock = SystemClock::default();
     let counters = Counters::default();
     let host = Host::open(config, storage, counters, Duration::ZERO);
     let mut host = host.map_err(|error| error.to_string())?;
-    server::serve(&mut host, &mut transport, &clock, told, stop).map_err(|e| e.to_string())?;
+
+    server::serve(&mut host, &mut transport, &clock, peer_addresses, stop)
+        .map_err(|e| e.to_string())?;
     Ok(host.observer::<Counters>().clone())
 }
 

@@ -1,4 +1,4 @@
-//! Load over one connection to each replica: many clients, each with one request in flight.
+//! Generates load. Many clients share one connection to each replica, and each has one request in flight.
 
 use super::sessions::Sessions;
 use chinwag_node::transport::{Clock, Transport};
@@ -6,8 +6,8 @@ use chinwag_runtime::net::SystemClock;
 use hdrhistogram::Histogram;
 use std::{collections::VecDeque, io, net::SocketAddr, time::Duration};
 
-/// A request without a reply is sent once more after this.
-const REPEAT_AFTER: Duration = Duration::from_millis(200);
+/// How long a client waits for a reply before it retries the request.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// How long the load runs before it is measured.
 const WARM_UP: Duration = Duration::from_millis(300);
@@ -20,8 +20,8 @@ const LATENCY_US_MAX: u64 = 60_000_000;
 pub struct Load {
     /// Requests that can be in flight at a time.
     pub clients: usize,
-    /// Requests a second, whether or not earlier ones were answered: an open loop. None: each client asks as
-    /// soon as it is answered, a closed loop.
+    /// Requests per second in an open loop, where requests fall due whether or not earlier ones were
+    /// answered. `None` selects a closed loop, where each client sends again as soon as it gets a reply.
     pub rate: Option<f64>,
     /// The duration of the measurement.
     pub time: Duration,
@@ -35,7 +35,7 @@ pub struct Measurement {
     pub latency: Histogram<u64>,
     /// Requests answered.
     pub answered: u64,
-    /// Messages sent once more, since no reply came in time.
+    /// The number of retries.
     pub repeated: u64,
     /// Requests that were due and had no reply at the end.
     pub open: u64,
@@ -44,7 +44,7 @@ pub struct Measurement {
 }
 
 impl Measurement {
-    /// Requests answered a second.
+    /// Returns the throughput in answered requests per second.
     pub fn per_second(&self) -> f64 {
         self.answered as f64 / self.time.as_secs_f64()
     }
@@ -52,15 +52,15 @@ impl Measurement {
 
 /// A request in flight.
 struct InFlight {
-    /// When it was due: latency counts from here, so that a slow server cannot hide behind a client that
-    /// waits for it (coordinated omission).
+    /// When the request should have been sent. Latency counts from here, because a slow server also delays
+    /// the sending, and that delay would otherwise go unmeasured (coordinated omission).
     due: Duration,
     sent: Duration,
     to: SocketAddr,
     bytes: Vec<u8>,
 }
 
-/// Sends the requests of the sessions, and measures from the end of a warm-up on.
+/// Sends the requests of the sessions, and measures throughput and latency after a warm-up.
 pub fn drive(
     transport: &mut impl Transport,
     sessions: &mut Sessions,
@@ -70,37 +70,42 @@ pub fn drive(
     while run.now < run.end {
         run.send_due(transport, sessions)?;
         transport.flush()?;
-        let mut wait = run.next_at().saturating_sub(run.clock.now());
+
+        let mut wait = run.next_deadline().saturating_sub(run.clock.now());
         for _ in 0..load.clients {
             let Some((_, bytes)) = transport.receive(wait)? else { break };
             run.now = run.clock.now();
-            if let Some(client) = sessions.reply(&bytes) {
-                run.answered(client);
+            if let Some(client) = sessions.on_reply(&bytes) {
+                run.on_reply(client);
                 run.send_due(transport, sessions)?;
             }
             if let Some((client, bytes)) = sessions.take_replacement()
-                && let Some(open) = &mut run.open[client]
+                && let Some(request) = &mut run.in_flight[client]
             {
-                open.bytes.clone_from(&bytes);
-                transport.send(open.to.into(), bytes)?;
+                request.bytes.clone_from(&bytes);
+                transport.send(request.to.into(), bytes)?;
             }
             wait = Duration::ZERO;
         }
+
         run.now = run.clock.now();
-        run.repeat(transport)?;
+        run.retry_overdue(transport)?;
     }
     Ok(run.finish())
 }
 
+/// The state of one measurement. All times count from the start of the warm-up.
 struct Run {
     load: Load,
     clock: SystemClock,
     now: Duration,
     end: Duration,
-    repeat_at: Duration,
-    open: Vec<Option<InFlight>>,
+    retry_at: Duration,
+    /// The outstanding request of each client.
+    in_flight: Vec<Option<InFlight>>,
+    /// The clients without an outstanding request.
     idle: VecDeque<usize>,
-    /// Requests that were due so far, in an open loop.
+    /// The number of requests issued so far. In an open loop, it determines when the next one is due.
     issued: u64,
     measured: Measurement,
 }
@@ -112,8 +117,8 @@ impl Run {
             clock: SystemClock::default(),
             now: Duration::ZERO,
             end: WARM_UP + load.time,
-            repeat_at: REPEAT_AFTER,
-            open: (0..load.clients).map(|_| None).collect(),
+            retry_at: RETRY_AFTER,
+            in_flight: (0..load.clients).map(|_| None).collect(),
             idle: (0..load.clients).collect(),
             issued: 0,
             measured: Measurement { latency, answered: 0, repeated: 0, open: 0, time: load.time },
@@ -126,9 +131,10 @@ impl Run {
         self.load.rate.map(|rate| Duration::from_secs_f64(self.issued as f64 / rate))
     }
 
-    fn next_at(&self) -> Duration {
+    /// Returns the time of the next send, the next check for retries, or the end, whichever comes first.
+    fn next_deadline(&self) -> Duration {
         let due = if self.idle.is_empty() { None } else { self.due_at() };
-        due.unwrap_or(self.end).min(self.end).min(self.repeat_at)
+        due.unwrap_or(self.end).min(self.end).min(self.retry_at)
     }
 
     fn send_due(
@@ -141,21 +147,22 @@ impl Run {
             if due > self.now {
                 break;
             }
+
             self.idle.pop_front();
             self.issued += 1;
             let (to, bytes) = sessions.request(client);
             transport.send(to.into(), bytes.clone())?;
-            self.open[client] = Some(InFlight { due, sent: self.now, to, bytes });
+            self.in_flight[client] = Some(InFlight { due, sent: self.now, to, bytes });
         }
         Ok(())
     }
 
-    fn answered(&mut self, client: usize) {
-        let Some(open) = self.open[client].take() else { return };
+    fn on_reply(&mut self, client: usize) {
+        let Some(request) = self.in_flight[client].take() else { return };
         self.idle.push_back(client);
         if self.now > WARM_UP && self.now <= self.end {
             self.measured.answered += 1;
-            self.record(open.due);
+            self.record(request.due);
         }
     }
 
@@ -164,28 +171,30 @@ impl Run {
         self.measured.latency.saturating_record(micros);
     }
 
-    fn repeat(&mut self, transport: &mut impl Transport) -> io::Result<()> {
-        if self.now < self.repeat_at {
+    fn retry_overdue(&mut self, transport: &mut impl Transport) -> io::Result<()> {
+        if self.now < self.retry_at {
             return Ok(());
         }
-        self.repeat_at = self.now + REPEAT_AFTER / 4;
-        for open in self.open.iter_mut().flatten() {
-            if open.sent + REPEAT_AFTER <= self.now {
-                open.sent = self.now;
+
+        self.retry_at = self.now + RETRY_AFTER / 4;
+        for request in self.in_flight.iter_mut().flatten() {
+            if request.sent + RETRY_AFTER <= self.now {
+                request.sent = self.now;
                 self.measured.repeated += 1;
-                transport.send(open.to.into(), open.bytes.clone())?;
+                transport.send(request.to.into(), request.bytes.clone())?;
             }
         }
         Ok(())
     }
 
-    /// Unanswered requests count with the time until now.
+    /// Ends the measurement. Each request that is due but unanswered counts with its latency so far.
     fn finish(mut self) -> Measurement {
-        let mut due: Vec<_> = self.open.iter().flatten().map(|open| open.due).collect();
+        let mut due: Vec<_> = self.in_flight.iter().flatten().map(|request| request.due).collect();
         while let Some(at) = self.due_at().filter(|at| *at < self.end) {
             due.push(at);
             self.issued += 1;
         }
+
         self.measured.open = due.len() as u64;
         for due in due {
             self.record(due);

@@ -27,8 +27,8 @@ const CLIENTS_MAX: usize = 10_000;
 /// Maximum rate, in requests per second.
 const RATE_MAX: f64 = 10_000_000.0;
 
-/// In the words of a request, stands for the client's number, of five digits.
-const CLIENT: char = '%';
+/// The placeholder in a request that is replaced by the client's five-digit number.
+const CLIENT_PLACEHOLDER: char = '%';
 
 /// Maximum duration of one case, in seconds.
 const SECONDS_MAX: f64 = 3_600.0;
@@ -125,23 +125,24 @@ pub struct LoadArgs {
 /// Runs a benchmark and prints its results.
 pub fn run(bench: &BenchCommand) -> Result<(), CliError> {
     match bench {
-        BenchCommand::Update(args) => cluster(args, true),
-        BenchCommand::Query(args) => cluster(args, false),
-        BenchCommand::Gossip(args) => gossip(args),
+        BenchCommand::Update(args) => measure_cluster(args, true),
+        BenchCommand::Query(args) => measure_cluster(args, false),
+        BenchCommand::Gossip(args) => measure_gossip(args),
     }
 }
 
-fn gossip(args: &GossipArgs) -> Result<(), CliError> {
-    let every = Duration::from_millis(args.gossip_interval_ms);
+fn measure_gossip(args: &GossipArgs) -> Result<(), CliError> {
+    let interval = Duration::from_millis(args.gossip_interval_ms);
     if !args.json {
-        println!("{}", report::GOSSIP_HEAD);
+        println!("{}", report::GOSSIP_HEADER);
     }
+
     let mut rows = Vec::new();
     for &replicas in &args.replicas {
         for &batch in &args.batch {
+            let settings = GossipSettings { replicas, interval, batch };
             let row =
-                gossip::measure(GossipSettings { replicas, every, batch }, args.updates, &args.dir)
-                    .map_err(|error| CliError::new(1, error))?;
+                gossip::measure(settings, args.updates, &args.dir).map_err(CliError::failed)?;
             if args.json {
                 println!("{}", serde_json::to_string(&row).expect("numbers can be written"));
             } else {
@@ -150,12 +151,13 @@ fn gossip(args: &GossipArgs) -> Result<(), CliError> {
             rows.push(row);
         }
     }
+
     let Some(path) = &args.svg else { return Ok(()) };
     report::plot_cost(&rows, path).map_err(|reason| CliError::usage(format!("--svg: {reason}")))
 }
 
-/// Measures one case after the other.
-fn cases(
+/// Measures each case in turn, and reports the results. Fails if a case got no reply at all.
+fn run_cases(
     args: &LoadArgs,
     name: &str,
     mut measure: impl FnMut(Load) -> Result<Measurement, CliError>,
@@ -163,8 +165,9 @@ fn cases(
     let mut rows = Vec::new();
     let loads = loads(args)?;
     if !args.json {
-        println!("{}", report::HEAD);
+        println!("{}", report::HEADER);
     }
+
     for load in loads {
         let row = Row::new(name, load, &measure(load)?);
         if args.json {
@@ -174,6 +177,7 @@ fn cases(
         }
         rows.push(row);
     }
+
     if let Some(path) = &args.csv {
         let failed = |error| CliError::usage(format!("--csv: {}: {error}", path.display()));
         fs::write(path, report::csv(&rows)).map_err(failed)?;
@@ -181,13 +185,15 @@ fn cases(
     if let Some(path) = &args.svg {
         report::plot(&rows, path).map_err(|reason| CliError::usage(format!("--svg: {reason}")))?;
     }
+
     if rows.iter().all(|row| row.answered > 0) {
         Ok(())
     } else {
-        Err(CliError::new(1, "no request was answered; see `chinwag status`"))
+        Err(CliError::failed("no request was answered; see `chinwag status`"))
     }
 }
 
+/// Validates the options, and returns one load for each combination of `--clients` and `--rate`.
 fn loads(args: &LoadArgs) -> Result<Vec<Load>, CliError> {
     let wrong = |what: String| Err(CliError::usage(what));
     if !(args.seconds > 0.0 && args.seconds <= SECONDS_MAX) {
@@ -199,19 +205,21 @@ fn loads(args: &LoadArgs) -> Result<Vec<Load>, CliError> {
     if let Some(clients) = args.clients.iter().find(|n| !(1..=CLIENTS_MAX).contains(*n)) {
         return wrong(format!("--clients: use 1 to {CLIENTS_MAX}, not {clients}"));
     }
+
     let time = Duration::from_secs_f64(args.seconds);
     let rates: Vec<_> = match args.rate.as_slice() {
         [] => vec![None],
         rates => rates.iter().copied().map(Some).collect(),
     };
-    let each = |clients: &usize| {
-        let clients = *clients;
-        rates.iter().map(move |rate| Load { clients, rate: *rate, time }).collect::<Vec<_>>()
-    };
-    Ok(args.clients.iter().flat_map(each).collect())
+    let mut loads = Vec::new();
+    for &clients in &args.clients {
+        loads.extend(rates.iter().map(|&rate| Load { clients, rate, time }));
+    }
+    Ok(loads)
 }
 
-fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
+/// Loads a running cluster with updates if `updates` is set, and otherwise with queries.
+fn measure_cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let service = services::select_for(&config, &args.config)?;
     let work = |client: usize| {
@@ -219,9 +227,12 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
             [] => default_words(&config.service, updates).map(String::from).to_vec(),
             words => words.to_vec(),
         };
-        let words: Vec<_> =
-            words.iter().map(|word| word.replace(CLIENT, &format!("{client:05}"))).collect();
+        let words: Vec<_> = words
+            .iter()
+            .map(|word| word.replace(CLIENT_PLACEHOLDER, &format!("{client:05}")))
+            .collect();
         let words: Vec<_> = words.iter().map(String::as_str).filter(|w| !w.is_empty()).collect();
+
         let work = if updates {
             service.parse_update(&words).map(Request::Update)
         } else {
@@ -229,24 +240,27 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
         };
         work.map_err(CliError::usage)
     };
+
     let addresses = addresses(&config, args.at)?;
-    let io = |error| CliError::new(1, error);
+    let io = CliError::failed;
     let name = if updates { "update" } else { "query" };
-    cases(&args.load, name, |load| {
+    run_cases(&args.load, name, |load| {
         let is_ipv6 = addresses.iter().any(SocketAddr::is_ipv6);
         let options = ClientOptions { is_ipv6, ..settings::client_options(&config).map_err(io)? };
         let mut transport = ClientTransport::open(options).map_err(io)?;
+
         let first = client::random_client_id().map_err(io)?;
         let work = (0..load.clients).map(work).collect::<Result<Vec<_>, _>>()?;
         let mut sessions: Sessions =
             Sessions::new(config.codec(service.table), addresses.clone(), work, first.0);
         sessions.is_short_lived = args.new_sessions;
         sessions.catches_up = service.table.replaces_latest;
+
         load::drive(&mut transport, &mut sessions, load).map_err(io)
     })
 }
 
-/// The addresses of the members that the load is spread over.
+/// Returns the addresses of the members to load: all of them, or only the one with the number `at`.
 fn addresses(config: &Config, at: Option<u16>) -> Result<Vec<SocketAddr>, CliError> {
     let survey = terminal::survey(config, SURVEY_TIMEOUT)?;
     let members: Vec<_> = survey.group.members().map(|(name, _)| name).collect();
@@ -256,15 +270,21 @@ fn addresses(config: &Config, at: Option<u16>) -> Result<Vec<SocketAddr>, CliErr
         net::locate(address)
             .ok_or_else(|| CliError::usage(format!("{name}: {address:?} has no address")))
     };
-    match (at, chosen.map(address).collect::<Result<Vec<_>, _>>()?) {
-        (Some(at), none) if none.is_empty() => Err(CliError::usage(format!(
+    let addresses = chosen.map(address).collect::<Result<Vec<_>, _>>()?;
+
+    if let Some(at) = at
+        && addresses.is_empty()
+    {
+        return Err(CliError::usage(format!(
             "--replica: use the number of one of {members:?}, not {at}"
-        ))),
-        (_, addresses) => Ok(addresses),
+        )));
     }
+    Ok(addresses)
 }
 
-/// Clients have keys of their own: concurrent values of one key would pile up.
+/// Returns the default request for a ready-made service, padded with empty words.
+///
+/// In the store, each client has its own key, because concurrent values of a shared key would pile up.
 fn default_words(service: &str, updates: bool) -> [&'static str; 3] {
     match (service, updates) {
         // 32 bytes: the kind, two lengths, the key and the value.

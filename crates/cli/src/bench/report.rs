@@ -11,22 +11,22 @@ use std::{fmt::Write as _, path::Path};
 /// The number of straight pieces in the curve of a formula.
 const CURVE_STEPS: u32 = 100;
 
-/// One case, in numbers. Latencies in microseconds.
+/// The results of one case. Latencies are in microseconds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     /// The name of the case.
     pub case: String,
     /// Requests that could be in flight at a time.
     pub clients: usize,
-    /// Requests a second that were asked for; none in a closed loop.
+    /// The offered load in requests per second, or `None` in a closed loop.
     pub rate: Option<f64>,
-    /// Requests answered a second.
+    /// The throughput in answered requests per second.
     pub per_second: f64,
     /// Requests answered.
     pub answered: u64,
-    /// Messages sent once more.
+    /// The number of retries.
     pub repeated: u64,
-    /// Requests without a reply at the end; they are in the latencies with the time until then.
+    /// The number of requests still unanswered at the end. Each counts with its latency up to then.
     pub open: u64,
     /// The median latency.
     pub p50_us: u64,
@@ -41,7 +41,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// The numbers of a measurement.
+    /// Summarizes a measurement.
     pub fn new(case: &str, load: Load, measured: &Measurement) -> Self {
         let at = |quantile| measured.latency.value_at_quantile(quantile);
         Self {
@@ -61,11 +61,11 @@ impl Row {
     }
 }
 
-/// The head of the table that [`line`] makes.
-pub const HEAD: &str = "case             clients  asked/s  answered/s   p50 us   p90 us   p99 us \
+/// The header above the rows that [`line()`] formats.
+pub const HEADER: &str = "case             clients  asked/s  answered/s   p50 us   p90 us   p99 us \
                         p99.9 us   max us  repeated  open";
 
-/// One line of a table.
+/// Formats one row of the latency table.
 pub fn line(row: &Row) -> String {
     let rate = row.rate.map_or("-".into(), |rate| format!("{rate:.0}"));
     format!(
@@ -83,7 +83,7 @@ pub fn line(row: &Row) -> String {
     )
 }
 
-/// All rows as comma-separated values, with a head.
+/// Formats all rows as comma-separated values, with a header.
 pub fn csv(rows: &[Row]) -> String {
     let mut text = String::from(
         "case,clients,rate,per_second,answered,repeated,open,p50_us,p90_us,p99_us,p999_us,max_us\n",
@@ -108,6 +108,7 @@ pub fn plot(rows: &[Row], path: &Path) -> Result<(), String> {
         return Err("there is nothing to draw: no request was answered".into());
     }
     rows.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
+
     type Percentile = fn(&Row) -> u64;
     let lines: [(&str, Percentile); 3] =
         [("p50", |row| row.p50_us), ("p99", |row| row.p99_us), ("p99.9", |row| row.p999_us)];
@@ -116,18 +117,19 @@ pub fn plot(rows: &[Row], path: &Path) -> Result<(), String> {
         Series { name: name.into(), points, dots: false, colour }
     });
     let series: Vec<_> = series.collect();
+
     let axes = ["requests answered a second", "latency, microseconds"];
     let svg = chart(axes[0], axes[1], Scale::Logarithmic, &series)?;
     std::fs::write(path, svg).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// The head of the table that [`gossip_line`] makes.
-pub const GOSSIP_HEAD: &str = concat!(
+/// The header above the rows that [`gossip_line`] formats.
+pub const GOSSIP_HEADER: &str = concat!(
     "           messages per update  bytes per update   visible, us  backlog  idle messages\n",
     " R     G  measured  2+(R-1)/G       and receiver    p50    p99       ms      per round",
 );
 
-/// One line of the table of gossip.
+/// Formats one row of the gossip table.
 pub fn gossip_line(row: &GossipReport) -> String {
     format!(
         "{:2} {:5} {:9.2} {:>10} {:18.0} {:6} {:6} {:8.0} {:14.1}",
@@ -151,6 +153,7 @@ pub fn plot_cost(rows: &[GossipReport], path: &Path) -> Result<(), String> {
     let Some((first, last)) = batches().min().zip(batches().max()) else {
         return Err("there is nothing to draw: use a --batch above 0".into());
     };
+
     let mut series = Vec::new();
     for (colour, rows) in rows.chunk_by(|a, b| a.replicas == b.replicas).enumerate() {
         let replicas = rows[0].replicas;
@@ -159,6 +162,7 @@ pub fn plot_cost(rows: &[GossipReport], path: &Path) -> Result<(), String> {
         let points = batches.map(|batch| (batch, formula(replicas, batch))).collect();
         let name = format!("R = {replicas}: 2 + (R - 1)/G");
         series.push(Series { name, points, dots: false, colour });
+
         let points = rows.iter().map(|row| (row.batch.into(), row.messages_per_update)).collect();
         series.push(Series {
             name: format!("R = {replicas}: measured"),
@@ -167,6 +171,7 @@ pub fn plot_cost(rows: &[GossipReport], path: &Path) -> Result<(), String> {
             colour,
         });
     }
+
     let svg =
         chart("G, updates per gossip message", "messages per update", Scale::Linear, &series)?;
     std::fs::write(path, svg).map_err(|error| format!("{}: {error}", path.display()))

@@ -1,4 +1,5 @@
-//! Sessions under load: front ends of the protocol, as many as there are clients.
+//! The sessions of the load generator, with one front end of the protocol for each client. `load.rs` decides
+//! when they send.
 
 use chinwag_node::{
     protocol::{Effects, Event, FrontEndState, Input, Message, Request},
@@ -7,23 +8,23 @@ use chinwag_node::{
 use chinwag_proto::{ClientId, FrontEnd, Refusal, Routing, Sender};
 use std::{collections::HashMap, net::SocketAddr};
 
-/// The identifiers of short-lived sessions are this far apart, so that they look random to a table.
+/// The step between the identifiers of short-lived sessions, which spreads them out like random ones.
 const ID_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Clients, each of which uses one replica. They are assigned to the replicas in a circle.
+/// The clients of a benchmark. Each one uses a single replica, assigned round-robin.
 pub struct Sessions {
     /// Whether each request begins a new session.
     pub is_short_lived: bool,
     /// Whether each update first asks its replica for its timestamp, as an idle client of the store does.
     pub catches_up: bool,
-    /// The clients that wait for a status, by the round of their request, and the last round.
+    /// The client that waits for each status request, by the request's round number.
     rounds: HashMap<u32, usize>,
     last_round: u32,
     codec: Codec,
     addresses: Vec<SocketAddr>,
     last_id: u64,
-    /// The place of each present session in `clients`.
-    places: HashMap<ClientId, usize>,
+    /// The index in `clients` of each current session.
+    indices: HashMap<ClientId, usize>,
     replacement: Option<(usize, Vec<u8>)>,
     clients: Vec<(FrontEnd, FrontEndState, Request)>,
 }
@@ -38,7 +39,8 @@ impl Sessions {
             (front_end, state, work)
         };
         let clients: Vec<_> = (0..).zip(work).map(client).collect();
-        let places = clients.iter().map(|(front_end, ..)| front_end.id).zip(0..).collect();
+        let indices = clients.iter().map(|(front_end, ..)| front_end.id).zip(0..).collect();
+
         Self {
             is_short_lived: false,
             catches_up: false,
@@ -47,7 +49,7 @@ impl Sessions {
             codec,
             addresses,
             last_id: first,
-            places,
+            indices,
             replacement: None,
             clients,
         }
@@ -70,12 +72,13 @@ impl Sessions {
     pub fn request(&mut self, client: usize) -> (SocketAddr, Vec<u8>) {
         let (front_end, state, work) = &mut self.clients[client];
         if self.is_short_lived {
-            self.places.remove(&front_end.id);
+            self.indices.remove(&front_end.id);
             self.last_id = self.last_id.wrapping_add(ID_STEP);
             front_end.id = ClientId(self.last_id);
             state.next = 0;
-            self.places.insert(front_end.id, client);
+            self.indices.insert(front_end.id, client);
         }
+
         let packet = if self.catches_up && matches!(work, Request::Update(_)) {
             self.last_round = self.last_round.wrapping_add(1);
             self.rounds.insert(self.last_round, client);
@@ -83,11 +86,12 @@ impl Sessions {
         } else {
             self.begin(client)
         };
-        (self.addresses[client % self.addresses.len()], self.encode(client, &packet))
+        let to = self.addresses[client % self.addresses.len()];
+        (to, self.encode(client, &packet))
     }
 
-    /// Returns the client whose request this message answers, if any.
-    pub fn reply(&mut self, bytes: &[u8]) -> Option<usize> {
+    /// Handles a message from a replica. Returns the client whose request it completes, if any.
+    pub fn on_reply(&mut self, bytes: &[u8]) -> Option<usize> {
         let (sender, packet) = self.codec.decode(bytes).ok()?;
         if let Packet::Status(round, status) = &packet {
             let client = self.rounds.remove(round)?;
@@ -95,16 +99,18 @@ impl Sessions {
             let update = self.begin(client);
             self.replacement = Some((client, self.encode(client, &update)));
         }
+
         let Packet::Message(message) = packet else { return None };
         let (Message::UpdateReply { id, .. }
         | Message::QueryReply { id, .. }
         | Message::Refused { id, reason: Refusal::OutsideWindow { .. } }) = message
         else {
-            // Any other refusal is as good as silence: the request is repeated.
+            // Any other refusal is treated like a lost reply, so the request is retried.
             return None;
         };
+
         let is_refused = matches!(message, Message::Refused { .. });
-        let client = *self.places.get(&id.client)?;
+        let client = *self.indices.get(&id.client)?;
         let (front_end, state, _) = &mut self.clients[client];
         let mut fx = Effects::default();
         front_end.handle(state, Input::Message(sender, message), &mut fx);
@@ -112,6 +118,7 @@ impl Sessions {
             let renewed = front_end.renew(state, id.serial.number)?;
             self.replacement = Some((client, self.encode(client, &Packet::Message(renewed))));
         }
+
         let done = fx.events.iter().any(|event| match event {
             Event::Acknowledged { id: done, .. } | Event::Answered { id: done, .. } => *done == id,
             Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => false,
@@ -119,7 +126,8 @@ impl Sessions {
         done.then_some(client)
     }
 
-    /// Returns a client whose request the last message has refused or prepared, with the one to send next.
+    /// Returns a client and the message that replaces its outstanding one, if the last reply called for that.
+    /// The message is the update that follows a status request, or the renewal of a refused update.
     pub fn take_replacement(&mut self) -> Option<(usize, Vec<u8>)> {
         self.replacement.take()
     }

@@ -1,7 +1,8 @@
 //! The links between the members of `chinwag cluster --watch`, which can be cut and delayed.
 //!
-//! A link is two sockets of this process, and each stands for one replica towards the other. So the replicas
-//! need no switch, and clients still reach all of them. `live.rs` receives the changes.
+//! A link is a proxy with two sockets in this process, and each replica takes one of them for its peer. The
+//! replicas therefore need no code for injecting faults, and clients still reach all of them directly.
+//! `live.rs` receives the requests to change a link.
 
 use crate::relay::{self, Relay};
 use chinwag_proto::ReplicaId;
@@ -18,7 +19,7 @@ use std::{
 /// Maximum number of replicas with links. Each pair costs two sockets and two threads.
 const LINKED_MAX: usize = 8;
 
-/// The longest delay. A replica gives up a new connection whose first round trip takes 3 s.
+/// The longest delay. It is limited because a new connection times out if its first round trip takes 3 s.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// A change of some links.
@@ -86,11 +87,13 @@ impl Links {
         if replicas.len() > LINKED_MAX {
             return Ok(Self::default());
         }
+
         let relay = Relay::start();
         let mut links = Self { peers: vec![replicas.to_vec(); replicas.len()], ..Self::default() };
         for (a, b) in (0..replicas.len() as u16).flat_map(|b| (0..b).map(move |a| (a, b))) {
             let [a, b] = [a, b].map(ReplicaId);
             links.delays().insert((a, b), Some(Duration::ZERO));
+
             let [facing_a, facing_b] = [relay::bind()?, relay::bind()?];
             let directions = [(a, &facing_a, &facing_b, b), (b, &facing_b, &facing_a, a)];
             for (from, entrance, exit, to) in directions {
@@ -110,14 +113,14 @@ impl Links {
         Ok(links)
     }
 
-    /// Returns the option of `chinwag serve` with which a replica uses its links, if it has any.
-    pub fn option_of(&self, replica: ReplicaId) -> Option<String> {
+    /// Returns the `--peers` option that routes a replica's traffic through its links, if it has any.
+    pub fn peers_option(&self, replica: ReplicaId) -> Option<String> {
         let peers: Vec<_> =
             self.peers.get(replica.index())?.iter().map(SocketAddr::to_string).collect();
         Some(format!("--peers={}", peers.join(",")))
     }
 
-    /// Makes a change, or returns the reason why it is impossible.
+    /// Cuts, delays or heals the selected links. The error is a message for the user.
     pub fn change(&self, change: &Change) -> Result<(), String> {
         let (selection, delay) = match change {
             Change::Cut(links) => (links, None),
@@ -132,6 +135,7 @@ impl Links {
                 "this cluster has no links. Start one with 2 to {LINKED_MAX} replicas"
             ));
         }
+
         let side = self.replicas_in(selection.side.as_deref())?;
         let other_side = self.replicas_in(selection.other_side.as_deref())?;
         let is_inside = |id| selection.side.is_some() && side.contains(id);
@@ -141,6 +145,7 @@ impl Links {
         if selected.is_empty() {
             return Err("no link leads from these replicas to others. Name fewer of them".into());
         }
+
         self.delays().extend(selected.into_iter().map(|ends| (*ends, delay)));
         if delay.is_none() {
             eprintln!(
@@ -164,6 +169,7 @@ impl Links {
     fn replicas_in(&self, list: Option<&str>) -> Result<Vec<ReplicaId>, String> {
         let count = self.peers.len() as u16;
         let Some(list) = list else { return Ok((0..count).map(ReplicaId).collect()) };
+
         let parse = |name: &str| match name.strip_prefix("rm").unwrap_or(name).parse() {
             Ok(number) if number < count => Ok(ReplicaId(number)),
             _ => Err(format!("{name:?} has no links. Use rm0 to rm{}", count - 1)),

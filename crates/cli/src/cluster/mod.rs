@@ -1,9 +1,11 @@
-//! A cluster on this machine, each replica a process.
+//! `chinwag cluster`: runs a cluster on this machine, with one process for each replica.
 
 pub mod links;
 
 use crate::{
-    CliError, live,
+    CliError,
+    error::exit,
+    live,
     output::program_name,
     read_config, reload_flag,
     services::{IfOffered, ServiceArgs},
@@ -36,21 +38,24 @@ use std::{
 /// How long to wait for the replicas before their addresses are printed anyway.
 pub const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a replica that was asked to stop may take.
+/// How long a replica may take to shut down before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often to check on a replica that is starting or stopping.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The key ring of a new cluster. It needs keys even on loopback, because other users of the machine can
 /// reach it.
-const KEYS: &str = "keys.pem";
+const KEY_FILE: &str = "keys.pem";
 
-/// The extension of an empty file beside the configuration of a member that has left.
+/// The extension of the empty marker file that is placed beside the configuration of a removed member.
 const LEFT_EXTENSION: &str = "left";
 
-/// How long to wait for the others after a member has ended.
+/// How long to wait for the other members to say whether a member that has exited was removed.
 const SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Replicas of a new cluster by default.
-const REPLICAS: u16 = 3;
+/// The default number of members in a new cluster.
+const REPLICAS_DEFAULT: u16 = 3;
 
 /// Options of `chinwag cluster`.
 #[derive(Args)]
@@ -102,12 +107,14 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     if let Some(change) = &args.change {
         return change_links(args, change);
     }
+
     let stop = stop_flag()?;
     let reload = reload_flag()?;
     let configs = cluster_configs(args)?;
-    let io = |error: io::Error| CliError::new(1, error);
+    let io = CliError::failed;
     let program = std::env::current_exe().map_err(io)?;
     let main = args.dir.join("cluster.toml").canonicalize().map_err(io)?;
+
     let listed = read_config(&main)?.replicas;
     let listed: Option<Vec<_>> = listed.iter().map(|name| net::lookup(name)).collect();
     // Without --watch the replicas reach each other directly, because the links would slow them down.
@@ -115,18 +122,20 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         Some(listed) if args.watch => Links::start(&listed).map_err(io)?,
         _ => Links::default(),
     };
+
     let mut children: Vec<(ReplicaId, Child)> = Vec::new();
     for (id, path) in &configs {
         let mut command = Command::new(&program);
         // The pipe closes when this process ends for any reason, and the replica then stops, too.
         command.args(["serve", "--stop-on-eof", "--config"]).arg(path).stdin(Stdio::piped());
-        command.args(links.option_of(*id));
+        command.args(links.peers_option(*id));
         if std::env::var_os("RUST_LOG").is_none() {
             command.arg("--log=warn");
         }
         children.push((*id, command.spawn().map_err(io)?));
     }
     wait_until_ready(&configs, &mut children, &stop)?;
+
     let watch = args.watch.then(|| live::serve(&main, links.clone())).transpose().map_err(io)?;
     if args.json {
         let mut started = describe_processes(&main, &configs, &children)?;
@@ -135,33 +144,43 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         }
         println!("{started}");
     } else {
-        println!(
-            "{} replicas, each a process; Ctrl-C stops them. In another terminal:",
-            children.len()
-        );
-        println!("  export CHINWAG_CONFIG={}", main.display());
-        let program = program_name();
-        println!("  {program} status");
-        // In the cluster's directory, so that both are deleted together.
-        let session = main.with_file_name("me");
-        let (update, query) = example_requests(&read_config(&main)?.service);
-        println!("  {program} update --session {} {update}", session.display());
-        println!("  {program} query --session {} {query}", session.display());
-        let first = configs.first().map(|(_, path)| read_config(path)).transpose()?;
-        let replica = first.and_then(|config| config.replica);
-        if let Some(at) = replica.as_ref().and_then(ReplicaConfig::api_address) {
-            println!("Data page and HTTP API: http://{at}/");
-        }
-        if let Some(at) = watch {
-            println!("Live view, which can cut links: http://{at}/");
-        }
+        print_instructions(&main, &configs, watch)?;
     }
+
     supervise(&mut children, &args.dir, &links, &stop, &reload)?;
     if stop.load(Ordering::Relaxed) || configs.iter().all(|(_, path)| has_left(path)) {
         Ok(())
     } else {
-        Err(CliError::new(1, all_exited_message(args, children.len())))
+        Err(CliError::failed(all_exited_message(args, children.len())))
     }
+}
+
+/// Tells the user how to reach the cluster that has just started. `watch` is the address of the live view.
+fn print_instructions(
+    main: &Path,
+    configs: &[(ReplicaId, PathBuf)],
+    watch: Option<SocketAddr>,
+) -> Result<(), CliError> {
+    println!("{} replicas, each a process; Ctrl-C stops them. In another terminal:", configs.len());
+    println!("  export CHINWAG_CONFIG={}", main.display());
+    let program = program_name();
+    println!("  {program} status");
+
+    // The session file lies in the cluster's directory, so that both are deleted together.
+    let session = main.with_file_name("me");
+    let (update, query) = example_requests(&read_config(main)?.service);
+    println!("  {program} update --session {} {update}", session.display());
+    println!("  {program} query --session {} {query}", session.display());
+
+    let first = configs.first().map(|(_, path)| read_config(path)).transpose()?;
+    let replica = first.and_then(|config| config.replica);
+    if let Some(at) = replica.as_ref().and_then(ReplicaConfig::api_address) {
+        println!("Data page and HTTP API: http://{at}/");
+    }
+    if let Some(at) = watch {
+        println!("Live view, which can cut links: http://{at}/");
+    }
+    Ok(())
 }
 
 /// Changes the links of a running cluster, and prints all of them.
@@ -172,6 +191,7 @@ fn change_links(args: &ClusterArgs, change: &Change) -> Result<(), CliError> {
             "`cut`, `delay` and `heal` take only --dir and --json. The other options start a cluster",
         ));
     }
+
     let links = live::send_change(&args.dir, change)?;
     if args.json {
         println!("{}", json!({ "links": links }));
@@ -189,23 +209,28 @@ fn wait_until_ready(
     stop: &AtomicBool,
 ) -> Result<(), CliError> {
     let clock = SystemClock::default();
-    for (place, (_, path)) in configs.iter().enumerate() {
+    for (index, (_, path)) in configs.iter().enumerate() {
         let Some(replica) = read_config(path)?.replica else { continue };
         let is_closed = |api| TcpStream::connect_timeout(&api, STOP_POLL).is_err();
         let is_unready = |at| !matches!(live::request(at, "GET /readyz", ""), Ok((200, _)));
-        let runs = |(_, child): &mut (_, Child)| matches!(child.try_wait(), Ok(None));
-        while (replica.api_address().is_some_and(is_closed) && runs(&mut children[place])
-            || replica.http_address().is_some_and(is_unready) && children.iter_mut().all(runs))
-            && clock.now() < START_TIMEOUT
-            && !stop.load(Ordering::Relaxed)
-        {
-            std::thread::sleep(Duration::from_millis(10));
+        let is_running = |(_, child): &mut (_, Child)| matches!(child.try_wait(), Ok(None));
+
+        loop {
+            // Readiness can depend on the peers, so wait for it only while all replicas are running.
+            let is_starting = (replica.api_address().is_some_and(is_closed)
+                && is_running(&mut children[index]))
+                || (replica.http_address().is_some_and(is_unready)
+                    && children.iter_mut().all(is_running));
+            if !is_starting || clock.now() >= START_TIMEOUT || stop.load(Ordering::Relaxed) {
+                break;
+            }
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
     Ok(())
 }
 
-/// Prints the running processes as JSON.
+/// Returns the addresses and the process IDs of the replicas as JSON.
 fn describe_processes(
     main: &Path,
     configs: &[(ReplicaId, PathBuf)],
@@ -252,44 +277,51 @@ fn has_left(config: &Path) -> bool {
     config.with_extension(LEFT_EXTENSION).exists()
 }
 
-/// Returns whether the others say that a member was removed. Later starts then leave it out.
+/// Asks the cluster whether a member was removed. If so, marks it so that later starts skip it, and returns
+/// true.
 fn note_departure(id: ReplicaId, dir: &Path) -> bool {
     let main = dir.join("cluster.toml");
     let Ok(config) = read_config(&main) else { return false };
-    // After a restore, the same replica has another name.
+
+    // Look for the address, because a restore gives the same replica another name.
     let is_gone = config.replicas.get(id.index()).is_some_and(|address| {
         terminal::survey(&config, SURVEY_TIMEOUT)
             .is_ok_and(|survey| survey.group.find(address).is_none())
     });
+
     if is_gone {
-        // Without the file, the next start finds this out again.
+        // A failed write is harmless, because the next start detects the removal again.
         let _ = std::fs::write(replica_config(&main, id).with_extension(LEFT_EXTENSION), "");
     }
     is_gone
 }
 
-/// Explains the end of a replica process, and how to start it again.
+/// Explains why a replica process has exited, and how to start it again.
 fn exit_message(replica: ReplicaId, dir: &Path, links: &Links, status: ExitStatus) -> String {
     let has_data = dir.join(format!("{replica:?}")).exists();
-    if (matches!(status.code(), Some(0 | 5)) || !has_data) && note_departure(replica, dir) {
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    let may_have_left = matches!(code, Some(exit::SUCCESS | exit::DATA_LOST)) || !has_data;
+    if may_have_left && note_departure(replica, dir) {
         return format!("{replica:?}: ended ({status}), because it is no member any more");
     }
-    let reason = match status.code() {
-        None => "killed".to_string(),
-        Some(0) => "asked to stop".to_string(),
-        Some(2) => "fix the error above first".to_string(),
-        Some(4) => "its disk failed; see the error above".to_string(),
-        Some(5) => "it had lost state that its peers know of; see docs/recovery.md".to_string(),
-        Some(_) => "see the error above".to_string(),
+
+    let reason = match code {
+        None => "killed",
+        Some(exit::SUCCESS) => "asked to stop",
+        Some(exit::USAGE) => "fix the error above first",
+        Some(exit::INTERNAL) => "its disk failed; see the error above",
+        Some(exit::DATA_LOST) => "it had lost state that its peers know of; see docs/recovery.md",
+        Some(_) => "see the error above",
     };
+
     let config = dir.join(format!("rm{}.toml", replica.0));
-    let peers = links.option_of(replica).map(|option| format!(" {option}")).unwrap_or_default();
+    let peers = links.peers_option(replica).map(|option| format!(" {option}")).unwrap_or_default();
     let again = format!("`chinwag serve --config {}{peers}` starts it again", config.display());
     format!("{replica:?}: ended ({status}): {reason}. {again}")
 }
 
-/// Waits for a stop signal or for the end of all replicas. Then asks the remaining ones to stop. Until then,
-/// passes SIGHUP on to the replicas.
+/// Reports exits and forwards SIGHUP until a stop signal arrives or all replicas have exited. Then stops the
+/// remaining ones.
 fn supervise(
     children: &mut [(ReplicaId, Child)],
     dir: &Path,
@@ -298,30 +330,33 @@ fn supervise(
     reload: &AtomicBool,
 ) -> Result<(), CliError> {
     let had_terminal = io::stderr().is_terminal();
-    let mut gone = vec![false; children.len()];
-    while !stop.load(Ordering::Relaxed) && gone.contains(&false) {
+    let mut exited = vec![false; children.len()];
+    while !stop.load(Ordering::Relaxed) && exited.contains(&false) {
         let must_reload = reload.swap(false, Ordering::Relaxed);
-        // A terminal that closes also sends SIGHUP, and its cluster must not stay behind.
+        // Closing the terminal also sends SIGHUP. In that case, stop the cluster instead of orphaning it.
         if must_reload && had_terminal && !io::stderr().is_terminal() {
             stop.store(true, Ordering::Relaxed);
         }
-        for ((replica, child), gone) in children.iter_mut().zip(&mut gone) {
-            if let (false, Ok(Some(status))) = (*gone, child.try_wait()) {
+
+        for ((replica, child), exited) in children.iter_mut().zip(&mut exited) {
+            if !*exited && let Ok(Some(status)) = child.try_wait() {
                 eprintln!("{}", exit_message(*replica, dir, links, status));
-                *gone = true;
+                *exited = true;
             }
             // A child keeps its process ID until `try_wait` has reported its end.
-            if must_reload && !*gone {
+            if must_reload && !*exited {
                 let _ = kill_process(Pid::from_child(child), Signal::HUP);
             }
         }
         std::thread::sleep(STOP_POLL);
     }
+
     // Close the pipes instead of sending signals, because the system can give the process ID of a replica
     // that ended to another process.
     for (_, child) in children.iter_mut() {
         child.stdin.take();
     }
+
     let clock = SystemClock::default();
     for (replica, child) in children {
         while child.try_wait().is_ok_and(|status| status.is_none()) {
@@ -329,7 +364,7 @@ fn supervise(
                 eprintln!("{replica:?}: does not stop; killed");
                 let _ = child.kill();
             }
-            std::thread::sleep(Duration::from_millis(10));
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
     Ok(())
@@ -339,37 +374,51 @@ fn supervise(
 /// exist.
 fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliError> {
     let main = args.dir.join("cluster.toml");
-    let paths = |count: u16| {
-        let all = (0..count).map(ReplicaId).map(|id| (id, replica_config(&main, id)));
-        all.filter(|(_, path)| !has_left(path)).collect::<Vec<_>>()
-    };
-    if main.exists() {
-        let found = read_config(&main)?;
-        if let Some(wanted) =
-            args.choice.0.service.as_ref().filter(|wanted| **wanted != found.service)
-        {
-            let there = format!("{}: serves {}", main.display(), found.service);
+    if main.exists() { existing_configs(args, &main) } else { create_cluster(args, &main) }
+}
+
+/// Returns the configuration files of the first `count` replicas, except for those that have left.
+fn config_paths(main: &Path, count: u16) -> Vec<(ReplicaId, PathBuf)> {
+    let all = (0..count).map(ReplicaId).map(|id| (id, replica_config(main, id)));
+    all.filter(|(_, path)| !has_left(path)).collect()
+}
+
+/// Returns the configuration files of an existing cluster. Fails if the options ask for a different cluster.
+fn existing_configs(
+    args: &ClusterArgs,
+    main: &Path,
+) -> Result<Vec<(ReplicaId, PathBuf)>, CliError> {
+    let found = read_config(main)?;
+    if let Some(wanted) = &args.choice.0.service
+        && *wanted != found.service
+    {
+        let actual = format!("{}: serves {}", main.display(), found.service);
+        return Err(CliError::usage(format!(
+            "{actual}, not {wanted}. Name another --dir or that --service"
+        )));
+    }
+
+    let members = found.membership().replicas;
+    let readers = found.replica_count() - members;
+    for (wanted, actual) in [(args.replicas, members), (args.readers, readers)] {
+        if let Some(wanted) = wanted.filter(|wanted| *wanted != actual) {
             return Err(CliError::usage(format!(
-                "{there}, not {wanted}. Name another --dir or that --service"
+                "{}: has {actual} such replicas, not {wanted}. Name another --dir, or leave out \
+                 the number",
+                main.display()
             )));
         }
-        let members = found.membership().replicas;
-        let there = [members, found.replica_count() - members];
-        for (wanted, there) in [args.replicas, args.readers].into_iter().zip(there) {
-            if let Some(wanted) = wanted.filter(|wanted| *wanted != there) {
-                return Err(CliError::usage(format!(
-                    "{}: has {there} such replicas, not {wanted}. Name another --dir, or leave out \
-                     the number",
-                    main.display()
-                )));
-            }
-        }
-        let paths = paths(found.replica_count());
-        for (_, path) in &paths {
-            check_origins(path, &args.api_origin)?;
-        }
-        return Ok(paths);
     }
+
+    let paths = config_paths(main, found.replica_count());
+    for (_, path) in &paths {
+        check_origins(path, &args.api_origin)?;
+    }
+    Ok(paths)
+}
+
+/// Creates the keys, configuration files and data directories of a new cluster. Returns the replicas' files.
+fn create_cluster(args: &ClusterArgs, main: &Path) -> Result<Vec<(ReplicaId, PathBuf)>, CliError> {
     let io = |error: io::Error| CliError::usage(format!("{}: {error}", args.dir.display()));
     let names = crate::services::names();
     let service = args.choice.0.service.as_deref().unwrap_or(names[0]);
@@ -377,15 +426,18 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         return Err(CliError::usage(format!("--service: use one of {}", names.join(", "))));
     }
     let count = replica_count(args)?;
+
     create_private_directory(&args.dir).map_err(io)?;
     let addresses = net::free_addresses(count).map_err(io)?;
+    // The first half of these addresses serves the metrics, and the second half the HTTP API.
     let http = net::free_addresses(2 * count).map_err(io)?;
     let mut replicas: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
-    let readers = replicas.split_off(args.replicas.unwrap_or(REPLICAS).into());
+    let readers = replicas.split_off(args.replicas.unwrap_or(REPLICAS_DEFAULT).into());
+
     let ring = net::KeyRing::generate().map_err(CliError::usage)?;
-    ring.write(&args.dir.join(KEYS)).map_err(CliError::usage)?;
+    ring.write(&args.dir.join(KEY_FILE)).map_err(CliError::usage)?;
     let mut config = Config {
-        // The name is random, so that a session file of an earlier one is recognised.
+        // The name is random, so that a session file of an earlier cluster is recognised as foreign.
         cluster: format!("local-{:08x}", getrandom::u32().map_err(CliError::usage)?),
         service: service.into(),
         replicas,
@@ -396,16 +448,17 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         network: None,
         members_file: None,
         congestion_control: None,
-        key_file: Some(KEYS.into()),
+        key_file: Some(KEY_FILE.into()),
         replica: None,
         client: Default::default(),
     };
+
     let write = |path: &Path, config: &Config| {
         let text = toml::to_string(config).expect("a configuration can be written");
         Config::parse(path, &text).map_err(CliError::usage)?;
         replace_file(path, text.as_bytes()).map_err(io)
     };
-    let paths = paths(config.replica_count());
+    let paths = config_paths(main, config.replica_count());
     for (id, path) in &paths {
         let api = match args.api {
             Some(first) => first.saturating_add(id.0).to_string(),
@@ -425,13 +478,15 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         config.replica = Some(ReplicaConfig { http_listen: http, api, api_origins, ..replica });
         write(path, &config)?;
     }
+
     let members = paths[..config.replicas.len()].iter().map(|(_, path)| read_config(path));
     let members: Vec<_> = members.collect::<Result<_, _>>()?;
-    creation::create(crate::services::select_for(&config, &main)?.table, &members)
-        .map_err(CliError::usage)?;
-    // This file comes last. Once it exists, an empty directory means lost data.
+    let service = crate::services::select_for(&config, main)?.table;
+    creation::create(service, &members).map_err(CliError::usage)?;
+
+    // Write the cluster's file last, because once it exists, an empty data directory counts as lost data.
     config.replica = None;
-    write(&main, &config)?;
+    write(main, &config)?;
     Ok(paths)
 }
 
@@ -453,16 +508,17 @@ pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
     main.with_file_name(format!("{id:?}.toml"))
 }
 
-/// Returns the number of replicas, if it is valid.
+/// Returns the number of members plus readers. Fails if either number is out of range.
 fn replica_count(args: &ClusterArgs) -> Result<u16, CliError> {
-    let replicas = args.replicas.unwrap_or(REPLICAS);
+    let replicas = args.replicas.unwrap_or(REPLICAS_DEFAULT);
     let readers = args.readers.unwrap_or(0);
     if !(1..=ENTRIES_MAX).contains(&replicas.into()) {
         return Err(CliError::usage(format!("--replicas: use 1 to {ENTRIES_MAX}")));
     }
-    let most = REPLICAS_MAX - usize::from(replicas);
-    if usize::from(readers) > most {
-        return Err(CliError::usage(format!("--readers: use 0 to {most}")));
+
+    let readers_max = REPLICAS_MAX - usize::from(replicas);
+    if usize::from(readers) > readers_max {
+        return Err(CliError::usage(format!("--readers: use 0 to {readers_max}")));
     }
     Ok(replicas + readers)
 }

@@ -23,8 +23,8 @@ pub enum ExportError {
 
 /// Writes the keys that begin with `prefix`, and returns their number. `ask` sends a query to the store.
 ///
-/// A large set, map or list continues in further lines. The result is no snapshot, because a later page can
-/// reflect later updates.
+/// A large set, map or list continues in further lines. The export is not a consistent snapshot, because a
+/// later page can reflect later updates.
 pub fn export(
     prefix: &str,
     mut ask: impl FnMut(StoreQuery) -> Result<StoreAnswer, ClientError>,
@@ -69,7 +69,7 @@ fn export_in_pages(
     Ok(lines.write(values)?)
 }
 
-/// Writes the pages behind a cursor.
+/// Writes the elements of a key that follow the cursor `after`, one page at a time.
 fn export_elements(
     lines: &mut KeyLines<'_>,
     mut after: Option<Cursor>,
@@ -82,13 +82,15 @@ fn export_elements(
         let StoreAnswer::Elements(mut page) = ask(query)? else {
             unreachable!("it asked for elements")
         };
+
         let total = *first_total.get_or_insert(page.total);
         after = page.next.take();
         let has_whole_values = page.values.iter().all(is_whole);
         lines.write_page(page)?;
 
-        // Overlapping writers can replace the texts faster than they are read.
-        if after.is_none() || has_whole_values && pages >= total {
+        // Limit the pages of texts and bytes to their initial number, because concurrent writers can replace
+        // them faster than we read them.
+        if after.is_none() || (has_whole_values && pages >= total) {
             break;
         }
     }
@@ -118,7 +120,7 @@ impl KeyLines<'_> {
         let mut values = values.into_iter().filter_map(Value::from_stored).peekable();
         let mut line = Vec::new();
 
-        // A line has the time to live of its last value, so an earlier one that expires ends its line.
+        // A line's time to live applies only to its last value, so each value that expires ends a line.
         while let Some(value) = values.next() {
             let is_last = values.peek().is_none();
             let ttl_ms = match value.is_whole() {
@@ -153,7 +155,7 @@ impl KeyLines<'_> {
         let line = Line { key: self.key.clone(), values, ttl_ms, continued };
         let mut json = serde_json::to_string(&line).expect("texts and numbers can be written");
 
-        // Some readers end a line at these characters, which JSON allows in a text.
+        // JSON allows these characters in a string, but some tools treat them as line breaks.
         for separator in ['\u{85}', '\u{2028}', '\u{2029}'] {
             json = json.replace(separator, &format!("\\u{:04x}", u32::from(separator)));
         }

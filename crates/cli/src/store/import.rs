@@ -9,10 +9,10 @@ use std::{
     iter, mem,
 };
 
-/// The size of the longest escape in JSON for one byte.
+/// The most bytes that JSON needs to escape one byte, as in `\u001f`.
 const ESCAPE_BYTES: usize = 6;
 
-/// Maximum number of additions for one counter, so that a short line cannot cause updates without end.
+/// Maximum number of additions for one counter, so that a short line cannot cause endless updates.
 const ADDITIONS_MAX: usize = 1 << 20;
 
 /// The reason why an import has ended early.
@@ -28,7 +28,8 @@ pub enum ImportError {
 
 /// Replaces the values of each key in `input` by those of its lines, and returns the number of keys.
 ///
-/// `send` makes an update in a cluster with the limits of `codec`. Concurrent values stay side by side.
+/// `send` sends one update to the cluster, and `codec` gives that cluster's size limits. Values that were
+/// concurrent in the export remain concurrent.
 pub fn import(
     mut input: impl BufRead,
     codec: Codec,
@@ -36,6 +37,7 @@ pub fn import(
 ) -> Result<u64, ImportError> {
     let bytes_max = PAGE_BYTES.min(codec.request_bytes_max() / 2);
     let mut batch = Batch { changes: Vec::new(), bytes: 0, bytes_max, replaces: true, send };
+
     let mut keys = 0;
     let mut number = 0;
     loop {
@@ -91,7 +93,7 @@ fn check(line: &Line, codec: Codec) -> Result<(), String> {
         checked_ttl_ms(ttl_ms)?;
     }
 
-    // An empty collection has no change that would show a bad key.
+    // Validate the key with a dummy change, because an empty collection produces no change of its own.
     validate::<Store>(&StoreOp::Add { key: line.key.clone(), amount: 0, ttl_ms: None })?;
 
     let bytes_max = codec.request_bytes_max();
@@ -116,7 +118,7 @@ fn check(line: &Line, codec: Codec) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the changes that write one value of a line. They come one by one, because each copies the key.
+/// Returns the changes that write one value of a line. They are produced lazily, because each copies the key.
 fn changes(line: &Line, index: usize) -> Box<dyn Iterator<Item = StoreOp> + '_> {
     let key = || line.key.clone();
     let ttl_ms = match line.ttl_ms {
@@ -126,7 +128,7 @@ fn changes(line: &Line, index: usize) -> Box<dyn Iterator<Item = StoreOp> + '_> 
     let write = |value| Box::new(iter::once(StoreOp::Write { key: key(), value, ttl_ms }));
 
     match &line.values[index] {
-        // `Put` is shorter than `Write`, so it has room for every text that was stored.
+        // `Put` has a shorter encoding than `Write`, so even the longest stored text fits into it.
         Value::Text(text) if ttl_ms.is_none() => {
             Box::new(iter::once(StoreOp::Put { key: key(), value: text.clone() }))
         }
@@ -154,7 +156,7 @@ fn changes(line: &Line, index: usize) -> Box<dyn Iterator<Item = StoreOp> + '_> 
     }
 }
 
-/// Divides the value of a counter into additions.
+/// Splits the value of a counter into additions that each fit into an `i64`.
 fn amounts(sum: i128) -> impl Iterator<Item = i64> {
     let step = if sum < 0 { -i64::MAX } else { i64::MAX };
     let steps = usize::try_from(sum / i128::from(step)).unwrap_or(usize::MAX);
@@ -217,7 +219,7 @@ impl Batch<'_> {
         let op = match changes.len() {
             0 => return Ok(()),
             _ if !self.replaces => StoreOp::WithContext { context: Context::default(), changes },
-            // The largest value does not fit into a batch.
+            // Send a single change by itself, because the largest value leaves no room for a batch around it.
             1 => changes.remove(0),
             _ => StoreOp::Batch { conditions: Vec::new(), changes },
         };

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 pub struct Line {
     pub key: String,
     pub values: Vec<Value>,
+    /// The time to live of the last value in the line, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<Number>,
     /// Whether the line adds to the earlier lines of its key.
@@ -17,7 +18,7 @@ pub struct Line {
     pub continued: bool,
 }
 
-/// A [`StoreValue`] without the places of a list, which an import makes anew.
+/// A [`StoreValue`] without the positions of list elements, because an import assigns new ones.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Value {
@@ -57,7 +58,7 @@ impl Value {
         }
     }
 
-    /// Returns `None` for the mark of a value that is too large for its answer.
+    /// Converts a stored value. Returns `None` for the placeholder of a value that was too large to send.
     pub fn from_stored(value: StoreValue) -> Option<Self> {
         Some(match value {
             StoreValue::Text(text) => Self::Text(text),

@@ -4,7 +4,7 @@ mod export;
 mod import;
 mod line;
 
-use crate::{CliError, call::to_cli_error, config_with, progress::Bar};
+use crate::{CliError, call::to_cli_error, config_with, error::exit, progress::Bar};
 use chinwag_node::{config::Config, protocol::ServiceTable, session::ClientError};
 use chinwag_proto::Service;
 use chinwag_runtime::client::blocking::Client;
@@ -60,9 +60,9 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
     bar.clear();
 
     match result {
-        Ok(keys) => eprintln!("exported {}", count(keys)),
+        Ok(keys) => eprintln!("exported {}", format_key_count(keys)),
         Err(ExportError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {}
-        Err(error) => return Err(CliError::new(1, format!("the export is incomplete: {error}"))),
+        Err(error) => return Err(CliError::failed(format!("the export is incomplete: {error}"))),
     }
     Ok(())
 }
@@ -91,15 +91,16 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
                 "A key could get its content twice, so wait until all replicas answer. Then repeat it",
             ),
             ImportError::Request(cause) => (to_cli_error(cause).code, "Repeat it"),
-            ImportError::BadLine { .. } => (2, "Correct the line, and repeat it"),
+            ImportError::BadLine { .. } => (exit::USAGE, "Correct the line, and repeat it"),
         };
         CliError::new(code, format!("{name}: {error}. The import is incomplete. {remedy}"))
     })?;
-    println!("imported {}", count(keys));
+    println!("imported {}", format_key_count(keys));
     Ok(())
 }
 
 impl ClusterArgs {
+    /// Reads the configuration and connects. Fails if the cluster runs a service other than the store.
     pub fn connect(&self) -> Result<(Config, Client<Store>), CliError> {
         let config = config_with(&self.config, self.keys.as_ref())?;
         if config.service != Store::NAME {
@@ -110,6 +111,7 @@ impl ClusterArgs {
                 config.service
             )));
         }
+
         let client = Client::connect(&config).map_err(CliError::usage)?;
         Ok((config, client))
     }
@@ -120,6 +122,7 @@ fn open(path: &Path, bar: &Bar) -> io::Result<Box<dyn Read>> {
         bar.begin_without_end("importing");
         return Ok(Box::new(io::stdin()));
     }
+
     let file = File::open(path)?;
     if file.metadata()?.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
@@ -128,6 +131,6 @@ fn open(path: &Path, bar: &Bar) -> io::Result<Box<dyn Read>> {
     Ok(Box::new(file))
 }
 
-fn count(keys: u64) -> String {
+fn format_key_count(keys: u64) -> String {
     if keys == 1 { "1 key".into() } else { format!("{keys} keys") }
 }

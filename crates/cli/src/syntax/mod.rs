@@ -31,13 +31,13 @@ pub trait Syntax: Service {
         None
     }
 
-    /// Returns a warning for the user, based on the answer to that query.
+    /// Returns a warning for the user, based on the answer to [`Self::follow_up_query`].
     fn warning(op: &Self::Op, answer: &Self::Answer) -> Option<String> {
         let _ = (op, answer);
         None
     }
 
-    /// Returns the query for the rest of an answer that came in pages.
+    /// Returns the query for the next page of an answer, or `None` after the last page.
     fn next_page(query: &Self::Query, answer: &Self::Answer) -> Option<Self::Query> {
         let _ = (query, answer);
         None
@@ -55,13 +55,16 @@ pub trait Syntax: Service {
     }
 }
 
-/// Reads a value from words, as JSON. A single word may also be a text without quotes, and no word is `null`.
+/// Parses the words of a command line as JSON. A string may omit its quotes, and empty input means `null`.
 pub(crate) fn parse_json<T: Datum>(words: &[&str]) -> Result<T, String> {
     let text = words.join(" ");
     let text = text.trim();
-    if let Some(nothing) = text.is_empty().then(|| serde_json::from_str("null").ok()).flatten() {
+    if text.is_empty()
+        && let Ok(nothing) = serde_json::from_str::<T>("null")
+    {
         return Ok(nothing);
     }
+
     let error = match serde_json::from_str(text) {
         Ok(value) => {
             let parse = |json: serde_json::Value| serde_json::from_str(&json.to_string()).ok();
@@ -70,9 +73,10 @@ pub(crate) fn parse_json<T: Datum>(words: &[&str]) -> Result<T, String> {
         }
         Err(error) => error,
     };
+
     let as_text = serde_json::from_value(serde_json::Value::String(text.into()));
     as_text.map_err(|other| {
-        // Text that is no JSON at all is most likely the name of a variant.
+        // Input that does not look like JSON was most likely meant as the name of a variant.
         let is_json = serde_json::from_str::<IgnoredAny>(text).is_ok();
         let error = if is_json || text.starts_with(['{', '[', '"']) { error } else { other };
         let text = if text.is_empty() { "nothing was given".into() } else { format!("`{text}`") };
@@ -80,7 +84,7 @@ pub(crate) fn parse_json<T: Datum>(words: &[&str]) -> Result<T, String> {
     })
 }
 
-/// Formats an answer as JSON, if possible: JSON has no maps with keys like tuples, and no infinite numbers.
+/// Formats an answer as JSON, or with `Debug` if that fails, as it does for a map with tuples as keys.
 pub(crate) fn render_json(answer: &impl Datum) -> String {
     serde_json::to_string(answer).unwrap_or_else(|_| format!("{answer:?}"))
 }
@@ -93,6 +97,6 @@ fn usage<S: Syntax>() -> String {
     )
 }
 
-fn no_number(word: &str) -> String {
+fn not_a_number(word: &str) -> String {
     format!("{word:?} is not a whole number from {} to {}", i64::MIN, i64::MAX)
 }

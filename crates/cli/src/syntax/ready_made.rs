@@ -1,6 +1,6 @@
-//! The command-line syntax of the ready-made services. `store.rs` has that of the store.
+//! The command-line syntax of the ready-made services, except for the store, which is in `store.rs`.
 
-use super::{Syntax, no_number, usage};
+use super::{Syntax, not_a_number, usage};
 use chinwag_services::{BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Post, Shown};
 
 impl Syntax for Counter {
@@ -8,13 +8,16 @@ impl Syntax for Counter {
 
     fn parse_update(words: &[&str]) -> Result<i64, String> {
         match words {
-            ["add", amount] => amount.parse().map_err(|_| no_number(amount)),
+            ["add", amount] => amount.parse().map_err(|_| not_a_number(amount)),
             _ => Err(usage::<Self>()),
         }
     }
 
     fn parse_query(words: &[&str]) -> Result<(), String> {
-        matches!(words, [] | ["value"]).then_some(()).ok_or_else(usage::<Self>)
+        match words {
+            [] | ["value"] => Ok(()),
+            _ => Err(usage::<Self>()),
+        }
     }
 
     fn render(answer: &i128) -> String {
@@ -42,7 +45,10 @@ impl Syntax for BankAccount {
     }
 
     fn parse_query(words: &[&str]) -> Result<(), String> {
-        matches!(words, [] | ["balance"]).then_some(()).ok_or_else(usage::<Self>)
+        match words {
+            [] | ["balance"] => Ok(()),
+            _ => Err(usage::<Self>()),
+        }
     }
 
     fn render(answer: &i64) -> String {
@@ -62,7 +68,10 @@ impl Syntax for OrSet {
     }
 
     fn parse_query(words: &[&str]) -> Result<(), String> {
-        matches!(words, [] | ["elements"]).then_some(()).ok_or_else(usage::<Self>)
+        match words {
+            [] | ["elements"] => Ok(()),
+            _ => Err(usage::<Self>()),
+        }
     }
 
     fn render(answer: &Self::Answer) -> String {
@@ -91,7 +100,10 @@ impl Syntax for BulletinBoard {
     }
 
     fn parse_query(words: &[&str]) -> Result<(), String> {
-        matches!(words, [] | ["posts"]).then_some(()).ok_or_else(usage::<Self>)
+        match words {
+            [] | ["posts"] => Ok(()),
+            _ => Err(usage::<Self>()),
+        }
     }
 
     fn render(answer: &Self::Answer) -> String {

@@ -30,6 +30,7 @@ update JSON | query JSON";
     fn parse_update(words: &[&str]) -> Result<StoreOp, String> {
         let key = words.get(1).copied().unwrap_or_default().to_owned();
         let text = |text: &str| text.to_owned();
+
         Ok(match words {
             ["put", _, value] => StoreOp::Put { key, value: text(value) },
             ["put-file", _, path] => {
@@ -38,7 +39,7 @@ update JSON | query JSON";
             ["delete", _] => StoreOp::Delete(key),
             ["delete-prefix", _] => StoreOp::DeletePrefix(key),
             ["delete-all" | "delete_all"] => StoreOp::DeleteAll,
-            ["batch", rest @ ..] => batch(rest)?,
+            ["batch", rest @ ..] => parse_batch(rest)?,
             ["create", _, value] => {
                 StoreOp::CompareAndSet { key, expected: None, value: Some(text(value)) }
             }
@@ -49,7 +50,7 @@ update JSON | query JSON";
             }
             ["add", _, amount] => match amount.parse() {
                 Ok(amount) => StoreOp::Add { key, amount, ttl_ms: None },
-                Err(_) => return Err(super::no_number(amount)),
+                Err(_) => return Err(super::not_a_number(amount)),
             },
             ["insert", _, element] => StoreOp::Insert { key, element: text(element), ttl_ms: None },
             ["remove", _, element] => StoreOp::Remove { key, element: text(element) },
@@ -84,9 +85,9 @@ update JSON | query JSON";
             ["element", key, name] => {
                 Ok(StoreQuery::Element { key: key.to_string(), name: name.to_string() })
             }
-            ["elements", key, rest @ ..] => element_page(key, rest).map(StoreQuery::Elements),
-            ["keys", rest @ ..] => page(rest).map(StoreQuery::Keys),
-            ["entries", rest @ ..] => page(rest).map(StoreQuery::Entries),
+            ["elements", key, rest @ ..] => parse_element_page(key, rest).map(StoreQuery::Elements),
+            ["keys", rest @ ..] => parse_page(rest).map(StoreQuery::Keys),
+            ["entries", rest @ ..] => parse_page(rest).map(StoreQuery::Entries),
             [json, ..] if json.starts_with('{') => parse_json(words),
             _ => Err(usage::<Self>()),
         }
@@ -133,10 +134,11 @@ update JSON | query JSON";
     }
 }
 
-/// Lets the values that an operation writes expire.
+/// Sets the time to live of all values that an operation writes. The error is a message for the user.
 pub fn with_ttl(op: &StoreOp, ttl: Duration) -> Result<StoreOp, String> {
     let (conditions, mut changes) = op.clone().into_parts();
     let ms = Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+
     let mut writes = 0;
     for change in &mut changes {
         match change {
@@ -160,6 +162,7 @@ pub fn with_ttl(op: &StoreOp, ttl: Duration) -> Result<StoreOp, String> {
         }
         writes += 1;
     }
+
     match changes.as_slice() {
         _ if writes == 0 => Err("--ttl: the update writes no value".into()),
         [only] if conditions.is_empty() => Ok(only.clone()),
@@ -167,7 +170,7 @@ pub fn with_ttl(op: &StoreOp, ttl: Duration) -> Result<StoreOp, String> {
     }
 }
 
-/// Adds a condition on the version of an operation's key.
+/// Makes an operation conditional on the version of its key. Fails unless it changes a single key.
 pub fn if_version(op: &StoreOp, version: Version) -> Result<StoreOp, String> {
     if op.changes() != std::slice::from_ref(op) || op.deleted_prefix().is_some() {
         return Err("--if-version is for one key. Write a batch with conditions as JSON".into());
@@ -175,13 +178,13 @@ pub fn if_version(op: &StoreOp, version: Version) -> Result<StoreOp, String> {
     Ok(op.clone().only_if(Condition::Version { key: op.key().into(), any_of: vec![version] }))
 }
 
-/// Reads updates that the word `and` joins. A key or a text can be `and` too, because each update has a fixed
-/// number of words.
-fn batch(mut words: &[&str]) -> Result<StoreOp, String> {
+/// Parses updates that are separated by the word `and`. A key or a text can be `and` too, because each
+/// update has a fixed number of words.
+fn parse_batch(mut words: &[&str]) -> Result<StoreOp, String> {
     let mut conditions = Vec::new();
     let mut changes = Vec::new();
     loop {
-        let len = match words.first().copied() {
+        let word_count = match words.first().copied() {
             Some("delete" | "delete-prefix") => 2,
             Some("delete-all" | "delete_all") => 1,
             Some("replace" | "set") => 4,
@@ -189,10 +192,12 @@ fn batch(mut words: &[&str]) -> Result<StoreOp, String> {
             Some("batch") | None => return Err(usage::<Store>()),
             Some(_) => 3,
         };
-        let (first, rest) = words.split_at_checked(len).ok_or_else(usage::<Store>)?;
+        let (first, rest) = words.split_at_checked(word_count).ok_or_else(usage::<Store>)?;
+
         let (own_conditions, own_changes) = Store::parse_update(first)?.into_parts();
         conditions.extend(own_conditions);
         changes.extend(own_changes);
+
         words = match rest {
             [] => return Ok(StoreOp::Batch { conditions, changes }),
             ["and", rest @ ..] => rest,
@@ -201,7 +206,8 @@ fn batch(mut words: &[&str]) -> Result<StoreOp, String> {
     }
 }
 
-/// Reads no more than a message can have, so that the client refuses a larger file.
+/// Reads a file up to the size limit of a message. A larger file is never stored truncated, because the
+/// client rejects an update of that size.
 fn read_file(path: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let file = File::open(path).map(|file| file.take(MESSAGE_BYTES_MAX as u64));
@@ -214,7 +220,7 @@ fn is_page_option(word: &str) -> bool {
     ["--prefix", "--after", "--limit"].contains(&word)
 }
 
-fn page(mut words: &[&str]) -> Result<Page, String> {
+fn parse_page(mut words: &[&str]) -> Result<Page, String> {
     let mut page = Page::default();
     loop {
         words = match words {
@@ -237,11 +243,12 @@ fn page(mut words: &[&str]) -> Result<Page, String> {
     }
 }
 
-fn element_page(key: &str, words: &[&str]) -> Result<ElementPage, String> {
-    let Page { prefix, after, limit } = page(words)?;
+fn parse_element_page(key: &str, words: &[&str]) -> Result<ElementPage, String> {
+    let Page { prefix, after, limit } = parse_page(words)?;
     if !prefix.is_empty() {
         return Err(usage::<Store>());
     }
+
     let cursor = |text: String| text.parse().map_err(|error| format!("--after {text:?}: {error}"));
     Ok(ElementPage { key: key.to_owned(), after: after.map(cursor).transpose()?, limit })
 }
