@@ -404,7 +404,7 @@ fn lease_is_lost_with_its_key() {
     assert!(matches!(lease.release(&client), Err(LeaseError::Lost(_))));
 }
 
-/// A round trip takes 2 ms. A write to the store needs two, and at most one more to share its catch-up.
+/// A round trip takes 2 ms. All writes but the first fail their check, and need a second one.
 #[tokio::test(start_paused = true)]
 async fn calls_of_clones_run_concurrently() {
     let cluster = Cluster::<Store>::new(1);
@@ -423,7 +423,7 @@ async fn calls_of_clones_run_concurrently() {
     reads.join_all().await;
     assert_eq!((cluster.now() - began).as_millis(), 2);
     writes.join_all().await;
-    assert_eq!((cluster.now() - began).as_millis(), 6);
+    assert_eq!((cluster.now() - began).as_millis(), 4);
 }
 
 #[tokio::test]

@@ -26,6 +26,7 @@ const BUGS_OF_OTHER_MODULES: &[&str] = &[
     "repeats an update in a later period",
     "keeps the identifiers of its own updates",
     "keeps its measured time after a renewal",
+    "makes each attempt of a put a new update",
     "drops the position from the session",
     "never replaces a leader",
     "replies before its peers have the update",
