@@ -179,7 +179,8 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
 
     let result = send_update(service, &mut client, op, args.json)
         .map_err(|error| lock::explain(&error, &guards));
-    save_session(&mut client, session).and(result)
+    // A script must not repeat an update that has taken effect.
+    with_saved_session(result, save_session(&mut client, session), exit::OUTCOME_UNKNOWN)
 }
 
 /// Applies `--ttl`, `--if-version` and `--context` to an update. Only the store accepts them.
@@ -303,7 +304,7 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
         Some(since) => print_changes(service, &mut client, &query, since, args.json),
         None => print_answer(service, &mut client, query, args.json),
     };
-    save_session(&mut client, session).and(result)
+    with_saved_session(result, save_session(&mut client, session), exit::FAILED)
 }
 
 fn only_for_store(service: &ServiceTable, option: &str) -> Result<(), CliError> {
@@ -333,19 +334,34 @@ fn print_raw(client: &mut QuicConnection, query: ErasedQuery) -> Result<(), CliE
     Ok(())
 }
 
-fn save_session(client: &mut QuicConnection, session: Option<SessionFile>) -> Result<(), CliError> {
+fn save_session(client: &mut QuicConnection, session: Option<SessionFile>) -> Result<(), String> {
     // Check the tokens first, because an invalid `--token` must not end up in the session file.
     if let Some(session) = session
         && client.check_tokens().is_ok()
     {
-        let saved = session.save(&client.token());
-        saved.map_err(|error| {
-            CliError::failed(format!(
-                "the request succeeded, but the session was not saved: {error}"
-            ))
-        })?;
+        session.save(&client.token()).map_err(|error| error.to_string())?;
     }
     Ok(())
+}
+
+/// Adds a failure to save the session to the result of a request. A failed request keeps its exit code, and a
+/// successful one gets `unsaved_code`.
+fn with_saved_session(
+    request: Result<(), CliError>,
+    saved: Result<(), String>,
+    unsaved_code: u8,
+) -> Result<(), CliError> {
+    let Err(reason) = saved else { return request };
+
+    Err(match request {
+        Ok(()) => CliError::new(
+            unsaved_code,
+            format!("the request succeeded, but the session was not saved: {reason}"),
+        ),
+        Err(error) => {
+            CliError::new(error.code, format!("{error}. The session was not saved: {reason}"))
+        }
+    })
 }
 
 /// Returns the words with `-` replaced by the text of `input`, provided that exactly one word is `-`.
@@ -599,5 +615,20 @@ fn open_session(
             }
             Ok(opened) => return Ok(opened),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsaved_session_hides_no_unknown_outcome() {
+        let unknown = CliError::new(exit::OUTCOME_UNKNOWN, "no reply");
+
+        let error = with_saved_session(Err(unknown), Err("full".into()), exit::FAILED).unwrap_err();
+
+        assert_eq!(error.code, exit::OUTCOME_UNKNOWN);
+        assert_eq!(error.to_string(), "no reply. The session was not saved: full");
     }
 }
