@@ -126,7 +126,7 @@ impl AsyncConnection {
     /// Returns how often the session was lost.
     ///
     /// This also propagates a loss in both directions: if the background sender has lost its session, this
-    /// one starts over, and if this one has started over, the sender is abandoned.
+    /// one starts over unless it is named, and if this one has started over, the sender is abandoned.
     pub(super) fn loss_count(&self) -> u64 {
         let mut posts = self.posts();
         if let Some(sender) = &posts.sender {

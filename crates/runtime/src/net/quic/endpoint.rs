@@ -733,8 +733,8 @@ impl Endpoint {
         self.advance(now, handle);
     }
 
-    /// Switches to the new key ring after a reload. Connections whose root key was removed are closed, and
-    /// new messages use connections with the primary key.
+    /// Switches to the new key ring after a reload. A replica closes the connections whose root key was
+    /// removed, and new messages use connections with the primary key.
     fn refresh_keys(&mut self, now: Instant) {
         let Some((file, version)) = &self.keys.file else { return };
         if file.version() == *version {
@@ -765,7 +765,7 @@ impl Endpoint {
         self.close_untrusted(now);
     }
 
-    /// Returns why the replica at this address refused the last connection, if it did.
+    /// Returns why the replica at this address refused the last connection, until a new handshake begins.
     pub fn refused(&self, by: SocketAddr) -> Option<Refused> {
         self.routes.get(&canonical(by))?.refused
     }
