@@ -164,7 +164,7 @@ impl From<Counterexample> for Failure {
 /// # mod chinwag {
 /// #     pub use chinwag_proto::*;
 /// #     pub use chinwag_services::{self as services, *};
-/// #     pub mod testing { pub use chinwag_proto::*; pub use chinwag_search::*; }
+/// #     pub mod testing { pub use chinwag_proto::Samples; pub use chinwag_search::*; }
 /// # }
 /// use chinwag::{services::Counter, testing::{Check, Samples}};
 ///
