@@ -76,4 +76,7 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("a batch of two changes is applied", "batches"),
     ("a lease is renewed", "lease"),
     ("a second leader makes a tick", "lease-leader-change"),
+    ("a checked update takes one round trip", "checked"),
+    ("a checked update takes two round trips", "checked"),
+    ("a value stays after a checked update times out", "checked-retry"),
 ];
